@@ -246,10 +246,10 @@ nightly:
 release:
 	$(CARGO) build --release --workspace --exclude redoubt-simulator
 
-# The simulator is optimized like a release, but has the planted bugs. The build leaves the release programs as they are.
-SIMULATOR := $(TARGET)/release/redoubt-simulator
+# The simulator is optimized like a release, but has the planted bugs and all assertions.
+SIMULATOR := $(TARGET)/simulator/redoubt-simulator
 simulator:
-	$(CARGO) build --release --workspace --bin redoubt-simulator --features redoubt-env/planted-bugs
+	$(CARGO) build --profile simulator --workspace --bin redoubt-simulator --features redoubt-env/planted-bugs
 
 simulate: simulator
 	$(SIMULATOR) $(if $(filter-out new,$(SEED)),shrink $(SEED),search --time $(SIMULATE_TIME)) $(if $(FOCUS),--focus $(FOCUS))

@@ -54,11 +54,11 @@ use crate::base::BaseStore;
 use crate::host::catalog::Catalog;
 use crate::storage::{
     ClusterMembershipSeed, Done, Execution, LogRecord, MapMetadata, Metadata, OpenError, Options, ReadError,
-    Salvage, SeedMember, SledMetadata, Storage, Vote,
+    Salvage, SeedMember, Storage, Vote, metadata_at,
 };
 use crate::verify::NamedCopy;
 use openraft::EntryPayload;
-use redoubt_env::{Env, planted, simulation};
+use redoubt_env::{Env, planted};
 use redoubt_types::{BaseName, ClusterId, NodeId, Quota, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -195,11 +195,7 @@ impl Survivor {
     pub fn make_new_cluster(&self, env: &Env, dir: &Path, address: &str) -> Result<ClusterId, SurvivorError> {
         let volume = env.files().volume(dir);
         let options = volume.map_or_else(|_| Options::default(), |v| Options::fitting(v.total));
-        // sled uses the machine's own files, which a simulated node doesn't have.
-        let metadata: Arc<dyn Metadata> = match simulation::is_active() {
-            true => Arc::new(MapMetadata::default()),
-            false => Arc::new(SledMetadata::new(&dir.join("metadata"))),
-        };
+        let metadata = metadata_at(&dir.join("metadata"));
         self.rewrite_as_new_cluster(env, dir, address, options, metadata)
     }
 

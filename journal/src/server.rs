@@ -22,6 +22,7 @@ mod movable;
 mod own_certificate;
 mod port;
 mod readiness;
+mod reflection;
 pub(crate) mod replicas;
 mod request;
 mod responses;

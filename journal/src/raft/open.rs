@@ -4,7 +4,7 @@ use super::config::{MetadataStore, NodeConfig, NodeError};
 use super::transport::connections::Peers;
 use crate::base::BaseStore;
 use crate::space::budget::DiskNeeds;
-use crate::storage::{MapMetadata, Metadata, Recovered, SledMetadata, Storage};
+use crate::storage::{MapMetadata, Metadata, Recovered, Storage, metadata_at};
 use redoubt_env::Env;
 use redoubt_types::JournalName;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ impl CopyConfig {
         match (&self.named, self.config.metadata) {
             (Some(named), _) => named.metadata.clone(),
             (None, MetadataStore::Memory) => Arc::new(MapMetadata::default()),
-            (None, MetadataStore::Sled) => Arc::new(SledMetadata::new(&self.config.dir.join("metadata"))),
+            (None, MetadataStore::Sled) => metadata_at(&self.config.dir.join("metadata")),
         }
     }
 

@@ -11,7 +11,7 @@ use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::{ChangeMembers, Precondition};
-use redoubt_env::Env;
+use redoubt_env::{Env, simulation};
 use redoubt_types::Histogram;
 use redoubt_types::limits::RPC_DEADLINE;
 use std::future::poll_fn;
@@ -87,6 +87,7 @@ impl Proposer {
         if matches!(command, Command::Append(_)) {
             self.space.quota.throttle().await;
         }
+        simulation::delay_at("a proposal is delayed").await;
         self.heartbeats.wake().await;
         self.enqueue(command).await
     }
@@ -127,6 +128,11 @@ impl Proposer {
     }
 
     async fn await_outcome(&self, proposed: PendingProposal) -> Result<AdmissionOutcome, ProposeError> {
+        if simulation::injects("a proposal's outcome is lost") {
+            return Err(ProposeError::NotReady(
+                "the proposal's outcome is unknown".to_owned(),
+            ));
+        }
         let outcome = self.env.timeout(RPC_DEADLINE, proposed.verdict()).await;
         outcome.map_err(|e| ProposeError::NotReady(e.to_string()))?
     }

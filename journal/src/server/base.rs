@@ -247,15 +247,6 @@ pub(crate) async fn commit(copy: &JournalCopy, r: v1::CommitBaseRequest) -> Resu
     }
 }
 
-/// Whether the writer has finished its takeover, and still holds the lease.
-fn has_serving_writer(copy: &JournalCopy) -> bool {
-    let (now, state) = (copy.env().now(), copy.state());
-    state.admission.writer().is_some_and(|writer| {
-        let has_session = state.admission.session().is_some_and(|s| s.epoch == writer.epoch);
-        has_session && !writer.released && !state.lease.remaining(writer, now).is_zero()
-    })
-}
-
 /// Handles a replay's offer to compact, and returns whether that replay should compact now.
 pub(crate) async fn offer(
     open: &OpenCopy,
@@ -296,7 +287,7 @@ pub(crate) async fn offer(
     // A compaction would fork a server that is catching up, and so delay its takeover.
     let has_server = match open.cells.all(copy.env().now()).is_empty() {
         true => r.load > 0,
-        false => has_serving_writer(copy),
+        false => copy.state().serving_writer(copy.env().now()).is_some(),
     };
     let routine = match (has_server, is_resting) {
         (false, _) => Routine::Never,

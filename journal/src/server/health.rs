@@ -1,4 +1,4 @@
-//! Provides the standard gRPC services: health and reflection.
+//! Provides the standard gRPC health service.
 
 use crate::host::Host;
 use redoubt_env::Task;
@@ -7,7 +7,6 @@ use std::time::Duration;
 use tonic_health::ServingStatus::{NotServing, Serving};
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::health_reporter;
-use tonic_reflection::server::Builder;
 
 /// The service name that a health check uses to ask whether this node can read and write the journal.
 const JOURNAL_SERVICE: &str = "redoubt.v1.Journal";
@@ -32,9 +31,4 @@ pub(crate) fn health(host: &Arc<Host>) -> (HealthServer<impl Health>, Task<()>) 
         }
     });
     (health, update_task)
-}
-
-/// Returns the builder of `grpc.reflection.v1.ServerReflection`.
-pub(crate) fn reflection() -> Builder<'static> {
-    Builder::configure().register_encoded_file_descriptor_set(redoubt_proto::DESCRIPTORS)
 }

@@ -6,9 +6,9 @@
 
 use super::authorize::{Accepted, Acceptor, Authorized, acceptor, admit};
 use super::connection::{Framed, Incoming};
-use super::health;
 use super::movable::Movable;
 use super::route::Router;
+use super::{health, reflection};
 use crate::host::Host;
 use crate::raft::NodeError;
 use futures_util::stream::StreamExt;
@@ -194,10 +194,7 @@ pub(crate) async fn serve(
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let (env, router) = (&host.env, Router(host.clone()));
     let (health, _health_task) = health::health(host);
-    let standard = Routes::new(health)
-        .add_service(health::reflection().build_v1()?)
-        // Older tools use this name of the reflection service.
-        .add_service(health::reflection().build_v1alpha()?);
+    let standard = reflection::add_to(Routes::new(health));
     let limited_log = PacedLog::new(env);
     let service = Movable {
         env: env.clone(),

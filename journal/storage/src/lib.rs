@@ -33,7 +33,7 @@ pub mod workers;
 mod compat;
 
 pub use files::damage::Rot;
-pub use files::metadata::{KeyValue, MapMetadata, Metadata, SledMetadata};
+pub use files::metadata::{KeyValue, MapMetadata, Metadata, SledMetadata, metadata_at};
 pub use files::patch::{FILLER_LEADER, Gap};
 pub use files::spares::{FreeSpace, NextBase};
 pub use log::counters::DiskTally;

@@ -6,7 +6,7 @@ mod handles;
 #[cfg(test)]
 mod tests;
 
-use super::files::metadata::{self, KeyValue, Metadata, SledMetadata};
+use super::files::metadata::{self, KeyValue, Metadata, metadata_at};
 use super::record::error::OpenError;
 use super::recovery::open::lock_dir;
 use files::SharedFiles;
@@ -41,7 +41,7 @@ impl SharedDisk {
             .map_err(OpenError::io("start a thread for", journals_dir))?;
         Ok(SharedDisk {
             dir: journals_dir.to_owned(),
-            store: Arc::new(SledMetadata::new(&journals_dir.join("metadata"))),
+            store: metadata_at(&journals_dir.join("metadata")),
             files: Arc::new(files),
         })
     }

@@ -223,9 +223,10 @@ pub fn read_end(file: &dyn File, bytes_max: u64) -> io::Result<Vec<u8>> {
 /// When the file can't be read, or has more than `bytes_max` bytes.
 pub fn read_small(files: &dyn Files, path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     let file = files.open(path, Mode::Read)?;
-    let mut bytes = vec![0; bytes_max + 1];
-    let mut len = 0;
-    while len < bytes.len() {
+    let (mut bytes, mut len) = (Vec::new(), 0);
+    while len <= bytes_max {
+        // The files in /proc report no length, so the buffer grows with the data.
+        bytes.resize((2 * len).max(4096).min(bytes_max + 1), 0);
         match file.read_at(&mut bytes[len..], len as u64)? {
             0 => break,
             n => len += n,

@@ -7,6 +7,7 @@
 use redoubt_types::{BaseName, BootTime, ClusterId, Epoch, NodeId, Offset, WallTime};
 use std::any::Any;
 use std::io;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -23,6 +24,13 @@ pub enum Fact {
         journal: ClusterId,
         epoch: Epoch,
         cell: String,
+    },
+    /// The node has applied the entry at `index`. All nodes must then have the same `tail` and the same `digest` of their other state.
+    Applied {
+        journal: ClusterId,
+        index: u64,
+        tail: Offset,
+        digest: [u64; 6],
     },
     /// The node has synced a vote.
     Voted { copy: (ClusterId, NodeId), term: u64 },
@@ -77,6 +85,21 @@ pub trait Simulator: Sync {
     fn count(&self, path: &'static str);
     /// Checks a fact. See [`observe`].
     fn observe(&self, _fact: Fact) {}
+
+    /// Decides whether the event `point` happens now. See [`injects`].
+    fn injects(&self, _point: &'static str) -> bool {
+        false
+    }
+
+    /// Decides how long the process waits at `point`. See [`delay_at`].
+    fn delay_at(&self, _point: &'static str) -> Option<Duration> {
+        None
+    }
+
+    /// Returns the replacement for a database at `dir`. See [`database_at`].
+    fn database_at(&self, _dir: &Path) -> Option<Box<dyn Any>> {
+        None
+    }
 }
 
 #[cfg(feature = "simulation")]
@@ -120,6 +143,27 @@ pub fn observe(fact: impl FnOnce() -> Fact) {
     if let Some(simulator) = simulator() {
         simulator.observe(fact());
     }
+}
+
+/// Whether the simulator wants a rare but legal event here, such as a lost answer. `point` describes the event.
+#[inline(always)]
+pub fn injects(point: &'static str) -> bool {
+    simulator().is_some_and(|simulator| simulator.injects(point))
+}
+
+/// Lets the simulator delay the calling task, as a busy machine could. Other tasks go on meanwhile. `point` describes the delay.
+#[inline(always)]
+pub async fn delay_at(point: &'static str) {
+    if let Some(delay) = simulator().and_then(|simulator| simulator.delay_at(point)) {
+        // The box keeps the timer out of the callers' futures.
+        Box::pin(tokio::time::sleep(crate::clock::timer_delay(delay))).await;
+    }
+}
+
+/// Returns the simulator's replacement for a database that would use the machine's own files at `dir`.
+#[inline(always)]
+pub fn database_at<T: Any>(dir: &Path) -> Option<T> {
+    Some(*simulator()?.database_at(dir)?.downcast().ok()?)
 }
 
 /// Returns the static `value`. Under a simulator, returns the running process's own value instead, which `make` creates at the first call.

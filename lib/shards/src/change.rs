@@ -92,7 +92,41 @@ impl SlotRecord {
                 generation_before: self.generation,
             });
         }
+        if cfg!(debug_assertions) {
+            self.assert_invariants(&next);
+        }
         Ok(next)
+    }
+
+    /// Checks the step to `next`. A release build does not, because a panic would stop every node, and again after each restart.
+    fn assert_invariants(&self, next: &SlotRecord) {
+        assert!(
+            next.generation >= self.generation,
+            "the generation goes back: {self:?} became {next:?}"
+        );
+        // A checkpoint may supply any record.
+        assert!(
+            next.is_consistent() || !self.is_consistent(),
+            "the moves contradict the slots: {self:?} became {next:?}"
+        );
+        if let Some(given) = self.given_move().filter(|_| next.given_move().is_none()) {
+            assert!(
+                next.dropped == self.dropped,
+                "the given move {given:?} is dropped"
+            );
+        }
+    }
+
+    /// Whether the shard takes part in at most one move, and owns that move's slots only as its source and before `Give`.
+    fn is_consistent(&self) -> bool {
+        let lacks = |slots: &Slots| (slots & &self.slots).is_empty();
+        match (&self.outgoing, &self.incoming) {
+            (None, None) => !self.is_retired || self.slots.is_empty(),
+            _ if self.is_retired => false,
+            (Some(open), None) if open.given.is_none() => self.slots.covers(&open.slots),
+            (Some(Outgoing { slots, .. }), None) | (None, Some(Incoming { slots, .. })) => lacks(slots),
+            (Some(_), Some(_)) => false,
+        }
     }
 
     fn check(&self, change: &Change) -> Result<(), &'static str> {

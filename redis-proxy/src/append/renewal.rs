@@ -7,7 +7,7 @@
 use super::lease::{Lease, LeaseTerms};
 use crate::session::{EndReason, Session};
 use redoubt_client::{Client, WriterError};
-use redoubt_env::{Env, Task, planted};
+use redoubt_env::{Env, Task, planted, simulation};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, Epoch, HolderId};
 use std::sync::{Arc, OnceLock};
@@ -115,6 +115,7 @@ async fn renew_until_fenced(env: Env, client: Client, epoch: Epoch, holder: Hold
             WriterError::Refused { reason, .. } => client.why_gone(reason).map_or(error, WriterError::Fenced),
             error => error,
         });
+        simulation::delay_at("the answer to a renewal is read late").await;
         match renewed {
             Ok(renewed) => {
                 node_timeout =

@@ -259,8 +259,9 @@ impl Mover {
         Ok(())
     }
 
-    /// Waits while a test holds the move at this step.
+    /// Waits while a test or the simulator holds the move at this step.
     async fn pause_at(&self, step: &str) {
+        redoubt_env::simulation::delay_at("a step of a move is delayed").await;
         if planted::held(step) {
             tracing::warn!("held at {step}");
         }

@@ -138,7 +138,7 @@ impl Reporter {
 
     /// Returns a warning if this standby's takeover would wait long for its clock to pass `writer_wall`.
     fn check_clock(&self, writer_wall: WallTime) -> Option<String> {
-        let behind = Duration::from_millis(writer_wall.ms().saturating_sub(self.env.wall().ms()));
+        let behind = writer_wall.since(self.env.wall());
         (behind > CLOCK_BEHIND_MAX && !self.is_writer() && !self.status.is_read_replica).then(|| {
             let cause = format!(
                 "its clock is {} behind the serving cell's, so its takeover would wait for up to 30 s",

@@ -15,7 +15,7 @@ use crate::settings::record::Recorder;
 use crate::shard::{self, START_AGAIN, ShardTakeover};
 use crate::upstream::cause::{Cause, HasCause};
 use redoubt_client::{ClientError, Session as SessionRecord, WriterError};
-use redoubt_env::planted;
+use redoubt_env::{planted, simulation};
 use redoubt_types::warning::with_remedy;
 use redoubt_types::{Offset, RunId};
 use std::sync::Arc;
@@ -91,6 +91,7 @@ impl Performer {
     pub(super) async fn perform(&mut self, action: Action) -> Event {
         let context = Arc::clone(&self.context);
         let (env, client) = (&context.env, &context.client);
+        simulation::delay_at("a step of a takeover is delayed").await;
         match action {
             Action::Look => self.look().await.unwrap_or_else(|event| event),
             Action::Describe => match client.describe(JOURNAL_DEADLINE).await {

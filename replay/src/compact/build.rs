@@ -8,7 +8,7 @@ use crate::config::{COMMIT_DEADLINE, COMPACTION_CONFIRM_DEADLINE, CompactionConf
 use crate::master::Shared;
 use crate::scratch::{RdbContent, Scratch, ScratchError, difference, remove_orphans, uncompared_warning};
 use redoubt_client::{ClientError, NoMajority, WriterError};
-use redoubt_env::planted;
+use redoubt_env::{planted, simulation};
 use redoubt_rdb::Summary;
 use redoubt_types::{Base, Offset, ReplId};
 use std::time::Duration;
@@ -138,6 +138,7 @@ impl Compaction<'_> {
             .upload_base(&base, &rdb, rate, |text| self.report_progress(&text));
         upload.await?;
         self.report_progress("committing the new base to the journal");
+        simulation::delay_at("an uploaded base is committed late").await;
         let committed = shared.client.commit_base(&base, previous, COMMIT_DEADLINE).await;
         committed.map_err(CompactionError::Commit)?;
         Ok((base, saved.dataset_time))

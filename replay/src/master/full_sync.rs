@@ -8,7 +8,7 @@ use super::link::LinkError;
 use crate::config::{BASE_BEGIN_DEADLINE, BASE_CHUNK_DEADLINE, REPLICA_SILENCE_MAX};
 use bytes::Bytes;
 use redoubt_client::{BaseReader, Client, ClientError};
-use redoubt_env::{Env, planted};
+use redoubt_env::{Env, planted, simulation};
 use redoubt_rdb::empty_rdb;
 use redoubt_types::{Base, Offset};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -27,7 +27,7 @@ const SKIPPED_BYTES_MIN: u64 = 64 * 1024 * 1024;
 pub(super) struct FullSync {
     /// The size of the base.
     pub(super) bytes: u64,
-    /// The first chunk: the whole base, if there is not a read commander.
+    /// The first chunk. Without a `reader`, it is the whole base.
     first: Bytes,
     reader: Option<BaseReader>,
 }
@@ -107,6 +107,10 @@ impl FullSync {
                 share.write(env, write(env, writer, &chunk)).await?;
                 chunk = next;
             }
+        }
+        simulation::delay_at("the end of a full sync is delayed").await;
+        if simulation::injects("a full sync breaks before its end") {
+            return Err(LinkError::Closed);
         }
         share.write(env, write(env, writer, &chunk)).await
     }

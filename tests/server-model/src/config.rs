@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
 
@@ -66,9 +67,10 @@ const TEXTS: &[(&str, &str)] = &[
 pub struct Config {
     values: BTreeMap<&'static str, String>,
     pub(crate) pid: u32,
-    /// Whether `COMMAND` and `INFO` omit the parts that only shards and standbys' reads need. The size of each reply affects the timing of
-    /// the simulator's recorded seeds.
-    pub is_brief: bool,
+    /// How long the server needs to load an RDB. It answers most commands with `-LOADING` meanwhile.
+    pub load_time: Duration,
+    /// How long `SAVE` blocks the server, and how long a child needs to write the RDB for a replica.
+    pub save_time: Duration,
 }
 
 impl Config {
@@ -85,7 +87,8 @@ impl Config {
         let mut config = Config {
             values,
             pid,
-            is_brief: false,
+            load_time: Duration::ZERO,
+            save_time: Duration::ZERO,
         };
         for words in args.chunk_by(|_, next| !next.starts_with("--")) {
             let name = words[0].strip_prefix("--");

@@ -13,6 +13,7 @@ mod admin;
 mod info;
 mod script;
 mod session;
+mod tracking;
 mod transaction;
 mod users;
 mod waiting;
@@ -92,6 +93,9 @@ pub(crate) struct Engine {
     changes: Changes,
     script: Option<Script>,
     pause: Option<Pause>,
+    /// The ends of a load and of a `SAVE`. The first cron after such a time ends the work.
+    loads_until: Option<BootTime>,
+    saves_until: Option<BootTime>,
 
     history: History,
     replicas: BTreeMap<ClientId, Replica>,
@@ -142,6 +146,8 @@ impl Engine {
             changes: Changes::default(),
             script: None,
             pause: None,
+            loads_until: None,
+            saves_until: None,
             history: History::new(random_id(&mut seed)),
             replicas: BTreeMap::new(),
             upstream: config
@@ -169,6 +175,7 @@ impl Engine {
         };
         let summary;
         (self.data, summary) = self.load(file)?;
+        self.loads_until = self.after(self.config.load_time);
         if let (Some(replid), Some(offset), Some(db)) =
             (summary.repl_id, summary.repl_offset, summary.stream_db)
         {
@@ -197,6 +204,15 @@ impl Engine {
         Ok((data, summary))
     }
 
+    /// Returns the end of some work that begins now, or `None` if the work takes no time.
+    fn after(&self, time: Duration) -> Option<BootTime> {
+        (!time.is_zero()).then(|| self.now.boot.plus(time))
+    }
+
+    pub(crate) fn is_loading(&self) -> bool {
+        self.loads_until.is_some()
+    }
+
     pub(crate) fn is_master(&self) -> bool {
         self.upstream.is_none()
     }
@@ -209,11 +225,27 @@ impl Engine {
         self.history.offset
     }
 
-    /// Does the periodic work. Like `serverCron`, it does not run during a script.
+    /// Does the periodic work. Like `serverCron`, it does not run during a script, a load or a `SAVE`.
     pub(crate) fn cron(&mut self) {
-        if self.script.is_some() || self.is_stopped {
+        let is_over = |until: Option<BootTime>| until.is_none_or(|until| until <= self.now.boot);
+        if self.script.is_some()
+            || self.is_stopped
+            || !is_over(self.loads_until)
+            || !is_over(self.saves_until)
+        {
             return;
         }
+        if self.saves_until.take().is_some() {
+            self.woken.extend(self.clients.keys());
+        }
+        if self.loads_until.take().is_some()
+            && let Some(link) = self.master_link()
+        {
+            self.continue_handshake(link, true);
+            self.woken.insert(link);
+            self.resumed.push_back(link);
+        }
+        self.end_children();
         self.end_waits_that_timed_out();
         while self.expires_actively
             && let Some((db, key)) = self.data.first_expired(self.now.wall_ms)

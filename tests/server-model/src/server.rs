@@ -120,6 +120,16 @@ impl Server {
         self.lock().engine.offset()
     }
 
+    /// Returns the highest offset that a connected replica has acknowledged.
+    pub fn acknowledged(&self) -> u64 {
+        self.lock().engine.acknowledged()
+    }
+
+    /// Whether the server is loading an RDB.
+    pub fn is_loading(&self) -> bool {
+        self.lock().engine.is_loading()
+    }
+
     /// Returns a copy of the data. While a script spins, the data includes its first push, and the offset does not.
     pub fn dataset(&self) -> Dataset {
         self.lock().engine.data.clone()

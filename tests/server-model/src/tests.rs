@@ -89,6 +89,8 @@ impl Subject {
             .split_whitespace()
             .map(str::to_owned)
             .collect();
+        // The model takes the time for a whole RDB, and a real server takes it for each key.
+        let is_slow = args.iter().any(|arg| arg == "--key-load-delay");
         if let Kind::Real = kind {
             let real = ServerProcess::start(REDIS_SERVER, &args, rdb);
             // The first cron runs after 1 ms, and would send a PING to a replica that is already attached.
@@ -98,12 +100,14 @@ impl Subject {
                 process: Process::Real(real),
             };
         }
+        args.truncate(args.iter().take_while(|arg| *arg != "--key-load-delay").count());
         let (port, dir) = (redoubt_env::ports::free_port(), tempfile::tempdir().unwrap());
         if let Some(rdb) = rdb {
             std::fs::write(dir.path().join("dump.rdb"), rdb).unwrap();
         }
         args.extend(["--port", &port.to_string(), "--dir", dir.path().to_str().unwrap()].map(str::to_owned));
-        let (config, (_stop, stopped)) = (Config::from_args(&args, 1).unwrap(), oneshot::channel());
+        let (mut config, (_stop, stopped)) = (Config::from_args(&args, 1).unwrap(), oneshot::channel());
+        config.load_time = Duration::from_secs(is_slow.into());
         let server = Server::new(Env::real(), config);
         let running = server.run();
         std::thread::spawn(move || {

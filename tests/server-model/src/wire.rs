@@ -1,4 +1,4 @@
-//! Turns bytes into commands, and replies into RESP2 bytes.
+//! Turns bytes into commands, and replies into bytes.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
@@ -25,6 +25,10 @@ pub(crate) enum Reply {
     Null,
     NullArray,
     Array(Vec<Reply>),
+    /// Names and values in turn.
+    Map(Vec<Reply>),
+    Push(Vec<Reply>),
+    Verbatim(String),
     /// The header of an array whose elements follow as separate replies.
     ArrayHeader(usize),
 }
@@ -46,9 +50,22 @@ impl Reply {
         Reply::Array(items.into_iter().map(Reply::Bulk).collect())
     }
 
-    pub(crate) fn encode(&self, out: &mut BytesMut) {
+    pub(crate) fn encode(&self, is_resp3: bool, out: &mut BytesMut) {
+        let mut aggregate = |kind: char, count: usize, items: &[Reply]| {
+            let header = write!(out, "{kind}{count}\r\n");
+            items.iter().for_each(|item| item.encode(is_resp3, out));
+            header
+        };
         // Writing to a buffer can't fail.
         let _ = match self {
+            Reply::Map(items) if is_resp3 => aggregate('%', items.len() / 2, items),
+            Reply::Push(items) if is_resp3 => aggregate('>', items.len(), items),
+            Reply::Array(items) | Reply::Map(items) | Reply::Push(items) => {
+                aggregate('*', items.len(), items)
+            }
+            Reply::Verbatim(text) if is_resp3 => write!(out, "={}\r\ntxt:{text}\r\n", text.len() + 4),
+            Reply::Verbatim(text) => write!(out, "${}\r\n{text}\r\n", text.len()),
+            Reply::Null | Reply::NullArray if is_resp3 => out.write_str("_\r\n"),
             Reply::Nothing => Ok(()),
             Reply::Status(text) => write!(out, "+{text}\r\n"),
             Reply::Error(text) => write!(out, "-{}\r\n", text.replace(['\r', '\n'], " ")),
@@ -61,11 +78,6 @@ impl Reply {
             Reply::Null => out.write_str("$-1\r\n"),
             Reply::NullArray => out.write_str("*-1\r\n"),
             Reply::ArrayHeader(count) => write!(out, "*{count}\r\n"),
-            Reply::Array(items) => {
-                Reply::ArrayHeader(items.len()).encode(out);
-                items.iter().for_each(|item| item.encode(out));
-                Ok(())
-            }
         };
     }
 }

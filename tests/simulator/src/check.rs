@@ -1,13 +1,16 @@
 //! Checks the cluster after its faults have ended. [`history`] checks the four guarantees, [`copies`] checks every copy of the data, and
-//! [`bounds`] checks disk use, memory and full syncs. [`durable`], [`expiry`], [`facts`] and [`verdict`] check while the faults go on.
+//! [`bounds`] checks disk use, memory and full syncs. [`durable`], [`expiry`], [`facts`], [`masters`], [`outage`] and
+//! [`verdict`] check while the faults go on.
 
 mod bounds;
-mod copies;
+pub(crate) mod copies;
 pub(crate) mod durable;
 pub(crate) mod expiry;
 pub(crate) mod facts;
 pub(crate) mod history;
 mod instance;
+pub(crate) mod masters;
+pub(crate) mod outage;
 pub(crate) mod record;
 mod shards;
 pub(crate) mod verdict;

@@ -4,9 +4,15 @@
 //! checks. No fault hits the director.
 
 pub(crate) mod admin;
+pub(crate) mod adoption;
+pub(crate) mod bucket;
 pub(crate) mod clients;
+pub(crate) mod metadata;
 pub(crate) mod programs;
 mod readers;
+mod register;
+mod restores;
+pub(crate) mod sentinel;
 pub(crate) mod service;
 pub(crate) mod standby_clients;
 mod users;
@@ -19,6 +25,7 @@ use crate::monitor::Monitor;
 use crate::operator::Instance;
 use crate::plan::Setup;
 use crate::shards::ShardedDataset;
+use bucket::Bucket;
 use redoubt_archive::Archive;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
@@ -90,6 +97,18 @@ impl PartialEq for Node {
     }
 }
 
+/// The arguments with which a cell's server starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ServerSetup {
+    Usual,
+    /// It starts as an empty master, which is then adopted.
+    Adopted,
+    /// It starts as an empty master, with a replid that no journal knows.
+    Foreign,
+    /// It has another number of databases than the other servers.
+    MoreDatabases,
+}
+
 /// A host with a server, its replay and its proxy.
 pub(crate) struct Cell {
     pub(crate) name: String,
@@ -99,6 +118,8 @@ pub(crate) struct Cell {
     pub(crate) proxy: &'static Service,
     /// The state of the server's newest process.
     pub(crate) model: &'static Shared<Option<Server>>,
+    /// The setup of the server's next process.
+    pub(crate) server_setup: &'static Shared<ServerSetup>,
     /// The journal that the replay reads. It is the cell's own journal, unless the administrator has mistyped its name.
     pub(crate) replayed: &'static Shared<&'static Journal>,
     /// The number of stock servers that a fault has started at the proxy's address. The clients avoid the address meanwhile.
@@ -127,6 +148,8 @@ pub(crate) struct Journal {
     pub(crate) record: Shared<Record>,
     /// The number of faults that leave all its servers without memory. A server that starts meanwhile has them too.
     pub(crate) memory_faults: Shared<u32>,
+    /// The number of elements that an adopted server had acknowledged directly.
+    pub(crate) adopted: Shared<usize>,
     /// The operators' instance, or `None` if no operators manage the cells.
     pub(crate) instance: Shared<Option<&'static Instance>>,
 }
@@ -174,6 +197,7 @@ pub(crate) struct Cluster {
     /// The journals that were deleted or recovered. Their cells and clients go on.
     pub(crate) former_journals: Shared<Vec<&'static Journal>>,
     pub(crate) services: Shared<Vec<&'static Service>>,
+    pub(crate) bucket: Bucket,
     pub(crate) archive: Archive,
     /// The administrator makes one change of the nodes at a time.
     pub(crate) admin: tokio::sync::Mutex<()>,
@@ -187,6 +211,8 @@ pub(crate) struct Cluster {
     pub(crate) is_disturbed: Shared<bool>,
     /// Whether a fault has begun that may give a server another history.
     pub(crate) may_need_full_syncs: Shared<bool>,
+    /// Whether an administrator has changed a server's role without its proxy.
+    pub(crate) has_direct_role_changes: Shared<bool>,
     pub(crate) sharded: Shared<Option<&'static ShardedDataset>>,
     pub(crate) monitor: Monitor,
     hosts: Shared<u8>,
@@ -194,21 +220,24 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(env: Env, setup: Setup) -> &'static Cluster {
+        let (bucket, changes_writers) = (Bucket::default(), setup.operators > 0 || setup.extras.is_adopted);
         leak(Cluster {
             env,
-            is_disturbed: Shared::new(setup.operators > 0),
-            may_need_full_syncs: Shared::new(setup.operators > 0),
+            is_disturbed: Shared::new(changes_writers),
+            may_need_full_syncs: Shared::new(changes_writers),
             setup,
             stage: watch::Sender::new(Stage::Faults),
             burst_end: watch::Sender::default(),
             journals: Shared::default(),
             former_journals: Shared::default(),
             services: Shared::default(),
-            archive: Archive::in_store(Arc::new(object_store::memory::InMemory::new())),
+            archive: Archive::in_store(Arc::new(bucket.clone())),
+            bucket,
             admin: tokio::sync::Mutex::default(),
             damaged: Shared::default(),
             rotted: Shared::default(),
             lasting_faults: Shared::default(),
+            has_direct_role_changes: Shared::default(),
             sharded: Shared::default(),
             monitor: Monitor::new(),
             hosts: Shared::default(),

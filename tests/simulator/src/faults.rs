@@ -7,6 +7,7 @@ mod disks;
 mod hosts;
 mod links;
 mod people;
+mod programs;
 mod servers;
 mod standbys;
 
@@ -14,7 +15,7 @@ pub(crate) use hosts::run_ntp;
 
 use crate::check::facts;
 use crate::cluster::service::Service;
-use crate::cluster::{Cell, Cluster, Journal, Node, Stage};
+use crate::cluster::{Cell, Cluster, Journal, Node, ServerSetup, Stage};
 use crate::machine::host::Host;
 use crate::machine::random::Random;
 use crate::machine::scheduler::delay;
@@ -50,6 +51,10 @@ impl Target {
                 Target::Node(*found.unwrap_or(&members[0]))
             }
             Place::Node(number) => Target::Node(members[number % members.len()]),
+            Place::Follower => {
+                let found = members.iter().find(|node| Some(node.address()) != leader);
+                Target::Node(*found.unwrap_or(&members[0]))
+            }
             Place::Operator(number) => Target::Operator(journal.operator(number)),
             Place::Standby(number) if cells.len() > 1 => {
                 cells.remove(serving);
@@ -162,6 +167,11 @@ impl Injection {
             Kind::EditDeclaration => self.edit_declaration().await,
             Kind::LateCopies => self.delay_copies().await,
             Kind::ResetLinks => self.reset_links(),
+            Kind::Points => self.arm_points().await,
+            Kind::ObjectStore => self.trouble_object_store().await,
+            Kind::LoseQuorum => self.lose_quorum().await,
+            Kind::ForeignServer => self.misconfigure_server(ServerSetup::Foreign).await,
+            Kind::UnfitServer => self.misconfigure_server(ServerSetup::MoreDatabases).await,
             Kind::Lag => self.lag().await,
             Kind::Strand => self.strand().await,
             Kind::PauseDuringMove => {
@@ -177,7 +187,8 @@ impl Injection {
         let hits_standby =
             matches!((self.target, serving), (Target::Cell(cell), Some(serving)) if cell.name != serving);
         match self.fault.kind {
-            Compact | ClockDrift | KillLink | LateCopies | ResetLinks | FailedSnapshot | OutOfMemory => true,
+            Compact | ClockDrift | KillLink | LateCopies | ResetLinks | FailedSnapshot | OutOfMemory
+            | ObjectStore => true,
             Kill | Stop | Pause | PauseHost | PowerCut | Isolate | CutFromNodes | CutLink | Reset
             | FailedAof | Lag | PauseDuringMove => hits_standby,
             _ => false,
@@ -194,9 +205,10 @@ impl Injection {
             cell.host == writer.cell.get().host || writer.journals.iter().any(serves)
         };
         match (self.fault.kind, self.target) {
-            (Compact | ClockDrift | FailedSnapshot, _) => false,
+            (Compact | ClockDrift | FailedSnapshot | ObjectStore, _) => false,
             (
-                Partition | PowerCutEverywhere | HandOver | OutOfMemory | AddMember | CreateAgain | Strand,
+                Partition | PowerCutEverywhere | HandOver | OutOfMemory | AddMember | CreateAgain | Strand
+                | Points | LoseQuorum,
                 _,
             ) => true,
             (_, Target::Cell(cell)) => is_on_path(cell),

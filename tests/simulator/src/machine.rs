@@ -10,6 +10,7 @@ mod hooks;
 pub(crate) mod host;
 pub(crate) mod memory;
 pub(crate) mod network;
+pub(crate) mod points;
 pub(crate) mod process;
 pub(crate) mod random;
 pub(crate) mod scheduler;

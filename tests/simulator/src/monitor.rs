@@ -54,6 +54,9 @@ pub(crate) struct Monitor {
     /// All surveys so far, oldest first.
     pub(crate) surveys: watch::Sender<Vec<Survey>>,
     pub(crate) writers: Shared<Vec<&'static Writer>>,
+    pub(crate) write_every: Shared<Duration>,
+    /// The times at which the writers got their acknowledgements.
+    pub(crate) acknowledgements: Shared<Vec<Duration>>,
     /// Whether the checks need no more surveys.
     pub(crate) is_done: Shared<bool>,
 }
@@ -64,6 +67,8 @@ impl Monitor {
             host: Host::add(Ipv4Addr::new(10, 0, 1, 2)),
             surveys: watch::Sender::default(),
             writers: Shared::default(),
+            write_every: Shared::new(WRITE_EVERY),
+            acknowledgements: Shared::default(),
             is_done: Shared::default(),
         }
     }

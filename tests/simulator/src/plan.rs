@@ -1,6 +1,8 @@
 //! Derives a simulation's configuration and faults from its seed. This module is pure.
 
+mod extras;
 mod focus;
+mod one_fault;
 mod operator;
 mod script;
 mod shards;
@@ -12,6 +14,7 @@ pub(crate) use focus::Focus;
 use crate::machine::random::Random;
 use crate::machine::steps::Step;
 use clap::ValueEnum;
+use extras::Extras;
 use focus::Aim;
 use redoubt_journal::base::Retention;
 use standbys::Standbys;
@@ -68,6 +71,7 @@ pub(crate) struct Setup {
     /// Whether a client changes users and parameters, and the cells have a port for stale reads.
     pub(crate) has_users: bool,
     pub(crate) standbys: Standbys,
+    pub(crate) extras: Extras,
 }
 
 impl Setup {
@@ -119,6 +123,7 @@ impl Setup {
             stays_well: false,
             has_users: false,
             standbys: Standbys::default(),
+            extras: Extras::default(),
         }
     }
 }
@@ -127,6 +132,7 @@ impl Setup {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     Leader,
+    Follower,
     Node(usize),
     ServingCell,
     /// A cell that does not serve. If the journal has only one cell, that cell is selected.
@@ -193,6 +199,11 @@ pub(crate) enum Kind {
     Lag,
     Strand,
     PauseDuringMove,
+    Points,
+    ObjectStore,
+    LoseQuorum,
+    ForeignServer,
+    UnfitServer,
 }
 
 impl Kind {
@@ -298,7 +309,12 @@ fn draw_faults(random: &mut Random, setup: &Setup, focus: &[Kind]) -> Vec<Fault>
             false => Duration::from_millis(random.within(0..=setup.duration.as_millis() as u64)),
         };
         let place = match kind {
-            Kind::KillLink | Kind::Demote | Kind::FailedSnapshot | Kind::FailedAof => {
+            Kind::KillLink
+            | Kind::Demote
+            | Kind::FailedSnapshot
+            | Kind::FailedAof
+            | Kind::ForeignServer
+            | Kind::UnfitServer => {
                 random.pick(&[Place::ServingCell, Place::ServingCell, Place::Standby(number)])
             }
             Kind::Lag | Kind::Strand | Kind::PauseDuringMove => Place::Standby(number),
@@ -352,7 +368,9 @@ fn is_tolerable(fault: &Fault, all: &[Fault], setup: &Setup) -> bool {
     };
     hits_one_host
         && match fault.place {
-            Place::Leader | Place::Node(_) => setup.nodes >= 3 && !all.iter().any(needs_nodes),
+            Place::Leader | Place::Follower | Place::Node(_) => {
+                setup.nodes >= 3 && !all.iter().any(needs_nodes)
+            }
             Place::ServingCell | Place::Standby(_) => setup.cells[fault.journal] >= 2,
             Place::Operator(_) => false,
         }
@@ -360,6 +378,13 @@ fn is_tolerable(fault: &Fault, all: &[Fault], setup: &Setup) -> bool {
 
 /// Returns the configuration and the faults of `seed`.
 pub(crate) fn of(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
+    let (mut setup, mut faults) =
+        one_fault::plan(seed, focus).unwrap_or_else(|| with_many_faults(seed, focus));
+    extras::adapt(seed, focus, &mut setup, &mut faults);
+    (setup, faults)
+}
+
+fn with_many_faults(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
     let (mut random, (kinds, mut aims, script)) = (Random(seed), focus::split(focus));
     let mut setup = Setup::draw(&mut random);
     (setup.has_zones, setup.has_users) = (seed % 3 == 1, focus.is_empty() && seed % 4 >= 2);

@@ -1,7 +1,7 @@
 //! Runs one seed in this process, and prints its [`Report`].
 
 use crate::cluster::programs::SCRATCH_SERVER;
-use crate::cluster::{Cluster, Stage};
+use crate::cluster::{Cluster, Stage, metadata};
 use crate::machine::disk::Disk;
 use crate::machine::host::Host;
 use crate::machine::{self, clock, network, process, scheduler, trace};
@@ -54,7 +54,7 @@ pub(crate) fn fail(message: &str) -> ! {
 pub(crate) fn run(seed: u64, (setup, faults): (Setup, Vec<Fault>), log: Targets, prints_trace: bool) -> ! {
     // openraft's histograms share 26 MB of tables. Build the tables now, or they would count as the first node's memory.
     drop(base2histogram::Histogram::<()>::new());
-    machine::install(seed, SCRATCH_SERVER);
+    machine::install(seed, SCRATCH_SERVER, metadata::open);
     trace::begin(log, prints_trace);
     std::panic::set_hook(Box::new(|panic| fail(&format!("a program panics: {panic}"))));
     machine::disk::observe_syncs(check::durable::note_sync);
@@ -73,6 +73,10 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     check::facts::watch(cluster);
     check::in_time(&env, "the cluster can't be created", cluster.create()).await;
     cluster.monitor.start(cluster);
+    cluster.spawn(check::masters::watch(cluster));
+    if let Some((fault, allowed)) = faults.first().zip(cluster.setup.extras.outage_max) {
+        cluster.spawn(check::outage::check(cluster, *fault, allowed));
+    }
     let (lasting, ending): (Vec<_>, Vec<_>) = faults.into_iter().partition(|fault| fault.outlasts_healing);
     let has_lasting_fault = !lasting.is_empty();
     let inject = |faults: Vec<Fault>| {

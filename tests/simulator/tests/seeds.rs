@@ -1,5 +1,6 @@
-//! Runs the simulator on fixed seeds. A seed takes one to four seconds in this build, so a test that runs many seeds takes more than the
-//! usual ten seconds.
+//! Runs the simulator on fixed seeds. A seed takes several seconds in this build, so a test that runs two seeds may take more than the usual
+//! ten seconds.
+
 #![allow(clippy::expect_used, reason = "a helper of tests")]
 
 use std::process::Command;
@@ -18,79 +19,96 @@ fn simulator(args: &[&str]) -> String {
     stdout.into_owned()
 }
 
-fn assert_seeds_pass(first: &str, count: &str, more: &[&str]) {
-    let output = simulator(
-        &[
-            &["search", "--jobs", "1", "--first", first, "--seeds", count],
-            more,
-        ]
-        .concat(),
-    );
-    assert!(
-        output.contains(&format!("\n{count} seeds (0 failed)")),
-        "{output}"
-    );
+/// Returns the trace of a seed that passes, and asserts that the seed reaches `paths`.
+fn assert_reaches(args: &[&str], paths: &[&str]) -> String {
+    let trace = simulator(&[&["trace"], args].concat());
+    let report = trace.lines().last().unwrap_or_default();
+    for path in paths {
+        assert!(report.contains(path), "{path}: {report}");
+    }
+    trace
 }
 
 #[test]
-fn a_seed_gives_the_same_trace_in_two_processes() {
-    let (first, second) = (simulator(&["trace", "2"]), simulator(&["trace", "2"]));
+fn a_seed_gives_the_same_run_in_two_processes_and_at_two_log_levels() {
+    let [brief, verbose] = ["redoubt=info", "debug"].map(|level| simulator(&["trace", "2", "--log", level]));
     assert!(
-        first.contains("FAULT") && first.contains("serving epoch="),
-        "{first}"
+        brief.contains("FAULT") && brief.contains("serving epoch="),
+        "{brief}"
     );
-    assert!(first == second, "the traces differ");
+    assert!(verbose.contains("DEBUG"));
+    // The verbose trace has more spans before each message, so compare the ends of the lines. The last line is the report.
+    let mut verbose_lines = verbose.lines();
+    for line in brief.lines() {
+        let (time, end) = (
+            line.get(..10).unwrap_or_default(),
+            line.rsplit(' ').next().unwrap_or_default(),
+        );
+        assert!(
+            verbose_lines.any(|other| other.starts_with(time) && other.ends_with(end)),
+            "{line}"
+        );
+    }
 }
 
 #[test]
-fn the_first_seeds_pass() {
-    assert_seeds_pass("0", "5", &[]);
+fn a_node_restarts_from_a_checkpoint_of_an_adopted_journal() {
+    let paths = [
+        "a server is adopted",
+        "a node restarts from a checkpoint",
+        "a cache gets an invalidation",
+    ];
+    assert_reaches(&["0", "--focus", "adoption,register,kill@leader"], &paths);
+}
+
+#[test]
+fn a_kill_causes_no_longer_outage_than_the_manual_says() {
+    assert_reaches(&["0", "--focus", "one-fault,kill"], &["an outage is timed"]);
 }
 
 #[test]
 fn a_seed_with_operators_passes() {
-    assert_seeds_pass(
+    let output = simulator(&[
+        "search",
+        "--first",
         "0",
+        "--seeds",
         "1",
-        &["--focus", "edit-declaration,kill,power-cut,add-member"],
-    );
+        "--focus",
+        "edit-declaration,kill,power-cut,add-member",
+    ]);
+    assert!(output.contains("\n1 seeds (0 failed)"), "{output}");
 }
 
 #[test]
 fn slots_move_under_faults() {
-    for seed in ["3", "11"] {
-        let report = simulator(&["trace", seed, "--focus", "shards", "--quiet"]);
-        for path in [
-            "a fault is injected",
-            "a move ends",
-            "a client follows MOVED",
-            "a message reaches another shard",
-        ] {
-            assert!(report.contains(path), "{report}");
-        }
-    }
+    let paths = [
+        "a fault is injected",
+        "a move ends",
+        "a client follows MOVED",
+        "a message reaches another shard",
+    ];
+    assert_reaches(&["3", "--focus", "shards"], &paths);
 }
 
 #[test]
 fn standbys_answer_reads_and_leave_hidden_keys_to_the_master() {
-    let report = simulator(&["trace", "0", "--focus", "lag@standby-proxy", "--quiet"]);
-    for path in [
+    let paths = [
         "a standby answers a read from its own server",
         "a deadline is extended at the last moment",
         "a standby's clock hides a key",
         "a standby passes a read to the master",
-    ] {
-        assert!(report.contains(path), "{report}");
-    }
+    ];
+    assert_reaches(&["0", "--focus", "lag@standby-proxy"], &paths);
 }
 
 /// Two removed members go on running. The replays and the archiver must leave them, and read from the remaining members.
 #[test]
 fn readers_leave_former_members() {
-    assert_seeds_pass(
-        "0",
-        "2",
-        &["--focus", "archiver,remove-member@leader,remove-member@leader"],
+    let focus = "archiver,remove-member@leader,remove-member@leader";
+    assert_reaches(
+        &["0", "--focus", focus],
+        &["a member is removed", "an archive is compared"],
     );
 }
 
@@ -121,11 +139,12 @@ fn a_takeover_is_not_delayed_after_the_serving_cells_clock_was_set_back() {
 /// A session that ends after only these faults fails the seed.
 #[test]
 fn a_failed_snapshot_and_a_lack_of_memory_cause_no_handover() {
-    assert_seeds_pass(
+    simulator(&[
+        "trace",
         "0",
-        "1",
-        &["--focus", "failed-snapshot@server+,out-of-memory@server"],
-    );
+        "--focus",
+        "failed-snapshot@server+,out-of-memory@server",
+    ]);
 }
 
 /// A handover pauses the master's writes, and no other cell takes over. The master's wall clock is set back during the pause.

@@ -53,6 +53,9 @@ impl JournalCopy {
         let beginning = recovered.beginning.as_deref().map(decode).transpose()?;
         let began_as = original_cluster_id(beginning.as_ref(), storage).await;
         let checkpoint = began_as.and_then(|c| Checkpoint::newest(storage, committed, c));
+        if checkpoint.is_some() {
+            redoubt_env::simulation::reached("a node restarts from a checkpoint");
+        }
         let state = JournalState::from_checkpoint(checkpoint.or_else(|| beginning.clone()), every, env);
         let machine = StateMachine::new(env.clone(), storage.clone(), state, beginning);
         roll_by_age(storage, setup.config.retention).await;

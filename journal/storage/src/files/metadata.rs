@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, Once, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, RwLock};
 
 /// A key and its value.
 pub type KeyValue = (Vec<u8>, Vec<u8>);
@@ -54,6 +54,11 @@ pub trait Metadata: Send + Sync {
     fn needs_revival(&self) -> bool {
         true
     }
+}
+
+/// Returns the store that keeps its data at `dir`: sled, or a simulator's replacement.
+pub fn metadata_at(dir: &Path) -> Arc<dyn Metadata> {
+    redoubt_env::simulation::database_at(dir).unwrap_or_else(|| Arc::new(SledMetadata::new(dir)) as _)
 }
 
 /// Removes the keys from `from` to `to`, inclusive. A failure only wastes space, so it is just logged.

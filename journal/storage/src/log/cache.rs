@@ -2,7 +2,7 @@
 //!
 //! A record is readable from the moment it is submitted, because the cache never evicts a record that is not yet in its file.
 
-use crate::record::types::LogRecord;
+use crate::record::types::{LogId, LogRecord};
 use std::collections::VecDeque;
 
 /// The newest records of the log. They have no gaps, and they end with the log's last record.
@@ -54,6 +54,10 @@ impl Cache {
         self.records.shrink_to(2 * self.records.len());
         self.swept = self.written;
         !self.records.is_empty()
+    }
+
+    pub(crate) fn last_id(&self) -> Option<LogId> {
+        self.records.back().map(|(_, record)| record.id)
     }
 
     /// Returns the first cached index.

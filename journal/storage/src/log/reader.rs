@@ -150,7 +150,11 @@ impl Reader {
             (place, place_end) = (found, end.min(place_end));
         }
         let file = self.file(place.at.editlog)?;
-        let bytes_left = out.bytes_max.saturating_sub(out.bytes);
+        let bytes_left = match out.end <= place_end {
+            // All wanted records begin before the next place.
+            true => 0,
+            false => out.bytes_max.saturating_sub(out.bytes),
+        };
         let read_bytes = bytes_left.saturating_add(CHUNK_BYTES_MIN);
         chunk.take_if(|chunk| !Arc::ptr_eq(&chunk.file, &file));
         let chunk = chunk.get_or_insert_with(|| Chunk::new(file, 0));
@@ -306,7 +310,12 @@ impl Chunk {
         }
         let inside = offset >= self.from && (offset - self.from) as usize + len <= self.bytes.len();
         if !inside {
-            let mut buf = vec![0; len.max(self.read_bytes as usize)];
+            // The length only keeps the buffer small, so a failure to get it does not matter.
+            let rest = self
+                .file
+                .len()
+                .map_or(u64::MAX, |end| end.saturating_sub(offset.into()));
+            let mut buf = vec![0; len.max(self.read_bytes.min(rest) as usize)];
             let read = match self.file.read_at(&mut buf, offset.into()) {
                 // The buffer is larger than the request, so the unreadable sector may lie after the requested bytes. Try again with only
                 // those bytes.
@@ -317,9 +326,6 @@ impl Chunk {
                 read => read?,
             };
             buf.truncate(read);
-            // Each record that is sliced from the buffer keeps the whole allocation alive. After a short read at the end of a file, most of
-            // the allocation is unused, so free the unused part.
-            buf.shrink_to_fit();
             self.from = offset;
             self.bytes = buf.into();
         }

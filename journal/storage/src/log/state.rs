@@ -37,12 +37,44 @@ impl LogState {
         let (id, last) = (record.id, self.ids.last());
         assert!(self.ids.accepts(id), "record {id:?} does not follow {last:?}");
         self.ids.push(id);
-        self.cache.push(record)
+        let number = self.cache.push(record);
+        self.assert_invariants();
+        number
     }
 
     pub(crate) fn truncate(&mut self, first_removed: u64) {
         self.ids.truncate(first_removed);
         self.cache.truncate(first_removed);
+        self.assert_invariants();
+    }
+
+    /// Checks the log's positions in a debug build: trimmed < first ≤ last = the cache's last. Runs and places ascend.
+    fn assert_invariants(&self) {
+        let LogIds { runs, end, before } = &self.ids;
+        debug_assert!(
+            runs.is_sorted_by(|a, b| a.first_index < b.first_index && a.term <= b.term)
+                && runs.last().is_none_or(|run| run.first_index < *end),
+            "the log's ids do not ascend: {:?}",
+            self.ids
+        );
+        debug_assert!(
+            before.is_none_or(|before| before.index + 1 == self.ids.first_index().unwrap_or(*end)),
+            "the log does not begin after its last trimmed record: {:?}",
+            self.ids
+        );
+        debug_assert!(
+            self.cache
+                .last_id()
+                .is_none_or(|cached| Some(cached) == self.ids.last()),
+            "the cache ends with {:?}, but the log with {:?}",
+            self.cache.last_id(),
+            self.ids.last()
+        );
+        debug_assert!(
+            self.places.list.is_sorted_by_key(|place| place.first_index),
+            "the log's places do not ascend: {:?}",
+            self.places
+        );
     }
 
     /// Notes that the writer has written all records up to `number` to their files.
@@ -53,6 +85,12 @@ impl LogState {
         durable: Position,
         cache_bytes: u64,
     ) {
+        // Each later record states this position, and recovery trusts it.
+        assert!(
+            durable >= self.durable,
+            "the durable position goes back from {:?} to {durable:?}",
+            self.durable
+        );
         self.durable = durable;
         for change in changes {
             match change {
@@ -70,6 +108,7 @@ impl LogState {
             }
         }
         self.cache.written(number, cache_bytes);
+        self.assert_invariants();
     }
 
     /// Returns one pair for each file that has live records (records that are neither truncated nor trimmed), in log order. The pair is the
@@ -139,6 +178,7 @@ impl LogState {
                 self.cache.truncate(0);
             }
         }
+        self.assert_invariants();
     }
 
     /// Returns three values: the place where a read of `index` starts, the first log index that this place does not cover, and the

@@ -197,6 +197,7 @@ impl Writer {
         let end = u64::from(self.active.end.offset) + record_span(record.payload.len());
         let full = end + u64::from(RECORD_HEADER_BYTES) > self.options.segment_bytes.into();
         self.wants_early_roll |= self.roll_rule.as_mut().is_some_and(|rule| rule(record));
+        self.wants_early_roll |= redoubt_env::simulation::injects("an editlog ends early");
         if full && self.active.end.offset > EDITLOG_HEADER_BYTES {
             self.roll()?;
         }

@@ -10,7 +10,7 @@ use crate::reason::Reason;
 use crate::refusal::{NodeError, Refusal, RefusalScope};
 use bytes::Bytes;
 use redoubt_env::blocking::lock;
-use redoubt_env::planted;
+use redoubt_env::{planted, simulation};
 use redoubt_proto::v1::{self, append_response};
 use redoubt_types::limits::{APPEND_SILENCE_MAX, RPC_DEADLINE};
 use redoubt_types::{BootTime, Offset, WallTime};
@@ -236,7 +236,7 @@ impl AppendTask {
 
     /// Handles one response. If the response says that an entry is committed, queues it for the writer.
     fn handle_response(&mut self, response: v1::AppendResponse) -> Result<(), StreamEnd> {
-        if planted::held("answers_are_lost") {
+        if planted::held("answers_are_lost") || simulation::injects("the answer to an append is lost") {
             return Err(StreamEnd::fault("the node's answer to an append was lost"));
         }
         let id = response.request_id;

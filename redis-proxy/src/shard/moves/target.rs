@@ -262,7 +262,7 @@ impl Mover {
             Outcome::Undecided if !planted::on("s11_target_gives_up_alone") => return Ok(()),
             Outcome::Given(generation, frozen_at) => {
                 self.pause_at("pause_before_take").await;
-                let behind = Duration::from_millis(frozen_at.ms().saturating_sub(self.cell.env.wall().ms()));
+                let behind = frozen_at.since(self.cell.env.wall());
                 if !behind.is_zero() && !planted::on("s14_takes_at_once") {
                     self.cell.env.sleep(behind.min(WALL_WAIT_MAX)).await;
                 }

@@ -75,7 +75,6 @@ impl Takeover {
                     self.poisoned = Some((run_id, why.clone()));
                     self.release(held.grant.epoch, why, true)
                 }
-                None if planted::on("record_after_noone") => self.promote(feed.held, run_id),
                 None => self.record_session(feed.held, state),
             },
             Err(NotPromotable::Changed(why)) => self.start_over(why),

@@ -29,17 +29,10 @@ impl Takeover {
         state: Box<ServerState>,
         moment: Moment,
     ) -> Action {
-        if planted::on("record_after_noone") {
-            return self.capture(held, state, false);
-        }
         if state.is_master() {
             return self.ensure_lineage(held, state, moment);
         }
-        self.promote(held, state.server.run_id)
-    }
-
-    pub(super) fn promote(&mut self, held: HeldEpoch, run_id: RunId) -> Action {
-        let promotion = held.promotion(run_id);
+        let promotion = held.promotion(state.server.run_id);
         self.phase = Phase::Promoting(held, promotion);
         Action::Promote(promotion)
     }
@@ -51,7 +44,6 @@ impl Takeover {
         state: Box<ServerState>,
     ) -> Action {
         match state.was_promoted(&promotion) {
-            Ok(()) if planted::on("record_after_noone") => self.record_session(held, state),
             Ok(()) => self.capture(held, state, false),
             Err(why) => self.start_over(why),
         }

@@ -22,7 +22,7 @@ impl Engine {
     pub(super) fn describe_client(&self, id: ClientId) -> String {
         let (client, now_s) = (&self.clients[&id], self.now.wall_s());
         format!(
-            "id={} addr={} laddr={} name={} age={} idle={} flags={} db={} sub={} psub=0 multi={} omem={} cmd={} user={} resp=2\n",
+            "id={} addr={} laddr={} name={} age={} idle={} flags={} db={} sub={} psub=0 multi={} omem={} cmd={} user={} resp={}\n",
             id.0,
             client.address,
             client.local_address,
@@ -39,6 +39,7 @@ impl Engine {
             client.output.len(),
             client.last_command,
             text(client.user.as_deref().unwrap_or(b"default")),
+            2 + u8::from(client.is_resp3),
         )
     }
 
@@ -76,7 +77,7 @@ impl Engine {
             .select_clients(&args[2..])?
             .into_iter()
             .map(|id| self.describe_client(id));
-        Ok(Reply::text(lines.collect::<String>()))
+        Ok(Reply::Verbatim(lines.collect()))
     }
 
     pub(super) fn kill_clients(&mut self, caller: ClientId, args: &[Bytes]) -> Outcome {
@@ -89,7 +90,8 @@ impl Engine {
     pub(super) fn config_get(&mut self, _: ClientId, args: &[Bytes]) -> Outcome {
         let setting =
             |name: &Bytes| Some([name.clone(), self.config.get(&lowercase(name))?.to_owned().into()]);
-        Ok(Reply::bulks(args[2..].iter().filter_map(setting).flatten()))
+        let words = args[2..].iter().filter_map(setting).flatten();
+        Ok(Reply::Map(words.map(Reply::Bulk).collect()))
     }
 
     pub(super) fn config_set(&mut self, _: ClientId, args: &[Bytes]) -> Outcome {
@@ -114,6 +116,7 @@ impl Engine {
         let (rdb, client) = (self.rdb(), Some(id));
         self.actions.push(Action::Save { rdb, client });
         self.begin_wait(id, Wait::Save);
+        self.saves_until = self.after(self.config.save_time);
         Ok(Reply::Nothing)
     }
 

@@ -20,7 +20,7 @@ pub(crate) enum Flow {
     /// Read and write.
     #[default]
     Open,
-    /// Neither read nor write, because a script runs.
+    /// Neither read nor write, because a script or a `SAVE` runs, or the RDB of this link is being loaded.
     Stalled,
     /// Write the remaining output, then close.
     Closing,
@@ -44,6 +44,9 @@ pub(super) struct Client {
     pub(super) user: Option<Bytes>,
     pub(super) name: Option<Bytes>,
     pub(super) db: u32,
+    pub(super) is_resp3: bool,
+    /// The keys that the client may have cached, or `None` without `CLIENT TRACKING`.
+    pub(super) tracked: Option<BTreeSet<Bytes>>,
     pub(super) channels: BTreeSet<Bytes>,
     pub(super) transaction: Option<Transaction>,
     pub(super) watch: Watch,
@@ -97,7 +100,8 @@ impl Engine {
     pub(crate) fn flow(&self, id: ClientId) -> Flow {
         let client = &self.clients[&id];
         match client.flow {
-            _ if self.is_stopped || self.script_stalls(id) => Flow::Stalled,
+            _ if self.is_stopped || self.script_stalls(id) || self.saves_until.is_some() => Flow::Stalled,
+            _ if self.is_loading() && self.master_link() == Some(id) => Flow::Stalled,
             Flow::Closing if client.output.is_empty() => Flow::Closed,
             flow => flow,
         }
@@ -151,7 +155,7 @@ impl Engine {
                 }
             }
         } else if !self.replicas.contains_key(&id) {
-            reply.encode(self.output_to(id));
+            reply.encode(self.clients[&id].is_resp3, self.output_to(id));
         } else if !matches!(reply, Reply::Nothing) {
             // A reply would corrupt the replica's stream.
             self.close(id);

@@ -43,6 +43,7 @@ impl Engine {
 
     pub(super) fn serve_resumed(&mut self) {
         while self.script.is_none()
+            && self.saves_until.is_none()
             && let Some(id) = self.resumed.pop_front()
         {
             self.serve(id);
@@ -131,11 +132,24 @@ impl Engine {
         {
             return Some(error.to_owned());
         }
-        if !client.channels.is_empty() && !FOR_SUBSCRIBERS.contains(&command.name) {
+        if !client.channels.is_empty() && !client.is_resp3 && !FOR_SUBSCRIBERS.contains(&command.name) {
             return Some(format!(
                 "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
                 command.name
             ));
+        }
+        let queued = client
+            .transaction
+            .iter()
+            .filter(|_| command.name == "exec")
+            .flat_map(|open| &open.queued);
+        if self.is_loading()
+            && !queued
+                .map(|(queued, _)| *queued)
+                .chain([command])
+                .all(Command::runs_while_loading)
+        {
+            return Some("LOADING Redis is loading the dataset in memory".to_owned());
         }
         (self.script.is_some() && flags & flag::ALLOW_BUSY == 0).then(|| BUSY.to_owned())
     }
@@ -155,6 +169,14 @@ impl Engine {
             Handler::Data(run) => run(&mut self.keyspace(id), args),
             Handler::Server(run) => run(self, id, args),
         };
+        if let Some(tracked) = self
+            .client(id)
+            .tracked
+            .as_mut()
+            .filter(|_| command.flags & flag::READONLY != 0)
+        {
+            tracked.extend(command.keys(args).iter().cloned());
+        }
         self.reply(id, outcome.unwrap_or_else(Reply::Error));
     }
 
@@ -163,6 +185,7 @@ impl Engine {
         let changes = std::mem::take(&mut self.changes);
         self.propagate(&changes.effects);
         self.notify_watchers(&changes.touched);
+        self.invalidate(&changes);
         for (db, key) in &changes.touched {
             self.serve_blocked(*db, key);
         }

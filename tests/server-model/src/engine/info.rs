@@ -43,7 +43,7 @@ impl Engine {
                 write_section(self, &mut page);
             }
         }
-        Ok(Reply::text(page.0))
+        Ok(Reply::Verbatim(page.0))
     }
 
     pub(super) fn role(&mut self, _: ClientId, _: &[Bytes]) -> Outcome {
@@ -90,7 +90,7 @@ fn clients(engine: &Engine, page: &mut Page) {
 fn persistence(engine: &Engine, page: &mut Page) {
     let has = |fault| engine.faults.contains(&fault);
     let status = |fault| if has(fault) { "err" } else { "ok" };
-    page.field("loading", 0);
+    page.field("loading", u8::from(engine.is_loading()));
     page.field("rdb_last_bgsave_status", status(Fault::FailedSnapshot));
     page.field("aof_enabled", u8::from(has(Fault::FailedAof)));
     page.field("aof_last_write_status", status(Fault::FailedAof));
@@ -103,9 +103,7 @@ fn errorstats(engine: &Engine, page: &mut Page) {
 }
 
 fn stats(engine: &Engine, page: &mut Page) {
-    if !engine.config.is_brief {
-        page.field("total_net_repl_input_bytes", engine.stats.replication_input_bytes);
-    }
+    page.field("total_net_repl_input_bytes", engine.stats.replication_input_bytes);
     page.field("sync_full", engine.stats.sync_full);
     page.field("sync_partial_ok", engine.stats.sync_partial_ok);
     page.field("sync_partial_err", engine.stats.sync_partial_err);

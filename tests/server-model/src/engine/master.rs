@@ -5,7 +5,7 @@ use crate::wire::{Args, OK, Outcome, Reply, SYNTAX, encode_args, integer, is, lo
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use redoubt_env::net::host_of;
 use redoubt_resp::stream::encode_command;
-use redoubt_types::ReplId;
+use redoubt_types::{BootTime, ReplId};
 
 /// The options that a client has set with `REPLCONF`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,6 +31,12 @@ pub(super) struct Replica {
 enum Phase {
     /// The replica waits until `repl-diskless-sync-delay` has passed.
     AwaitsRdb,
+    /// A child writes `rdb` until this time. The master holds the stream back meanwhile.
+    AwaitsChild {
+        until: BootTime,
+        rdb: Vec<u8>,
+        held: BytesMut,
+    },
     /// The master has sent an RDB with an end mark, and holds the stream back until the replica's first ACK.
     AwaitsAck(BytesMut),
     Streams,
@@ -71,7 +77,7 @@ impl Engine {
         let (limit, mut overrun) = (self.config.replica_output_bytes_max(), Vec::new());
         for (id, replica) in &mut self.replicas {
             let output = match (&mut replica.phase, self.clients.get_mut(id)) {
-                (Phase::AwaitsAck(held), _) => held,
+                (Phase::AwaitsAck(held) | Phase::AwaitsChild { held, .. }, _) => held,
                 (Phase::Streams, Some(client)) => &mut client.output,
                 _ => continue,
             };
@@ -171,7 +177,7 @@ impl Engine {
             self.history.keep_backlog();
         }
         if !self.is_diskless(id) || self.config.number("repl-diskless-sync-delay") == 0 {
-            self.send_rdb(id);
+            self.fork(id);
         }
         Ok(Reply::Nothing)
     }
@@ -180,33 +186,67 @@ impl Engine {
         self.clients[&id].announced.eof && self.config.is_on("repl-diskless-sync")
     }
 
-    fn send_rdb(&mut self, id: ClientId) {
-        let (rdb, rdb_only) = (self.rdb(), self.clients[&id].announced.rdb_only);
-        let mark = self.is_diskless(id).then(|| self.new_id());
+    /// Takes the RDB for a replica, and announces its position.
+    fn fork(&mut self, id: ClientId) {
+        let (rdb, until) = (self.rdb(), self.now.boot.plus(self.config.save_time));
         let Some(replica) = self.replicas.get_mut(&id) else {
             return;
         };
-        replica.acked_s = self.now.wall_s();
-        replica.phase = match mark {
-            _ if rdb_only => Phase::Leaves,
-            Some(_) => Phase::AwaitsAck(BytesMut::new()),
-            None => Phase::Streams,
-        };
-        let mut head = match replica.uses_psync {
-            true => format!("+FULLRESYNC {} {}\r\n", self.history.replid, self.history.offset),
-            false => String::new(),
-        };
-        head += &mark.map_or_else(
+        let held = BytesMut::new();
+        (replica.phase, replica.acked_s) = (Phase::AwaitsChild { until, rdb, held }, self.now.wall_s());
+        if replica.uses_psync {
+            let line = format!("+FULLRESYNC {} {}\r\n", self.history.replid, self.history.offset);
+            self.output_to(id).put_slice(line.as_bytes());
+        }
+        self.history.selected_db = None;
+        self.end_children();
+    }
+
+    /// Sends the RDBs whose children have ended.
+    pub(super) fn end_children(&mut self) {
+        for id in self.replicas.keys().copied().collect::<Vec<_>>() {
+            let Some(Phase::AwaitsChild { until, rdb, held }) =
+                self.replicas.get_mut(&id).map(|it| &mut it.phase)
+            else {
+                continue;
+            };
+            if *until <= self.now.boot {
+                let (rdb, held) = (std::mem::take(rdb), held.split());
+                self.send_rdb(id, &rdb, held);
+            }
+        }
+    }
+
+    fn send_rdb(&mut self, id: ClientId, rdb: &[u8], held: BytesMut) {
+        let mark = self.is_diskless(id).then(|| self.new_id());
+        let head = mark.map_or_else(
             || format!("${}\r\n", rdb.len()),
             |mark| format!("$EOF:{mark}\r\n"),
         );
         let end = mark.as_ref().map_or("", |mark| mark.as_str());
         self.output_to(id)
-            .put(head.as_bytes().chain(&rdb[..]).chain(end.as_bytes()));
-        self.history.selected_db = None;
-        if rdb_only {
+            .put(head.as_bytes().chain(rdb).chain(end.as_bytes()));
+        let phase = if self.clients[&id].announced.rdb_only {
             self.close_after_reply(id);
-        }
+            Phase::Leaves
+        } else if mark.is_some() {
+            Phase::AwaitsAck(held)
+        } else {
+            self.output_to(id).put_slice(&held);
+            Phase::Streams
+        };
+        self.replicas
+            .entry(id)
+            .and_modify(|replica| replica.phase = phase);
+    }
+
+    /// Returns the highest offset that a replica has acknowledged.
+    pub(crate) fn acknowledged(&self) -> u64 {
+        self.replicas
+            .values()
+            .map(|replica| replica.acked as u64)
+            .max()
+            .unwrap_or(0)
     }
 
     /// Counts the replicas for `min-replicas-to-write`. Returns `None` if that check is off.
@@ -237,7 +277,7 @@ impl Engine {
             if matches!(replica.phase, Phase::AwaitsRdb) {
                 self.output_to(id).put_u8(b'\n');
                 if silent_s >= self.config.number("repl-diskless-sync-delay") {
-                    self.send_rdb(id);
+                    self.fork(id);
                 }
             } else if replica.uses_psync && silent_s > self.config.number("repl-timeout") {
                 self.close(id);

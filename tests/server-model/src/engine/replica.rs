@@ -162,7 +162,7 @@ impl Engine {
     /// Continues the handshake, or records `bytes` as unapplied. The caller has already added `bytes` to the link's input.
     pub(super) fn receive_from_master(&mut self, link: ClientId, bytes: &[u8]) {
         if self.master_client().is_none() {
-            self.continue_handshake(link);
+            self.continue_handshake(link, false);
         } else if let Some(upstream) = &mut self.upstream {
             upstream.unapplied.extend_from_slice(bytes);
             self.stats.replication_input_bytes += bytes.len() as u64;

@@ -10,7 +10,7 @@ impl Engine {
         let message = args.get(1).cloned();
         if args.len() > 2 {
             Err(wrong_arity("ping"))
-        } else if self.clients[&id].channels.is_empty() {
+        } else if self.clients[&id].channels.is_empty() || self.clients[&id].is_resp3 {
             Ok(message.map_or(Reply::Status("PONG"), Reply::Bulk))
         } else {
             Ok(Reply::bulks(["pong".into(), message.unwrap_or_default()]))
@@ -57,7 +57,10 @@ impl Engine {
     }
 
     pub(super) fn hello(&mut self, id: ClientId, args: &[Bytes]) -> Outcome {
-        if args.get(1).is_some_and(|version| version != "2") {
+        if args
+            .get(1)
+            .is_some_and(|version| version != "2" && version != "3")
+        {
             return Err("NOPROTO unsupported protocol version".to_owned());
         }
         let mut options = args.get(2..).unwrap_or_default();
@@ -73,10 +76,13 @@ impl Engine {
         if !self.clients[&id].is_authenticated {
             return Err("NOAUTH HELLO must be called with the client already authenticated".to_owned());
         }
+        if let Some(version) = args.get(1) {
+            self.client(id).is_resp3 = version == "3";
+        }
         let fields = [
             ("server", Reply::text("redis")),
             ("version", Reply::text(REDIS_VERSION)),
-            ("proto", Reply::Int(2)),
+            ("proto", Reply::Int(2 + i64::from(self.clients[&id].is_resp3))),
             ("id", Reply::Int(id.0)),
             ("mode", Reply::text(self.mode())),
             (
@@ -88,7 +94,7 @@ impl Engine {
         let fields = fields
             .into_iter()
             .flat_map(|(name, value)| [Reply::text(name), value]);
-        Ok(Reply::Array(fields.collect()))
+        Ok(Reply::Map(fields.collect()))
     }
 
     pub(super) fn set_name(&mut self, id: ClientId, name: &Bytes) -> Outcome {
@@ -106,6 +112,7 @@ impl Engine {
         (client.db, client.name, client.is_authenticated) = (0, None, needs_no_password);
         client.channels.clear();
         (client.user, client.is_read_only) = (None, false);
+        (client.tracked, client.is_resp3) = (None, false);
         Ok(Reply::Status("RESET"))
     }
 
@@ -131,7 +138,11 @@ impl Engine {
         for subscriber in &subscribers {
             self.reply(
                 *subscriber,
-                Reply::bulks(["message".into(), channel.clone(), message.clone()]),
+                Reply::Push(
+                    ["message".into(), channel.clone(), message.clone()]
+                        .map(Reply::Bulk)
+                        .into(),
+                ),
             );
         }
         subscribers.len()
@@ -164,7 +175,7 @@ impl Engine {
         let count = Reply::count(self.clients[&id].channels.len());
         self.reply(
             id,
-            Reply::Array(vec![Reply::text(verb), Reply::bulk_or_null(channel), count]),
+            Reply::Push(vec![Reply::text(verb), Reply::bulk_or_null(channel), count]),
         );
     }
 }

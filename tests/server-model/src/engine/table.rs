@@ -52,6 +52,11 @@ pub(crate) struct Command {
 }
 
 impl Command {
+    pub(super) fn runs_while_loading(&self) -> bool {
+        let name = container_of(self).unwrap_or(self.name);
+        RUN_WHILE_LOADING.split(' ').any(|listed| listed == name)
+    }
+
     /// Returns the keys among the command's `args`.
     pub(super) fn keys<'a>(&self, args: &'a [Bytes]) -> &'a [Bytes] {
         let range = match self.last_key {
@@ -146,13 +151,14 @@ static COMMANDS: &[Command] = &[
     server("reset", 1, NOSCRIPT | NO_AUTH | ALLOW_BUSY, 0, Engine::reset),
     server("quit", -1, NOSCRIPT | NO_AUTH | ALLOW_BUSY, 0, Engine::quit),
     server("client|id", 2, NOSCRIPT, 0, |_, id, _| Ok(Reply::Int(id.0))),
-    server("client|info", 2, NOSCRIPT, 0, |engine, id, _| Ok(Reply::text(engine.describe_client(id)))),
+    server("client|info", 2, NOSCRIPT, 0, |engine, id, _| Ok(Reply::Verbatim(engine.describe_client(id)))),
     server("client|list", -2, ADMIN | NOSCRIPT, 0, Engine::list_clients),
     server("client|kill", -3, ADMIN | NOSCRIPT, 0, Engine::kill_clients),
     server("client|setname", 3, NOSCRIPT, 0, |engine, id, args| engine.set_name(id, &args[2])),
     server("client|getname", 2, NOSCRIPT, 0, |engine, id, _| Ok(Reply::bulk_or_null(engine.client(id).name.clone()))),
     server("client|pause", -3, ADMIN | NOSCRIPT, 0, Engine::pause),
     server("client|unpause", 2, ADMIN | NOSCRIPT, 0, Engine::unpause),
+    server("client|tracking", -3, NOSCRIPT, 0, Engine::track),
     server("client|no-evict", 3, ADMIN | NOSCRIPT, 0, |_, _, _| Ok(crate::wire::OK)),
     server("config|get", -3, ADMIN | NOSCRIPT, 0, Engine::config_get),
     server("config|set", -4, ADMIN | NOSCRIPT, 0, Engine::config_set),
@@ -161,7 +167,7 @@ static COMMANDS: &[Command] = &[
     server("acl|getuser", 3, ADMIN | NOSCRIPT, 0, Engine::get_user),
     server("acl|setuser", -3, ADMIN | NOSCRIPT, 0, Engine::set_user),
     server("acl|deluser", -3, ADMIN | NOSCRIPT, 0, Engine::delete_users),
-    server("command", -1, 0, 0, |engine, _, args| describe_all(args, engine.config.is_brief)),
+    server("command", -1, 0, 0, |_, _, args| describe_all(args)),
     server("debug", -2, ADMIN | NOSCRIPT, 0, Engine::debug),
     server("save", 1, ADMIN | NOSCRIPT | NO_MULTI, 0, Engine::save),
     server("shutdown", -1, ADMIN | NOSCRIPT | NO_MULTI | ALLOW_BUSY, 0, Engine::shutdown),
@@ -184,20 +190,9 @@ static COMMANDS: &[Command] = &[
     server("sync", 1, ADMIN | NOSCRIPT | NO_MULTI, 0, Engine::sync),
 ];
 
-/// A brief server does not list these commands.
-const OMITTED_IF_BRIEF: [&str; 11] = [
-    "asking",
-    "cluster",
-    "dump",
-    "function|restore",
-    "memory",
-    "mget",
-    "readonly",
-    "readwrite",
-    "restore",
-    "slow.rpush",
-    "unlink",
-];
+/// The commands that run while the server loads. A container stands for its subcommands.
+const RUN_WHILE_LOADING: &str = "acl auth client command config debug discard echo exec hello info multi publish quit readonly \
+    readwrite replconf reset role select shutdown subscribe unsubscribe unwatch watch";
 
 /// Finds the command, and checks the number of its arguments.
 pub(crate) fn find(args: &[Bytes]) -> Result<&'static Command, String> {
@@ -250,7 +245,7 @@ fn container_of(command: &Command) -> Option<&'static str> {
 }
 
 /// Returns the reply to `COMMAND`.
-fn describe_all(args: &[Bytes], is_brief: bool) -> Outcome {
+fn describe_all(args: &[Bytes]) -> Outcome {
     if args.len() > 1 {
         return Err("ERR the model has no subcommands of COMMAND".to_owned());
     }
@@ -260,24 +255,14 @@ fn describe_all(args: &[Bytes], is_brief: bool) -> Outcome {
             command.arity,
             command.flags,
             command.last_key,
-            Vec::from_iter((command.flags & MOVABLE_KEYS != 0 && !is_brief).then(script_keys)),
+            Vec::from_iter((command.flags & MOVABLE_KEYS != 0).then(script_keys)),
             Vec::new(),
         )
     };
-    let is_listed =
-        |command: &&Command| !is_brief || !OMITTED_IF_BRIEF.iter().any(|name| command.name.starts_with(name));
-    let listed = Vec::from_iter(COMMANDS.iter().filter(is_listed));
-    let families = listed.chunk_by(|a, b| container_of(a).is_some() && container_of(a) == container_of(b));
-    let described = families.map(|family| match container_of(family[0]) {
-        Some(name) => describe(
-            name,
-            -2,
-            0,
-            0,
-            Vec::new(),
-            family.iter().copied().map(plain).collect(),
-        ),
-        None => plain(family[0]),
+    let families = COMMANDS.chunk_by(|a, b| container_of(a).is_some() && container_of(a) == container_of(b));
+    let described = families.map(|family| match container_of(&family[0]) {
+        Some(name) => describe(name, -2, 0, 0, Vec::new(), family.iter().map(plain).collect()),
+        None => plain(&family[0]),
     });
     Ok(Reply::Array(described.collect()))
 }

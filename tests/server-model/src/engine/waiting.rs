@@ -124,6 +124,7 @@ impl Engine {
             let changes = std::mem::take(&mut self.changes);
             self.propagate(&changes.effects);
             self.notify_watchers(&changes.touched);
+            self.invalidate(&changes);
         }
     }
 

@@ -204,3 +204,24 @@ fn a_stream_must_end_between_transactions() {
         "key l of database 3 is a list of 1 here, and missing there"
     );
 }
+
+#[test]
+fn resp3_and_invalidations_agree() {
+    compare(|kind| {
+        let server = Subject::start(kind, "");
+        let [mut cache, mut writer] = [(); 2].map(|()| server.connect());
+        let mut log = vec![
+            cache.call("HELLO 3")[..4].to_owned(),
+            cache.call("INFO replication")[..1].to_owned(),
+        ];
+        log.extend(
+            cache.run("CLIENT TRACKING ON; GET a; BLPOP z 0.01; CONFIG GET databases; SUBSCRIBE c; PING"),
+        );
+        log.extend(writer.run("SET b 1; SET a 1; SET a 2; PUBLISH c m"));
+        log.extend([cache.reply(), cache.reply(), cache.call("GET a")]);
+        log.extend(writer.run("FLUSHDB; SET a 3"));
+        log.push(cache.reply());
+        log.extend(cache.run("GET b; RESET; GET b"));
+        log
+    });
+}

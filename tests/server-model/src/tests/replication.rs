@@ -292,3 +292,28 @@ fn pings_timeouts_and_requests_for_only_the_rdb_agree() {
         log
     });
 }
+
+#[test]
+fn a_loading_replica_refuses_the_same_commands() {
+    const COMMANDS: &str = "PING; ECHO a; GET a; SELECT 1; WATCH a; MULTI; EXEC; ROLE; CONFIG GET dir; CLIENT ID; ACL USERS; MODULE LIST; \
+        FUNCTION DUMP; EVAL_RO a 0; PUBLISH c m; PSYNC ? -1; REPLICAOF NO ONE; SAVE; RESET";
+    compare(|kind| {
+        let master = Subject::start(Kind::Real, "--rdbcompression no");
+        let sets = (0..100).map(|key| format!("SET {key} {}", "v".repeat(1100)));
+        master.connect().run(&Vec::from_iter(sets).join(";"));
+        let replica = Subject::start(
+            kind,
+            "--key-load-delay 15000 --loading-process-events-interval-bytes 1024",
+        );
+        follow(&replica, master.port);
+        wait_until(|| replica.info("loading") == "1");
+        let (mut log, mut client) = (Log::default(), replica.connect());
+        let is_refused = |line: &str| format!("{line}: {}", client.call(line).starts_with("-LOADING"));
+        log.lines.extend(COMMANDS.split(';').map(is_refused));
+        log.lines.extend(
+            ["loading", "master_link_status", "master_sync_in_progress"].map(|field| replica.info(field)),
+        );
+        log.synced("loaded", &master, &replica);
+        log.lines
+    });
+}

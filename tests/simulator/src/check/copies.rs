@@ -4,6 +4,9 @@ use super::history::List;
 use super::record::read_base;
 use super::{SETTLE_BOUND, eventually, in_time};
 use crate::cluster::admin::DEADLINE;
+use crate::cluster::adoption::ADOPTED_LIST;
+use crate::cluster::clients::QUEUE;
+use crate::cluster::sentinel::master_named_by;
 use crate::cluster::{Cell, Cluster, Journal, Node};
 use crate::machine;
 use crate::simulation::fail;
@@ -36,6 +39,9 @@ pub(super) async fn check(cluster: &Cluster, journal: &Journal) {
     for cell in journal.cells.get() {
         eventually(env, SETTLE_BOUND, || async { check_server(journal, cell, tail) }).await;
         eventually(env, SETTLE_BOUND, || check_replid(client, cell)).await;
+        if cluster.setup.extras.has_sentinel {
+            eventually(env, SETTLE_BOUND, || check_sentinel(env, journal, cell)).await;
+        }
     }
     for node in journal.members.get() {
         eventually(env, SETTLE_BOUND, || check_node(cluster, journal, node, tail)).await;
@@ -72,6 +78,18 @@ fn check_history(journal: &Journal, tail: u64) {
         .dataset_at(tail.max(record.start))
         .unwrap_or_else(|why| fail(&format!("the journal ends inside a transaction: {why}")));
     let contents = |dataset: &Dataset, list: List| dataset.list(list.0, list.key().as_bytes());
+    let queued = [0, 1].map(|db| last.list(db, QUEUE.as_bytes())).concat();
+    journal
+        .history
+        .lock()
+        .check_queue(&queued)
+        .unwrap_or_else(|message| fail(&message));
+    let (adopted, kept) = (journal.adopted.get(), last.list(0, ADOPTED_LIST.as_bytes()).len());
+    if kept < adopted {
+        fail(&format!(
+            "an adopted write is lost: the journal has {kept} of {adopted}"
+        ));
+    }
     // After a trim, the record may begin later than the recovery. The check then can't distinguish inherited tokens from foreign tokens,
     // and counts all tokens as inherited.
     let inherited = record
@@ -90,7 +108,7 @@ fn check_history(journal: &Journal, tail: u64) {
 }
 
 /// Compares a dataset with the journal at `offset`.
-fn compare(journal: &Journal, name: &str, offset: u64, dataset: &Dataset) -> Result<(), String> {
+pub(crate) fn compare(journal: &Journal, name: &str, offset: u64, dataset: &Dataset) -> Result<(), String> {
     let expected = journal.record.lock().dataset_at(offset);
     let expected =
         expected.map_err(|why| format!("a copy differs from the journal: {name} is at {offset}: {why}"))?;
@@ -121,6 +139,19 @@ async fn check_replid(client: &Client, cell: &Cell) -> Result<(), String> {
     match last == cell.model.get().map(|server| server.replid()) {
         true => Ok(()),
         false => Err(format!("a server keeps an old replid: {}", cell.name)),
+    }
+}
+
+async fn check_sentinel(env: &Env, journal: &Journal, cell: &Cell) -> Result<(), String> {
+    let named = master_named_by(env, journal, cell)
+        .await
+        .map(|master| master.name.clone());
+    match named == super::facts::newest_grant(journal.id).map(|(_, serving)| serving) {
+        true => Ok(()),
+        false => Err(format!(
+            "a Sentinel port names another master: {} names {named:?}",
+            cell.name
+        )),
     }
 }
 

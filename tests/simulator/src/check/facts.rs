@@ -9,7 +9,7 @@ use crate::machine::clock;
 use crate::machine::process::{self, Pid};
 use crate::simulation::fail;
 use redoubt_env::simulation::Fact;
-use redoubt_types::{BaseName, ClusterId, NodeId};
+use redoubt_types::{BaseName, ClusterId, NodeId, Offset};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,6 +31,8 @@ struct Facts {
     /// The journals that each process has opened.
     opened: BTreeMap<Pid, Vec<ClusterId>>,
     bases: BTreeSet<BaseName>,
+    /// For each journal, the tail and the digest after each entry, as the first node has applied it.
+    applied: BTreeMap<ClusterId, BTreeMap<u64, (Offset, [u64; 6])>>,
 }
 
 thread_local! {
@@ -42,11 +44,22 @@ thread_local! {
 pub(crate) fn watch(cluster: &'static Cluster) {
     CLUSTER.set(Some(cluster));
     crate::machine::observe_facts(|fact| {
-        let cluster = CLUSTER.get().expect("it was set above");
-        if let Err(message) = FACTS.with_borrow_mut(|facts| facts.check(cluster, fact)) {
+        if let Err(message) = FACTS.with_borrow_mut(|facts| facts.check(self::cluster(), fact)) {
             fail(&format!("{message}, on {}", process::current_name()));
         }
     });
+}
+
+pub(crate) fn cluster() -> &'static Cluster {
+    CLUSTER
+        .get()
+        .expect("the cluster is watched before its first program starts")
+}
+
+/// Returns the highest tail that a node has applied.
+pub(super) fn committed_tail(journal: ClusterId) -> u64 {
+    let last = |facts: &Facts| Some(facts.applied.get(&journal)?.last_key_value()?.1.0.get());
+    FACTS.with_borrow(last).unwrap_or(0)
 }
 
 /// Returns the time of the newest grant of `journal`, and the cell that received the grant.
@@ -72,17 +85,24 @@ pub(crate) fn check_read(journal: ClusterId, connected: Duration, began: Duratio
 }
 
 impl Facts {
+    /// Returns the journal's id at the running node. After a recovery, the log still names the cluster in which it began.
+    fn own_id(&self, journal: ClusterId) -> ClusterId {
+        let opened = self
+            .opened
+            .get(&process::current())
+            .map_or(&[][..], |opened| opened);
+        opened
+            .first()
+            .copied()
+            .filter(|_| !opened.contains(&journal))
+            .unwrap_or(journal)
+    }
+
     fn check(&mut self, cluster: &Cluster, fact: Fact) -> Result<(), String> {
         let disk = process::current_disk();
         match fact {
             Fact::Granted { journal, epoch, cell } => {
-                // After a recovery, the log still names the cluster in which it began.
-                let opened = &self.opened[&process::current()];
-                let journal = if opened.contains(&journal) {
-                    journal
-                } else {
-                    opened[0]
-                };
+                let journal = self.own_id(journal);
                 let mut cells = cluster.journals.get().into_iter().flat_map(|it| it.cells.get());
                 if cells.any(|it| it.is_read_replica && it.name == cell) {
                     return Err(format!("a read replica takes over: {cell} gets epoch {epoch}"));
@@ -100,6 +120,26 @@ impl Facts {
                 // Wake the clients, so that they send reads to the former writer at once.
                 cluster.burst_end.send_modify(|_| {});
                 process::run_all_soon();
+            }
+            Fact::Applied {
+                journal,
+                index,
+                tail,
+                digest,
+            } => {
+                let journal = self.own_id(journal);
+                let first = *self
+                    .applied
+                    .entry(journal)
+                    .or_default()
+                    .entry(index)
+                    .or_insert((tail, digest));
+                if first != (tail, digest) {
+                    return Err(format!(
+                        "the nodes' states differ: entry {index} gives {first:?}, and now {:?}",
+                        (tail, digest)
+                    ));
+                }
             }
             Fact::Voted { copy, term } => self.synced.entry(copy).or_default().term = term,
             Fact::Synced { copy, log_end } => {

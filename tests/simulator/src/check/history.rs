@@ -8,7 +8,7 @@
 mod tests;
 
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -82,7 +82,9 @@ struct Read {
 pub(crate) struct History {
     writes: BTreeMap<Token, Write>,
     reads: Vec<Read>,
+    /// The messages that one subscriber has received, in their order.
     messages: Vec<Token>,
+    jobs: BTreeSet<Token>,
     /// The time from which no write may be acknowledged, because the journal was deleted.
     pub(crate) ended: Option<Duration>,
 }
@@ -144,6 +146,28 @@ impl History {
 
     pub(crate) fn note_message(&mut self, message: &[u8]) {
         self.messages.push(Token::parse(message));
+    }
+
+    /// Records a job that a client has taken from the queue.
+    pub(crate) fn note_job(&mut self, job: Token) -> Result<(), String> {
+        match self.jobs.insert(job) {
+            true => Ok(()),
+            false => Err(format!("a job is delivered twice: {job}")),
+        }
+    }
+
+    /// Checks that none of the `queued` jobs was delivered.
+    pub(crate) fn check_queue(&self, queued: &[Bytes]) -> Result<(), String> {
+        match queued
+            .iter()
+            .map(|job| Token::parse(job))
+            .find(|job| self.jobs.contains(job))
+        {
+            Some(job) => Err(format!(
+                "an acknowledged write is lost: the delivered job {job} is in the queue again"
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Returns the number of requests that got a reply.
@@ -240,6 +264,15 @@ impl History {
         let is_lost = |token: &&Token| List::all().all(|list| !versions.contains_key(&(list, **token)));
         if let Some(token) = self.messages.iter().find(is_lost) {
             return Err(format!("a client saw a lost write: a subscriber got {token}"));
+        }
+        for list in List::all() {
+            let published = self
+                .messages
+                .iter()
+                .filter_map(|token| versions.get(&(list, *token)));
+            if !published.is_sorted_by(|earlier, later| earlier < later) {
+                return Err(format!("messages are out of order: those of {list:?}"));
+            }
         }
         accesses.values().try_for_each(|accesses| check_order(accesses))
     }

@@ -5,8 +5,11 @@ use crate::cluster::{Journal, addresses};
 use crate::simulation::fail;
 use redoubt_client::{Client, ClientError, TailError, TailEvent};
 use redoubt_env::Env;
+use redoubt_resp::stream::StreamScanner;
 use redoubt_server_model::Dataset;
+use redoubt_types::Db;
 use redoubt_types::{Base, Offset};
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 /// A copy of a journal from the offset `start` on. `start` is 0, unless a trim has removed bytes that the reader had not read yet.
@@ -21,6 +24,11 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    /// Returns the offsets whose datasets the record can give.
+    pub(crate) fn range(&self) -> RangeInclusive<u64> {
+        self.start..=self.end()
+    }
+
     pub(super) fn end(&self) -> u64 {
         self.start + self.stream.len() as u64
     }
@@ -34,6 +42,18 @@ impl Record {
         let (mut dataset, mut db) = self.first.clone();
         dataset.apply_stream(&mut db, stream)?;
         Ok(dataset)
+    }
+
+    /// Whether a whole transaction lies in `range`, which must begin between two transactions. Returns `false` if the record lacks the range.
+    pub(crate) fn has_transaction_in(&self, range: Range<u64>) -> bool {
+        let place = |offset: u64| offset.checked_sub(self.start).map(|at| at as usize);
+        let bytes = place(range.start)
+            .zip(place(range.end))
+            .and_then(|(from, to)| self.stream.get(from..to));
+        let mut has_one = false;
+        let scanned =
+            StreamScanner::with_db(Db::default()).scan(bytes.unwrap_or_default(), |_| has_one = true);
+        has_one || scanned.is_err()
     }
 
     /// Whether `bytes`, which begin at `offset`, equal the record wherever the two overlap.

@@ -72,6 +72,9 @@ impl Cluster {
         }
         let default = self.add_journal((JournalName::default(), ids[0]), members, self.setup.cells[0]);
         self.journals.lock().push(default);
+        if self.setup.extras.is_adopted {
+            self.adopt(default).await;
+        }
         if self.setup.is_sharded {
             self.add_shards().await;
         } else if self.setup.cells.len() > 1 {

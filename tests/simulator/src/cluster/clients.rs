@@ -1,16 +1,18 @@
 //! Runs the clients, which record each request and its reply in their journal's history.
 //!
 //! A write pushes a new token to one or two lists, and its reply gives the token's positions. A read asks for the last token of a list.
+//! The clients also pass jobs through a queue, and send commands that the proxy answers itself.
 
 use super::programs::BUSY_AFTER_MILLIS;
 use super::readers::Reader;
 use super::standby_clients::{self, Keys};
 use super::users::UserAdmin;
-use super::{Cell, Cluster, Journal, PROXY_PORT, Stage};
+use super::{Cell, Cluster, Journal, PROXY_PORT, Stage, register, restores, sentinel};
 use crate::check::durable;
 use crate::check::history::{LISTS_PER_DB, List, Outcome, Token};
 use crate::machine::random::{self, Random};
 use crate::machine::{self, clock, process};
+use crate::simulation::fail;
 use bytes::BytesMut;
 use redoubt_env::Env;
 use redoubt_resp::reply::Value;
@@ -22,11 +24,15 @@ use std::time::Duration;
 pub(crate) const CHANNEL: &str = "tokens";
 /// The number of keys that hold the large values.
 const VALUE_KEYS: usize = 2;
+pub(crate) const QUEUE: &str = "queue";
+/// A flood is one pipeline of this many writes. It is more than twice what the proxy forwards between two barriers.
+const FLOOD_WRITES: usize = 160;
+const FLOOD_VALUE_BYTES: usize = 60 * 1024;
 
 /// Starts the clients of `journal`, each on its own host. Each cell gets a reader, and the first cell also gets a subscriber.
 pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
     for _ in 0..cluster.setup.clients {
-        let random = Random(random::draw(Random::next));
+        let random = random::sequence(("client", journal.name.to_string()));
         start(cluster, "client", |env| {
             Client {
                 env,
@@ -39,8 +45,19 @@ pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
         });
     }
     if cluster.setup.has_users {
-        let random = Random(random::draw(Random::next));
+        let random = random::sequence(("users", journal.name.to_string()));
         start(cluster, "users", |env| UserAdmin::new(env, journal, random).run());
+    }
+    if cluster.setup.extras.has_register {
+        register::add(cluster, journal);
+    }
+    if cluster.setup.extras.has_restores {
+        restores::add(cluster, journal);
+    }
+    if cluster.setup.extras.has_flood {
+        start(cluster, "flood", |env| async move {
+            while flood(&env, cluster, journal).await.is_none() {}
+        });
     }
     let cells = journal.cells.get();
     let readers = cells.iter().map(|cell| (*cell, false));
@@ -96,6 +113,41 @@ pub(super) async fn connect_to(env: &Env, cell: &Cell, port: u16) -> Option<Conn
     (cell.strangers.get() == 0).then(|| Connection::new(conn, 4096))
 }
 
+/// Pauses between two requests, but not during a burst.
+pub(super) async fn think(env: &Env, cluster: &Cluster, random: &mut Random) {
+    let mut burst_end = cluster.burst_end.subscribe();
+    if !cluster.is_in_burst() {
+        let pause = Duration::from_millis(random.within(0..=cluster.setup.think_millis));
+        let _no_burst = env.timeout(pause, burst_end.changed()).await;
+    }
+}
+
+/// Sends a flood just after the next fault has begun. Returns `None` unless all of it is answered.
+async fn flood(env: &Env, cluster: &Cluster, journal: &Journal) -> Option<()> {
+    env.sleep(Duration::from_secs(2)).await;
+    let mut connection = connect(
+        env,
+        journal
+            .cells
+            .get()
+            .into_iter()
+            .find(|cell| cell.name == journal.roles.lock().1)?,
+    )
+    .await?;
+    cluster.burst_end.subscribe().changed().await.ok()?;
+    env.sleep(6 * cluster.setup.commit_time()).await;
+    let value = "v".repeat(FLOOD_VALUE_BYTES);
+    connection
+        .send(&[&["SET", "flood", &value, "PX", "500"][..]; FLOOD_WRITES])
+        .await
+        .ok()?;
+    for _ in 0..FLOOD_WRITES {
+        connection.reply().await.ok()?;
+    }
+    machine::count("a flood is answered");
+    Some(())
+}
+
 struct Client {
     env: Env,
     cluster: &'static Cluster,
@@ -116,8 +168,14 @@ enum Request {
         list: List,
         began: Duration,
     },
-    /// The reply does not matter.
-    Other,
+    /// The write has no position in a list.
+    Unlisted(Token),
+    /// `WATCH`, `LLEN`, and a transaction that pushes the token.
+    WatchedWrite(Token),
+    Pop,
+    Wait,
+    /// A command that the proxy refuses, and then an `ECHO`.
+    Forbidden,
 }
 
 fn encode(command: &[&str], output: &mut BytesMut) {
@@ -130,7 +188,12 @@ fn encode(command: &[&str], output: &mut BytesMut) {
 impl Client {
     async fn run(mut self) {
         loop {
-            let cell = self.random.pick(&self.journal.cells.get());
+            let mut cell = self.random.pick(&self.journal.cells.get());
+            if self.cluster.setup.extras.has_sentinel && self.random.one_in(2) {
+                cell = sentinel::master_named_by(&self.env, self.journal, cell)
+                    .await
+                    .unwrap_or(cell);
+            }
             if let Some(connection) = connect(&self.env, cell).await {
                 let _any_end = self.send_requests(connection).await;
             }
@@ -147,6 +210,9 @@ impl Client {
             3000
         };
         let (env, patience) = (self.env.clone(), self.random.millis(256..=longest));
+        if self.random.one_in(4) {
+            env.timeout(patience, connection.call(&["HELLO", "3"])).await??;
+        }
         self.db = u32::from(self.random.one_in(4));
         if self.db > 0
             && env
@@ -166,18 +232,9 @@ impl Client {
                 env.timeout(patience, self.receive(&mut connection, request))
                     .await??;
             }
-            self.think().await;
+            think(&env, self.cluster, &mut self.random).await;
         }
         Ok(())
-    }
-
-    /// Pauses between two requests, but not during a burst.
-    async fn think(&mut self) {
-        let mut burst_end = self.cluster.burst_end.subscribe();
-        if !self.cluster.is_in_burst() {
-            let pause = Duration::from_millis(self.random.within(0..=self.cluster.setup.think_millis));
-            let _no_burst = self.env.timeout(pause, burst_end.changed()).await;
-        }
     }
 
     fn next_request(&mut self, output: &mut BytesMut) -> Request {
@@ -185,7 +242,7 @@ impl Client {
         let (one, other) = (List(self.db, first), List(self.db, (first + 1) % LISTS_PER_DB));
         let mut send = |command: &[&str]| encode(command, output);
         let begin = |lists: &[List]| self.journal.history.lock().begin_write(lists, clock::now());
-        match self.random.below(100) {
+        match self.random.below(116) {
             0..20 => {
                 send(&["LINDEX", &one.key(), "-1"]);
                 Request::Read {
@@ -194,7 +251,9 @@ impl Client {
                 }
             }
             20..30 => {
-                let (key, value) = self.key_and_value();
+                let (token, (key, value)) = (begin(&[]), self.key_and_value());
+                // The journal may cut the value inside one of the two tokens.
+                let value = format!("{value}{token}\r{token}");
                 send(&[
                     "SET",
                     &key,
@@ -202,7 +261,7 @@ impl Client {
                     "PX",
                     &self.random.scaled(1..=20_000).to_string(),
                 ]);
-                Request::Other
+                Request::Unlisted(token)
             }
             30..60 => {
                 let (token, (key, value)) = (begin(&[one, other]), self.key_and_value());
@@ -233,6 +292,33 @@ impl Client {
                 ]);
                 Request::Write { token, replies: 1 }
             }
+            100..104 => {
+                let token = begin(&[one]);
+                send(&["WATCH", &one.key()]);
+                send(&["LLEN", &one.key()]);
+                send(&["MULTI"]);
+                send(&["RPUSH", &one.key(), &token.to_string()]);
+                send(&["EXEC"]);
+                Request::WatchedWrite(token)
+            }
+            104..109 => {
+                let token = begin(&[]);
+                send(&["RPUSH", QUEUE, &token.to_string()]);
+                Request::Unlisted(token)
+            }
+            109..113 => {
+                send(&["BLPOP", QUEUE, "0.2"]);
+                Request::Pop
+            }
+            113..115 => {
+                send(&["WAIT", "1", "1"]);
+                Request::Wait
+            }
+            115 => {
+                send(&["REPLICAOF", "NO", "ONE"]);
+                send(&["ECHO", "after"]);
+                Request::Forbidden
+            }
             _ => {
                 let token = begin(&[one]);
                 send(&["RPUSH", &one.key(), &token.to_string()]);
@@ -253,38 +339,90 @@ impl Client {
     }
 
     async fn receive(&self, connection: &mut Connection, request: Request) -> Result<(), Error> {
-        let mut reply = connection.reply().await?;
-        match request {
-            Request::Other => {}
-            Request::Read { list, began } => self.journal.note_read(list, &reply, began),
-            Request::Write { token, replies } => {
-                for _ in 1..replies {
-                    reply = connection.reply().await?;
-                }
-                let positions = match &reply {
-                    Value::Array(replies) => {
-                        [replies.first(), replies.last()].into_iter().flatten().collect()
-                    }
-                    single => vec![single],
-                };
-                let outcome = match reply.as_error() {
-                    Some(error) => Outcome::Refused(error.to_owned()),
-                    None => Outcome::Acknowledged {
-                        at: clock::now(),
-                        positions: positions
-                            .into_iter()
-                            .map(|it| it.as_int().unwrap_or(0) as usize)
-                            .collect(),
-                    },
-                };
-                match reply.as_error() {
-                    Some(error) if error.contains("BUSY") => machine::count("a client gets -BUSY"),
-                    Some(_) => {}
-                    None => durable::check(token, "an acknowledgement"),
-                }
-                self.journal.history.lock().end_write(token, outcome);
+        let count = match request {
+            Request::Write { replies, .. } => replies,
+            Request::WatchedWrite(_) => 5,
+            Request::Forbidden => 2,
+            _ => 1,
+        };
+        let mut replies = Vec::new();
+        for _ in 0..count {
+            replies.push(connection.reply().await?);
+            if matches!(
+                (&request, &replies[0]),
+                (Request::Forbidden, Value::Simple(_) | Value::Bulk(_))
+            ) {
+                fail(&format!("a reply is wrong: REPLICAOF returns {replies:?}"));
             }
         }
+        if replies
+            .iter()
+            .filter_map(Value::as_error)
+            .any(|error| error.contains("BUSY"))
+        {
+            machine::count("a client gets -BUSY");
+        }
+        match (request, &replies[..]) {
+            (Request::Read { list, began }, [reply]) => self.journal.note_read(list, reply, began),
+            (
+                Request::Write { token, .. } | Request::Unlisted(token) | Request::WatchedWrite(token),
+                [.., Value::Error(error)],
+            ) => {
+                self.end_write(
+                    token,
+                    Outcome::Refused(String::from_utf8_lossy(error).into_owned()),
+                );
+            }
+            (Request::WatchedWrite(token), [.., Value::Null]) => {
+                machine::count("a watched key has changed");
+                self.end_write(token, Outcome::Refused("the watched key has changed".to_owned()));
+            }
+            (Request::WatchedWrite(_), [Value::Simple(_), Value::Int(before), .., Value::Array(after)])
+                if after[..] != [Value::Int(before + 1)] =>
+            {
+                fail(&format!("a watched key changes unnoticed: {replies:?}"));
+            }
+            (Request::WatchedWrite(token), [.., Value::Array(position)]) => self.acknowledge(token, position),
+            (Request::Write { token, .. }, [.., Value::Array(all)]) => {
+                self.acknowledge(token, all.first().into_iter().chain(all.last()))
+            }
+            (Request::Write { token, .. }, [.., position]) => self.acknowledge(token, [position]),
+            (Request::Unlisted(token), _) => self.acknowledge(token, []),
+            (Request::Pop, [Value::Array(popped)]) => {
+                let job = Token::parse(popped.last().and_then(Value::as_bytes).unwrap_or_default());
+                durable::check(job, "a job");
+                self.journal
+                    .history
+                    .lock()
+                    .note_job(job)
+                    .unwrap_or_else(|message| fail(&message));
+                machine::count("a job is delivered");
+            }
+            (Request::Wait, [Value::Error(error)]) if !error.starts_with(b"ERR") => {}
+            (Request::Wait, [Value::Int(1)]) | (Request::Pop, [Value::Null | Value::Error(_)]) => {}
+            (Request::Forbidden, [_, echo])
+                if echo.as_error().is_some() || echo.as_str() == Some("after") => {}
+            _ => fail(&format!("a reply is wrong: {replies:?}")),
+        }
         Ok(())
+    }
+
+    fn acknowledge<'a>(&self, token: Token, positions: impl IntoIterator<Item = &'a Value>) {
+        durable::check(token, "an acknowledgement");
+        let positions = positions
+            .into_iter()
+            .map(|it| it.as_int().unwrap_or(0) as usize)
+            .collect();
+        self.end_write(
+            token,
+            Outcome::Acknowledged {
+                at: clock::now(),
+                positions,
+            },
+        );
+    }
+
+    fn end_write(&self, token: Token, outcome: Outcome) {
+        self.journal.history.lock().end_write(token, outcome);
     }
 }

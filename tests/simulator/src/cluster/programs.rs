@@ -1,11 +1,13 @@
 //! Configures and starts the real programs, and the model of redis-server.
 
+use super::sentinel::SENTINEL_PORT;
 use super::service::{Launch, Service};
-use super::{Cell, Cluster, Journal, Node, PROXY_PORT, Shared, addresses, clients, leak};
-use crate::check::record;
+use super::{Cell, Cluster, Journal, Node, PROXY_PORT, ServerSetup, Shared, addresses, clients, leak};
+use crate::check::{facts, record};
 use crate::machine::ChildProgram;
 use crate::machine::host::Host;
 use crate::machine::process::Main;
+use crate::plan::Setup;
 use clap::Parser;
 use redoubt_archive::ArchiveConfig;
 use redoubt_client::Client;
@@ -35,13 +37,17 @@ pub(crate) const BUSY_AFTER_MILLIS: u64 = 500;
 /// The scratch server of a replay.
 pub(crate) const SCRATCH_SERVER: ChildProgram = ChildProgram {
     version: "Redis server v=7.0.15",
-    main: |env, pid, args| run_server(new_server(env, pid, &args, true)),
+    main: |env, pid, args| run_server(start_model(env, pid, &args, &facts::cluster().setup)),
 };
 
-fn new_server(env: Env, pid: u32, args: &[String], is_brief: bool) -> Server {
+pub(super) fn new_server(env: Env, pid: u32, args: &str, setup: &Setup) -> Server {
+    start_model(env, pid, &words(args), setup)
+}
+
+fn start_model(env: Env, pid: u32, args: &[String], setup: &Setup) -> Server {
     let mut config =
         redoubt_server_model::Config::from_args(args, pid).expect("the model knows the arguments");
-    config.is_brief = is_brief;
+    (config.load_time, config.save_time) = (setup.extras.load_time, setup.extras.save_time);
     Server::new(env, config)
 }
 
@@ -122,7 +128,7 @@ impl Cluster {
                 merge_every: Duration::from_secs(2),
                 ..Options::default()
             },
-            metadata: MetadataStore::Memory,
+            metadata: MetadataStore::Sled,
             checkpoint_every: CheckpointEvery {
                 entries: setup.checkpoint_entries,
                 bytes: 256 * setup.checkpoint_entries,
@@ -167,11 +173,15 @@ impl Cluster {
             history: Shared::default(),
             record: Shared::default(),
             memory_faults: Shared::default(),
+            adopted: Shared::default(),
             instance: Shared::default(),
         });
         let read_replicas = usize::from(self.setup.standbys.have_read_replica && cells > 0);
         let all = (0..cells + read_replicas).map(|number| self.add_cell(journal, number >= cells));
         journal.cells.set(all.collect());
+        if self.awaits_adoption() {
+            journal.cells.lock()[0].server_setup.set(ServerSetup::Adopted);
+        }
         self.spawn(record::follow(self.env.clone(), journal));
         self.spawn(journal.follow_roles(self.env.clone()));
         if !self.setup.is_sharded {
@@ -182,6 +192,11 @@ impl Cluster {
             self.add_service(name, host, |launch| self.run_archiver(launch, journal));
         }
         journal
+    }
+
+    /// Whether the next journal begins with an adoption.
+    fn awaits_adoption(&self) -> bool {
+        self.setup.extras.is_adopted && self.journals.lock().is_empty()
     }
 
     /// Returns the address of a cell's server and replay.
@@ -196,21 +211,24 @@ impl Cluster {
     fn add_cell(&'static self, journal: &'static Journal, is_read_replica: bool) -> &'static Cell {
         let (host, name) = self.new_host("cell");
         let (model, replayed) = (leak(Shared::default()), leak(Shared::new(journal)));
+        let (server_setup, awaits_adoption) = (leak(Shared::new(ServerSetup::Usual)), self.awaits_adoption());
         let (named, cell_name) = (|program| name.replace("cell", program), name.clone());
         let run_own_server = move |launch: Launch| {
             launch.make_dir();
             let (ip, backlog) = (self.inner_ip(host), self.setup.backlog_bytes);
-            let role = match self.setup.is_sharded {
-                true => CLUSTER_MODE.to_owned(),
-                false => format!("--replicaof {ip} {REPLAY_PORT}"),
+            let role = match server_setup.get() {
+                _ if self.setup.is_sharded => CLUSTER_MODE.to_owned(),
+                ServerSetup::Usual => format!("--replicaof {ip} {REPLAY_PORT}"),
+                ServerSetup::Adopted => "--repl-diskless-sync-delay 1".to_owned(),
+                ServerSetup::Foreign => "--dbfilename foreign.rdb".to_owned(),
+                ServerSetup::MoreDatabases => format!("--replicaof {ip} {REPLAY_PORT} --databases 17"),
             };
             let more = launch.service.arguments.get().unwrap_or_default().settings;
             let args = format!(
                 "--port {SERVER_PORT} --bind {ip} {role} --dir {DIR} --repl-backlog-size {backlog} \
                  --save 3600 1 --busy-reply-threshold {BUSY_AFTER_MILLIS} {more}"
             );
-            let is_brief = !self.setup.standbys.have_clients;
-            let server = new_server(launch.env, launch.pid, &words(&args), is_brief);
+            let server = new_server(launch.env, launch.pid, &args, &self.setup);
             (0..journal.memory_faults.get()).for_each(|_| server.begin_fault(Fault::OutOfMemory));
             model.set(Some(server.clone()));
             until_stopped(launch.stop, run_server(server))
@@ -221,11 +239,12 @@ impl Cluster {
                 self.run_replay(launch, replayed.get())
             }),
             proxy: self.add_service(named("proxy"), host, move |launch| {
-                self.run_proxy(launch, journal, &cell_name, is_read_replica)
+                self.run_proxy(launch, journal, &cell_name, (is_read_replica, awaits_adoption))
             }),
             name,
             host,
             model,
+            server_setup,
             replayed,
             strangers: Shared::default(),
             is_read_replica,
@@ -233,9 +252,9 @@ impl Cluster {
     }
 
     /// Starts a stock server, which is a master, at the address of a cell's proxy.
-    pub(crate) fn add_stock_server(&self, host: Host) -> &'static Service {
-        let args = words(&format!("--port {PROXY_PORT} --bind {}", host.ip()));
-        let main = move |launch: Launch| run_server(new_server(launch.env, launch.pid, &args, true));
+    pub(crate) fn add_stock_server(&'static self, host: Host) -> &'static Service {
+        let args = format!("--port {PROXY_PORT} --bind {}", host.ip());
+        let main = move |launch: Launch| run_server(new_server(launch.env, launch.pid, &args, &self.setup));
         self.add_service("stranger".to_owned(), host, main)
     }
 
@@ -271,7 +290,13 @@ impl Cluster {
         )
     }
 
-    fn run_proxy(&self, launch: Launch, journal: &Journal, name: &str, is_read_replica: bool) -> Main {
+    fn run_proxy(
+        &self,
+        launch: Launch,
+        journal: &Journal,
+        name: &str,
+        (is_read_replica, awaits_adoption): (bool, bool),
+    ) -> Main {
         launch.make_dir();
         let (setup, ip) = (&self.setup, launch.service.host.ip());
         let inner = self.inner_ip(launch.service.host);
@@ -287,6 +312,7 @@ impl Cluster {
             (has_current_reads, " --stale-reads-max-ms 0"),
             (setup.standbys.forward, " --shard-standby forward"),
             (is_read_replica, " --takeover never"),
+            (awaits_adoption, " --wait-for-adoption"),
         ];
         let more = String::from_iter(
             more.into_iter()
@@ -298,6 +324,7 @@ impl Cluster {
             threads: Some(setup.threads),
             stale_reads: (has_current_reads || (setup.has_users && !setup.is_sharded))
                 .then(|| format!("{ip}:{}", super::STALE_READS_PORT)),
+            sentinel: setup.extras.has_sentinel.then(|| format!("{ip}:{SENTINEL_PORT}")),
             clean_reads: setup.clean_reads,
             shared_upstream: setup.shared_upstream,
             uncommitted_bytes_max: setup.uncommitted_bytes_max,

@@ -7,7 +7,7 @@ use super::clients::{CHANNEL, connect};
 use super::{Cell, Cluster, Journal};
 use crate::check::history::{LISTS_PER_DB, List, Token};
 use crate::check::{durable, facts};
-use crate::machine::{clock, random};
+use crate::machine::{clock, process};
 use redoubt_env::Env;
 use redoubt_resp::reply::Value;
 use redoubt_resp_client::{Connection, Error};
@@ -56,7 +56,7 @@ impl Reader {
     }
 
     async fn read(&self, mut connection: Connection) -> Result<(), Error> {
-        let list = List(0, random::draw(|random| random.below(LISTS_PER_DB)));
+        let list = List(0, process::draw("requests", |random| random.below(LISTS_PER_DB)));
         let (mut unanswered, mut burst_end) = (VecDeque::new(), self.cluster.burst_end.subscribe());
         let (mut pause, mut first_reply_at) = (self.env.timer(Duration::ZERO), None);
         while unanswered.len() < UNANSWERED_MAX {
@@ -77,7 +77,9 @@ impl Reader {
             }
             unanswered.push_back(clock::now());
             connection.send(&[&["LINDEX", &list.key(), "-1"]]).await?;
-            pause = self.env.timer(random::draw(|random| random.millis(128..=511)));
+            pause = self
+                .env
+                .timer(process::draw("requests", |random| random.millis(128..=511)));
         }
         Ok(())
     }

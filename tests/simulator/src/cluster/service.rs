@@ -89,7 +89,10 @@ impl Service {
             if self.pid().is_none() && self.holds.get() == 0 && self.host.is_on() {
                 self.start();
             }
-            env.sleep(random::draw(|random| random.millis(100..=255))).await;
+            env.sleep(random::draw(("restarts", &self.name), |random| {
+                random.millis(100..=255)
+            }))
+            .await;
         }
     }
 

@@ -25,7 +25,7 @@ const READS: [&str; 6] = ["GET", "GET", "MGET", "EXISTS", "STRLEN", "PTTL"];
 
 /// Starts a prober, and a reader for each standby, on one new host. Without shards, another reader uses database 1.
 pub(crate) fn add(cluster: &'static Cluster, keys: Keys) {
-    let (keys, mut random) = (leak(keys), Random(random::draw(Random::next)));
+    let (keys, mut random) = (leak(keys), random::sequence("clients of standbys"));
     start(cluster, "standby-client", |env| async move {
         let route = |standby, db| Route::new(&env, cluster, keys, standby, db);
         let standbys = keys.journals[0].cells.get().len().max(2) - 1;

@@ -37,6 +37,18 @@ impl Injection {
         self.service.release();
     }
 
+    /// Kills a majority of the nodes.
+    pub(super) async fn lose_quorum(&mut self) {
+        let mut nodes = self.journal.members.get();
+        let (first, count) = (self.random.below(nodes.len()), nodes.len());
+        nodes.rotate_left(first);
+        nodes.truncate(count / 2 + 1);
+        self.begin(&format!("{} of {count} nodes are killed", nodes.len()));
+        nodes.iter().for_each(|node| node.retire());
+        self.last().await;
+        nodes.iter().for_each(|node| node.release());
+    }
+
     pub(super) async fn stop(&self) {
         self.begin(&format!("{} gets SIGTERM", self.service.name));
         self.service.hold();

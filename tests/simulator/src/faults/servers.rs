@@ -1,7 +1,10 @@
 //! Injects the faults of a server's own state, and the commands of an administrator who bypasses the proxy.
 
 use super::{Injection, Target};
+use crate::cluster::ServerSetup;
 use crate::cluster::programs::SERVER_PORT;
+use crate::machine;
+
 use redoubt_resp_client::Connection;
 use redoubt_server_model::Fault;
 use std::time::Duration;
@@ -34,9 +37,35 @@ impl Injection {
         let commands: &[&[&str]] = &[&["REPLICAOF", "10.0.9.9", "1"], &["REPLICAOF", "NO", "ONE"]];
         let commands = &commands[..self.random.pick(&[1, 2])];
         self.begin(&format!("{} gets {commands:?}", cell.server.name));
+        self.cluster.has_direct_role_changes.set(true);
         self.send_to_server(commands).await;
         self.last().await;
         // A proxy does not touch a server whose history it does not know. So the administrator restarts the server.
+        cell.server.kill();
+    }
+
+    /// Starts a server with wrong arguments. [`crate::check::masters`] checks what the proxy does with it.
+    pub(super) async fn misconfigure_server(&self, setup: ServerSetup) {
+        let Target::Cell(cell) = self.target else {
+            return;
+        };
+        // The first master decides which servers are fit.
+        let has_served = self
+            .journal
+            .history
+            .lock()
+            .acknowledged_since(Duration::ZERO)
+            .is_some();
+        if !has_served || cell.server_setup.get() != ServerSetup::Usual {
+            return;
+        }
+        self.begin(&format!("{} starts again as {setup:?}", cell.server.name));
+        cell.server_setup.set(setup);
+        cell.server.kill();
+        cell.model.set(None);
+        machine::count("a server has wrong arguments");
+        self.last().await;
+        cell.server_setup.set(ServerSetup::Usual);
         cell.server.kill();
     }
 

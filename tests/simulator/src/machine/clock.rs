@@ -25,6 +25,16 @@ pub(super) fn advance_to(time: Duration) {
     NOW.set(time.max(NOW.get() + Duration::from_nanos(2 * READS.take())));
 }
 
+/// Returns how often a clock was read since the true time last changed.
+pub(super) fn reads() -> u64 {
+    READS.get()
+}
+
+/// Forgets the readings since [`reads`] returned `count`.
+pub(super) fn forget_reads_after(count: u64) {
+    READS.set(count);
+}
+
 /// Makes `clock` the clock of the running process, and returns the previous one.
 pub(super) fn switch_to(clock: Option<HostClock>) -> Option<HostClock> {
     CURRENT.replace(clock)

@@ -32,7 +32,7 @@ pub(crate) fn observe_syncs(observer: SyncObserver) {
 pub(crate) struct Disk {
     pub(crate) files: SimFiles,
     /// Distinguishes this disk from a disk that replaces it.
-    number: u64,
+    pub(crate) number: u64,
     /// The usual time of a sync, in microseconds.
     sync_micros: Arc<AtomicU64>,
     is_damaged: Arc<AtomicBool>,
@@ -40,7 +40,7 @@ pub(crate) struct Disk {
 
 impl Disk {
     pub(crate) fn new(sync_time: Duration) -> Self {
-        let number = random::draw(random::Random::next);
+        let number = random::draw("disks", random::Random::next);
         // The planted bug `no_fdatasync` skips every sync of a file's data. The bug's code is in the real implementation of `File`, which a
         // simulated disk does not use. So the simulated disk must imitate the bug.
         let files = match redoubt_env::planted::on("no_fdatasync") {
@@ -82,15 +82,20 @@ impl Disk {
     }
 
     pub(crate) fn power_cut(&self) {
-        self.files.power_cut(random::draw(random::Random::next));
+        self.files
+            .power_cut(random::draw(("power cut", self.number), random::Random::next));
     }
 
     /// Runs `sync` at some moment within the time that a sync takes.
     fn sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let usual = self.sync_micros.load(Ordering::Relaxed);
-        pause(random::draw(|random| random.micros(usual / 2..=usual)));
+        pause(random::draw(("sync", self.number), |random| {
+            random.micros(usual / 2..=usual)
+        }));
         let result = memory::charge_to(None, sync);
-        pause(random::draw(|random| random.micros(usual / 8..=usual)));
+        pause(random::draw(("sync", self.number), |random| {
+            random.micros(usual / 8..=usual)
+        }));
         result
     }
 }
@@ -190,7 +195,7 @@ impl File for DiskFile {
     fn sync_data(&self) -> io::Result<()> {
         self.disk.sync(|| {
             self.file.sync_data()?;
-            let host = process::with(process::current(), |process| process.host);
+            let host = process::current_host();
             ON_SYNC.get()(host, &self.path, &std::mem::take(&mut *lock(&self.unsynced)));
             Ok(())
         })

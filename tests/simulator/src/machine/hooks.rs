@@ -2,13 +2,15 @@
 
 use super::process::{self, Main, Pid};
 use super::scheduler::{Event, schedule};
-use super::{clock, memory, random, thread};
+use super::{clock, memory, points, random, thread};
 use redoubt_env::Env;
 use redoubt_env::simulation::{self, Fact, ProcessLocal, Simulator};
 use redoubt_types::{BootTime, WallTime};
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -29,9 +31,12 @@ pub(crate) fn observe_facts(observer: fn(Fact)) {
 }
 
 /// Installs the simulator in this real process. The installation can't be undone, so a process runs only one seed.
-pub(crate) fn install(seed: u64, child_program: ChildProgram) {
-    random::draw(|random| *random = random::Random(!seed));
-    simulation::install(Box::leak(Box::new(Hooks(child_program))));
+pub(crate) fn install(seed: u64, child_program: ChildProgram, open_database: fn(&Path) -> Box<dyn Any>) {
+    random::set_seed(seed);
+    simulation::install(Box::leak(Box::new(Hooks {
+        child_program,
+        open_database,
+    })));
     assert!(
         simulation::is_active(),
         "this build has no simulation: use `make simulate`"
@@ -47,7 +52,10 @@ pub(crate) fn counts() -> BTreeMap<&'static str, u64> {
     COUNTS.with_borrow(Clone::clone)
 }
 
-struct Hooks(ChildProgram);
+struct Hooks {
+    child_program: ChildProgram,
+    open_database: fn(&Path) -> Box<dyn Any>,
+}
 
 impl Simulator for Hooks {
     fn boot_time(&self) -> BootTime {
@@ -100,13 +108,15 @@ impl Simulator for Hooks {
         let parent = process::current();
         let (name, host, disk) =
             process::with(parent, |p| (format!("{}/child", p.name), p.host, p.disk.clone()));
-        let child = process::start(&name, host, &disk, |env, pid| (self.0.main)(env, pid, args));
+        let child = process::start(&name, host, &disk, |env, pid| {
+            (self.child_program.main)(env, pid, args)
+        });
         process::with(child, |process| process.parent = Some(parent));
         Ok(child.0)
     }
 
     fn output_of(&self, _command: &Command) -> Vec<u8> {
-        self.0.version.into()
+        self.child_program.version.into()
     }
 
     fn is_running(&self, pid: u32) -> bool {
@@ -119,6 +129,18 @@ impl Simulator for Hooks {
 
     fn count(&self, path: &'static str) {
         count(path);
+    }
+
+    fn injects(&self, point: &'static str) -> bool {
+        points::fire(point).is_some()
+    }
+
+    fn delay_at(&self, point: &'static str) -> Option<Duration> {
+        points::fire(point)
+    }
+
+    fn database_at(&self, dir: &Path) -> Option<Box<dyn Any>> {
+        Some((self.open_database)(dir))
     }
 
     fn observe(&self, fact: Fact) {

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// A handle on a host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Host(usize);
 
 struct State {
@@ -22,8 +22,10 @@ thread_local! {
     static HOSTS: RefCell<Vec<State>> = RefCell::default();
 }
 
-fn new_clock() -> HostClock {
-    HostClock::after_boot(random::draw(|random| random.millis(5_000..=1_000_000)))
+fn new_clock(ip: Ipv4Addr) -> HostClock {
+    HostClock::after_boot(random::draw(("uptime", ip), |random| {
+        random.millis(5_000..=1_000_000)
+    }))
 }
 
 impl Host {
@@ -31,7 +33,7 @@ impl Host {
         HOSTS.with_borrow_mut(|hosts| {
             hosts.push(State {
                 ip,
-                clock: new_clock(),
+                clock: new_clock(ip),
                 outages: 0,
                 boots: 0,
             });
@@ -105,7 +107,7 @@ impl Host {
         self.with(|host| {
             host.outages += 1;
             host.boots += 1;
-            host.clock = new_clock();
+            host.clock = new_clock(host.ip);
         });
     }
 

@@ -25,7 +25,7 @@ pub(crate) fn used_by(pid: Pid) -> u64 {
 }
 
 /// Charges the allocations of `run` to the process `pid`, or to no process.
-pub(super) fn charge_to<T>(pid: Option<Pid>, run: impl FnOnce() -> T) -> T {
+pub(crate) fn charge_to<T>(pid: Option<Pid>, run: impl FnOnce() -> T) -> T {
     let outer = ACCOUNT.replace(account_of(pid));
     let result = run();
     ACCOUNT.set(outer);

@@ -79,7 +79,9 @@ pub(super) fn corrupt(from: Host, to: Host, data: &mut [u8]) {
     if link(from, to).corruptions == 0 || data.len() <= RUN_BYTES {
         return;
     }
-    let (is_hit, start) = random::draw(|random| (random.one_in(4), random.below(data.len() - RUN_BYTES)));
+    let (is_hit, start) = random::draw(("corruption", from, to), |random| {
+        (random.one_in(4), random.below(data.len() - RUN_BYTES))
+    });
     let run = &mut data[start..start + RUN_BYTES];
     if is_hit && run.iter().all(u8::is_ascii_hexdigit) {
         super::count("a value is corrupted on its way");
@@ -90,10 +92,10 @@ pub(super) fn corrupt(from: Host, to: Host, data: &mut [u8]) {
 /// Returns the time that one packet takes.
 pub(super) fn travel_time(from: Host, to: Host) -> Duration {
     if from == to {
-        return random::draw(|random| random.micros(8..=63));
+        return random::draw(("delay", from, to), |random| random.micros(8..=63));
     }
     let latency = NETWORK.with_borrow(|network| network.latency);
-    let usual = random::draw(|random| match random.one_in(200) {
+    let usual = random::draw(("delay", from, to), |random| match random.one_in(200) {
         true => random.micros(latency..=50 * latency),
         false => random.micros(latency..=2 * latency),
     });
@@ -122,17 +124,13 @@ fn parse(address: &str) -> io::Result<SocketAddrV4> {
         .map_err(|_| io::Error::other(format!("{address} is no address")))
 }
 
-fn host_of(pid: Pid) -> Host {
-    process::with(pid, |process| process.host)
-}
-
 /// The network of the running process.
 pub(super) struct SimNet;
 
 impl Net for SimNet {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
         Box::pin(async move {
-            let own = host_of(process::current());
+            let own = process::current_host();
             // A child's socket is reached as /proc/PID/cwd/NAME.
             if let Some(path) = address.strip_prefix(UNIX) {
                 let pid = path.split('/').nth(2).and_then(|pid| pid.parse().ok());
@@ -159,7 +157,7 @@ impl Net for SimNet {
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
-            let (owner, host) = (process::current(), host_of(process::current()));
+            let (owner, host) = (process::current(), process::current_host());
             let (port, ip, address) = match address.starts_with(UNIX) {
                 true => (Port::Unix(owner), Ipv4Addr::LOCALHOST, address.to_owned()),
                 false => {
@@ -199,7 +197,7 @@ fn open(port: Port, ip: Ipv4Addr) -> io::Result<Box<dyn Conn>> {
     let own_ip = if ip.is_loopback() {
         ip
     } else {
-        host_of(process::current()).ip()
+        process::current_host().ip()
     };
     let own_address = format!("{own_ip}:{}", free_port());
     NETWORK.with_borrow_mut(|network| {

@@ -31,6 +31,8 @@ pub(crate) type Main = BoxFuture<'static, Result<(), String>>;
 
 pub(super) struct Process {
     pub(super) name: String,
+    /// A hash of the name, which selects the process's random sequences.
+    source: u64,
     pub(super) host: Host,
     pub(super) disk: Disk,
     /// A child is killed with its parent.
@@ -43,6 +45,7 @@ pub(super) struct Process {
     /// The events that became due during a pause.
     missed: Vec<Event>,
     exit: Option<Result<(), String>>,
+    ended_at: Option<Duration>,
 }
 
 /// Signals that no task of a runtime is ready.
@@ -55,6 +58,8 @@ struct Idle {
 thread_local! {
     static PROCESSES: RefCell<Vec<Process>> = RefCell::default();
     static CURRENT: Cell<Option<Pid>> = const { Cell::new(None) };
+    /// The `source` of the running process. `getrandom` may be called while `PROCESSES` is borrowed.
+    static SOURCE: Cell<u64> = const { Cell::new(0) };
 }
 
 pub(super) fn with<T>(pid: Pid, access: impl FnOnce(&mut Process) -> T) -> T {
@@ -64,6 +69,15 @@ pub(super) fn with<T>(pid: Pid, access: impl FnOnce(&mut Process) -> T) -> T {
 /// Returns the process that is running.
 pub(crate) fn current() -> Pid {
     CURRENT.get().expect("only a process makes this call")
+}
+
+/// Draws from the running process's own sequence for `purpose`. A program continues the sequence after a restart.
+pub(crate) fn draw<T>(purpose: &str, from: impl FnOnce(&mut random::Random) -> T) -> T {
+    random::draw((purpose, SOURCE.get()), from)
+}
+
+pub(crate) fn current_host() -> Host {
+    with(current(), |process| process.host)
 }
 
 pub(crate) fn current_name() -> String {
@@ -78,7 +92,9 @@ pub(crate) fn current_disk() -> Disk {
 fn run_as<T>(pid: Pid, run: impl FnOnce() -> T) -> T {
     let outer_clock = clock::switch_to(Some(with(pid, |process| process.host).clock()));
     let outer = CURRENT.replace(Some(pid));
+    let outer_source = SOURCE.replace(with(pid, |process| process.source));
     let result = memory::charge_to(Some(pid), run);
+    SOURCE.set(outer_source);
     CURRENT.set(outer);
     clock::switch_to(outer_clock);
     result
@@ -102,6 +118,7 @@ pub(crate) fn start(name: &str, host: Host, disk: &Disk, main: impl FnOnce(Env, 
         memory::charge_to(None, || processes.reserve(1));
         processes.push(Process {
             name: name.to_owned(),
+            source: random::hash(name),
             host,
             disk: disk.clone(),
             parent: None,
@@ -111,6 +128,7 @@ pub(crate) fn start(name: &str, host: Host, disk: &Disk, main: impl FnOnce(Env, 
             pauses: 0,
             missed: Vec::new(),
             exit: None,
+            ended_at: None,
         });
         Pid(FIRST_PID + processes.len() as u32 - 1)
     });
@@ -140,6 +158,7 @@ pub(crate) fn start(name: &str, host: Host, disk: &Disk, main: impl FnOnce(Env, 
 /// Kills a process as `SIGKILL` does. Its sockets close, and its children die. The caller releases its files.
 pub(crate) fn kill(pid: Pid) {
     if with(pid, |process| process.runtime.take()).is_some() {
+        with(pid, |process| process.ended_at = Some(clock::now()));
         socket::close_all_of(pid);
         network::close_listeners_of(pid);
         thread::forget_all_of(pid);
@@ -151,6 +170,10 @@ pub(crate) fn kill(pid: Pid) {
 
 pub(crate) fn is_running(pid: Pid) -> bool {
     with(pid, |process| process.runtime.is_some())
+}
+
+pub(crate) fn ended_at(pid: Pid) -> Option<Duration> {
+    with(pid, |process| process.ended_at)
 }
 
 /// Returns the result of the process's main function, if that has returned.
@@ -171,19 +194,21 @@ pub(crate) fn resume(pid: Pid) {
 /// Schedules the events that the process has missed again.
 pub(super) fn schedule_missed(pid: Pid) {
     for event in with(pid, |process| std::mem::take(&mut process.missed)) {
-        schedule(scheduling_delay(), event);
+        schedule(scheduling_delay(pid), event);
     }
 }
 
 /// Returns the time that a thread needs to get a core.
-pub(super) fn scheduling_delay() -> Duration {
-    random::draw(|random| random.micros(4..=127))
+pub(super) fn scheduling_delay(pid: Pid) -> Duration {
+    random::draw(("scheduling", with(pid, |process| process.source)), |random| {
+        random.micros(4..=127)
+    })
 }
 
 /// Runs the process's tasks soon, because one of them was woken.
 pub(super) fn run_soon(pid: Pid) {
     if !with(pid, |process| std::mem::replace(&mut process.is_scheduled, true)) {
-        schedule(scheduling_delay(), Event::Run(pid));
+        schedule(scheduling_delay(pid), Event::Run(pid));
     }
 }
 

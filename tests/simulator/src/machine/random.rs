@@ -1,6 +1,9 @@
 //! Draws random numbers from a seed.
 
-use std::cell::RefCell;
+use fnv::FnvHasher;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -49,10 +52,28 @@ impl Random {
 }
 
 thread_local! {
-    static SHARED: RefCell<Random> = const { RefCell::new(Random(0)) };
+    static SEED: Cell<u64> = const { Cell::new(0) };
+    static SEQUENCES: RefCell<BTreeMap<u64, Random>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Draws from the sequence that the whole machine shares.
-pub(crate) fn draw<T>(from: impl FnOnce(&mut Random) -> T) -> T {
-    SHARED.with_borrow_mut(from)
+pub(super) fn set_seed(seed: u64) {
+    SEED.set(seed);
+}
+
+/// Returns a number that depends only on `value`.
+pub(crate) fn hash(value: impl Hash) -> u64 {
+    let mut hasher = FnvHasher::default();
+    value.hash(&mut hasher);
+    Random(hasher.finish()).next()
+}
+
+/// Draws from the sequence of `source`, such as one link or one disk. So a new message on one link changes no other source's numbers.
+pub(crate) fn draw<T>(source: impl Hash, from: impl FnOnce(&mut Random) -> T) -> T {
+    let key = hash(source);
+    SEQUENCES.with_borrow_mut(|sequences| from(sequences.entry(key).or_insert(Random(key ^ SEED.get()))))
+}
+
+/// Returns a new sequence. Each call with the same `source` returns another one.
+pub(crate) fn sequence(source: impl Hash) -> Random {
+    Random(draw(source, Random::next))
 }

@@ -193,8 +193,9 @@ pub(super) fn drop_all_of(host: Host) {
     for_each(|id, own, _| {
         if own.host == host {
             let had_packets = !own.sent.is_empty();
-            own.sent
-                .truncate(random::draw(|random| random.below(2) * own.sent.len()));
+            own.sent.truncate(random::draw(("lost packets", host), |random| {
+                random.below(2) * own.sent.len()
+            }));
             // A socket that was closed before may have lost its FIN.
             if !std::mem::replace(&mut own.is_closed, true) || had_packets {
                 schedule(KEEPALIVE, Event::Probe(Id(id.0 ^ 1)));
@@ -265,7 +266,9 @@ impl AsyncWrite for Socket {
                 return Poll::Ready(Ok(0));
             }
             // Some writes are short, so that a message can arrive split at any byte.
-            len -= random::draw(|random| if random.one_in(32) { random.below(len) } else { 0 });
+            len -= random::draw(("short writes", own.host, peer.host), |random| {
+                if random.one_in(32) { random.below(len) } else { 0 }
+            });
             let mut data = memory::charge_to(None, || Vec::with_capacity(len));
             for buf in bufs {
                 data.extend_from_slice(&buf[..buf.len().min(len - data.len())]);

@@ -8,7 +8,7 @@
     reason = "the functions have the C library's names and take its pointers"
 )]
 
-use super::{clock, random};
+use super::{clock, process};
 use rustix::time::{ClockId, clock_gettime as real_time};
 use std::time::Duration;
 
@@ -39,7 +39,11 @@ unsafe extern "C" fn clock_gettime(id: libc::clockid_t, time: *mut libc::timespe
 unsafe extern "C" fn getrandom(buffer: *mut u8, len: usize, _flags: libc::c_uint) -> isize {
     for at in 0..len {
         // SAFETY: the caller guarantees that the pointer is valid for this write.
-        unsafe { buffer.add(at).write(random::draw(|random| random.next() as u8)) };
+        unsafe {
+            buffer
+                .add(at)
+                .write(process::draw("getrandom", |random| random.next() as u8))
+        };
     }
     len as isize
 }

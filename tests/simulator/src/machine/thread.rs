@@ -47,7 +47,7 @@ fn park(pid: Pid, thread: Thread, (key, at_most): Request) {
     let delay = process::with(pid, |process| process.host)
         .clock()
         .true_delay(at_most);
-    schedule(delay + process::scheduling_delay(), Event::Resume(pid, wait));
+    schedule(delay + process::scheduling_delay(pid), Event::Resume(pid, wait));
 }
 
 /// Runs the thread until it waits again. Returns `false` if `wait` has ended already.
@@ -102,7 +102,7 @@ fn wait_in_runtime() {
 pub(super) fn wake(key: usize) {
     let pid = process::current();
     for wait in waits_of(pid, |waited_for| waited_for == Some(key)) {
-        schedule(process::scheduling_delay(), Event::Resume(pid, wait));
+        schedule(process::scheduling_delay(pid), Event::Resume(pid, wait));
     }
 }
 

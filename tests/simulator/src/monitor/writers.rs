@@ -37,8 +37,11 @@ pub(super) async fn run(env: &Env, cluster: &Cluster) {
     loop {
         tokio::select! {
             biased;
-            Some(_) = writes.next() => continue,
-            () = &mut tick => tick = env.timer(WRITE_EVERY),
+            Some(written) = writes.next() => {
+                cluster.monitor.acknowledgements.lock().extend(matches!(written, Ok(Some(()))).then(clock::now));
+                continue;
+            }
+            () = &mut tick => tick = env.timer(cluster.monitor.write_every.get()),
         }
         for writer in current_writers(cluster) {
             if writer.journals[0].lacks(writer.cell.get()) {

@@ -21,7 +21,7 @@ pub(crate) struct Declaration {
 
 impl Declaration {
     pub(super) fn draw(instance: &JournalName, hosts: &[&'static Cell]) -> Declaration {
-        random::draw(|random| Declaration {
+        random::draw("declaration", |random| Declaration {
             instance: instance.clone(),
             hosts: hosts.to_vec(),
             cells_less: 0,

@@ -39,6 +39,10 @@ pub(crate) enum Setting {
     LoseCell,
     Users,
     StandbyReads,
+    Register,
+    Flood,
+    Adoption,
+    OneFault,
 }
 
 pub(super) fn name_of(value: &impl ValueEnum) -> String {
@@ -80,7 +84,7 @@ impl Focus {
         }
         if matches!(
             self,
-            Focus::Kind(HandOver | Partition | FailedAof | OutOfMemory)
+            Focus::Kind(HandOver | Partition | FailedAof | OutOfMemory | UnfitServer)
                 | Focus::Setting(Setting::LoseCell | Setting::Users)
                 | Focus::Aim(Aim::Proxies | Aim::Servers | Aim::Replays)
         ) {
@@ -98,7 +102,7 @@ impl Focus {
             Focus::Kind(WrongJournal | CreateAgain) => setup.cells.resize(2, 2),
             Focus::Kind(Recover) => setup.cells.truncate(1),
             Focus::Scripted(fault) => Focus::Kind(fault.kind).adapt(setup),
-            Focus::Setting(Setting::Archiver) => setup.has_archiver = true,
+            Focus::Setting(Setting::Archiver) | Focus::Kind(ObjectStore) => setup.has_archiver = true,
             Focus::Setting(Setting::QuorumReads) => setup.quorum_reads = true,
             Focus::Setting(Setting::DedicatedConnections) => setup.shared_upstream = false,
             Focus::Setting(Setting::Shards) | Focus::Kind(LateCopies | ResetLinks | PauseDuringMove) => {

@@ -24,7 +24,7 @@ pub(super) fn adapt(seed: u64, focus: &[Focus], setup: &mut Setup, faults: &mut 
         fault.journal = 1 + random.below(shards);
         // Replace the faults that need a server that other hosts can reach, or a journal that is no shard.
         fault.kind = match fault.kind {
-            KillLink | Demote | ResetLinks => ResetLinks,
+            KillLink | Demote | ForeignServer | UnfitServer | ResetLinks => ResetLinks,
             WrongJournal | CreateAgain | Recover | EditDeclaration | LateCopies => LateCopies,
             _ => continue,
         };

@@ -12,16 +12,23 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant, SystemTime};
 
 /// The paths that some seed of a long run must reach. The real programs mark their paths with `redoubt_env::simulation::reached`.
-const RARE_PATHS: [&str; 45] = [
+const RARE_PATHS: &[&str] = &[
+    "a barrier gets no answer",
     "a base is compared",
+    "a cache gets an invalidation",
     "a cell hands over",
     "a cell is lost while another fault lasts",
-    "a client gets -BUSY",
+    "a checked base is proposed late",
+    "a client asks a Sentinel port",
     "a client follows MOVED",
+    "a client gets -BUSY",
     "a deadline is extended at the last moment",
     "a failover drops a fragment",
+    "a flood is answered",
     "a follower stands for election early",
     "a former master is saved",
+    "a full sync breaks before its end",
+    "a job is delivered",
     "a journal is created again",
     "a journal that is well loses its serving cell",
     "a leader moves to the serving cell",
@@ -31,6 +38,7 @@ const RARE_PATHS: [&str; 45] = [
     "a member is added",
     "a member is removed",
     "a message reaches another shard",
+    "a metadata store loses a change",
     "a move ends",
     "a move is cancelled",
     "a new master continues a move",
@@ -38,26 +46,45 @@ const RARE_PATHS: [&str; 45] = [
     "a node gets a snapshot",
     "a node is recovered",
     "a node repairs its log",
+    "a node restarts from a checkpoint",
+    "a proposal is delayed",
+    "a proposal's outcome is lost",
+    "a reply waits for the release deadline",
+    "a restore is compared",
+    "a server answers LOADING",
+    "a server has wrong arguments",
+    "a server is adopted",
     "a slot leaves while its standby is paused",
     "a slot record changes during a standby's read",
-    LOCAL_READ,
     "a standby passes a read to the master",
     "a standby's clock hides a key",
+    "a step of a move is delayed",
+    "a step of a takeover is delayed",
+    "a trim is delayed after its checks",
     "a trim overtakes a replica's sync",
     "a value is corrupted on its way",
+    "a watched key has changed",
     "a write comes after its slot has moved",
     "a writer fails for 5 s",
     "an archive is compared",
+    "an editlog ends early",
     "an instance settles",
     "an operator finds an open task",
     "an operator moves the master",
     "an operator removes a cell",
     "an operator restarts a cell",
     "an operator revives a process",
+    "an outage is timed",
+    "an uploaded base is committed late",
     "disk use is checked",
     "editlogs are merged",
     "full syncs are checked",
+    "the answer to a renewal is read late",
+    "the answer to an append is lost",
+    "the end of a full sync is delayed",
+    "the object store loses an answer",
     ANSWERED,
+    LOCAL_READ,
 ];
 /// A run of this many seeds is a long run.
 const LONG_RUN_SEEDS: u64 = 2000;
@@ -167,7 +194,7 @@ pub(super) fn run(args: &Args) -> bool {
     println!("\n{:>10} {:>8}  path", "times", "seeds");
     let mut has_unreached_path = false;
     for path in RARE_PATHS {
-        let (sum, seeds) = totals.counts.get(path).copied().unwrap_or_default();
+        let (sum, seeds) = totals.counts.get(*path).copied().unwrap_or_default();
         println!("{sum:>10} {seeds:>8}  {path}");
         has_unreached_path |= seeds == 0 && totals.seeds >= LONG_RUN_SEEDS && args.focus.is_empty();
     }

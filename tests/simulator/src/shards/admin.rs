@@ -18,7 +18,7 @@ const FREEZE_COMMITS: u32 = 4;
 impl ShardedDataset {
     /// Opens and cancels moves. It does not wait for their ends, so some moves find their target busy.
     pub(super) async fn move_slots(&self) {
-        let (cluster, mut random) = (self.cluster, Random(random::draw(Random::next)));
+        let (cluster, mut random) = (self.cluster, random::sequence("moves"));
         let mut last = SlotMap::default();
         while *cluster.stage.borrow() == Stage::Faults {
             let client = random.pick(&self.shards).client(&cluster.env);

@@ -24,7 +24,7 @@ const LATE: &str = "4102444800000";
 /// each slot at standbys.
 pub(super) fn add(dataset: &'static ShardedDataset) {
     for slot in dataset.slots.iter().flat_map(|slot| [slot; 2]) {
-        let random = Random(random::draw(Random::next));
+        let random = random::sequence(("client", slot.number));
         start(dataset.cluster, "client", |env| {
             Client {
                 env,

@@ -11,7 +11,7 @@ use crate::hold::{BatchId, HoldTimer, ReleasePoint};
 use crate::session::{EndReason, Mark, Session};
 use crate::upstream::barrier::{BarrierResult, BarrierTimeout, barrier_result_of};
 use bytes::{Buf, BytesMut};
-use redoubt_env::{Env, planted};
+use redoubt_env::{Env, planted, simulation};
 use redoubt_resp::reply::Value;
 use redoubt_types::BootTime;
 use std::pin::Pin;
@@ -124,11 +124,12 @@ impl SharedConnection {
         now: BootTime,
         clients: &mut ClientTable,
     ) -> bool {
-        let barrier_result = match planted::held("pause_before_fence") {
-            // Act as if the server were unreachable, so that the barrier is sent again.
-            true => BarrierResult::NoReply,
-            false => barrier_result_of(&self.session, &barrier.reply),
-        };
+        let barrier_result =
+            match planted::held("pause_before_fence") || simulation::injects("a barrier gets no answer") {
+                // Act as if the server were unreachable, so that the barrier is sent again.
+                true => BarrierResult::NoReply,
+                false => barrier_result_of(&self.session, &barrier.reply),
+            };
         if self.is_group && self.link.conn().is_some() && matches!(barrier_result, BarrierResult::Failed(_)) {
             // The group's user has lost the right to send barriers. That concerns neither the server nor the session.
             clients.dissolve(&self.pipeline);

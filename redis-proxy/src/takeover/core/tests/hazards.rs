@@ -337,7 +337,6 @@ fn catches_the_planted_bugs_of_the_takeover() {
             "resume_stale_record",
         ),
         (first, "serve_before_lineage"),
-        (first, "record_after_noone"),
         (first, "h13_no_backlog"),
     ] {
         redoubt_env::planted::assert_catches(&format!("takeover::core::tests::{test}"), bug);

@@ -46,12 +46,18 @@ impl Engine {
         }
     }
 
-    pub(super) fn continue_handshake(&mut self, link: ClientId) {
+    /// Reads the master's answers. `has_loaded` says that the time for loading a complete RDB has passed.
+    pub(in crate::engine) fn continue_handshake(&mut self, link: ClientId, has_loaded: bool) {
+        let load_end = self.after(self.config.load_time).filter(|_| !has_loaded);
         while let Some((_, phase)) = self.upstream.as_ref().and_then(|upstream| upstream.link) {
             let input = &mut self.client(link).requests.input;
             let unread_bytes = input.len();
             let next = match phase {
                 Phase::Connecting | Phase::Streaming => return,
+                Phase::Rdb(_, end) if load_end.is_some() => {
+                    self.loads_until = load_end.filter(|_| is_whole(input, end));
+                    return;
+                }
                 Phase::Rdb(sync, end) => match take_rdb(input, end) {
                     Some(rdb) => self.load_full_sync(link, sync, &rdb),
                     None => return,
@@ -186,14 +192,21 @@ fn take_line(input: &mut BytesMut) -> Option<String> {
     Some(text(&input.split_to(end + 1)).trim_end().to_owned())
 }
 
-fn take_rdb(input: &mut BytesMut, end: RdbEnd) -> Option<BytesMut> {
+fn is_whole(input: &[u8], end: RdbEnd) -> bool {
     match end {
-        RdbEnd::Length(length) => (input.len() >= length).then(|| input.split_to(length)),
+        RdbEnd::Length(length) => input.len() >= length,
         // Like Redis, look for the mark only at the end of what has arrived.
-        RdbEnd::Mark(mark) => input.ends_with(&mark).then(|| {
+        RdbEnd::Mark(mark) => input.ends_with(&mark),
+    }
+}
+
+fn take_rdb(input: &mut BytesMut, end: RdbEnd) -> Option<BytesMut> {
+    is_whole(input, end).then(|| match end {
+        RdbEnd::Length(length) => input.split_to(length),
+        RdbEnd::Mark(_) => {
             let rdb = input.split_to(input.len() - MARK_BYTES);
             input.advance(MARK_BYTES);
             rdb
-        }),
-    }
+        }
+    })
 }

@@ -4,7 +4,7 @@ use crate::check::history::{History, List, Outcome, Token};
 use crate::check::{durable, facts};
 use crate::cluster::clients::connect_to;
 use crate::cluster::{Cell, Cluster, Journal, PROXY_PORT, STALE_READS_PORT, Shared};
-use crate::machine::{clock, random};
+use crate::machine::{clock, process};
 use redoubt_env::Env;
 use redoubt_resp::reply::Value;
 use redoubt_resp_client::Connection;
@@ -66,7 +66,8 @@ impl Route {
         let key = self.keys.key(&self.list.key());
         let read: &[&str] = &["LINDEX", &key, "-1"];
         let mut commands = vec![read; count];
-        let is_transaction = self.cluster.setup.is_sharded && random::draw(|random| random.one_in(8));
+        let is_transaction =
+            self.cluster.setup.is_sharded && process::draw("requests", |random| random.one_in(8));
         if is_transaction {
             commands.insert(0, &["MULTI"]);
             commands.push(&["EXEC"]);
@@ -122,14 +123,16 @@ impl Route {
             let mut journals = self.keys.journals.iter().copied();
             let owner = journals.find(|it| it.cells.get().iter().any(|cell| cell.is_named_by(error)));
             self.journal = owner.unwrap_or(self.journal);
-        } else if !random::draw(|random| random.one_in(64)) {
+        } else if !process::draw("requests", |random| random.one_in(64)) {
             self.connection = Some(connection);
         }
         Some((replies, began..clock::now()))
     }
 
     async fn connect(&mut self) -> Option<Connection> {
-        self.env.sleep(random::draw(|random| random.millis(4..=63))).await;
+        self.env
+            .sleep(process::draw("requests", |random| random.millis(4..=63)))
+            .await;
         let db = self.list.0.to_string();
         let (port, first_command) = match (self.standby, self.cluster.setup.is_sharded) {
             (None, _) => (PROXY_PORT, Vec::new()),

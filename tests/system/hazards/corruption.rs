@@ -2,7 +2,7 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, TokenWriters, assert_contains, assert_equal, contains, eventually, exec,
+    DevCluster, Options, TokenWriters, assert_contains, assert_equal, contains, ensure, eventually, exec,
     find_on_node, flip_bit, read_journal_bytes, succeeded, try_connect, wait_equal, wait_for_log_with_all,
     wait_until_confirmed,
 };
@@ -79,6 +79,34 @@ fn byte_at(path: &Path, at: u64) -> u8 {
 /// Waits until a quorum confirms the node's tail.
 async fn wait_until_node_confirms(cluster: &DevCluster, address: &str) {
     wait_until_confirmed(&cluster.journal(), address, Duration::from_secs(20)).await;
+}
+
+#[tokio::test]
+async fn h07_a_node_repairs_damage_that_raft_finds_while_it_starts() {
+    let mut cluster = DevCluster::start(Options::default().arg("journal", "--editlog-bytes=256KiB")).await;
+    write_values(&mut cluster.connect("proxy-1").await).await;
+    let node = cluster.component("journal-1");
+    wait_until_node_confirms(&cluster, &node.address).await;
+    // A starting node does not scan an editlog whose summary is stored. Raft reads the editlog, because no checkpoint covers it.
+    let (path, at) = place_of(&cluster, &node.name, 30);
+    let modified = |path: &Path| std::fs::metadata(path).unwrap().modified().unwrap();
+    let later_editlog = place_of(&cluster, &node.name, 60).0;
+    eventually("the stored summary", SOON, || {
+        let is_stored = modified(&path.with_file_name("metadata/db")) > modified(&later_editlog);
+        std::future::ready(ensure(is_stored, "the metadata store is older"))
+    })
+    .await;
+    flip_bit(&path, at);
+    cluster.kill_all(&[&node.name]).await;
+    wait_for_log_with_all(&["repaired the damaged log"], SOON, || cluster.log(&node.name)).await;
+    wait_until_node_confirms(&cluster, &node.address).await;
+    let log = cluster.log(&node.name);
+    assert_eq!(
+        log.matches("redoubt dev up starts").count(),
+        2,
+        "the node has exited: {log}"
+    );
+    cluster.down().await;
 }
 
 #[tokio::test]

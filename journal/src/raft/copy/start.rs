@@ -70,8 +70,12 @@ impl JournalCopy {
         ];
         *lock(&copy.upkeep_tasks) = tasks;
         let seed = copy.identity().cluster.clone();
-        if let Some(seed) = seed {
-            copy.start_raft(&seed).await?;
+        // Raft's start can be the first to read a damaged record. The copy then reports its failure like a running copy, and gets repaired.
+        if let Some(seed) = seed
+            && let Err(error) = copy.start_raft(&seed).await
+            && !copy.can_be_repaired()
+        {
+            return Err(error);
         }
         Ok(copy)
     }

@@ -54,7 +54,10 @@ pub(crate) async fn serve_client(
             Err(_) => break,
         };
         let returned = match serving_location {
-            None => serve_here(&common, arrival).await,
+            None => {
+                retry.succeeded();
+                serve_here(&common, arrival).await
+            }
             Some(cell) if has_first_bytes => relay::relay_client(&common, arrival, &cell, &mut retry).await,
             Some(_) => {
                 let mut serving = common.serving.clone();

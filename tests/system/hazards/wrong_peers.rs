@@ -3,7 +3,7 @@
 
 use futures_util::future::join_all;
 use redoubt_tests::{
-    Cell, Forward, NodeSet, Program, RawClient, Server, connect, eventually, free_port, query,
+    Cell, Forward, NodeSet, Program, RawClient, Server, connect, ensure, eventually, free_port, query,
     redoubt_with_env, take_over_and_write, wait_for_log, words_of,
 };
 use redoubt_types::HolderId;
@@ -66,6 +66,32 @@ async fn h26_a_standby_forwards_clients_only_to_the_process_that_holds_the_epoch
         client.expect(&format!(":{round}\r\n"), SOON).await;
         assert_eq!(keys_at(stranger).await, 0);
     }
+}
+
+#[tokio::test]
+async fn h26_a_standby_that_takes_over_no_longer_reports_that_it_cannot_forward() {
+    let (nodes, stock) = tokio::join!(NodeSet::start(SMALL), Server::start(&[]));
+    let advertise = format!("--advertise={}", stock.address());
+    let writer = Cell::start_with(&nodes, "default", "default", &[&advertise]).await;
+    writer.wait_until_serving().await;
+    // A client with its own connection stays in the task that has tried to forward it.
+    let flags = ["--release-deadline-ms=60000", "--shared-upstream=false"];
+    let standby = Cell::start_with(&nodes, "default", "default", &flags).await;
+    let endpoints = &nodes.endpoints();
+    let wait_for_report = |is_reported: bool| {
+        eventually("the status", SOON, move || async move {
+            let (_, status, _) = redoubt_with_env(&[], &["status", "--endpoints", endpoints]).await;
+            ensure(
+                status.contains("can't forward its clients") == is_reported,
+                status,
+            )
+        })
+    };
+    let mut client = send(standby.port, &[b"INCR", b"count"]).await;
+    wait_for_report(true).await;
+    writer.proxy.signal(Signal::TERM);
+    client.expect(":1\r\n", SOON).await;
+    wait_for_report(false).await;
 }
 
 #[tokio::test]

@@ -49,7 +49,6 @@ pub(super) struct Links<'a> {
     /// Whether the client has turned on client-side caching.
     pub(super) is_tracking: bool,
     server_due_at: BootTime,
-    retry: Option<Retry>,
 }
 
 impl<'a> Links<'a> {
@@ -65,7 +64,6 @@ impl<'a> Links<'a> {
             subscriptions: Subscriptions::default(),
             is_tracking: false,
             server_due_at: BootTime::default(),
-            retry: None,
         }
     }
 
@@ -177,18 +175,18 @@ impl<'a> Links<'a> {
     }
 
     /// Makes one attempt to link the client to the master, unless it has a link. The attempt ends by `until`.
-    pub(super) async fn open_master(&mut self, until: BootTime) -> Result<(), NoMaster> {
+    pub(super) async fn open_master(&mut self, until: BootTime, retry: &mut Retry) -> Result<(), NoMaster> {
         if self.master.is_none() {
             let env = &self.cell.context.env;
             let connected = env
-                .timeout(until.since(env.now()), Box::pin(self.connect_to_master()))
+                .timeout(until.since(env.now()), Box::pin(self.connect_to_master(retry)))
                 .await;
             self.master = Some(connected.unwrap_or(Err(NoMaster::Unreachable))?);
         }
         Ok(())
     }
 
-    async fn connect_to_master(&mut self) -> Result<Link, NoMaster> {
+    async fn connect_to_master(&mut self, retry: &mut Retry) -> Result<Link, NoMaster> {
         let cell = self.cell;
         let (env, location) = (&cell.context.env, &cell.status.writer_location);
         if cell.is_removed() {
@@ -200,7 +198,6 @@ impl<'a> Links<'a> {
             .ok_or(NoMaster::Unreachable)?;
         let permit = Arc::clone(&cell.link_permits).try_acquire_owned();
         let permit = permit.map_err(|_| NoMaster::Refused(TOO_MANY_CLIENTS))?;
-        let retry = self.retry.get_or_insert_with(|| env.retry());
         let reached = relay::reach(env, &cell.options, location, self.peer, &master, retry).await;
         let (conn, early) = reached.map_err(|_| NoMaster::Unreachable)?;
         if !early.is_empty() {

@@ -7,7 +7,7 @@ use super::commands::{Query, QueryKind};
 use super::expiry::{EXEC, MULTI, is_error};
 use super::links::{Links, NoMaster};
 use bytes::Bytes;
-use redoubt_env::simulation;
+use redoubt_env::{Retry, simulation};
 use redoubt_types::BootTime;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -73,26 +73,31 @@ impl<'a> Queries<'a> {
 
     /// Answers all pending queries.
     pub(super) async fn answer_all(&mut self) -> io::Result<()> {
-        let mut until = None;
+        let mut waiting = None;
         while !self.pending.is_empty() {
             if self.read_here().await? {
                 continue;
             }
-            let until = *until.get_or_insert_with(|| self.deadline());
-            Box::pin(self.try_master(until)).await?;
+            let (until, retry) =
+                waiting.get_or_insert_with(|| (self.deadline(), self.cell.context.env.retry()));
+            Box::pin(self.try_master(*until, retry)).await?;
         }
         Ok(())
     }
 
     /// Makes one attempt to have the master answer the pending queries. After `until`, the client gets errors instead.
-    async fn try_master(&mut self, until: BootTime) -> io::Result<()> {
+    async fn try_master(&mut self, until: BootTime, retry: &mut Retry) -> io::Result<()> {
         if let Some(slot) = self.cell.foreign_slot(&self.pending[0]) {
             self.pending.remove(0);
             self.client.redirect(slot);
             return Ok(());
         }
         let env = &self.cell.context.env;
-        match self.client.during(false, self.links.open_master(until)).await? {
+        match self
+            .client
+            .during(false, self.links.open_master(until, retry))
+            .await?
+        {
             Ok(()) if self.ask_master().await? => {}
             Err(NoMaster::Refused(error)) => match self.pending.remove(0).slot {
                 Some(slot) => self.client.redirect(slot),

@@ -45,11 +45,11 @@ impl Connection<'_> {
     async fn open_link(&mut self, takes_any: bool) -> io::Result<Result<(), String>> {
         let env = &self.queries.cell.context.env;
         let queries = &mut self.queries;
-        let until = queries.deadline();
+        let (until, mut retry) = (queries.deadline(), env.retry());
         while !(takes_any && queries.links.open_server().await?) {
             match queries
                 .client
-                .during(false, queries.links.open_master(until))
+                .during(false, queries.links.open_master(until, &mut retry))
                 .await?
             {
                 Ok(()) => break,

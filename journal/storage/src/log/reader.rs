@@ -310,12 +310,7 @@ impl Chunk {
         }
         let inside = offset >= self.from && (offset - self.from) as usize + len <= self.bytes.len();
         if !inside {
-            // The length only keeps the buffer small, so a failure to get it does not matter.
-            let rest = self
-                .file
-                .len()
-                .map_or(u64::MAX, |end| end.saturating_sub(offset.into()));
-            let mut buf = vec![0; len.max(self.read_bytes.min(rest) as usize)];
+            let mut buf = vec![0; len.max(self.read_bytes as usize)];
             let read = match self.file.read_at(&mut buf, offset.into()) {
                 // The buffer is larger than the request, so the unreadable sector may lie after the requested bytes. Try again with only
                 // those bytes.
@@ -326,6 +321,9 @@ impl Chunk {
                 read => read?,
             };
             buf.truncate(read);
+            // Each record that is sliced from the buffer keeps the whole allocation alive. After a short read at the end of a file, most of
+            // the allocation is unused, so free the unused part.
+            buf.shrink_to_fit();
             self.from = offset;
             self.bytes = buf.into();
         }

@@ -277,7 +277,8 @@ fn the_limits_of_a_partial_sync_agree() {
 #[test]
 fn pings_timeouts_and_requests_for_only_the_rdb_agree() {
     compare(|kind| {
-        let server = Subject::start(kind, "--repl-ping-replica-period 1 --repl-timeout 1");
+        // The timeout counts whole seconds of the clock. With a timeout of 1, it can end before the first PING.
+        let server = Subject::start(kind, "--repl-ping-replica-period 1 --repl-timeout 2");
         let mut reader = server.connect();
         let mut log = reader.run("REPLCONF capa eof; REPLCONF rdb-only 1");
         reader.send("PSYNC ? -1");

@@ -6,7 +6,7 @@ use crate::common::journal::{FakeJournal, FakeNode};
 use crate::common::redis::{Redis, until};
 use crate::common::{RunningReplay, compacting_replay, replay, until_full_syncs_reported};
 use redoubt_env::ports::free_port;
-use redoubt_proto::v1::FoldState;
+use redoubt_proto::v1::{self, FoldState};
 use redoubt_replay::{CompactionConfig, ScratchConfig};
 use redoubt_types::{BaseChecksum, Offset};
 use std::path::Path;
@@ -285,6 +285,28 @@ async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
     let committed_bases = journal.bases.commits();
     let bases: Vec<_> = committed_bases.iter().map(|(base, _)| base.at().get()).collect();
     assert_eq!(bases, [committed]);
+}
+
+#[tokio::test]
+async fn a_compaction_right_after_a_failover_finds_the_new_master() {
+    let fixture = Fixture::new().await;
+    let journal = &fixture.journal;
+    let (written, node) = FakeJournal::promoted().await;
+    let feeding = replay("127.0.0.1:0", &[&node]).await;
+    let feed = format!("127.0.0.1 {}", feeding.port);
+    let master = Redis::start(&[&["--replicaof", &feed][..], &NO_SYNC_DELAY].concat()).await;
+    write_keys(journal, 0);
+    master.wait_for_offset(write_keys(&written, 0)).await;
+    journal.set_master(format!("127.0.0.1:{}", free_port()));
+    let reports = journal.differing().len();
+    until("a report", async || journal.differing().len() > reports).await;
+    journal.forget_cells();
+    let name_new_master = async {
+        let waits = |offer: &v1::OfferFoldRequest| offer.message.contains("a new list");
+        until("it waits", async || journal.bases.offers().iter().any(waits)).await;
+        journal.set_master(format!("127.0.0.1:{}", master.port));
+    };
+    assert_eq!(tokio::join!(fixture.compact(), name_new_master).0, Ok(()));
 }
 
 #[tokio::test]

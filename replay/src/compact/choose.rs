@@ -89,19 +89,31 @@ impl Compaction<'_> {
         journal: &Description,
         version: Option<String>,
     ) -> Result<(Candidate, LiveDataset, Offset), CompactionError> {
-        let mut last_error = CompactionError::NoReplica;
-        for server in self.wait_for_candidates().await {
-            self.report_progress(&format!(
-                "reading the dataset of {server} to compare it with the new base"
-            ));
-            match self.read(&server, journal, version.clone()).await {
-                Ok((live, committed)) => return Ok((server, live, committed)),
-                Err(error @ CompactionError::Journal(_)) => return Err(error),
-                Err(error) => {
-                    tracing::warn!("{error}");
-                    last_error = error;
+        let (mut tried, mut last_error) = (Vec::new(), CompactionError::NoReplica);
+        let mut candidates = self.wait_for_candidates().await;
+        while !candidates.is_empty() {
+            for server in candidates {
+                self.report_progress(&format!(
+                    "reading the dataset of {server} to compare it with the new base"
+                ));
+                match self.read(&server, journal, version.clone()).await {
+                    Ok((live, committed)) => return Ok((server, live, committed)),
+                    Err(error @ CompactionError::Journal(_)) => return Err(error),
+                    Err(error) => {
+                        tracing::warn!("{error}");
+                        last_error = error;
+                    }
                 }
+                tried.push(server.address);
             }
+            if matches!(last_error, CompactionError::NothingNew { .. }) {
+                break;
+            }
+            // The list of servers may be older than a failover.
+            self.report_progress("waiting for a new list of the cells' servers");
+            self.shared.wait_for_upstreams(LIVE_REPLICA_WAIT).await;
+            candidates = servers(self.shared).candidates(&[]);
+            candidates.retain(|server| server.is_trusted && !tried.contains(&server.address));
         }
         Err(last_error)
     }

@@ -19,6 +19,7 @@ use redoubt_types::{Base, BootTime, Offset};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// A fixed range of the journal, which a rebuild, restore or compaction feeds to a server. Each server must load the base (an RDB snapshot
@@ -127,6 +128,16 @@ impl Shared {
         match &*self.upstreams.borrow() {
             Some((at, upstreams)) if self.env.now().since(*at) <= UPSTREAMS_AGE_MAX => upstreams.clone(),
             _ => Vec::new(),
+        }
+    }
+
+    /// Waits until the leader lists the cells' servers again. Returns at once if it has listed none recently.
+    pub(crate) async fn wait_for_upstreams(&self, patience: Duration) {
+        if !self.upstreams().is_empty() {
+            let _listed = self
+                .env
+                .timeout(patience, self.upstreams.subscribe().changed())
+                .await;
         }
     }
 

@@ -163,13 +163,16 @@ async fn a_silent_node_is_left() {
 
 #[tokio::test]
 async fn a_tail_leaves_a_node_that_is_unaware_of_being_cut_off() {
-    let fake = journal(3, 20).await;
-    // Two nodes have only the first half of the journal. If the tailer starts on either of them, it must switch nodes.
-    fake.nodes[0].faults().cut_off_at = Some(80);
-    fake.nodes[1].faults().cut_off_at = Some(80);
+    let fake = journal(5, 20).await;
+    // Only the leader has the second half of the journal. It is the last node in the tailer's turn.
+    fake.change(|s| s.leader = Some(4));
+    for node in &fake.nodes[..4] {
+        node.faults().cut_off_at = Some(80);
+    }
     let mut tailer = tail(&fake.client(), 0);
     let whole = assert_reads(&mut tailer, 20);
-    let timeout = (TAIL_STALL_CHECK_AFTER + TAIL_SILENCE_MAX) * 3;
+    // The tailer must not wait at each node.
+    let timeout = (TAIL_STALL_CHECK_AFTER + TAIL_SILENCE_MAX) * 2;
     fake.env.timeout(timeout, whole).await.expect("in time");
 }
 

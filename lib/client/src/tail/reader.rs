@@ -37,6 +37,8 @@ enum StreamEnd {
     Done,
     /// The tail follows the leader, and this other node leads.
     LeaderMoved(usize),
+    /// The node sends nothing new, although a quorum has confirmed this later tail.
+    CutOff(Offset),
     /// The consumer is gone.
     Dropped,
 }
@@ -122,9 +124,25 @@ impl TailTask {
                 StreamEnd::LeaderMoved(leader) => {
                     let endpoint = self.client.inner.nodes.endpoint(leader);
                     tracing::info!(node = endpoint, "the journal reader moves to the leader");
-                    self.health.set_leader(leader);
-                    self.search = NodeSearch::new(SearchTarget::Leader);
+                    self.continue_at(leader);
                     None
+                }
+                StreamEnd::CutOff(tail) => {
+                    let why =
+                        format!("the node seems cut off from the others, which have reached offset {tail}");
+                    self.leave_node(node, &why);
+                    self.record_problem(node, NodeProblem::Behind);
+                    // Several nodes may be cut off or removed, and each would cost the same wait. The leader has the confirmed tail.
+                    if let Some(leader) = self
+                        .client
+                        .inner
+                        .nodes
+                        .configured_leader()
+                        .filter(|it| *it != node)
+                    {
+                        self.continue_at(leader);
+                    }
+                    self.problems.trimmed_error(self.client.inner.env.now()).map(Err)
                 }
                 StreamEnd::Node(NodeError::Fault(fault)) => {
                     self.leave_node(node, &fault.text);
@@ -140,6 +158,12 @@ impl TailTask {
                 return;
             }
         }
+    }
+
+    /// Makes `leader` the next node that the tail asks.
+    fn continue_at(&mut self, leader: usize) {
+        self.health.set_leader(leader);
+        self.search = NodeSearch::new(SearchTarget::Leader);
     }
 
     /// Backs off from the node, so that the tail continues on another.
@@ -330,12 +354,7 @@ impl TailTask {
                         client.describe(RPC_DEADLINE).await.ok().map(|d| d.position.tail)
                     }));
                 }
-                StallAction::CutOff(tail) => {
-                    let why =
-                        format!("the node seems cut off from the others, which have reached offset {tail}");
-                    self.record_problem(node, NodeProblem::Behind);
-                    return Err(StreamEnd::fault(why));
-                }
+                StallAction::CutOff(tail) => return Err(StreamEnd::CutOff(tail)),
             }
         }
     }

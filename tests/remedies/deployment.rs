@@ -1,9 +1,7 @@
 //! Runs one journal with its cells, and reads `redoubt health` as an administrator does.
 
 use redoubt_tests::sharded::{CellOptions, Process, ShardCell, Sharded};
-use redoubt_tests::{
-    NodeSet, assert_contains, ensure, eventually, redoubt, succeeded, wait_for_log, words_of,
-};
+use redoubt_tests::{NodeSet, assert_contains, ensure, eventually, redoubt, succeeded, words_of};
 use serde::Deserialize;
 use std::time::Duration;
 
@@ -63,9 +61,6 @@ impl Deployment {
         let mut deployment = Deployment::prepare(NodeSet::start("").await, mode, options).await;
         deployment.start_cells().await;
         deployment.wait_until_well().await;
-        // The writer records its session before it promotes its server. The promotion closes a test's connections to that server.
-        let proxy = &deployment.cells[deployment.serving().await].proxy;
-        wait_for_log("serving epoch=", SOON, || proxy.log()).await;
         deployment
     }
 

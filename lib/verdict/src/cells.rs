@@ -39,7 +39,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
         .iter()
         .map(|(cell, _)| cell)
         .find(|cell| is_writer(cell));
-    let mut problems = Vec::from_iter(writer_problem(facts, writer, serving.is_some()));
+    let mut problems = Vec::from_iter(writer_problem(facts, writer, serving));
     // A writer without a session uses the gRPC API, and has no cell.
     let has_serving_cell = problems.is_empty() && writer.session.is_some();
     let vitals = facts.vitals_of(leader);
@@ -167,7 +167,12 @@ fn unfit_cell(facts: &Facts<'_>, cell: &Cell, state: &str) -> Problem {
     Problem::new(Kind::CellUnfit, message, facts.name_journal(remedy))
 }
 
-fn writer_problem(facts: &Facts<'_>, writer: &Writer, is_cell: bool) -> Option<Problem> {
+fn writer_problem(facts: &Facts<'_>, writer: &Writer, cell: Option<&Cell>) -> Option<Problem> {
+    // A cell records its session before it promotes its server.
+    let is_replica = |cell: &Cell| cell.upstream.as_ref().is_some_and(|server| !server.is_master);
+    let is_taking_over = |cell: &Cell| {
+        !writer.serves() || is_replica(cell) && cell.unfit.is_empty() && cell.warning(Topic::Outage).is_none()
+    };
     let name = &writer.holder_name;
     let message = if writer.epoch.is_none() {
         "No cell has ever served.".to_owned()
@@ -175,7 +180,7 @@ fn writer_problem(facts: &Facts<'_>, writer: &Writer, is_cell: bool) -> Option<P
         format!("No cell serves: {name} gave its lease back.")
     } else if writer.lease_remaining.is_some_and(|left| left.is_zero()) {
         format!("No cell serves: the lease of {name} has lapsed.")
-    } else if is_cell && !writer.serves() {
+    } else if cell.is_some_and(is_taking_over) {
         format!("No cell serves: {name} is still taking over.")
     } else {
         return None;

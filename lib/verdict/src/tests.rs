@@ -328,6 +328,15 @@ fn a_journal_without_a_serving_writer_is_down() {
     assert_finds(&[Kind::NoWriter], "still taking over", |c| {
         c.journal().writer.session = None
     });
+    assert_finds(&[Kind::NoWriter], "still taking over", |c| {
+        c.leader().cells[0].0.upstream = Some(redoubt_client::Upstream {
+            address: "a:6379".to_owned(),
+            is_tls: false,
+            network: String::new(),
+            cell_host: String::new(),
+            is_master: false,
+        })
+    });
 }
 
 #[test]

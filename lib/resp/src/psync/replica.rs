@@ -212,8 +212,9 @@ impl ReplicaHandshake {
         }
         if let Some(error) = line.strip_prefix(b"-") {
             let text = String::from_utf8_lossy(error).into_owned();
-            // A master with a password may refuse even PING before AUTH.
-            if self.step == Step::Ping && self.identity.auth.is_some() && text.starts_with("NOAUTH") {
+            // A master with a password may refuse even PING before AUTH. A master that can't write to its disk refuses PING, but not PSYNC.
+            let needs_login = self.identity.auth.is_some() && text.starts_with("NOAUTH");
+            if self.step == Step::Ping && (needs_login || text.starts_with("MISCONF")) {
                 return Ok(None);
             }
             const RETRYABLE_ERRORS: [&str; 4] = ["LOADING", "BUSY", "MASTERDOWN", "NOMASTERLINK"];

@@ -342,6 +342,10 @@ fn each_reply_of_a_master_maps_to_its_outcome() {
     }
     assert_eq!(outcome(&["-LOADING x"]), Ok(Some(Retry("LOADING x".into()))));
     assert!(matches!(outcome(&["-NOAUTH x"]), Ok(Some(Refused(_)))));
+    assert_eq!(
+        outcome(&["-MISCONF x", "+OK", "+OK", "+CONTINUE"]),
+        Ok(Some(Continue { replid: None }))
+    );
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn refusals_without_memory_agree() {
 #[test]
 fn refusals_after_a_failed_snapshot_agree() {
     compare(|kind| {
-        let server = Subject::start(kind, "--save 3600 1");
+        let server = Subject::start(kind, "--save 3600 1 --repl-diskless-sync no");
         let mut client = server.connect();
         match &server.process {
             Process::Real(_) => {
@@ -34,6 +34,10 @@ fn refusals_after_a_failed_snapshot_agree() {
             Process::Model { server, .. } => server.begin_fault(Fault::FailedSnapshot),
         }
         wait_until(|| server.info("rdb_last_bgsave_status") == "err");
+        // The server refuses PING, but still serves a replica.
+        let mut replica = server.connect();
+        replica.send("PSYNC ? -1");
+        assert!(replica.line().starts_with("+FULLRESYNC"));
         client.run(&format!(
             "{COMMANDS}; INFO errorstats marker; CONFIG GET stop-writes-on-bgsave-error; CONFIG GET replica-ignore-disk-write-errors; \
              CONFIG SET stop-writes-on-bgsave-error no; {COMMANDS}"

@@ -329,13 +329,24 @@ fn a_journal_without_a_serving_writer_is_down() {
         c.journal().writer.session = None
     });
     assert_finds(&[Kind::NoWriter], "still taking over", |c| {
-        c.leader().cells[0].0.upstream = Some(redoubt_client::Upstream {
-            address: "a:6379".to_owned(),
-            is_tls: false,
-            network: String::new(),
-            cell_host: String::new(),
-            is_master: false,
-        })
+        c.leader().cells[0].0.upstream = Some(upstream(false))
+    });
+}
+
+fn upstream(is_master: bool) -> redoubt_client::Upstream {
+    redoubt_client::Upstream {
+        address: "a:6379".to_owned(),
+        is_tls: false,
+        network: String::new(),
+        cell_host: String::new(),
+        is_master,
+    }
+}
+
+#[test]
+fn a_former_writer_that_still_has_its_session_is_no_standby() {
+    assert_finds(&[Kind::CellUnfit], "it no longer serves", |c| {
+        c.leader().cells[1].0.upstream = Some(upstream(true))
     });
 }
 

@@ -90,7 +90,11 @@ impl Client {
             Refusal::check(&response.refused)?;
             Ok(map_from(response)?)
         };
-        let mut map = self.call_leader(deadline, send).await?;
+        let mut map = tokio::select! {
+            biased;
+            map = self.call_leader(deadline, send) => map?,
+            Some(map) = self.confirmed_by_any_node(freshness) => map,
+        };
         self.confirm_elsewhere(&mut map, freshness).await;
         Ok(map)
     }

@@ -5,11 +5,16 @@ use super::live::{LiveShard, most_current};
 use super::{Freshness, map_from};
 use crate::client::Client;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use redoubt_env::planted;
 use redoubt_proto::v1;
 use redoubt_shards::SlotMap;
 use redoubt_types::JournalName;
 use redoubt_types::limits::{ROUND_PAUSE_MAX, RPC_DEADLINE};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A node waits a second for a shard's quorum, so an answer may take that long.
+const LEADER_IS_LATE_AFTER: Duration = Duration::from_millis(1200);
 
 /// The records of one node.
 struct Copies {
@@ -31,6 +36,9 @@ impl Copies {
 /// have a deleted shard.
 fn newest<'a>(own: &JournalName, nodes: impl Iterator<Item = &'a Copies> + Clone) -> Option<SlotMap> {
     let mut map = nodes.clone().find(|node| node.leads(own))?.map.clone();
+    if planted::on("routes_follow_one_node") {
+        return Some(map);
+    }
     let shards = || {
         let nodes = nodes.clone();
         nodes.flat_map(|node| node.map.shards.iter().map(move |shard| (node, shard)))
@@ -104,9 +112,25 @@ impl Client {
         }
     }
 
+    /// Asks all nodes for a confirmed map, once this journal's leader is late. A node that is cut off from the leader of `default` can't
+    /// confirm which shards exist, but it can still lead this journal. Returns `None` at once if the request needs no such confirmation.
+    pub(super) async fn confirmed_by_any_node(&self, freshness: Freshness<'_>) -> Option<SlotMap> {
+        if !matches!(freshness, Freshness::AllConfirmed) || planted::on("one_node_confirms_the_slots") {
+            return None;
+        }
+        self.inner.env.sleep(LEADER_IS_LATE_AFTER).await;
+        // A node of another cluster would accept a request without the cluster's id.
+        self.cluster()?;
+        let nodes = 0..self.inner.nodes.known_count();
+        let answers = FuturesUnordered::from_iter(nodes.map(|node| self.list_copies(node, freshness)));
+        let copies = answers.filter_map(std::future::ready).next().await?;
+        Some(copies.map)
+    }
+
     /// Lets other nodes confirm the records that the first node could not confirm.
     pub(super) async fn confirm_elsewhere(&self, map: &mut SlotMap, freshness: Freshness<'_>) {
         let mut missing = match freshness {
+            _ if planted::on("one_node_confirms_the_slots") => return,
             Freshness::Confirmed(journal) if map.record(journal).is_none() => vec![journal.clone()],
             Freshness::AllConfirmed => map.unavailable.clone(),
             _ => return,

@@ -107,7 +107,7 @@ impl Admission {
             Command::Catalog(_) => Ok(AdmissionOutcome::Blank),
         };
         let outcome = result.unwrap_or_else(AdmissionOutcome::Refused);
-        self.assert_invariants(before, &outcome);
+        self.assert_invariants(before, command, &outcome);
         outcome
     }
 

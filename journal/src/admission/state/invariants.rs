@@ -1,10 +1,10 @@
 //! Asserts the rules that every step of admission keeps.
 //!
-//! A panic here would stop every node, and again after each restart. So no rule may depend on the content of a command or a checkpoint. For
+//! A panic here would stop every node, and again after each restart. So each rule must hold for any command and any checkpoint. For
 //! example, no rule limits the length of `boundaries`, which a checkpoint supplies.
 
 use super::Admission;
-use crate::admission::{AdmissionOutcome, Position};
+use crate::admission::{AdmissionOutcome, Command, Position};
 use redoubt_types::Epoch;
 
 /// The values that the invariants compare before and after a step.
@@ -25,7 +25,7 @@ impl Admission {
     }
 
     /// Checks the step that began at `before` and had `outcome`.
-    pub(super) fn assert_invariants(&self, before: Watched, outcome: &AdmissionOutcome) {
+    pub(super) fn assert_invariants(&self, before: Watched, command: &Command, outcome: &AdmissionOutcome) {
         let after = self.watched();
         let Position {
             tail,
@@ -43,6 +43,15 @@ impl Admission {
                 (tail, tail_chain),
                 (pending_end, pending_chain),
                 "bytes are pending between two transactions"
+            );
+        }
+        if let Command::Append(append) = command
+            && !matches!(outcome, AdmissionOutcome::Refused(_))
+        {
+            assert_eq!(
+                Some(append.epoch),
+                before.epoch,
+                "an append of another epoch is accepted"
             );
         }
         let old_tail = before.position.tail;

@@ -7,12 +7,15 @@
 //!
 //! [`Config`] sets the size of the model, its faults, and the rules that are broken on purpose. README.md explains how to run a search.
 
+mod bugs;
 mod config;
+mod graph;
 mod invariants;
 mod journal;
 mod list;
 mod message;
 mod recovery;
+pub mod regions;
 mod search;
 pub mod shards;
 mod state;

@@ -1,6 +1,6 @@
 //! Searches the states of the model that the command line describes. README.md explains the arguments.
 
-use redoubt_model::{Bug, Config, Fault, search, shards};
+use redoubt_model::{Bug, Config, Fault, regions, search, shards};
 use std::process::ExitCode;
 
 /// The default limit on states. A search of this size takes at most half a minute and a gigabyte of memory.
@@ -24,6 +24,11 @@ fn usage() {
     for (_, name, description) in shards::Bug::ALL {
         println!("  {name:32}{description}");
     }
+    println!("\nWith regions=2, the world is a journal and its mirror.");
+    println!("settings: writes switches forces stalls\n\nbugs:");
+    for (_, name, description) in regions::Bug::ALL {
+        println!("  {name:32}{description}");
+    }
 }
 
 fn main() -> ExitCode {
@@ -40,9 +45,13 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let world = words.join(" ");
-    let outcome = match words.iter().any(|word| word.starts_with("shards=")) {
-        true => shards::Config::parse(&world).map(|config| shards::search(&config, states_max)),
-        false => Config::parse(&world).map(|config| search(&config, states_max)),
+    let has = |setting| words.iter().any(|word| word.starts_with(setting));
+    let outcome = if has("shards=") {
+        shards::Config::parse(&world).map(|config| shards::search(&config, states_max))
+    } else if has("regions=") {
+        regions::Config::parse(&world).map(|config| regions::search(&config, states_max))
+    } else {
+        Config::parse(&world).map(|config| search(&config, states_max))
     };
     let outcome = match outcome {
         Ok(outcome) => outcome,

@@ -6,11 +6,48 @@
 mod config;
 mod invariants;
 mod records;
-mod search;
 mod source;
 mod state;
 mod steps;
 mod target;
 
 pub use config::{Bug, Config};
-pub use search::search;
+
+use crate::Outcome;
+use crate::graph::{self, Rules, Step};
+use records::Records;
+use state::World;
+
+/// Searches until it finds a counterexample, has seen every state, or has seen `states_max` states.
+pub fn search(config: &Config, states_max: usize) -> Outcome {
+    graph::search(Dataset(*config, Records::default()), states_max)
+}
+
+struct Dataset(Config, Records);
+
+impl Rules for Dataset {
+    type World = World;
+
+    const NEVER_SETTLES: &str = "the slot can never settle";
+
+    fn first(&mut self) -> World {
+        World::new(&self.0, &mut self.1)
+    }
+
+    fn steps(&mut self, world: &World) -> Vec<Step<World>> {
+        steps::steps(world, self.0.bug, &mut self.1)
+    }
+
+    fn find_violation(&mut self, world: &World) -> Option<&'static str> {
+        invariants::find_violation(world, &mut self.1)
+    }
+
+    fn is_settled(world: &World) -> bool {
+        invariants::is_settled(world)
+    }
+
+    fn name(world: &World, master: usize) -> String {
+        let master = &world.masters[master];
+        format!("shard {}, epoch {}", master.shard, master.epoch)
+    }
+}

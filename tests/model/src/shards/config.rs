@@ -1,22 +1,6 @@
 //! Sets the size of a sharded world, and the rule that is broken on purpose.
 
-macro_rules! bugs {
-    ($($bug:ident $name:literal $description:literal,)*) => {
-        /// A rule that is broken on purpose.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
-        pub enum Bug {
-            $(#[doc = $description] $bug,)*
-        }
-
-        impl Bug {
-            /// Each bug with its name and description.
-            pub const ALL: &[(Bug, &str, &str)] = &[$((Bug::$bug, $name, $description),)*];
-        }
-    };
-}
-
-bugs! {
+crate::bugs::bugs! {
     MasterTrustsTheMap "s04_trusts_the_map" "A new master serves the slots of an old record",
     ResumesWithOldSlots "s04_resumes_with_old_slots" "A restarted proxy leaves its server the slots that it has",
     CopiesUncommitted "s07_copies_uncommitted" "The source copies a value that is not committed",

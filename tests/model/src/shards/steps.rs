@@ -3,15 +3,7 @@
 use super::config::Bug;
 use super::records::{Record, Records, Request};
 use super::state::{Effect, Listing, Master, Stage, World};
-
-pub(super) struct Step {
-    /// The index of the master that acts, or whose shard is concerned.
-    pub(super) master: usize,
-    pub(super) description: &'static str,
-    /// Whether a client, an administrator or a fault causes the step. Progress must not depend on such a step.
-    pub(super) is_external: bool,
-    pub(super) next: World,
-}
+use crate::graph::Step;
 
 /// Collects the steps that concern one master.
 pub(super) struct Steps<'a> {
@@ -21,10 +13,10 @@ pub(super) struct Steps<'a> {
     pub(super) records: &'a mut Records,
     pub(super) bug: Option<Bug>,
     is_external: bool,
-    found: &'a mut Vec<Step>,
+    found: &'a mut Vec<Step<World>>,
 }
 
-pub(super) fn steps(world: &World, bug: Option<Bug>, records: &mut Records) -> Vec<Step> {
+pub(super) fn steps(world: &World, bug: Option<Bug>, records: &mut Records) -> Vec<Step<World>> {
     let mut found = Vec::new();
     for (at, master) in world.masters.iter().enumerate() {
         let mut steps = Steps {
@@ -61,7 +53,7 @@ impl Steps<'_> {
     pub(super) fn step(&mut self, description: &'static str) -> &mut World {
         let index = self.found.len();
         self.found.push(Step {
-            master: self.at,
+            actor: self.at,
             description,
             is_external: self.is_external,
             next: self.world.clone(),

@@ -1,12 +1,32 @@
-//! Visits all states of a sharded world breadth first. Then it follows the steps backwards, to find a state that can never settle.
+//! Visits all states of a small world breadth first. Then it follows the steps backwards, to find a state that can never settle.
 
-use super::config::Config;
-use super::invariants::{find_violation, is_settled};
-use super::records::Records;
-use super::state::World;
-use super::steps::steps;
 use crate::search::{Counterexample, Outcome, fingerprint};
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Debug;
+use std::hash::Hash;
+
+/// The steps and the invariants of a world.
+pub(crate) trait Rules {
+    type World: Hash + Debug;
+
+    /// The violation of a state that has no path to a settled state.
+    const NEVER_SETTLES: &str;
+
+    fn first(&mut self) -> Self::World;
+    fn steps(&mut self, world: &Self::World) -> Vec<Step<Self::World>>;
+    fn find_violation(&mut self, world: &Self::World) -> Option<&'static str>;
+    fn is_settled(world: &Self::World) -> bool;
+    /// Names the actor of a step in a counterexample.
+    fn name(world: &Self::World, actor: usize) -> String;
+}
+
+pub(crate) struct Step<World> {
+    pub(crate) actor: usize,
+    pub(crate) description: &'static str,
+    /// Whether a client, an administrator or a fault causes the step. Progress must not depend on such a step.
+    pub(crate) is_external: bool,
+    pub(crate) next: World,
+}
 
 /// The states, numbered in the order of their discovery.
 struct Graph {
@@ -18,9 +38,8 @@ struct Graph {
 }
 
 /// Searches until it finds a counterexample, has seen every state, or has seen `states_max` states.
-pub fn search(config: &Config, states_max: usize) -> Outcome {
-    let mut records = Records::default();
-    let first = World::new(config, &mut records);
+pub(crate) fn search<R: Rules>(mut rules: R, states_max: usize) -> Outcome {
+    let first = rules.first();
     let mut numbers = BTreeMap::from([(fingerprint(&first), 0)]);
     let mut graph = Graph {
         origins: vec![(0, 0)],
@@ -37,13 +56,13 @@ pub fn search(config: &Config, states_max: usize) -> Outcome {
     };
     while let Some((from, depth, world)) = waiting.pop_front() {
         (outcome.depth, outcome.states) = (depth, numbers.len());
-        let violation = find_violation(&world, &mut records);
-        outcome.counterexample = violation.map(|violation| graph.retrace(config, from, violation));
+        let violation = rules.find_violation(&world);
+        outcome.counterexample = violation.map(|violation| graph.retrace(&mut rules, from, violation));
         if violation.is_some() || outcome.states > states_max {
             return outcome;
         }
-        graph.settled.extend(is_settled(&world).then_some(from));
-        for (index, step) in steps(&world, config.bug, &mut records).into_iter().enumerate() {
+        graph.settled.extend(R::is_settled(&world).then_some(from));
+        for (index, step) in rules.steps(&world).into_iter().enumerate() {
             *outcome.step_counts.entry(step.description).or_default() += 1;
             let to = *numbers.entry(fingerprint(&step.next)).or_insert_with(|| {
                 let number = graph.origins.len() as u32;
@@ -57,7 +76,7 @@ pub fn search(config: &Config, states_max: usize) -> Outcome {
         }
     }
     let stuck = graph.first_stuck_state();
-    outcome.counterexample = stuck.map(|state| graph.retrace(config, state, "the slot can never settle"));
+    outcome.counterexample = stuck.map(|state| graph.retrace(&mut rules, state, R::NEVER_SETTLES));
     outcome.is_complete = true;
     outcome
 }
@@ -80,22 +99,17 @@ impl Graph {
     }
 
     /// Repeats the steps that led to a state, to describe them.
-    fn retrace(&self, config: &Config, mut state: u32, description: &str) -> Counterexample {
+    fn retrace<R: Rules>(&self, rules: &mut R, mut state: u32, description: &str) -> Counterexample {
         let mut path = Vec::new();
         while state != 0 {
             let (from, index) = self.origins[state as usize];
             path.push(usize::from(index));
             state = from;
         }
-        let (mut records, mut lines) = (Records::default(), Vec::new());
-        let mut world = World::new(config, &mut records);
+        let (mut world, mut lines) = (rules.first(), Vec::new());
         for index in path.into_iter().rev() {
-            let step = steps(&world, config.bug, &mut records).swap_remove(index);
-            let master = &world.masters[step.master];
-            lines.push(format!(
-                "shard {}, epoch {}: {}",
-                master.shard, master.epoch, step.description
-            ));
+            let step = rules.steps(&world).swap_remove(index);
+            lines.push(format!("{}: {}", R::name(&world, step.actor), step.description));
             world = step.next;
         }
         Counterexample {

@@ -151,6 +151,7 @@ impl OpenCopy {
         self.cells.lead(term, now);
         self.cells.put(cell, now);
         let gives_way = details.as_ref().is_some_and(|details| details.gives_way);
+        let gives_way = gives_way && !redoubt_env::planted::on("faulty_cell_keeps_serving");
         let serving_wall = details.as_ref().and_then(|details| details.serving_wall);
         if let Some(details) = details {
             self.cells.put_details(holder, details);

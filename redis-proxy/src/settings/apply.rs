@@ -344,7 +344,10 @@ async fn write_defaults(kept: &SettingsTable, control: &mut Control) -> Result<(
     let delay = server::read_parameters(control, &[SYNC_DELAY.as_bytes()]).await?;
     let has_stock_delay = delay.is_some_and(|read| read.values().any(|value| value == STOCK_SYNC_DELAY));
     let no_delay = has_stock_delay.then_some((SYNC_DELAY, "0"));
-    let defaults = Vec::from_iter(DEFAULTS.into_iter().chain(no_delay).map(|(name, value)| Setting {
+    let wanted = DEFAULTS
+        .into_iter()
+        .filter(|_| !planted::on("failed_snapshot_stops_writes"));
+    let defaults = Vec::from_iter(wanted.chain(no_delay).map(|(name, value)| Setting {
         name: SettingName::Parameter(name.into()),
         value: Some(value.into()),
         is_created: false,

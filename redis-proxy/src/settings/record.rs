@@ -159,6 +159,7 @@ impl Recorder {
                     "the server's {} can't be read: the proxy's user needs +config|get {USER_RIGHTS}",
                     entry.name
                 )),
+                None if planted::on("h32_listing_is_a_definition") => None,
                 None => server::check_definitions(control, &edit.entries)
                     .await?
                     .map(|(name, error)| {
@@ -219,7 +220,7 @@ impl Recorder {
         let (mut revision, mut edit) = (self.journal().revision, edit.clone());
         if revision == 0 && (unkept.is_some() || !edit.entries.is_empty()) {
             let mut why = "the journal does not store users and parameters yet".to_owned();
-            if self.is_journal_new {
+            if self.is_journal_new && !planted::on("h32_settings_need_every_node") {
                 match turn_on(&self.client, epoch, RPC_DEADLINE).await {
                     Err(WriterError::Refused { message, .. }) => why = message,
                     result => drop(result?),

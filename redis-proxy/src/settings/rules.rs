@@ -7,6 +7,7 @@
 //! | `%R~* ~app:*`, later `%W~*` | `~* ~app:*`, but no pattern may follow `~*` | `%RW~* ~app:*` |
 //! | `("~a\"b" +get)` | `(~a"b … +get)`, but a selector's words are unquoted | `("~a\"b" … +get)` |
 
+use redoubt_env::planted;
 use redoubt_resp::reply::Value;
 
 /// Returns the listing for a reply to `ACL GETUSER`, or `None` if the reply has a field that this version does not know.
@@ -77,7 +78,7 @@ fn rules_of(selector: &[u8]) -> impl Iterator<Item = &[u8]> {
     let is_pattern = |rule: &&[u8]| matches!(rule, [b'~' | b'%', ..]);
     let patterns = rules.clone().filter(is_pattern).count();
     rules.map(move |rule| match rule {
-        b"~*" if patterns > 1 => &b"%RW~*"[..],
+        b"~*" if patterns > 1 && !planted::on("h32_listing_is_a_definition") => &b"%RW~*"[..],
         rule => rule,
     })
 }

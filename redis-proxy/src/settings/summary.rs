@@ -3,6 +3,7 @@
 use super::FEW_USERS;
 use super::server::{self, CallError, Values};
 use crate::upstream::{Control, DEFAULT_USER};
+use redoubt_env::planted;
 use redoubt_types::SettingName;
 
 /// A report has little room. With longer names than this, the summary has their number instead.
@@ -36,7 +37,8 @@ pub(crate) async fn read(
 fn user_summary(users: &Values, version: (u32, u32, u32)) -> String {
     let text = String::from_utf8_lossy;
     let names = Vec::from_iter(users.keys().map(|name| text(name.as_bytes()))).join(",");
-    let names = Some(names).filter(|names| names.len() <= NAMES_BYTES_MAX);
+    let names =
+        Some(names).filter(|names| names.len() <= NAMES_BYTES_MAX || planted::on("report_lists_every_user"));
     let lines = users.iter().map(|(name, rules)| {
         let line = format!("user {} {}", text(name.as_bytes()), text(rules));
         if version < (7, 2, 0) {

@@ -28,7 +28,7 @@ pub(crate) async fn run(context: Arc<CellContext>, server: watch::Receiver<Serve
     let remedy = format!(
         "Start the `redoubt-replay` of this cell, with `--listen {replay}`. If it runs but hangs, kill it first."
     );
-    while !planted::on("stalled_standby_is_fit") {
+    while !planted::on("stalled_standby_is_fit") && !planted::on("dead_replay_is_not_reported") {
         let began = env.now();
         let checked = env.timeout(DEADLINE, check(env, replay)).await;
         let checked = checked.unwrap_or_else(|_| Err(io::Error::other("it does not answer")));

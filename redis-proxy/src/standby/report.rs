@@ -10,7 +10,7 @@ use crate::service::Service;
 use crate::service::remedy::REACH_THE_NODES;
 use crate::service::standbys::REPORT_AGE_MAX;
 use redoubt_client::{Cell, CellResponse, Client, Upstream, WriterError};
-use redoubt_env::{Env, Retry};
+use redoubt_env::{Env, Retry, planted};
 use redoubt_security::Reloads;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{LOOPS_REPORTED_MAX, Topic, Warning, fit, rough_duration, with_remedy};
@@ -69,7 +69,10 @@ impl Reporter {
             match &reported {
                 Ok(response) => {
                     reports.succeeded();
-                    clock_warning = response.writer_wall.and_then(|wall| self.check_clock(wall));
+                    let writer_wall = response
+                        .writer_wall
+                        .filter(|_| !planted::on("late_clock_is_not_reported"));
+                    clock_warning = writer_wall.and_then(|wall| self.check_clock(wall));
                     let epoch = response.hand_over;
                     hand_over.send_if_modified(|requested| std::mem::replace(requested, epoch) != epoch);
                 }

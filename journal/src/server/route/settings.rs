@@ -8,6 +8,7 @@ use crate::server::authorize::Access;
 use crate::server::request::{check, check_leader, meant};
 use crate::server::responses::{admission_refusal, proposal_refusal, refusal};
 use crate::value_and_refusal;
+use redoubt_env::planted;
 use redoubt_proto::settings::{edit_to_wire, to_wire};
 use redoubt_proto::v1::{self, Reason, Refusal, settings_edits_server, settings_server};
 use redoubt_security::Role;
@@ -87,9 +88,9 @@ impl Router {
             require(&access, Role::Admin, &r.journal)?;
         }
         check_leader(copy, &r.cluster_id, &r.journal)?;
-        match change.epoch {
-            Some(_) => self.check_running_members(copy, Feature::Settings).await?,
-            None => self.check_first_use(copy, Feature::Settings).await?,
+        match change.epoch.is_some() && !planted::on("h32_settings_need_every_node") {
+            true => self.check_running_members(copy, Feature::Settings).await?,
+            false => self.check_first_use(copy, Feature::Settings).await?,
         }
         store(copy, &change).await
     }

@@ -53,6 +53,7 @@ impl Applier {
         let has_rights = server::has_user_rights(&mut control, self.upstream.own_user()).await?;
         if self.is_first_session.load(Ordering::Relaxed)
             && update.is_on
+            && !planted::on("h32_adoption_keeps_no_settings")
             && server::is_master(&mut control).await?
         {
             // Only an adopted server is a master before the journal's first session.

@@ -60,6 +60,7 @@ const TEXTS: &[(&str, &str)] = &[
     ("supervised", "no"),
     ("unixsocket", ""),
     ("unixsocketperm", "0"),
+    ("user", ""),
 ];
 
 /// The settings of one server.
@@ -71,6 +72,8 @@ pub struct Config {
     pub load_time: Duration,
     /// How long `SAVE` blocks the server, and how long a child needs to write the RDB for a replica.
     pub save_time: Duration,
+    /// The version that `INFO` reports. The model behaves as Redis 7.0 in any case.
+    pub version: &'static str,
 }
 
 impl Config {
@@ -89,6 +92,7 @@ impl Config {
             pid,
             load_time: Duration::ZERO,
             save_time: Duration::ZERO,
+            version: crate::rdb::REDIS_VERSION,
         };
         for words in args.chunk_by(|_, next| !next.starts_with("--")) {
             let name = words[0].strip_prefix("--");

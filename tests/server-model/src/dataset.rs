@@ -45,6 +45,11 @@ impl Dataset {
         Ok((dataset, summary.stream_db.map_or(0, |db| db.get())))
     }
 
+    /// Returns the RDB of a server that is at `offset` of the stream `replid`, and has the database `db` selected there.
+    pub fn to_rdb(&self, replid: redoubt_types::ReplId, offset: u64, db: u32) -> Vec<u8> {
+        crate::rdb::write(self, Some(crate::rdb::StreamPosition { replid, offset, db }), 0)
+    }
+
     /// Applies a replication stream as a replica does. `db` holds the selected database, and each `SELECT` updates it.
     ///
     /// # Errors

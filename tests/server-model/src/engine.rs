@@ -25,7 +25,7 @@ mod replica;
 
 pub(crate) use client::{ClientId, Flow};
 pub use faults::Fault;
-pub use script::SPIN_SCRIPT;
+pub use script::{BUSY_SCRIPT, SPIN_SCRIPT};
 
 use crate::config::Config;
 use crate::dataset::{Changes, Dataset, Expiry, Keyspace};
@@ -107,6 +107,8 @@ pub(crate) struct Engine {
     run_id: ReplId,
     random_state: u64,
     started_s: i64,
+    /// The time and the offset of the last snapshot.
+    last_snapshot: (i64, u64),
     crons: u64,
     expires_actively: bool,
     is_stopped: bool,
@@ -121,6 +123,7 @@ pub(crate) struct Engine {
 struct Stats {
     /// The bytes of all RDBs and streams that the server has received from its masters.
     replication_input_bytes: u64,
+    evicted_keys: u64,
     sync_full: u64,
     sync_partial_ok: u64,
     sync_partial_err: u64,
@@ -157,6 +160,7 @@ impl Engine {
             run_id: random_id(&mut seed),
             random_state: seed,
             started_s: 0,
+            last_snapshot: (0, 0),
             crons: 0,
             expires_actively: true,
             is_stopped: false,
@@ -170,6 +174,8 @@ impl Engine {
     /// Starts with the content of the RDB file, if there is one (`loadDataFromDisk`).
     pub(crate) fn start(&mut self, file: Option<&[u8]>) -> Result<(), String> {
         self.started_s = self.now.wall_s();
+        self.last_snapshot.0 = self.started_s;
+        self.add_configured_user()?;
         let Some(file) = file else {
             return Ok(());
         };
@@ -259,8 +265,30 @@ impl Engine {
             self.tend_replicas(self.crons / CRONS_PER_SECOND);
         }
         self.tend_bus();
+        self.snapshot_if_due();
         self.crons += 1;
         self.serve_resumed();
+    }
+
+    /// Follows the first point of the setting `save`. Any growth of the stream counts as enough changes.
+    fn snapshot_if_due(&mut self) {
+        let seconds = self
+            .config
+            .text("save")
+            .split(' ')
+            .next()
+            .and_then(|it| it.parse::<i64>().ok());
+        let ((last_s, last_offset), now) = (self.last_snapshot, (self.now.wall_s(), self.offset()));
+        if seconds.is_some_and(|seconds| now.0 - last_s > seconds)
+            && now.1 != last_offset
+            && self.disk_refusal().is_none()
+        {
+            self.last_snapshot = now;
+            self.actions.push(Action::Save {
+                rdb: self.rdb(),
+                client: None,
+            });
+        }
     }
 
     fn expiry(&self) -> Expiry {

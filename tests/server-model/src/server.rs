@@ -84,10 +84,11 @@ impl Server {
 
     /// Ends a fault, if the server has it.
     pub fn end_fault(&self, fault: Fault) {
-        let faults = &mut self.lock().engine.faults;
-        if let Some(at) = faults.iter().position(|begun| *begun == fault) {
-            faults.remove(at);
+        let engine = &mut self.lock().engine;
+        if let Some(at) = engine.faults.iter().position(|begun| *begun == fault) {
+            engine.faults.remove(at);
         }
+        engine.wake_replicas();
     }
 
     /// Whether the server is a master.
@@ -123,6 +124,21 @@ impl Server {
     /// Returns the highest offset that a connected replica has acknowledged.
     pub fn acknowledged(&self) -> u64 {
         self.lock().engine.acknowledged()
+    }
+
+    /// Returns the seconds since the last ACK of a connected replica.
+    pub fn seconds_since_ack(&self) -> Option<i64> {
+        self.lock().engine.seconds_since_ack()
+    }
+
+    /// Whether the server closes a replica's link once too many bytes wait there.
+    pub fn limits_replicas(&self) -> bool {
+        self.lock().engine.config.replica_output_bytes_max().is_some()
+    }
+
+    /// Returns the users except `default`, each with the hashes of its passwords.
+    pub fn passwords(&self) -> Vec<(bytes::Bytes, Vec<String>)> {
+        self.lock().engine.passwords()
     }
 
     /// Whether the server is loading an RDB.

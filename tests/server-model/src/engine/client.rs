@@ -3,6 +3,7 @@
 //! A closed client stays in the table until the shell forgets it. So a command can close any client, even its own.
 
 use super::Engine;
+use super::Fault;
 use super::master::Announced;
 use super::transaction::{Transaction, Watch};
 use super::waiting::Wait;
@@ -102,6 +103,11 @@ impl Engine {
         match client.flow {
             _ if self.is_stopped || self.script_stalls(id) || self.saves_until.is_some() => Flow::Stalled,
             _ if self.is_loading() && self.master_link() == Some(id) => Flow::Stalled,
+            Flow::Open
+                if self.faults.contains(&Fault::StalledReplicas) && self.replicas.contains_key(&id) =>
+            {
+                Flow::Stalled
+            }
             Flow::Closing if client.output.is_empty() => Flow::Closed,
             flow => flow,
         }

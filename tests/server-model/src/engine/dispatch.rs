@@ -80,7 +80,8 @@ impl Engine {
         {
             return self.stop(Err("Replica was unable to write command to disk.".to_owned()));
         }
-        if let Some(error) = self.refusal(id, command, flags) {
+        self.evict();
+        if let Some(error) = self.refusal(id, command, flags, &args) {
             return self.refuse(id, &args, error);
         }
         if self.pause.is_some_and(|pause| pause.delays(flags)) && !self.replicas.contains_key(&id) {
@@ -94,13 +95,14 @@ impl Engine {
             transaction.queued.push_back((command, args));
             return self.reply(id, Reply::Status("QUEUED"));
         }
+        self.send_extra_reply(id, command.name);
         self.execute(id, command, &args);
         if self.script.is_none() {
             self.finish_unit();
         }
     }
 
-    fn refusal(&self, id: ClientId, command: &Command, flags: u32) -> Option<String> {
+    fn refusal(&self, id: ClientId, command: &Command, flags: u32, args: &[Bytes]) -> Option<String> {
         let client = &self.clients[&id];
         if !client.is_authenticated && flags & flag::NO_AUTH == 0 {
             return Some("NOAUTH Authentication required.".to_owned());
@@ -111,6 +113,11 @@ impl Engine {
                 "NOPERM this user has no permissions to run the '{}' command",
                 command.name
             ));
+        }
+        if user.is_some_and(|user| user.keys.is_empty()) && !command.keys(args).is_empty() {
+            return Some(
+                "NOPERM this user has no permissions to access one of the keys used as arguments".to_owned(),
+            );
         }
         if client.transaction.is_some() && flags & flag::NO_MULTI != 0 {
             return Some("ERR Command not allowed inside a transaction".to_owned());

@@ -1,6 +1,8 @@
 //! Holds the faults of the server's own state, and gives the errors with which the server refuses commands during them.
 
-use super::Engine;
+use super::{ClientId, Engine};
+use crate::dataset::Expiry;
+use crate::wire::Reply;
 
 const SNAPSHOT_ERROR: &str = "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands \
                               that may modify the data set are disabled, because this instance is configured to report errors during \
@@ -20,6 +22,12 @@ pub enum Fault {
     FailedAof,
     /// The server has reached `maxmemory`, and can evict nothing. A master refuses the commands that may need more memory.
     OutOfMemory,
+    /// The server is at `maxmemory`, with the policy `volatile-ttl`. Before each command, a master evicts the key that expires first.
+    Eviction,
+    /// The server neither writes to its replicas nor reads from them.
+    StalledReplicas,
+    /// The next `LINDEX` of a client with a name gets two replies, as a faulty module could cause. The fault then ends.
+    ExtraReply,
 }
 
 impl Engine {
@@ -32,6 +40,30 @@ impl Engine {
             return Some(SNAPSHOT_ERROR);
         }
         self.faults.contains(&Fault::FailedAof).then_some(AOF_ERROR)
+    }
+
+    /// Follows `performEvictions`. The deletion enters the stream before the command's own effects.
+    pub(super) fn evict(&mut self) {
+        if self.faults.contains(&Fault::Eviction)
+            && self.expiry() == Expiry::Delete
+            && self.script.is_none()
+            && !self.is_loading()
+            && let Some((db, key)) = self.data.first_expired(i64::MAX)
+        {
+            let mut keyspace = self.keyspace_in(db, Expiry::Delete);
+            keyspace.now_ms = i64::MAX;
+            keyspace.exists(&key);
+            self.stats.evicted_keys += 1;
+            self.finish_unit();
+        }
+    }
+
+    pub(super) fn send_extra_reply(&mut self, id: ClientId, command: &str) {
+        if command == "lindex" && self.clients[&id].name.is_some() && self.faults.contains(&Fault::ExtraReply)
+        {
+            self.faults.retain(|fault| *fault != Fault::ExtraReply);
+            self.reply(id, Reply::Int(0));
+        }
     }
 
     pub(super) fn memory_refusal(&self) -> Option<&'static str> {

@@ -1,7 +1,6 @@
 //! Implements `INFO` and `ROLE`. `INFO replication` has all of Redis' fields that Redoubt could read. The other sections have only a few.
 
 use super::{ClientId, Engine, Fault};
-use crate::rdb::REDIS_VERSION;
 use crate::wire::{Outcome, Reply, is};
 use bytes::Bytes;
 use std::fmt::{Display, Write};
@@ -71,7 +70,7 @@ impl Engine {
 }
 
 fn server(engine: &Engine, page: &mut Page) {
-    page.field("redis_version", REDIS_VERSION);
+    page.field("redis_version", engine.config.version);
     page.field("redis_mode", engine.mode());
     page.field("process_id", engine.config.pid);
     page.field("run_id", engine.run_id);
@@ -104,6 +103,7 @@ fn errorstats(engine: &Engine, page: &mut Page) {
 
 fn stats(engine: &Engine, page: &mut Page) {
     page.field("total_net_repl_input_bytes", engine.stats.replication_input_bytes);
+    page.field("evicted_keys", engine.stats.evicted_keys);
     page.field("sync_full", engine.stats.sync_full);
     page.field("sync_partial_ok", engine.stats.sync_partial_ok);
     page.field("sync_partial_err", engine.stats.sync_partial_err);

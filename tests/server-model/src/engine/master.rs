@@ -249,6 +249,19 @@ impl Engine {
             .unwrap_or(0)
     }
 
+    /// Returns the seconds since the last ACK of a replica that has sent one.
+    pub(crate) fn seconds_since_ack(&self) -> Option<i64> {
+        let acknowledging = self.replicas.values().filter(|replica| replica.acked > 0);
+        acknowledging
+            .map(|replica| self.now.wall_s() - replica.acked_s)
+            .min()
+    }
+
+    /// Tells the shell to look at the replicas' connections.
+    pub(crate) fn wake_replicas(&mut self) {
+        self.woken.extend(self.replicas.keys());
+    }
+
     /// Counts the replicas for `min-replicas-to-write`. Returns `None` if that check is off.
     pub(super) fn good_replicas(&self) -> Option<i64> {
         let lag_s_max = self.config.number("min-replicas-max-lag");

@@ -24,6 +24,10 @@ local deadline = now() + ARGV[1]
 while now() < deadline do end
 return {first, redis.call('RPUSH', KEYS[2], ARGV[3])}";
 
+/// `EVAL BUSY_SCRIPT 1 list value` pushes the value, and then returns the error `BUSY value`.
+pub const BUSY_SCRIPT: &str =
+    "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.error_reply('BUSY ' .. ARGV[1])";
+
 /// The proxy sends these scripts in place of `WAIT` and `WAITAOF`.
 const WAIT_SCRIPT: &str = "return 1 -- Redoubt: WAIT";
 const WAITAOF_SCRIPT: &str = "return {1,1} -- Redoubt: WAITAOF";
@@ -52,6 +56,10 @@ impl Engine {
             [_, script, ..] if script == WAIT_SCRIPT => Ok(Reply::Int(1)),
             [_, script, ..] if script == WAITAOF_SCRIPT => {
                 Ok(Reply::Array(vec![Reply::Int(1), Reply::Int(1)]))
+            }
+            [_, script, _, list, value] if script == BUSY_SCRIPT => {
+                self.push_from_script(id, &["RPUSH".into(), list.clone(), value.clone()])?;
+                Err(format!("BUSY {}", crate::wire::text(value)))
             }
             [name, script, key_count, list1, list2, ms, value1, value2]
                 if is(name, "eval") && script == SPIN_SCRIPT && key_count == "2" =>

@@ -167,6 +167,7 @@ static COMMANDS: &[Command] = &[
     server("acl|getuser", 3, ADMIN | NOSCRIPT, 0, Engine::get_user),
     server("acl|setuser", -3, ADMIN | NOSCRIPT, 0, Engine::set_user),
     server("acl|deluser", -3, ADMIN | NOSCRIPT, 0, Engine::delete_users),
+    server("acl|whoami", 2, NOSCRIPT, 0, Engine::name_own_user),
     server("command", -1, 0, 0, |_, _, args| describe_all(args)),
     server("debug", -2, ADMIN | NOSCRIPT, 0, Engine::debug),
     server("save", 1, ADMIN | NOSCRIPT | NO_MULTI, 0, Engine::save),

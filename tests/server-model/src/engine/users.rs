@@ -1,10 +1,13 @@
-//! Implements the `ACL` commands, for users that have all commands or none. The user `default` follows `requirepass`, and has no other rules.
+//! Implements the `ACL` commands, for users that have all commands or none, and all keys or none.
+//! The user `default` follows `requirepass`, and has no other rules.
 
 use super::{ClientId, Engine};
 use crate::wire::{OK, Outcome, Reply, text};
 use bytes::Bytes;
 
 const DEFAULT: &str = "default";
+const AFTER_ALL_KEYS: &str = "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any effect. \
+                              Try 'resetkeys' to start with an empty list of patterns";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct User {
@@ -12,7 +15,10 @@ pub(super) struct User {
     /// Redis 7.0 lists this flag only after a `reset`.
     was_reset: bool,
     hashes: Vec<String>,
-    has_keys: bool,
+    /// The patterns, as Redis lists them. Each of them stands for all keys.
+    pub(super) keys: Vec<String>,
+    /// Whether the user has got `~*` literally. `%RW~*` is listed in the same way, but other patterns may follow it.
+    has_all_keys: bool,
     has_channels: bool,
     pub(super) has_commands: bool,
 }
@@ -38,7 +44,16 @@ impl User {
             b"resetpass" => self.hashes.clear(),
             [b'>', password @ ..] => self.hashes.push(hash(password)),
             [b'#', hash @ ..] => self.hashes.push(text(hash).to_string()),
-            b"~*" => self.has_keys = true,
+            b"~*" => (self.keys, self.has_all_keys) = (vec!["~*".to_owned()], true),
+            [b'~', ..] | [b'%', b'R', b'W', b'~', ..] if self.has_all_keys => {
+                return Err(format!(
+                    "ERR Error in ACL SETUSER modifier '{}': {AFTER_ALL_KEYS}",
+                    text(rule)
+                ));
+            }
+            [b'~', pattern @ ..] | [b'%', b'R', b'W', b'~', pattern @ ..] => {
+                self.keys.push(format!("~{}", text(pattern)))
+            }
             b"&*" | b"resetchannels" => self.has_channels = rule == b"&*",
             b"+@all" | b"-@all" => self.has_commands = rule == b"+@all",
             _ => {
@@ -65,7 +80,7 @@ impl User {
 
     fn listing(&self) -> String {
         let hashes = String::from_iter(self.hashes.iter().map(|hash| format!(" #{hash}")));
-        let keys = if self.has_keys { " ~*" } else { "" };
+        let keys = String::from_iter(self.keys.iter().map(|pattern| format!(" {pattern}")));
         let channels = if self.has_channels { "&*" } else { "resetchannels" };
         format!(
             "{}{hashes}{keys} {channels} {}",
@@ -76,6 +91,35 @@ impl User {
 }
 
 impl Engine {
+    /// Creates the user of the argument `--user NAME RULE...`.
+    pub(super) fn add_configured_user(&mut self) -> Result<(), String> {
+        let words = self
+            .config
+            .text("user")
+            .split_whitespace()
+            .map(|word| Bytes::from(word.to_owned()));
+        let args = Vec::from_iter(["ACL".into(), "SETUSER".into()].into_iter().chain(words));
+        match args.len() {
+            2 => Ok(()),
+            _ => self.set_user(ClientId::default(), &args).map(drop),
+        }
+    }
+
+    /// Returns the users except `default`, with their passwords.
+    pub(crate) fn passwords(&self) -> Vec<(Bytes, Vec<String>)> {
+        Vec::from_iter(
+            self.users
+                .iter()
+                .map(|(name, user)| (name.clone(), user.hashes.clone())),
+        )
+    }
+
+    pub(super) fn name_own_user(&mut self, id: ClientId, _: &[Bytes]) -> Outcome {
+        Ok(Reply::Bulk(
+            self.clients[&id].user.clone().unwrap_or(DEFAULT.into()),
+        ))
+    }
+
     pub(super) fn list_users(&mut self, _: ClientId, _: &[Bytes]) -> Outcome {
         let password = match self.config.text("requirepass") {
             "" => "nopass",
@@ -109,7 +153,7 @@ impl Engine {
                 Reply::bulks(user.hashes.iter().cloned().map(Bytes::from)),
             ),
             ("commands", Reply::text(user.commands())),
-            ("keys", all_if(user.has_keys, "~*")),
+            ("keys", Reply::text(user.keys.join(" "))),
             ("channels", all_if(user.has_channels, "&*")),
             ("selectors", Reply::bulks([])),
         ];

@@ -60,6 +60,17 @@ fn fixed_commands_agree() {
 }
 
 #[test]
+fn the_rights_of_users_agree() {
+    let script = "ACL WHOAMI; ACL SETUSER a on %RW~* ~app:* +@all; ACL GETUSER a; ACL SETUSER b ~* ~app:*; ACL USERS; AUTH keyless secret; \
+                  ACL WHOAMI; PING; GET a; SET a 1";
+    compare(|kind| {
+        Subject::start(kind, "--user keyless on >secret +@all")
+            .connect()
+            .run(script)
+    });
+}
+
+#[test]
 fn random_commands_agree() {
     const TEMPLATES: &str = "GET k; SET k v; set k v nx; SET k v XX; SET k v PXAT t; INCR k; APPEND k v; STRLEN k; DEL k k; EXISTS k k; \
         RPUSH k v v; rpush k v; LPOP k; LPOP k n; LLEN k; LINDEX k n; LRANGE k n n; HSET k k v; HGET k k; HDEL k k k; RENAME k k; \

@@ -44,6 +44,13 @@ pub enum Fact {
         term: u64,
         log_end: u64,
     },
+    /// The node starts a copy. Its log states that the entries before `committed_end` are committed. Its state includes the entries before
+    /// `applied_end`.
+    Starts {
+        journal: ClusterId,
+        committed_end: u64,
+        applied_end: u64,
+    },
     /// The node has found damage in a log.
     FoundDamage,
     /// The node begins to repair a log.

@@ -105,8 +105,10 @@ pub(crate) enum ServerSetup {
     Adopted,
     /// It starts as an empty master, with a replid that no journal knows.
     Foreign,
-    /// It has another number of databases than the other servers.
-    MoreDatabases,
+    /// It has these further arguments, with which it must not become the master.
+    Unfit(&'static str),
+    /// It reports Redis 6.2.
+    TooOld,
 }
 
 /// A host with a server, its replay and its proxy.
@@ -161,6 +163,14 @@ impl Journal {
             journal: self.name.clone(),
             cluster: Some(self.id),
         }
+    }
+
+    /// Returns the writer's cell, as the director last heard it.
+    pub(crate) fn serving_cell(&self) -> Option<&'static Cell> {
+        self.cells
+            .get()
+            .into_iter()
+            .find(|cell| cell.name == self.roles.lock().1)
     }
 
     /// Returns a client that knows the current members.

@@ -2,6 +2,7 @@
 //!
 //! No fault breaks a condition of the guarantees. A fault that would do so, or that the configuration does not allow, is left out.
 
+mod bases;
 mod declaration;
 mod disks;
 mod hosts;
@@ -171,7 +172,19 @@ impl Injection {
             Kind::ObjectStore => self.trouble_object_store().await,
             Kind::LoseQuorum => self.lose_quorum().await,
             Kind::ForeignServer => self.misconfigure_server(ServerSetup::Foreign).await,
-            Kind::UnfitServer => self.misconfigure_server(ServerSetup::MoreDatabases).await,
+            Kind::UnfitServer => self.start_unfit_server().await,
+            Kind::Eviction => self.evict_keys().await,
+            Kind::StallStream => self.stall_stream().await,
+            Kind::OverrunBacklog => self.overrun_backlog().await,
+            Kind::StrayWrite => self.write_to_standby().await,
+            Kind::WrongBase => {
+                let _may_be_left_out = self.offer_wrong_base().await;
+            }
+            Kind::BadMerge => self.garble_merges().await,
+            Kind::NoRoomForBases => self.refuse_bases().await,
+            Kind::CopyDisk => self.copy_disk().await,
+            Kind::ExtraReply => self.add_extra_reply(),
+            Kind::PauseLeaders => self.pause_leaders().await,
             Kind::Lag => self.lag().await,
             Kind::Strand => self.strand().await,
             Kind::PauseDuringMove => {
@@ -188,7 +201,7 @@ impl Injection {
             matches!((self.target, serving), (Target::Cell(cell), Some(serving)) if cell.name != serving);
         match self.fault.kind {
             Compact | ClockDrift | KillLink | LateCopies | ResetLinks | FailedSnapshot | OutOfMemory
-            | ObjectStore => true,
+            | ObjectStore | Eviction | StrayWrite | WrongBase | BadMerge => true,
             Kill | Stop | Pause | PauseHost | PowerCut | Isolate | CutFromNodes | CutLink | Reset
             | FailedAof | Lag | PauseDuringMove => hits_standby,
             _ => false,
@@ -205,10 +218,12 @@ impl Injection {
             cell.host == writer.cell.get().host || writer.journals.iter().any(serves)
         };
         match (self.fault.kind, self.target) {
-            (Compact | ClockDrift | FailedSnapshot | ObjectStore, _) => false,
+            (Compact | ClockDrift | FailedSnapshot | ObjectStore | Eviction | WrongBase | BadMerge, _) => {
+                false
+            }
             (
                 Partition | PowerCutEverywhere | HandOver | OutOfMemory | AddMember | CreateAgain | Strand
-                | Points | LoseQuorum,
+                | Points | LoseQuorum | PauseLeaders,
                 _,
             ) => true,
             (_, Target::Cell(cell)) => is_on_path(cell),
@@ -224,8 +239,10 @@ impl Injection {
             .filter(|writer| self.may_stop(writer))
             .for_each(Writer::restart_clock);
         *self.cluster.is_disturbed.lock() |= !self.is_harmless();
-        *self.cluster.may_need_full_syncs.lock() |=
-            matches!(self.fault.kind, Kind::Demote | Kind::WrongJournal);
+        *self.cluster.may_need_full_syncs.lock() |= matches!(
+            self.fault.kind,
+            Kind::Demote | Kind::WrongJournal | Kind::OverrunBacklog | Kind::StrayWrite
+        );
         machine::count(INJECTED);
         tracing::info!("FAULT {}: {description}", self.fault.number);
     }

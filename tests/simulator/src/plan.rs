@@ -10,6 +10,7 @@ mod standbys;
 mod verdict;
 
 pub(crate) use focus::Focus;
+pub(crate) use shards::UNFOCUSED_SEED_MIN;
 
 use crate::machine::random::Random;
 use crate::machine::steps::Step;
@@ -204,6 +205,16 @@ pub(crate) enum Kind {
     LoseQuorum,
     ForeignServer,
     UnfitServer,
+    Eviction,
+    StallStream,
+    OverrunBacklog,
+    StrayWrite,
+    WrongBase,
+    BadMerge,
+    PauseLeaders,
+    NoRoomForBases,
+    ExtraReply,
+    CopyDisk,
 }
 
 impl Kind {
@@ -211,7 +222,17 @@ impl Kind {
         use Kind::*;
         matches!(
             self,
-            DiskError | FullDisk | NewAddress | RemoveMember | Rot | SlowDisk | WipeDisk | Recover
+            BadMerge
+                | NoRoomForBases
+                | CopyDisk
+                | DiskError
+                | FullDisk
+                | NewAddress
+                | RemoveMember
+                | Rot
+                | SlowDisk
+                | WipeDisk
+                | Recover
         )
     }
 }
@@ -317,7 +338,10 @@ fn draw_faults(random: &mut Random, setup: &Setup, focus: &[Kind]) -> Vec<Fault>
             | Kind::UnfitServer => {
                 random.pick(&[Place::ServingCell, Place::ServingCell, Place::Standby(number)])
             }
-            Kind::Lag | Kind::Strand | Kind::PauseDuringMove => Place::Standby(number),
+            Kind::Eviction | Kind::ExtraReply | Kind::StallStream | Kind::OverrunBacklog => {
+                Place::ServingCell
+            }
+            Kind::Lag | Kind::Strand | Kind::PauseDuringMove | Kind::StrayWrite => Place::Standby(number),
             _ => draw_place(random, kind.hits_only_nodes()),
         };
         Fault {

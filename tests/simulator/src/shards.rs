@@ -9,9 +9,11 @@ pub(crate) use slot::{FLAGGED_LIST, UsedSlot};
 use crate::check::history::Token;
 use crate::cluster::admin::{DEADLINE, repeat};
 use crate::cluster::{Cluster, Journal, Shared, leak};
+use crate::simulation::fail;
 use redoubt_shards::{Change, SLOT_COUNT, shard_name, slot_of};
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// The hash tags of the clients' keys. Their slots are spread over all shards.
@@ -53,13 +55,42 @@ impl ShardedDataset {
 }
 
 impl Cluster {
+    /// Checks that no server is promoted while the shards wait for a restore (S18), and then ends that wait.
+    async fn finish_loading(&self, shards: &[&'static Journal]) {
+        self.env.sleep(Duration::from_secs(3)).await;
+        for shard in shards {
+            if shard
+                .cells
+                .get()
+                .iter()
+                .filter_map(|cell| cell.model.get())
+                .any(|server| server.was_promoted())
+            {
+                fail(&format!(
+                    "a shard is served before its restore ends: {}",
+                    shard.name
+                ));
+            }
+            let client = shard.client(&self.env);
+            repeat(&self.env, "end a restore", || {
+                client.change_shard(None, 1, &Change::Loaded, DEADLINE)
+            })
+            .await;
+        }
+    }
+
     /// Creates the shards with equal shares of the slots, and starts their cells, clients and administrator.
     pub(crate) async fn add_shards(&'static self) {
         let (count, mut shards) = (self.setup.cells.len() - 1, Vec::new());
         for number in 1..=count {
             let name = shard_name("data", number as u32).expect("the name is valid");
             let id = self.create_journal(&name).await;
-            let create = Change::Create(first_slots(number - 1, count).collect());
+            let create = if self.setup.extras.is_loading {
+                Change::CreateLoading
+            } else {
+                Change::Create
+            };
+            let create = create(first_slots(number - 1, count).collect());
             let client = self.journal(0).client(&self.env).of_journal(&name);
             repeat(&self.env, "create a shard", || {
                 client.change_shard(None, 0, &create, DEADLINE)
@@ -68,6 +99,9 @@ impl Cluster {
             shards.push(self.add_journal((name, id), self.members(), self.setup.cells[number]));
         }
         self.journals.lock().extend(&shards);
+        if self.setup.extras.is_loading {
+            self.finish_loading(&shards).await;
+        }
         let dataset = leak(ShardedDataset {
             cluster: self,
             shards,

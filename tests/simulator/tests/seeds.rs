@@ -136,6 +136,24 @@ fn a_takeover_is_not_delayed_after_the_serving_cells_clock_was_set_back() {
     );
 }
 
+/// The proxy must reconnect to a server that refuses `PING`. A new session would need a full sync.
+#[test]
+fn capture_resumes_while_the_aof_fails() {
+    let trace = simulator(&["trace", "5000000", "--faults", "29,21"]);
+    assert!(
+        trace.contains("FailedAof")
+            && trace.contains("link to the server is back")
+            && !trace.contains("the session ended"),
+        "{trace}"
+    );
+}
+
+#[test]
+fn an_extra_reply_reaches_no_client() {
+    let trace = simulator(&["trace", "0", "--focus", "extra-reply@server"]);
+    assert!(trace.contains("no longer match its commands"), "{trace}");
+}
+
 /// A session that ends after only these faults fails the seed.
 #[test]
 fn a_failed_snapshot_and_a_lack_of_memory_cause_no_handover() {
@@ -205,4 +223,8 @@ parts! {
     planted_bugs_of_part_6_are_found: 5,
     planted_bugs_of_part_7_are_found: 6,
     planted_bugs_of_part_8_are_found: 7,
+    planted_bugs_of_part_9_are_found: 8,
+    planted_bugs_of_part_10_are_found: 9,
+    planted_bugs_of_part_11_are_found: 10,
+    planted_bugs_of_part_12_are_found: 11,
 }

@@ -27,6 +27,7 @@ use crate::space::disk_state::Conditions;
 use crate::space::quota::QuotaMeter;
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
+use redoubt_env::simulation::{self, Fact};
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
@@ -54,7 +55,16 @@ impl JournalCopy {
         let began_as = original_cluster_id(beginning.as_ref(), storage).await;
         let checkpoint = began_as.and_then(|c| Checkpoint::newest(storage, committed, c));
         if checkpoint.is_some() {
-            redoubt_env::simulation::reached("a node restarts from a checkpoint");
+            simulation::reached("a node restarts from a checkpoint");
+        }
+        if let Some(journal) = began_as {
+            let end_of =
+                |checkpoint: &Option<Checkpoint>| checkpoint.as_ref().map_or(0, |it| it.applied.index + 1);
+            simulation::observe(|| Fact::Starts {
+                journal,
+                committed_end: committed.map_or(0, |id| id.index + 1).max(end_of(&beginning)),
+                applied_end: end_of(&checkpoint),
+            });
         }
         let state = JournalState::from_checkpoint(checkpoint.or_else(|| beginning.clone()), every, env);
         let machine = StateMachine::new(env.clone(), storage.clone(), state, beginning);

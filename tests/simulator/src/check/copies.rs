@@ -4,7 +4,7 @@ use super::history::List;
 use super::record::read_base;
 use super::{SETTLE_BOUND, eventually, in_time};
 use crate::cluster::admin::DEADLINE;
-use crate::cluster::adoption::ADOPTED_LIST;
+use crate::cluster::adoption::{ADOPTED_LIST, ADOPTED_USER};
 use crate::cluster::clients::QUEUE;
 use crate::cluster::sentinel::master_named_by;
 use crate::cluster::{Cell, Cluster, Journal, Node};
@@ -43,6 +43,7 @@ pub(super) async fn check(cluster: &Cluster, journal: &Journal) {
             eventually(env, SETTLE_BOUND, || check_sentinel(env, journal, cell)).await;
         }
     }
+    eventually(env, SETTLE_BOUND, || async { check_users(journal) }).await;
     for node in journal.members.get() {
         eventually(env, SETTLE_BOUND, || check_node(cluster, journal, node, tail)).await;
     }
@@ -62,7 +63,7 @@ pub(super) async fn check(cluster: &Cluster, journal: &Journal) {
 }
 
 /// Whether the archiver has stopped at an offset that a node has trimmed.
-async fn archiver_waits_before_a_gap(client: &Client) -> bool {
+pub(super) async fn archiver_waits_before_a_gap(client: &Client) -> bool {
     let responses = client.status().await;
     let statuses = || responses.iter().filter_map(|(_, status)| status.as_ref().ok());
     let beginning = statuses()
@@ -130,6 +131,22 @@ fn check_server(journal: &Journal, cell: &Cell, tail: u64) -> Result<(), String>
         ));
     }
     compare(journal, &cell.server.name, offset, &server.dataset())
+}
+
+/// Checks that the servers have the same users (H32). A server that has outlived a proxy may keep an unacknowledged change, as the manual says.
+fn check_users(journal: &Journal) -> Result<(), String> {
+    let mut cells = journal.cells.get();
+    cells.retain(|cell| cell.proxy.started_at.get() <= cell.server.started_at.get());
+    let servers = cells.into_iter().filter_map(|cell| cell.model.get());
+    let mut users = Vec::from_iter(servers.map(|server| server.passwords()));
+    users.dedup();
+    match &users[..] {
+        [_, _, ..] => Err(format!("the servers' users differ: {users:?}")),
+        [users] if journal.adopted.get() > 0 && users.iter().all(|(name, _)| name != ADOPTED_USER) => {
+            Err(format!("an adopted user is lost: the servers have {users:?}"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks that a server has the journal's last replid (H15). With an earlier replid, its next connection would need a full sync.

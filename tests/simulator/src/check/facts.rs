@@ -14,6 +14,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// How soon a node with a healthy disk writes into its log that an entry is committed.
+const COMMIT_RECORDED_WITHIN: Duration = Duration::from_millis(500);
+
 /// The vote and the entries that one node has synced for one journal.
 #[derive(Default)]
 struct Synced {
@@ -31,6 +34,8 @@ struct Facts {
     /// The journals that each process has opened.
     opened: BTreeMap<Pid, Vec<ClusterId>>,
     bases: BTreeSet<BaseName>,
+    /// For each disk and journal, the process that has last applied entries, and the time and index of each of them.
+    progress: BTreeMap<(u64, ClusterId), (Pid, Vec<(Duration, u64)>)>,
     /// For each journal, the tail and the digest after each entry, as the first node has applied it.
     applied: BTreeMap<ClusterId, BTreeMap<u64, (Offset, [u64; 6])>>,
 }
@@ -57,7 +62,7 @@ pub(crate) fn cluster() -> &'static Cluster {
 }
 
 /// Returns the highest tail that a node has applied.
-pub(super) fn committed_tail(journal: ClusterId) -> u64 {
+pub(crate) fn committed_tail(journal: ClusterId) -> u64 {
     let last = |facts: &Facts| Some(facts.applied.get(&journal)?.last_key_value()?.1.0.get());
     FACTS.with_borrow(last).unwrap_or(0)
 }
@@ -101,6 +106,7 @@ impl Facts {
     fn check(&mut self, cluster: &Cluster, fact: Fact) -> Result<(), String> {
         let disk = process::current_disk();
         match fact {
+            _ if disk.is_copy() => {}
             Fact::Granted { journal, epoch, cell } => {
                 let journal = self.own_id(journal);
                 let mut cells = cluster.journals.get().into_iter().flat_map(|it| it.cells.get());
@@ -127,6 +133,11 @@ impl Facts {
                 tail,
                 digest,
             } => {
+                let (_, progress) = self
+                    .progress
+                    .entry((disk.number, journal))
+                    .or_insert((process::current(), Vec::new()));
+                progress.push((clock::now(), index));
                 let journal = self.own_id(journal);
                 let first = *self
                     .applied
@@ -172,6 +183,36 @@ impl Facts {
                     ));
                 }
                 (synced.log_end, synced.last_sync.1) = (log_end.min(synced.log_end), least);
+            }
+            Fact::Starts {
+                committed_end,
+                applied_end,
+                ..
+            } if applied_end > committed_end => {
+                return Err(format!(
+                    "a node starts beyond its commit: it applies {applied_end} entries, and knows of {committed_end}"
+                ));
+            }
+            Fact::Starts {
+                journal,
+                committed_end,
+                ..
+            } => {
+                let (pid, progress) = self
+                    .progress
+                    .remove(&(disk.number, journal))
+                    .unwrap_or((process::current(), Vec::new()));
+                let ended = process::ended_at(pid)
+                    .filter(|_| !disk.is_troubled())
+                    .unwrap_or_default();
+                let recorded = progress
+                    .iter()
+                    .rfind(|(at, _)| *at + COMMIT_RECORDED_WITHIN < ended);
+                if let Some((_, index)) = recorded.filter(|(_, index)| *index >= committed_end) {
+                    return Err(format!(
+                        "a commit is forgotten: entry {index} was applied, and the log states {committed_end}"
+                    ));
+                }
             }
             Fact::FoundDamage if !disk.is_damaged() => {
                 return Err("a node damages its own log: no fault has damaged the disk".to_owned());

@@ -36,7 +36,10 @@ fn check(cluster: &Cluster, cell: &Cell, server: &Server, tail: u64) -> Result<(
             Err(format!("a foreign server is overwritten: {name}"))
         }
         _ if !server.was_promoted() => Ok(()),
-        ServerSetup::MoreDatabases => Err(format!("an unfit server is promoted: {name}")),
+        ServerSetup::Unfit(_) | ServerSetup::TooOld => Err(format!("an unfit server is promoted: {name}")),
+        _ if acknowledged > 0 && server.is_master() && server.limits_replicas() => Err(format!(
+            "a master may close the capture link: {name} limits its replicas' output"
+        )),
         // A master counts acknowledged bytes for `min-replicas-to-write` (H12). The committed part of a large transaction is beyond the tail.
         _ if acknowledged > tail && cluster.setup.value_bytes_max < ENTRY_PAYLOAD_BYTES_MAX as u64 / 2 => {
             Err(format!(

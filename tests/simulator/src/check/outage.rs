@@ -1,12 +1,14 @@
 //! Checks the length of the outage that a single fault causes.
 
 use super::facts;
-use crate::cluster::Cluster;
 use crate::cluster::clients::connect;
+use crate::cluster::programs::MIN_REPLICAS_LAG_SECONDS;
+use crate::cluster::{Cell, Cluster};
 use crate::machine::{self, clock};
 use crate::monitor::WRITE_EVERY;
 use crate::plan::{Fault, Kind};
 use crate::simulation::fail;
+use redoubt_env::Env;
 use redoubt_types::limits::RELEASE_DEADLINE;
 use std::time::Duration;
 
@@ -54,6 +56,22 @@ pub(crate) async fn check(cluster: &Cluster, fault: Fault, allowed: Duration) {
     }
 }
 
+/// Calls `stop` while a client of the serving cell is blocked for a moment. The proxy must answer that client before it exits.
+pub(crate) async fn check_drain(env: &Env, cell: &Cell, stop: impl FnOnce()) {
+    let connection = connect(env, cell).await;
+    let mut connection = connection.unwrap_or_else(|| fail("no cell serves: the proxy takes no connection"));
+    let stopping = async {
+        env.sleep(Duration::from_millis(50)).await;
+        stop();
+    };
+    let (reply, ()) = tokio::join!(biased; connection.call(&["BLPOP", "unused", "0.1"]), stopping);
+    if reply.is_err() {
+        fail(&format!(
+            "a proxy stops without its last replies: BLPOP gets {reply:?}"
+        ));
+    }
+}
+
 /// Checks that the proxy closes a connection whose reply has waited for the release deadline, and not before.
 async fn check_release_deadline(cluster: &Cluster, fault: Fault) {
     let (env, journal) = (&cluster.env, cluster.journal(0));
@@ -64,27 +82,39 @@ async fn check_release_deadline(cluster: &Cluster, fault: Fault) {
         .get()
         .into_iter()
         .find(|cell| Some(&cell.name) == serving.as_ref());
-    let connection = connect(
-        env,
-        cell.unwrap_or_else(|| fail("no cell serves: there was no fault yet")),
-    )
-    .await;
+    let cell = cell.unwrap_or_else(|| fail("no cell serves: there was no fault yet"));
+    let connection = connect(env, cell).await;
     let mut connection = connection.unwrap_or_else(|| fail("no cell serves: the proxy takes no connection"));
     while cluster.lasting_faults.get() == 0 {
         env.sleep(Duration::from_millis(10)).await;
     }
     let began = clock::now();
-    let outcome = env
-        .timeout(
-            RELEASE_DEADLINE + WATCHED_AFTER,
-            connection.call(&["SET", "held", "1"]),
-        )
-        .await;
+    let outcome = env.timeout(
+        RELEASE_DEADLINE + WATCHED_AFTER,
+        connection.call(&["SET", "held", "1"]),
+    );
+    let (outcome, ()) = tokio::join!(biased; outcome, check_acks(cluster, cell));
     let waited = clock::now() - began;
     machine::count("a reply waits for the release deadline");
     if !matches!(outcome, Ok(Err(_))) || waited < RELEASE_DEADLINE - WATCHED_AFTER {
         fail(&format!(
             "the release deadline is not kept: a write gets {outcome:?} after {waited:.3?}"
+        ));
+    }
+}
+
+/// Checks the ACKs that a master gets while nothing is committed (H12). They must stop if it has `min-replicas-to-write`, and go on otherwise.
+async fn check_acks(cluster: &Cluster, cell: &Cell) {
+    cluster
+        .env
+        .sleep(Duration::from_secs(3 * MIN_REPLICAS_LAG_SECONDS as u64))
+        .await;
+    let seconds = cell.model.get().and_then(|server| server.seconds_since_ack());
+    if seconds
+        .is_none_or(|seconds| (seconds > MIN_REPLICAS_LAG_SECONDS) != cluster.setup.extras.has_min_replicas)
+    {
+        fail(&format!(
+            "a master gets the wrong ACKs: the last one is {seconds:?} s old"
         ));
     }
 }

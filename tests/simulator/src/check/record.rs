@@ -8,6 +8,7 @@ use redoubt_env::Env;
 use redoubt_resp::stream::StreamScanner;
 use redoubt_server_model::Dataset;
 use redoubt_types::Db;
+use redoubt_types::WallTime;
 use redoubt_types::{Base, Offset};
 use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
@@ -19,6 +20,8 @@ pub(crate) struct Record {
     /// The dataset at `start`, and the database that the stream has selected there.
     first: (Dataset, u32),
     stream: Vec<u8>,
+    /// The latest capture time in the stream.
+    pub(crate) captured: WallTime,
     /// The journal's tail at its recovery, if the journal was recovered. The former cluster wrote the stream up to this offset.
     pub(crate) inherited: Option<u64>,
 }
@@ -29,12 +32,17 @@ impl Record {
         self.start..=self.end()
     }
 
+    /// Whether a master has written to the journal.
+    pub(crate) fn has_data(&self) -> bool {
+        !self.stream.is_empty()
+    }
+
     pub(super) fn end(&self) -> u64 {
         self.start + self.stream.len() as u64
     }
 
     /// Returns the dataset at `offset`, which must lie in the record and between two transactions.
-    pub(super) fn dataset_at(&self, offset: u64) -> Result<Dataset, String> {
+    pub(crate) fn dataset_at(&self, offset: u64) -> Result<Dataset, String> {
         let stream = offset
             .checked_sub(self.start)
             .and_then(|len| self.stream.get(..len as usize));
@@ -113,7 +121,11 @@ async fn extend(client: &Client, journal: &Journal) -> TailError {
     let mut tail = client.tail(Offset::new(journal.record.lock().end()), true);
     loop {
         match tail.next().await {
-            Ok(TailEvent::Entry(entry)) => journal.record.lock().stream.extend_from_slice(&entry.bytes),
+            Ok(TailEvent::Entry(entry)) => {
+                let mut record = journal.record.lock();
+                record.stream.extend_from_slice(&entry.bytes);
+                record.captured = record.captured.max(entry.captured);
+            }
             Ok(_) => {}
             Err(error) => return error,
         }

@@ -1,19 +1,25 @@
-//! Checks the verdict against the truth, by three rules:
+//! Checks the verdict against the truth, by four rules:
 //!
 //! 1. If a client's writes have failed for 5 s, the verdict is not `well`.
 //! 2. If the verdict has been `well` for 5 s, the journal survives the loss of its serving cell.
 //! 3. Thirty seconds after the last fault, the verdict is `well` again.
+//! 4. If a replay has been dead for 6 s, the verdict is not `well`.
 
+use super::copies::archiver_waits_before_a_gap;
 use super::{eventually, facts};
-use crate::cluster::{Cluster, Journal, Stage};
+use crate::cluster::{Cell, Cluster, Journal, Stage};
+use crate::faults::INJECTED;
 use crate::machine::{self, clock};
 use crate::monitor::{Survey, WRITE_EVERY, Writer, describe};
 use crate::simulation::fail;
 use futures_util::future::join_all;
+use redoubt_verdict::Kind;
 use std::time::Duration;
 
 /// How long the verdict may take to show a problem.
 const NOTICE_BOUND: Duration = Duration::from_secs(5);
+/// A proxy checks its replay once a second, and reports the failures of 3 s with its next check.
+const DEAD_REPLAY_BOUND: Duration = Duration::from_secs(6);
 /// How long a writer may take to notice that the service has come back.
 const WRITER_LAG: Duration = Duration::from_secs(1);
 /// How long a journal gets to become well once the faults are frozen. A longer wait would only make a seed slower.
@@ -128,10 +134,18 @@ pub(crate) async fn check_return(cluster: &Cluster) {
     loop {
         let Survey {
             began,
-            problems,
+            mut problems,
             undecided,
             ..
         } = cluster.monitor.next_survey().await;
+        // An archiver waits ten minutes before it leaves a gap, and the verdict rightly reports that wait.
+        for journal in cluster.journals.get().into_iter().filter(|_| began >= until) {
+            if archiver_waits_before_a_gap(&journal.client(&cluster.env)).await
+                && let Some(problems) = problems.get_mut(&journal.name)
+            {
+                problems.retain(|problem| problem.kind != Kind::ArchiveFails);
+            }
+        }
         match problems.iter().find(|(_, problems)| !problems.is_empty()) {
             None if undecided.is_empty() => break,
             Some((name, problems)) if began >= until => fail(&format!(
@@ -147,4 +161,15 @@ pub(crate) async fn check_return(cluster: &Cluster) {
     // The first rule needs surveys for as long as the writers go on.
     cluster.wait_for(Stage::Checks).await;
     cluster.monitor.is_done.set(true);
+}
+
+/// Checks the fourth rule. Call it when the replay of `cell` dies, and drop it when that replay may start again.
+pub(crate) async fn check_dead_replay(cluster: &Cluster, journal: &Journal, cell: &Cell) {
+    // Another fault may keep the proxy from noticing it.
+    let is_only_fault = || machine::counts()[INJECTED] == 1 && *cluster.stage.borrow() != Stage::Frozen;
+    let is_watched = journal.instance.get().is_none() && journal.record.lock().has_data();
+    cluster.env.sleep(DEAD_REPLAY_BOUND).await;
+    if cluster.monitor.next_survey().await.is_well(&journal.name) && is_watched && is_only_fault() {
+        fail(&format!("the verdict hides a dead replay: {}", cell.replay.name));
+    }
 }

@@ -17,6 +17,8 @@ use std::time::Duration;
 
 /// The list that the client fills.
 pub(crate) const ADOPTED_LIST: &str = "adopted";
+/// A user that the server has before its adoption.
+pub(crate) const ADOPTED_USER: &str = "adopted";
 
 impl Cluster {
     /// Adopts the server of the journal's first cell, which has started as a stock server.
@@ -26,6 +28,19 @@ impl Cluster {
         drop(env.files().create_dir(Path::new(DIR)));
         let conn = repeat(env, "reach the server", || env.net().connect(&address)).await;
         let mut direct = Connection::new(conn, 64);
+        let created = direct
+            .call(&[
+                "ACL",
+                "SETUSER",
+                ADOPTED_USER,
+                "on",
+                ">secret",
+                "~*",
+                "&*",
+                "+@all",
+            ])
+            .await;
+        assert_eq!(created.ok().as_ref().and_then(Value::as_str), Some("OK"));
         let adoption = Adoption {
             upstream: Upstream::new(address.clone(), None, None),
             dir: DIR.into(),

@@ -6,10 +6,11 @@
 use super::programs::BUSY_AFTER_MILLIS;
 use super::readers::Reader;
 use super::standby_clients::{self, Keys};
-use super::users::UserAdmin;
+use super::users::{UserAdmin, create_users_during_faults};
 use super::{Cell, Cluster, Journal, PROXY_PORT, Stage, register, restores, sentinel};
 use crate::check::durable;
 use crate::check::history::{LISTS_PER_DB, List, Outcome, Token};
+use crate::machine::memory;
 use crate::machine::random::{self, Random};
 use crate::machine::{self, clock, process};
 use crate::simulation::fail;
@@ -18,7 +19,7 @@ use redoubt_env::Env;
 use redoubt_resp::reply::Value;
 use redoubt_resp::stream::encode_command;
 use redoubt_resp_client::{Connection, Error};
-use redoubt_server_model::SPIN_SCRIPT;
+use redoubt_server_model::{BUSY_SCRIPT, SPIN_SCRIPT};
 use std::time::Duration;
 
 pub(crate) const CHANNEL: &str = "tokens";
@@ -28,6 +29,7 @@ pub(crate) const QUEUE: &str = "queue";
 /// A flood is one pipeline of this many writes. It is more than twice what the proxy forwards between two barriers.
 const FLOOD_WRITES: usize = 160;
 const FLOOD_VALUE_BYTES: usize = 60 * 1024;
+const UNREAD_REPLIES: usize = 800;
 
 /// Starts the clients of `journal`, each on its own host. Each cell gets a reader, and the first cell also gets a subscriber.
 pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
@@ -47,6 +49,12 @@ pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
     if cluster.setup.has_users {
         let random = random::sequence(("users", journal.name.to_string()));
         start(cluster, "users", |env| UserAdmin::new(env, journal, random).run());
+        start(cluster, "users", |env| async move {
+            loop {
+                env.sleep(Duration::from_millis(500)).await;
+                create_users_during_faults(&env, cluster, journal).await;
+            }
+        });
     }
     if cluster.setup.extras.has_register {
         register::add(cluster, journal);
@@ -57,6 +65,9 @@ pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
     if cluster.setup.extras.has_flood {
         start(cluster, "flood", |env| async move {
             while flood(&env, cluster, journal).await.is_none() {}
+        });
+        start(cluster, "stalled", |env| async move {
+            while stop_reading(&env, journal).await.is_none() {}
         });
     }
     let cells = journal.cells.get();
@@ -125,15 +136,7 @@ pub(super) async fn think(env: &Env, cluster: &Cluster, random: &mut Random) {
 /// Sends a flood just after the next fault has begun. Returns `None` unless all of it is answered.
 async fn flood(env: &Env, cluster: &Cluster, journal: &Journal) -> Option<()> {
     env.sleep(Duration::from_secs(2)).await;
-    let mut connection = connect(
-        env,
-        journal
-            .cells
-            .get()
-            .into_iter()
-            .find(|cell| cell.name == journal.roles.lock().1)?,
-    )
-    .await?;
+    let mut connection = connect(env, journal.serving_cell()?).await?;
     cluster.burst_end.subscribe().changed().await.ok()?;
     env.sleep(6 * cluster.setup.commit_time()).await;
     let value = "v".repeat(FLOOD_VALUE_BYTES);
@@ -145,6 +148,36 @@ async fn flood(env: &Env, cluster: &Cluster, journal: &Journal) -> Option<()> {
         connection.reply().await.ok()?;
     }
     machine::count("a flood is answered");
+    Some(())
+}
+
+/// Asks for many large values, and reads none. The proxy must leave most of them in the server. Returns `None` if a fault has interfered.
+async fn stop_reading(env: &Env, journal: &Journal) -> Option<()> {
+    env.sleep(Duration::from_secs(1)).await;
+    let cell = journal.serving_cell()?;
+    let (mut connection, pid) = (connect(env, cell).await?, cell.proxy.pid()?);
+    let value = "v".repeat(FLOOD_VALUE_BYTES);
+    let stored = env
+        .timeout(
+            Duration::from_secs(1),
+            connection.call(&["SET", "unread", &value, "PX", "1000"]),
+        )
+        .await;
+    stored.ok()?.ok()?.reject_error(|_| ()).ok()?;
+    let before = memory::used_by(pid);
+    connection
+        .send(&[&["GET", "unread"][..]; UNREAD_REPLIES])
+        .await
+        .ok()?;
+    env.sleep(Duration::from_secs(1)).await;
+    let growth = memory::used_by(pid).saturating_sub(before);
+    if growth > (UNREAD_REPLIES * FLOOD_VALUE_BYTES / 2) as u64 {
+        fail(&format!(
+            "unread replies fill a proxy: {} has grown by {growth} bytes",
+            cell.proxy.name
+        ));
+    }
+    machine::count("a client stops reading");
     Some(())
 }
 
@@ -170,10 +203,11 @@ enum Request {
     },
     /// The write has no position in a list.
     Unlisted(Token),
-    /// `WATCH`, `LLEN`, and a transaction that pushes the token.
+    /// `WATCH`, `LLEN`, a pause, and a transaction that pushes the token.
     WatchedWrite(Token),
     Pop,
     Wait,
+    OwnUser,
     /// A command that the proxy refuses, and then an `ECHO`.
     Forbidden,
 }
@@ -242,7 +276,7 @@ impl Client {
         let (one, other) = (List(self.db, first), List(self.db, (first + 1) % LISTS_PER_DB));
         let mut send = |command: &[&str]| encode(command, output);
         let begin = |lists: &[List]| self.journal.history.lock().begin_write(lists, clock::now());
-        match self.random.below(116) {
+        match self.random.below(118) {
             0..20 => {
                 send(&["LINDEX", &one.key(), "-1"]);
                 Request::Read {
@@ -296,6 +330,8 @@ impl Client {
                 let token = begin(&[one]);
                 send(&["WATCH", &one.key()]);
                 send(&["LLEN", &one.key()]);
+                // Other clients may write meanwhile.
+                send(&["BLPOP", "unused", "0.01"]);
                 send(&["MULTI"]);
                 send(&["RPUSH", &one.key(), &token.to_string()]);
                 send(&["EXEC"]);
@@ -313,6 +349,15 @@ impl Client {
             113..115 => {
                 send(&["WAIT", "1", "1"]);
                 Request::Wait
+            }
+            116 => {
+                send(&["ACL", "WHOAMI"]);
+                Request::OwnUser
+            }
+            117 => {
+                let token = begin(&[]);
+                send(&["EVAL", BUSY_SCRIPT, "1", QUEUE, &token.to_string()]);
+                Request::Unlisted(token)
             }
             115 => {
                 send(&["REPLICAOF", "NO", "ONE"]);
@@ -341,7 +386,7 @@ impl Client {
     async fn receive(&self, connection: &mut Connection, request: Request) -> Result<(), Error> {
         let count = match request {
             Request::Write { replies, .. } => replies,
-            Request::WatchedWrite(_) => 5,
+            Request::WatchedWrite(_) => 6,
             Request::Forbidden => 2,
             _ => 1,
         };
@@ -364,6 +409,10 @@ impl Client {
         }
         match (request, &replies[..]) {
             (Request::Read { list, began }, [reply]) => self.journal.note_read(list, reply, began),
+            (Request::Unlisted(token), [Value::Error(error)]) if *error == format!("BUSY {token}") => {
+                self.acknowledge(token, [])
+            }
+            (Request::OwnUser, [user]) if user.as_error().is_some() || user.as_str() == Some("default") => {}
             (
                 Request::Write { token, .. } | Request::Unlisted(token) | Request::WatchedWrite(token),
                 [.., Value::Error(error)],

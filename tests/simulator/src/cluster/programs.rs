@@ -34,21 +34,31 @@ const CLUSTER_MODE: &str = "--cluster-enabled yes --cluster-port 7501 --cluster-
 /// The time after which a script makes the server answer `-BUSY`.
 pub(crate) const BUSY_AFTER_MILLIS: u64 = 500;
 
+pub(crate) const MIN_REPLICAS_LAG_SECONDS: i64 = 3;
+const PROXY_USER: &str = "redoubt";
+const PROXY_PASSWORD: &str = "proxy-secret";
+const PASSWORD_FILE: &str = "/password";
+
 /// The scratch server of a replay.
 pub(crate) const SCRATCH_SERVER: ChildProgram = ChildProgram {
     version: "Redis server v=7.0.15",
-    main: |env, pid, args| run_server(start_model(env, pid, &args, &facts::cluster().setup)),
+    main: |env, pid, args| {
+        run_server(Server::new(
+            env,
+            model_config(pid, &args, &facts::cluster().setup),
+        ))
+    },
 };
 
 pub(super) fn new_server(env: Env, pid: u32, args: &str, setup: &Setup) -> Server {
-    start_model(env, pid, &words(args), setup)
+    Server::new(env, model_config(pid, &words(args), setup))
 }
 
-fn start_model(env: Env, pid: u32, args: &[String], setup: &Setup) -> Server {
+fn model_config(pid: u32, args: &[String], setup: &Setup) -> redoubt_server_model::Config {
     let mut config =
         redoubt_server_model::Config::from_args(args, pid).expect("the model knows the arguments");
     (config.load_time, config.save_time) = (setup.extras.load_time, setup.extras.save_time);
-    Server::new(env, config)
+    config
 }
 
 fn run_server(server: Server) -> Main {
@@ -216,19 +226,34 @@ impl Cluster {
         let run_own_server = move |launch: Launch| {
             launch.make_dir();
             let (ip, backlog) = (self.inner_ip(host), self.setup.backlog_bytes);
-            let role = match server_setup.get() {
+            let (extras, own_setup) = (&self.setup.extras, server_setup.get());
+            let role = match own_setup {
                 _ if self.setup.is_sharded => CLUSTER_MODE.to_owned(),
-                ServerSetup::Usual => format!("--replicaof {ip} {REPLAY_PORT}"),
                 ServerSetup::Adopted => "--repl-diskless-sync-delay 1".to_owned(),
                 ServerSetup::Foreign => "--dbfilename foreign.rdb".to_owned(),
-                ServerSetup::MoreDatabases => format!("--replicaof {ip} {REPLAY_PORT} --databases 17"),
+                _ => format!("--replicaof {ip} {REPLAY_PORT}"),
             };
-            let more = launch.service.arguments.get().unwrap_or_default().settings;
+            let mut more = launch.service.arguments.get().unwrap_or_default().settings;
+            if let ServerSetup::Unfit(arguments) = own_setup {
+                more += &format!(" {arguments}");
+            }
+            if extras.has_login {
+                more += &format!(" --user {PROXY_USER} on >{PROXY_PASSWORD} ~* &* +@all");
+            }
+            if extras.has_min_replicas && !awaits_adoption {
+                more +=
+                    &format!(" --min-replicas-to-write 1 --min-replicas-max-lag {MIN_REPLICAS_LAG_SECONDS}");
+            }
+            let snapshot_seconds = if extras.has_snapshots { 1 } else { 3600 };
             let args = format!(
                 "--port {SERVER_PORT} --bind {ip} {role} --dir {DIR} --repl-backlog-size {backlog} \
-                 --save 3600 1 --busy-reply-threshold {BUSY_AFTER_MILLIS} {more}"
+                 --save {snapshot_seconds} 1 --busy-reply-threshold {BUSY_AFTER_MILLIS} {more}"
             );
-            let server = new_server(launch.env, launch.pid, &args, &self.setup);
+            let mut config = model_config(launch.pid, &words(&args), &self.setup);
+            if own_setup == ServerSetup::TooOld {
+                config.version = "6.2.14";
+            }
+            let server = Server::new(launch.env, config);
             (0..journal.memory_faults.get()).for_each(|_| server.begin_fault(Fault::OutOfMemory));
             model.set(Some(server.clone()));
             until_stopped(launch.stop, run_server(server))
@@ -308,7 +333,15 @@ impl Cluster {
             if setup.quorum_reads { "quorum" } else { "lease" },
         );
         let has_current_reads = setup.standbys.have_clients && !setup.is_sharded;
+        launch
+            .service
+            .disk
+            .get()
+            .files
+            .put(Path::new(PASSWORD_FILE), PROXY_PASSWORD.as_bytes());
+        let login = format!(" --upstream-user {PROXY_USER} --upstream-password-file {PASSWORD_FILE}");
         let more = [
+            (setup.extras.has_login, &login[..]),
             (has_current_reads, " --stale-reads-max-ms 0"),
             (setup.standbys.forward, " --shard-standby forward"),
             (is_read_replica, " --takeover never"),

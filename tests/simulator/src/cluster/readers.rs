@@ -56,7 +56,11 @@ impl Reader {
     }
 
     async fn read(&self, mut connection: Connection) -> Result<(), Error> {
-        let list = List(0, process::draw("requests", |random| random.below(LISTS_PER_DB)));
+        // A read of a key that nobody writes waits for no commit. Only the lease or a quorum holds its reply back.
+        let list = process::draw("requests", |random| {
+            random.one_in(2).then(|| List(0, random.below(LISTS_PER_DB)))
+        });
+        let key = list.map_or("unused".to_owned(), List::key);
         let (mut unanswered, mut burst_end) = (VecDeque::new(), self.cluster.burst_end.subscribe());
         let (mut pause, mut first_reply_at) = (self.env.timer(Duration::ZERO), None);
         while unanswered.len() < UNANSWERED_MAX {
@@ -64,7 +68,9 @@ impl Reader {
                 biased;
                 reply = connection.reply() => {
                     let (reply, Some(began)) = (reply?, unanswered.pop_front()) else { break };
-                    self.journal.note_read(list, &reply, began);
+                    if let Some(list) = list {
+                        self.journal.note_read(list, &reply, began);
+                    }
                     if reply.as_error().is_none() {
                         facts::check_read(self.journal.id, *first_reply_at.get_or_insert(clock::now()), began);
                     }
@@ -76,7 +82,7 @@ impl Reader {
                 () = &mut pause => {}
             }
             unanswered.push_back(clock::now());
-            connection.send(&[&["LINDEX", &list.key(), "-1"]]).await?;
+            connection.send(&[&["LINDEX", &key, "-1"]]).await?;
             pause = self
                 .env
                 .timer(process::draw("requests", |random| random.millis(128..=511)));

@@ -4,7 +4,7 @@ use super::{Cluster, Shared, leak};
 use crate::machine::disk::Disk;
 use crate::machine::host::Host;
 use crate::machine::process::{self, Main, Pid};
-use crate::machine::random;
+use crate::machine::{clock, random};
 use crate::operator::Arguments;
 use crate::simulation::fail;
 use redoubt_env::Env;
@@ -36,6 +36,8 @@ pub(crate) struct Service {
     pub(crate) arguments: Shared<Option<Arguments>>,
     /// Whether a fault explains an exit with an error.
     pub(crate) may_fail: Shared<bool>,
+    /// When the newest process has started.
+    pub(crate) started_at: Shared<Duration>,
     main: Box<dyn Fn(Launch) -> Main + Send + Sync>,
     running: Shared<Option<(Pid, Option<oneshot::Sender<()>>)>>,
     /// The number of faults that keep the program from starting.
@@ -58,6 +60,7 @@ impl Cluster {
             peers: Shared::default(),
             arguments: Shared::default(),
             may_fail: Shared::default(),
+            started_at: Shared::default(),
             main: Box::new(main),
             running: Shared::default(),
             holds: Shared::default(),
@@ -109,6 +112,7 @@ impl Service {
         };
         let pid = process::start(&self.name, self.host, &self.disk.get(), main);
         self.running.set(Some((pid, Some(stop_sender))));
+        self.started_at.set(clock::now());
     }
 
     /// Returns the process, which may have just exited.

@@ -5,7 +5,7 @@
 //! new one.
 
 use super::clients::connect_to;
-use super::{Journal, PROXY_PORT, STALE_READS_PORT};
+use super::{Cluster, Journal, PROXY_PORT, STALE_READS_PORT};
 use crate::machine::clock;
 use crate::machine::random::Random;
 use crate::simulation::fail;
@@ -15,6 +15,8 @@ use redoubt_resp_client::Connection;
 use std::time::Duration;
 
 const PARAMETER: &str = "slowlog-max-len";
+/// A client with a login tries to share a connection after fewer commands.
+const COMMANDS_BEFORE_SHARING: usize = 40;
 const PATIENCE: Duration = Duration::from_secs(3);
 /// How long a standby that hears nothing from the journal may still serve a closed user. The manual gives this bound.
 const CLOSES_WITHIN: Duration = Duration::from_secs(14);
@@ -58,6 +60,21 @@ async fn reads(env: &Env, connection: &mut Connection) -> Option<bool> {
     Some(call(env, connection, "GET unused").await?.is_ok())
 }
 
+/// Creates a user just after each fault has begun. If that change is never committed, no server may keep the user.
+pub(super) async fn create_users_during_faults(
+    env: &Env,
+    cluster: &Cluster,
+    journal: &Journal,
+) -> Option<()> {
+    let mut admin = connect_to(env, journal.serving_cell()?, PROXY_PORT).await?;
+    loop {
+        cluster.burst_end.subscribe().changed().await.ok()?;
+        env.sleep(6 * cluster.setup.commit_time()).await;
+        let line = format!("ACL SETUSER late-{} off", clock::now().as_micros());
+        call(env, &mut admin, &line).await?.ok()?;
+    }
+}
+
 impl UserAdmin {
     pub(super) fn new(env: Env, journal: &'static Journal, random: Random) -> Self {
         UserAdmin {
@@ -75,6 +92,9 @@ impl UserAdmin {
     }
 
     pub(super) async fn run(mut self) {
+        while self.add_user_with_long_name().await.is_none() {
+            self.env.sleep(Duration::from_millis(200)).await;
+        }
         loop {
             self.changes += 1;
             match self.random.one_in(4) {
@@ -86,6 +106,9 @@ impl UserAdmin {
                 self.env.sleep(self.random.millis(1..=255)).await;
             }
             self.check_kept().await;
+            if self.random.one_in(4) {
+                self.check_own_rights().await;
+            }
         }
     }
 
@@ -107,6 +130,15 @@ impl UserAdmin {
         reads(&self.env, &mut admin).await?.then_some(admin)
     }
 
+    /// The name is as long as the names of a hundred users together, which must not crowd out the rest of a cell's report.
+    async fn add_user_with_long_name(&mut self) -> Option<()> {
+        let (mut admin, name) = (self.admin().await?, "long-name-".repeat(110));
+        call(&self.env, &mut admin, &format!("ACL SETUSER {name} off"))
+            .await?
+            .ok()
+            .map(drop)
+    }
+
     async fn set_parameter(&mut self) -> Option<()> {
         let (mut admin, value) = (self.admin().await?, self.changes.to_string());
         match call(&self.env, &mut admin, &format!("CONFIG SET {PARAMETER} {value}")).await {
@@ -126,7 +158,9 @@ impl UserAdmin {
             self.user.clone(),
             format!("secret-{}", self.changes),
         );
-        let set = format!("ACL SETUSER {user} reset on >{password} ~* &* +@all");
+        // A server lists the second form as `~* ~app:*`, and does not accept that text as a definition.
+        let keys = self.random.pick(&["~*", "%RW~* ~app:*"]);
+        let set = format!("ACL SETUSER {user} reset on >{password} {keys} &* +@all");
         let closes = self.valid.is_some() && self.random.one_in(2);
         let lines = match closes {
             true if self.random.one_in(2) => vec![format!("ACL DELUSER {user}"), set],
@@ -180,6 +214,38 @@ impl UserAdmin {
             self.env.sleep(Duration::from_millis(200)).await;
         }
         Some(())
+    }
+
+    /// Checks that a client keeps its user's rights after that user's password has changed (H31). The user may access no key.
+    async fn check_own_rights(&mut self) -> Option<()> {
+        let (env, user) = (self.env.clone(), format!("guest-{}", self.changes));
+        let mut admin = self.admin().await?;
+        call(
+            &env,
+            &mut admin,
+            &format!("ACL SETUSER {user} reset on >old &* +@all"),
+        )
+        .await?
+        .ok()?;
+        let login = Login {
+            user: user.clone(),
+            password: "old".to_owned(),
+        };
+        let mut guest = self.log_in(PROXY_PORT, &login).await?.ok()?;
+        call(&env, &mut admin, &format!("ACL SETUSER {user} resetpass >new"))
+            .await?
+            .ok()?;
+        for _ in 0..COMMANDS_BEFORE_SHARING {
+            call(&env, &mut guest, "PING").await?.ok()?;
+        }
+        if reads(&env, &mut guest).await? {
+            fail(&format!(
+                "a client gets another user's rights: {user} reads a key"
+            ));
+        }
+        call(&env, &mut admin, &format!("ACL DELUSER {user}"))
+            .await
+            .map(drop)
     }
 
     async fn check_kept(&mut self) -> Option<()> {

@@ -1,9 +1,11 @@
 //! Injects the faults of the nodes' disks. A power cut also loses, tears and reorders the writes that were not synced.
 
 use super::Injection;
+use crate::check::facts;
 use crate::cluster::programs::{DIR, DISK_BYTES};
 use crate::cluster::{Cluster, Node};
 use crate::machine;
+use crate::simulation::fail;
 use redoubt_env::sim_files::{Call, Fault, SimFiles};
 use std::time::Duration;
 
@@ -50,8 +52,59 @@ impl Injection {
         let (disk, time) = (self.service.disk.get(), self.random.millis(16..=3000));
         self.begin(&format!("a sync of {} takes {time:?}", self.service.name));
         disk.set_sync_time(time);
+        disk.set_read_time(time / 8 * u32::from(self.random.one_in(2)));
+        disk.mark_troubled();
         self.last().await;
+        disk.set_read_time(Duration::ZERO);
         disk.set_sync_time(self.cluster.setup.sync_time);
+    }
+
+    /// Makes a disk store wrong bytes in each merged file. The node must notice that before it removes the editlogs.
+    pub(super) async fn garble_merges(&self) {
+        self.begin(&format!("the disk of {} garbles merged files", self.service.name));
+        let disk = self.service.disk.get();
+        disk.set_garbles_merges(true);
+        self.last().await;
+        disk.set_garbles_merges(false);
+    }
+
+    /// Leaves a disk space for the log, but not for a new base. The node must not trim below a base that it lacks.
+    pub(super) async fn refuse_bases(&self) {
+        self.begin(&format!(
+            "the disk of {} has no room for a base",
+            self.service.name
+        ));
+        let disk = self.service.disk.get();
+        disk.set_refuses_bases(true);
+        self.last().await;
+        disk.set_refuses_bases(false);
+    }
+
+    /// Starts a second node with a copy of a running node's directory (H6). The leader must send it no entry.
+    ///
+    /// No node could tell the copy from its original if another fault hid the original. So only a focus chooses this fault.
+    pub(super) async fn copy_disk(&self) {
+        let Some((_admin, node)) = self.as_admin().await else {
+            return;
+        };
+        let (cluster, env) = (self.cluster, &self.cluster.env);
+        self.begin(&format!("a copy of {} starts", node.name));
+        let copy = cluster.add_node_on(cluster.new_host("copy").0, node.name.clone());
+        copy.may_fail.set(true);
+        copy.disk.get().copy_from(&node.disk.get());
+        // Every entry in the copied log is committed by then.
+        env.sleep(Duration::from_secs(1)).await;
+        let copied_tail = facts::committed_tail(self.journal.id);
+        self.last().await;
+        let described = self
+            .journal
+            .client(env)
+            .describe_node(&copy.address(), false)
+            .await;
+        if described.is_ok_and(|journal| journal.position.tail.get() > copied_tail) {
+            fail(&format!("a copy of a node gets entries: {}", node.name));
+        }
+        copy.retire();
     }
 
     /// Fills the disk of one node, or those of all nodes.
@@ -61,6 +114,7 @@ impl Injection {
         nodes.retain(|node| is_everywhere || node.host == self.host);
         let names = Vec::from_iter(nodes.iter().map(|node| node.name.as_str())).join(", ");
         self.begin(&format!("only {free} bytes are free on {names}"));
+        nodes.iter().for_each(|node| node.disk.get().mark_troubled());
         let disks = Vec::from_iter(nodes.iter().map(|node| node.disk.get().files));
         disks
             .iter()
@@ -83,6 +137,7 @@ impl Injection {
             node.disk.get().mark_damaged();
         }
         node.may_fail.set(true);
+        node.disk.get().mark_troubled();
         let files = node.disk.get().files;
         files.fail_nth(call, self.random.scaled(1..=15), Fault::Io);
         // A named journal whose write has failed stays closed until the administrator restarts the node.

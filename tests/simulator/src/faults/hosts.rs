@@ -1,9 +1,12 @@
 //! Injects the faults of processes, hosts and clocks.
 
-use super::Injection;
+use super::{Injection, Target};
+use crate::check::{outage, verdict};
 use crate::cluster::Cluster;
 use crate::machine::host::Host;
+use crate::machine::network;
 use crate::machine::process::{self, Pid};
+use crate::plan::Program;
 use std::time::Duration;
 
 /// The most that a clock drifts, in microseconds a second. The lease's margin allows two clocks to differ by 10 %.
@@ -33,6 +36,13 @@ impl Injection {
     pub(super) async fn kill(&self) {
         self.begin(&format!("{} is killed", self.service.name));
         self.service.retire();
+        let _check = match (self.target, self.fault.program) {
+            (Target::Cell(cell), Program::Replay) => {
+                let check = verdict::check_dead_replay(self.cluster, self.journal, cell);
+                Some(self.cluster.env.spawn(check))
+            }
+            _ => None,
+        };
         self.last().await;
         self.service.release();
     }
@@ -50,9 +60,15 @@ impl Injection {
     }
 
     pub(super) async fn stop(&self) {
-        self.begin(&format!("{} gets SIGTERM", self.service.name));
-        self.service.hold();
-        self.service.stop();
+        let stop = || {
+            self.begin(&format!("{} gets SIGTERM", self.service.name));
+            self.service.hold();
+            self.service.stop();
+        };
+        match (self.target, self.cluster.setup.extras.outage_max) {
+            (Target::Cell(cell), Some(_)) => outage::check_drain(&self.cluster.env, cell, stop).await,
+            _ => stop(),
+        }
         self.last().await;
         self.service.release();
     }
@@ -83,6 +99,35 @@ impl Injection {
         if stops_clock {
             self.host.restart_clock();
         }
+    }
+
+    /// Pauses the hosts of the leader and of the serving cell together. Their clocks stop if the proxies use quorum reads. In half of the cases,
+    /// they then run for a second before they hear of their successors.
+    pub(super) async fn pause_leaders(&mut self) {
+        let pair = self.leading_hosts();
+        self.begin("the hosts of the leader and of the serving cell are paused");
+        let stopped = &pair[..if self.cluster.setup.quorum_reads { 2 } else { 0 }];
+        let others = self
+            .nodes_and_cells()
+            .into_iter()
+            .filter(|host| !pair.contains(host));
+        let mut links = Vec::from_iter(
+            others
+                .flat_map(|other| pair.map(|host| [(host, other), (other, host)]))
+                .flatten(),
+        );
+        links.truncate(if self.random.one_in(2) { 0 } else { links.len() });
+        links
+            .iter()
+            .for_each(|(from, to)| network::change_link(*from, *to, |link| link.cuts += 1));
+        stopped.iter().for_each(|host| host.stop_clock());
+        self.pause_all(pair.into_iter().flat_map(process::running_on).collect())
+            .await;
+        stopped.iter().for_each(|host| host.restart_clock());
+        self.cluster.env.sleep(Duration::from_secs(1)).await;
+        links
+            .iter()
+            .for_each(|(from, to)| network::change_link(*from, *to, |link| link.cuts -= 1));
     }
 
     async fn cut_power_of(&self, hosts: &[Host]) {

@@ -101,10 +101,15 @@ impl Injection {
         }
     }
 
+    /// Returns the hosts of the leader and of the serving cell.
+    pub(super) fn leading_hosts(&self) -> [Host; 2] {
+        [Place::Leader, Place::ServingCell]
+            .map(|place| Target::find(self.journal, place).service(Program::Proxy).host)
+    }
+
     /// Splits the nodes and cells into two sides. In half of the cases, one side holds only the leader and the serving cell.
     pub(super) async fn partition(&mut self) {
-        let pair = [Place::Leader, Place::ServingCell]
-            .map(|place| Target::find(self.journal, place).service(Program::Proxy).host);
+        let pair = self.leading_hosts();
         let is_random = self.random.one_in(2);
         let (one, other): (Vec<_>, Vec<_>) =
             self.nodes_and_cells()

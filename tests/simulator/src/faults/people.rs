@@ -104,6 +104,7 @@ impl Injection {
         self.begin(&format!("{} is recovered as a new cluster", node.name));
         let lost = old.members.get();
         lost.iter().for_each(|node| node.retire());
+        node.disk.get().mark_troubled();
         // The command runs on a host that no fault hits.
         let ((host, name), (done, recovered)) = (cluster.new_host("recover"), oneshot::channel());
         process::start(&name, host, &node.disk.get(), |env, _| {

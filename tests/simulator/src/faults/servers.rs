@@ -1,13 +1,17 @@
 //! Injects the faults of a server's own state, and the commands of an administrator who bypasses the proxy.
 
-use super::{Injection, Target};
-use crate::cluster::ServerSetup;
+use super::{INJECTED, Injection, Target};
+use crate::cluster::admin::DEADLINE;
 use crate::cluster::programs::SERVER_PORT;
+use crate::cluster::{ServerSetup, Stage};
 use crate::machine;
-
+use crate::simulation::fail;
 use redoubt_resp_client::Connection;
 use redoubt_server_model::Fault;
 use std::time::Duration;
+
+/// The key that only a standby's server has.
+const STRAY: &str = "stray";
 
 impl Injection {
     /// Sends `commands` at once, and waits a moment for the first reply.
@@ -44,18 +48,128 @@ impl Injection {
         cell.server.kill();
     }
 
+    /// Closes the capture link, and writes more than the backlog holds. The proxy can't capture that write.
+    pub(super) async fn overrun_backlog(&self) {
+        if let Target::Cell(cell) = self.target {
+            self.begin(&format!("{} overruns its backlog", cell.server.name));
+            let value = "v".repeat(48 * 1024);
+            self.send_to_server(&[
+                &["MULTI"],
+                &["CONFIG", "SET", "repl-backlog-size", "16384"],
+                &["CLIENT", "KILL", "TYPE", "replica"],
+                &["SET", "overrun", &value, "PX", "500"],
+                &["EXEC"],
+            ])
+            .await;
+        }
+    }
+
+    /// Adds a key to a standby's server. The next compaction must notice it.
+    pub(super) async fn write_to_standby(&self) {
+        let (Target::Cell(cell), cluster) = (self.target, self.cluster) else {
+            return;
+        };
+        if cell
+            .model
+            .get()
+            .is_none_or(|server| server.is_master() || server.full_syncs() == 0)
+        {
+            return;
+        }
+        self.begin(&format!("{} gets a write directly", cell.server.name));
+        let read_only = |value| ["CONFIG", "SET", "replica-read-only", value];
+        self.send_to_server(&[&read_only("no"), &["RPUSH", STRAY, "element"], &read_only("yes")])
+            .await;
+        let has_stray = || {
+            cell.model
+                .get()
+                .is_some_and(|it| !it.dataset().list(0, STRAY.as_bytes()).is_empty())
+        };
+        // A paused server may execute the write at any later time.
+        let is_pending = !has_stray();
+        // A compaction that has begun earlier may have read the server already.
+        let (client, mut bases) = (self.journal.client(&cluster.env), Vec::new());
+        while bases.len() < 3 && has_stray() && *cluster.stage.borrow() == Stage::Faults {
+            let _may_be_refused = client.compact(DEADLINE).await;
+            bases.extend(client.describe(DEADLINE).await.map(|journal| journal.base));
+            bases.dedup();
+            cluster.env.sleep(Duration::from_millis(500)).await;
+        }
+        if has_stray() || is_pending {
+            if bases.len() == 3 && self.journal.cells.lock().len() == 2 && machine::counts()[INJECTED] == 1 {
+                fail(&format!(
+                    "a compaction overlooks a difference: {} has a stray key",
+                    cell.server.name
+                ));
+            }
+            *cluster.is_disturbed.lock() |= cell.model.get().is_some_and(|it| it.is_master());
+            cell.server.kill();
+            cell.server.disk.set(cluster.new_disk());
+        }
+    }
+
+    pub(super) async fn evict_keys(&self) {
+        if let Target::Cell(cell) = self.target
+            && let Some(server) = cell.model.get()
+        {
+            self.begin(&format!("{} evicts keys", cell.server.name));
+            server.begin_fault(Fault::Eviction);
+            self.last().await;
+            server.end_fault(Fault::Eviction);
+        }
+    }
+
+    /// Shifts the replies on one shared connection. No client may get a reply that is meant for another client.
+    pub(super) fn add_extra_reply(&self) {
+        if let Target::Cell(cell) = self.target
+            && let Some(server) = cell.model.get()
+        {
+            self.begin(&format!("{} sends an extra reply", cell.server.name));
+            server.begin_fault(Fault::ExtraReply);
+        }
+    }
+
+    /// Holds the master's stream back for a moment, as if the proxy's capture were slower than its clients.
+    pub(super) async fn stall_stream(&mut self) {
+        if let Target::Cell(cell) = self.target
+            && let Some(server) = cell.model.get()
+        {
+            let time = self.random.millis(64..=2047);
+            self.begin(&format!("the stream of {} stalls for {time:?}", cell.server.name));
+            server.begin_fault(Fault::StalledReplicas);
+            self.cluster.env.sleep(time).await;
+            server.end_fault(Fault::StalledReplicas);
+        }
+    }
+
+    pub(super) async fn start_unfit_server(&mut self) {
+        let setups = match self.cluster.setup.is_sharded {
+            true => [
+                "--bind 0.0.0.0",
+                "--cluster-node-timeout 15000",
+                "--cluster-replica-no-failover no",
+            ]
+            .map(ServerSetup::Unfit),
+            false => [
+                ServerSetup::Unfit("--databases 17"),
+                ServerSetup::Unfit("--replica-ignore-maxmemory no"),
+                ServerSetup::TooOld,
+            ],
+        };
+        let setup = self.random.pick(&setups);
+        self.misconfigure_server(setup).await;
+    }
+
     /// Starts a server with wrong arguments. [`crate::check::masters`] checks what the proxy does with it.
     pub(super) async fn misconfigure_server(&self, setup: ServerSetup) {
         let Target::Cell(cell) = self.target else {
             return;
         };
         // The first master decides which servers are fit.
-        let has_served = self
-            .journal
-            .history
-            .lock()
-            .acknowledged_since(Duration::ZERO)
-            .is_some();
+        let has_served = cell
+            .model
+            .get()
+            .is_some_and(|_| self.journal.record.lock().has_data());
         if !has_served || cell.server_setup.get() != ServerSetup::Usual {
             return;
         }

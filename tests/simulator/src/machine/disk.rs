@@ -10,11 +10,12 @@ use redoubt_env::sim_files::SimFiles;
 use std::cell::Cell;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+const MERGED_FILE_MAGIC: &[u8] = b"RDBTMERG";
 
 /// Receives a host, the path at which it opened a file, and the bytes that it has just synced to that file.
 type SyncObserver = fn(Host, &Path, &[u8]);
@@ -33,9 +34,19 @@ pub(crate) struct Disk {
     pub(crate) files: SimFiles,
     /// Distinguishes this disk from a disk that replaces it.
     pub(crate) number: u64,
-    /// The usual time of a sync, in microseconds.
-    sync_micros: Arc<AtomicU64>,
-    is_damaged: Arc<AtomicBool>,
+    condition: Arc<Mutex<Condition>>,
+}
+
+#[derive(Default)]
+struct Condition {
+    /// The usual time of a sync.
+    sync_time: Duration,
+    read_time: Duration,
+    garbles_merges: bool,
+    refuses_bases: bool,
+    is_copy: bool,
+    is_troubled: bool,
+    is_damaged: bool,
 }
 
 impl Disk {
@@ -47,22 +58,34 @@ impl Disk {
             true => SimFiles::with_noop_sync(number),
             false => SimFiles::new(number),
         };
-        let sync_micros = Arc::new(AtomicU64::new(sync_time.as_micros() as u64));
+        let condition = Arc::new(Mutex::new(Condition {
+            sync_time,
+            ..Condition::default()
+        }));
         Disk {
             files,
             number,
-            sync_micros,
-            is_damaged: Arc::default(),
+            condition,
         }
+    }
+
+    /// Notes that a fault may delay or refuse a write.
+    pub(crate) fn mark_troubled(&self) {
+        lock(&self.condition).is_troubled = true;
+    }
+
+    pub(crate) fn is_troubled(&self) -> bool {
+        let condition = lock(&self.condition);
+        condition.is_troubled || condition.is_damaged
     }
 
     /// Notes that a fault changes a file, or makes a read fail.
     pub(crate) fn mark_damaged(&self) {
-        self.is_damaged.store(true, Ordering::Relaxed);
+        lock(&self.condition).is_damaged = true;
     }
 
     pub(crate) fn is_damaged(&self) -> bool {
-        self.is_damaged.load(Ordering::Relaxed)
+        lock(&self.condition).is_damaged
     }
 
     /// Whether some directory has a file of this name.
@@ -77,8 +100,34 @@ impl Disk {
     }
 
     pub(crate) fn set_sync_time(&self, sync_time: Duration) {
-        self.sync_micros
-            .store(sync_time.as_micros() as u64, Ordering::Relaxed);
+        lock(&self.condition).sync_time = sync_time;
+    }
+
+    pub(crate) fn set_read_time(&self, read_time: Duration) {
+        lock(&self.condition).read_time = read_time;
+    }
+
+    pub(crate) fn set_garbles_merges(&self, garbles_merges: bool) {
+        lock(&self.condition).garbles_merges = garbles_merges;
+    }
+
+    pub(crate) fn set_refuses_bases(&self, refuses_bases: bool) {
+        lock(&self.condition).refuses_bases = refuses_bases;
+    }
+
+    /// Copies all files of `original` at one moment, as a volume's snapshot does.
+    pub(crate) fn copy_from(&self, original: &Disk) {
+        lock(&self.condition).is_copy = true;
+        for path in original.files.paths() {
+            let dirs = Vec::from_iter(path.ancestors().skip(1));
+            dirs.iter().rev().for_each(|dir| drop(self.files.create_dir(dir)));
+            self.files
+                .put(&path, &original.files.contents(&path).unwrap_or_default());
+        }
+    }
+
+    pub(crate) fn is_copy(&self) -> bool {
+        lock(&self.condition).is_copy
     }
 
     pub(crate) fn power_cut(&self) {
@@ -88,7 +137,7 @@ impl Disk {
 
     /// Runs `sync` at some moment within the time that a sync takes.
     fn sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let usual = self.sync_micros.load(Ordering::Relaxed);
+        let usual = lock(&self.condition).sync_time.as_micros() as u64;
         pause(random::draw(("sync", self.number), |random| {
             random.micros(usual / 2..=usual)
         }));
@@ -103,7 +152,7 @@ impl Disk {
 /// Waits for `time` if the caller is a simulated thread. Returns at once if the caller is an async task, because the simulator can't
 /// suspend the runtime that runs the task.
 fn pause(time: Duration) {
-    if thread::is_running() {
+    if thread::is_running() && !time.is_zero() {
         thread::wait(None, time);
     }
 }
@@ -112,6 +161,10 @@ impl Files for Disk {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
         if mode == Mode::CreateNew {
             steps::note(Step::FileName);
+            if lock(&self.condition).refuses_bases && path.extension().is_some_and(|it| it == "part") {
+                super::count("a disk has no room for a base");
+                return Err(io::ErrorKind::StorageFull.into());
+            }
         }
         let file = self.files.open(path, mode)?;
         // A killed process may have written any of the file's bytes without a sync. So all of these bytes count as unsynced.
@@ -178,14 +231,37 @@ struct DiskFile {
     unsynced: Mutex<Vec<u8>>,
 }
 
+impl DiskFile {
+    /// Flips a bit in the middle of a write to a merged file, if the disk has that fault.
+    fn garble_if_merged(&self, bufs: &[IoSlice<'_>], pos: u64) -> io::Result<()> {
+        if lock(&self.disk.condition).garbles_merges
+            && let Some(buf) = bufs.first().filter(|buf| pos > 0 && buf.len() > 1024)
+            && self
+                .disk
+                .files
+                .contents(&self.path)
+                .is_some_and(|bytes| bytes.starts_with(MERGED_FILE_MAGIC))
+        {
+            super::count("a merged file is garbled");
+            let middle = buf.len() / 2;
+            self.file
+                .write_at(&[IoSlice::new(&[buf[middle] ^ 1])], pos + middle as u64)?;
+        }
+        Ok(())
+    }
+}
+
 impl File for DiskFile {
     fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
+        let read_time = lock(&self.disk.condition).read_time;
+        pause(read_time);
         self.file.read_at(buf, pos)
     }
 
     fn write_at(&self, bufs: &[IoSlice<'_>], pos: u64) -> io::Result<()> {
         memory::charge_to(None, || {
             self.file.write_at(bufs, pos)?;
+            self.garble_if_merged(bufs, pos)?;
             let mut unsynced = lock(&self.unsynced);
             bufs.iter().for_each(|buf| unsynced.extend_from_slice(buf));
             Ok(())

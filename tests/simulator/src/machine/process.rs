@@ -183,7 +183,10 @@ pub(crate) fn exit_of(pid: Pid) -> Option<Result<(), String>> {
 
 /// Pauses a process as `SIGSTOP` does. Each call needs a call of [`resume`].
 pub(crate) fn pause(pid: Pid) {
-    with(pid, |process| process.pauses += 1);
+    with(pid, |process| {
+        process.pauses += 1;
+        process.disk.mark_troubled();
+    });
 }
 
 pub(crate) fn resume(pid: Pid) {

@@ -2,13 +2,13 @@
 //! sequence, so it does not affect the rest of the plan.
 
 use super::focus::Setting;
-use super::{Fault, Focus, KIB, Kind, Setup, draw_faults};
+use super::{Fault, Focus, KIB, Kind, Place, Setup, draw_faults};
 use crate::machine::random::Random;
 use redoubt_types::limits::RELEASE_DEADLINE;
 use std::time::Duration;
 
 const SALT: u64 = 0x6578_7472_6173_0000;
-const ADDED_FAULTS_MAX: usize = 4;
+const ADDED_FAULTS_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Extras {
@@ -21,6 +21,14 @@ pub(crate) struct Extras {
     pub(crate) has_flood: bool,
     pub(crate) has_restores: bool,
     pub(crate) has_sentinel: bool,
+    /// Whether the servers write a snapshot every few seconds, and so restart with their own data.
+    pub(crate) has_snapshots: bool,
+    /// Whether the proxies log in as a user of their own.
+    pub(crate) has_login: bool,
+    /// Whether the servers have `min-replicas-to-write`.
+    pub(crate) has_min_replicas: bool,
+    /// Whether the shards wait for a restore at first.
+    pub(crate) is_loading: bool,
     /// Whether the journal `default` begins with the data of a running server.
     pub(crate) is_adopted: bool,
     /// If the plan has only one fault, the longest outage that the manual gives for it.
@@ -38,11 +46,15 @@ pub(super) fn adapt(seed: u64, focus: &[Focus], setup: &mut Setup, faults: &mut 
     setup.extras = Extras {
         load_time: time(),
         save_time: time(),
-        has_register: is_plain && (random.one_in(2) && is_free || has(Setting::Register)),
+        has_register: random.one_in(2) && is_free || has(Setting::Register),
         has_flood: is_plain && (random.one_in(16) && is_free || has(Setting::Flood)),
         has_restores: is_plain && random.one_in(4) && is_free,
         has_sentinel: is_plain && random.one_in(4) && is_free && setup.operators == 0,
         is_adopted: is_plain && (random.one_in(10) && is_free || has(Setting::Adoption)),
+        has_snapshots: random.one_in(3) && is_free || has(Setting::Snapshots),
+        has_login: random.one_in(3),
+        has_min_replicas: random.one_in(8) && is_free || has(Setting::MinReplicas),
+        is_loading: random.one_in(4),
         ..setup.extras
     };
     if setup.extras.has_flood {
@@ -60,13 +72,27 @@ pub(super) fn adapt(seed: u64, focus: &[Focus], setup: &mut Setup, faults: &mut 
 
 fn add_faults(random: &mut Random, setup: &mut Setup, faults: &mut Vec<Fault>) {
     let mut kinds = vec![Kind::Points; 3];
+    kinds.extend([
+        Kind::Eviction,
+        Kind::StallStream,
+        Kind::WrongBase,
+        Kind::BadMerge,
+        Kind::NoRoomForBases,
+        Kind::ExtraReply,
+        Kind::PauseLeaders,
+    ]);
     if setup.has_archiver {
         kinds.extend([Kind::ObjectStore; 3]);
     }
     if setup.is_sharded {
-        kinds.push(Kind::FullDisk);
+        kinds.extend([Kind::FullDisk, Kind::UnfitServer]);
     } else if setup.operators == 0 {
-        kinds.extend([Kind::ForeignServer, Kind::UnfitServer]);
+        kinds.extend([
+            Kind::ForeignServer,
+            Kind::UnfitServer,
+            Kind::OverrunBacklog,
+            Kind::StrayWrite,
+        ]);
     }
     let count = random.below(ADDED_FAULTS_MAX + 1);
     let mut added = Vec::from_iter(draw_faults(random, setup, &kinds).into_iter().take(count));
@@ -81,6 +107,15 @@ fn add_faults(random: &mut Random, setup: &mut Setup, faults: &mut Vec<Fault>) {
             ..draw_faults(random, setup, &[Kind::LoseQuorum])[0]
         });
         setup.duration = setup.duration.max(at + lasts);
+    }
+    if random.one_in(6) {
+        // The first session begins while a node is down.
+        added.push(Fault {
+            at: Duration::ZERO,
+            after_steps: 0,
+            place: Place::Follower,
+            ..draw_faults(random, setup, &[Kind::Kill])[0]
+        });
     }
     for fault in added {
         let journal = fault.journal.max(usize::from(setup.is_sharded));

@@ -42,6 +42,8 @@ pub(crate) enum Setting {
     Register,
     Flood,
     Adoption,
+    Snapshots,
+    MinReplicas,
     OneFault,
 }
 
@@ -79,13 +81,19 @@ impl Focus {
     /// Changes the configuration so that the faults in focus are not left out, and have an effect.
     pub(super) fn adapt(self, setup: &mut Setup) {
         use Kind::*;
-        if matches!(self, Focus::Kind(DiskError | Rot | WipeDisk | Partition | Strand)) {
+        if matches!(
+            self,
+            Focus::Kind(
+                DiskError | Rot | WipeDisk | Partition | Strand | WrongBase | NoRoomForBases | PauseLeaders
+            )
+        ) {
             setup.nodes = setup.nodes.max(3);
         }
         if matches!(
             self,
-            Focus::Kind(HandOver | Partition | FailedAof | OutOfMemory | UnfitServer)
-                | Focus::Setting(Setting::LoseCell | Setting::Users)
+            Focus::Kind(
+                HandOver | Partition | FailedAof | OutOfMemory | UnfitServer | StrayWrite | PauseLeaders
+            ) | Focus::Setting(Setting::LoseCell | Setting::Users)
                 | Focus::Aim(Aim::Proxies | Aim::Servers | Aim::Replays)
         ) {
             setup.cells.iter_mut().for_each(|cells| *cells = 2.max(*cells));
@@ -105,14 +113,20 @@ impl Focus {
             Focus::Setting(Setting::Archiver) | Focus::Kind(ObjectStore) => setup.has_archiver = true,
             Focus::Setting(Setting::QuorumReads) => setup.quorum_reads = true,
             Focus::Setting(Setting::DedicatedConnections) => setup.shared_upstream = false,
+            Focus::Kind(ExtraReply) => setup.shared_upstream = true,
             Focus::Setting(Setting::Shards) | Focus::Kind(LateCopies | ResetLinks | PauseDuringMove) => {
                 setup.is_sharded = true;
             }
             Focus::Setting(Setting::LoseCell) => setup.loses_cell = true,
             Focus::Setting(Setting::Users) => setup.has_users = true,
+            Focus::Kind(BadMerge) => {
+                (setup.editlog_bytes, setup.merge_bytes, setup.value_bytes_max) =
+                    (32 * KIB, 128 * KIB, 32 * KIB);
+                (setup.retention, setup.scrub_every) = (Retention::default(), Duration::from_secs(4));
+            }
             Focus::Kind(Corrupt) => setup.value_bytes_max = setup.value_bytes_max.max(100 * KIB),
             // Most editlogs then begin inside a transaction, and each base allows a trim.
-            Focus::Kind(Compact) => {
+            Focus::Kind(Compact | NoRoomForBases) => {
                 (setup.editlog_bytes, setup.merge_bytes, setup.value_bytes_max) = (256 * KIB, 0, 768 * KIB);
                 setup.retention = Retention {
                     age: Duration::ZERO,

@@ -5,7 +5,7 @@ use crate::machine::random::Random;
 
 const SALT: u64 = 0x7368_6172_6473_0000;
 /// A lower seed has shards or reads at standbys only with a focus. Tests name such seeds, and a search begins far above them.
-pub(super) const UNFOCUSED_SEED_MIN: u64 = 1_000_000;
+pub(crate) const UNFOCUSED_SEED_MIN: u64 = 1_000_000;
 
 /// Gives the plan two or three shards, and spreads its faults over them. Without a focus, one in eight of the plans without operators gets shards.
 pub(super) fn adapt(seed: u64, focus: &[Focus], setup: &mut Setup, faults: &mut [Fault]) {
@@ -24,7 +24,7 @@ pub(super) fn adapt(seed: u64, focus: &[Focus], setup: &mut Setup, faults: &mut 
         fault.journal = 1 + random.below(shards);
         // Replace the faults that need a server that other hosts can reach, or a journal that is no shard.
         fault.kind = match fault.kind {
-            KillLink | Demote | ForeignServer | UnfitServer | ResetLinks => ResetLinks,
+            KillLink | Demote | ForeignServer | OverrunBacklog | StrayWrite | ResetLinks => ResetLinks,
             WrongJournal | CreateAgain | Recover | EditDeclaration | LateCopies => LateCopies,
             _ => continue,
         };

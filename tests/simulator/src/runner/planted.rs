@@ -2,7 +2,7 @@
 
 use super::search::in_parallel;
 use super::{Run, kind_of, report_of};
-use crate::plan::Focus;
+use crate::plan::{Focus, UNFOCUSED_SEED_MIN};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -12,7 +12,7 @@ pub(crate) struct Args {
     /// Lines of planted-bugs.txt: a bug, the seed that has found it, and the words of its focus.
     #[arg(required = true)]
     lines: Vec<String>,
-    /// Begin at each line's seed, and not at 0.
+    /// Begin at each line's seed, and not at 0, or at 1,000,000 if the line has no focus.
     #[arg(long)]
     recorded: bool,
     /// Write the seeds that find the bugs into this file of lines.
@@ -51,7 +51,8 @@ fn search(line: &str, args: &Args) -> (String, Option<(String, u64)>) {
     };
     let parse = |word: &&str| word.parse::<Focus>().expect("the focus is valid");
     let (focus, began) = (Vec::from_iter(words_of_focus.iter().map(parse)), Instant::now());
-    let first = recorded.parse().ok().filter(|_| args.recorded).unwrap_or(0);
+    let lowest = if focus.is_empty() { UNFOCUSED_SEED_MIN } else { 0 };
+    let first = recorded.parse().ok().filter(|_| args.recorded).unwrap_or(lowest);
     let found = find(bug, &focus, first..first + args.seeds);
     let (seeds, failure) = match &found {
         Some((seed, failure)) => (seed - first + 1, kind_of(failure)),

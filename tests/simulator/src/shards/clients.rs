@@ -45,6 +45,21 @@ pub(super) fn add(dataset: &'static ShardedDataset) {
         };
         standby_clients::add(dataset.cluster, keys);
     }
+    for slot in dataset
+        .slots
+        .iter()
+        .filter(|_| dataset.cluster.setup.extras.has_register)
+    {
+        start(dataset.cluster, "cache", |env| async move {
+            let mut random = random::sequence(("cache", slot.number));
+            loop {
+                let cells = random.pick(&dataset.shards).cells.get();
+                let cell = random.pick(&cells);
+                cache(&env, dataset, slot, cell).await;
+                env.sleep(random.millis(16..=255)).await;
+            }
+        });
+    }
     for shard in 0..dataset.shards.len() {
         start(dataset.cluster, "reader", |env| async move {
             loop {
@@ -74,6 +89,47 @@ async fn listen(env: &Env, dataset: &ShardedDataset, shard: usize) -> Option<()>
                 machine::count("a message reaches another shard");
             }
             shards.push(shard);
+        }
+    }
+}
+
+/// Caches the last token of a list (S13). Each later reply without an invalidation before it counts as a read of that token.
+async fn cache(env: &Env, dataset: &ShardedDataset, slot: &UsedSlot, cell: &Cell) -> Option<()> {
+    let (mut connection, list, mut cached) = (connect(env, cell).await?, List(0, 1), None);
+    let (key, patience) = (slot.key(&list.key()), Duration::from_secs(4));
+    for command in [&["HELLO", "3"][..], &["CLIENT", "TRACKING", "ON"]] {
+        env.timeout(patience, connection.call(command))
+            .await
+            .ok()?
+            .ok()?
+            .reject_error(|_| ())
+            .ok()?;
+    }
+    loop {
+        let (began, was_cached) = (clock::now(), cached.is_some());
+        let command: &[&str] = if was_cached {
+            &["DBSIZE"]
+        } else {
+            &["LINDEX", &key, "-1"]
+        };
+        let mut reply = env.timeout(patience, connection.call(command)).await.ok()?.ok()?;
+        while reply.as_array().is_some() {
+            machine::count("a cache gets an invalidation");
+            cached = None;
+            reply = env.timeout(patience, connection.reply()).await.ok()?.ok()?;
+        }
+        let reply = reply.reject_error(|_| ()).ok()?;
+        cached = cached.or((!was_cached).then_some(reply));
+        if let Some(last) = &cached {
+            slot.history
+                .lock()
+                .note_read(list, last.as_bytes(), began..clock::now());
+            env.sleep(if dataset.cluster.is_in_burst() {
+                Duration::from_millis(1)
+            } else {
+                Duration::from_millis(100)
+            })
+            .await;
         }
     }
 }
@@ -138,7 +194,13 @@ impl Client {
                     .note_read(list, last.as_bytes(), began..clock::now());
             }
             120..160 => {
-                let value = "f".repeat(self.random.scaled(1..=setup.value_bytes_max) as usize);
+                // A shard gets few writes. It fills enough editlogs for a merge only if all values are large.
+                let len = self.random.scaled(1..=setup.value_bytes_max);
+                let value = "f".repeat(if setup.merge_bytes > 0 {
+                    setup.value_bytes_max
+                } else {
+                    len
+                } as usize);
                 let millis = self.random.scaled(1..=20_000).to_string();
                 self.call(None, &[&["SET", &slot.key("value"), &value, "PX", &millis]])
                     .await?;
@@ -225,6 +287,13 @@ impl Client {
     /// Sends the commands, which may write a token. Returns the last reply, unless it is an error.
     async fn call(&mut self, token: Option<Token>, commands: &[&[&str]]) -> Option<Value> {
         let (connection, mut replies) = (self.connection.as_mut()?, Vec::new());
+        // `ASKING` must not open a slot that is moving (S6).
+        let asking: &[&[&str]] = if self.random.one_in(3) {
+            &[&["ASKING"]]
+        } else {
+            &[]
+        };
+        let commands = &[asking, commands].concat();
         let exchange = async {
             connection.send(commands).await.ok()?;
             for _ in commands {

@@ -113,6 +113,11 @@ impl CellReports {
     }
 }
 
+/// Whether the cell served clients when it sent this report. A former writer that is frozen or dead leaves such a report behind.
+fn has_session(cell: &v1::Cell) -> bool {
+    cell.upstream.as_ref().is_some_and(|upstream| upstream.is_master)
+}
+
 /// The cells' reports and the planned handover.
 #[derive(Default)]
 pub(crate) struct Cells(Mutex<CellReports>);
@@ -198,9 +203,9 @@ impl Cells {
             .clone()
             .filter(|(epoch, _)| *epoch == writer.epoch)?;
         let hands_over = reports.hands_over(writer.epoch, now);
-        let is_master = cell.upstream.as_ref().is_some_and(|upstream| upstream.is_master);
         let host = host_of(&cell.address).to_owned();
-        (is_master && !hands_over && now.since(*at) < REPORT_FRESH_FOR).then_some(Location { zone, host })
+        (has_session(cell) && !hands_over && now.since(*at) < REPORT_FRESH_FOR)
+            .then_some(Location { zone, host })
     }
 
     /// Returns all known cells, with the age of their reports.
@@ -229,9 +234,9 @@ impl Cells {
         let others: Vec<_> = others
             .filter(|(cell, _)| to.is_none_or(|to| cell.name == to))
             .collect();
-        let candidates = others
-            .iter()
-            .filter(|(cell, at)| cell.unfit.is_empty() && now.since(*at) < REPORT_FRESH_FOR);
+        let candidates = others.iter().filter(|(cell, at)| {
+            cell.unfit.is_empty() && !has_session(cell) && now.since(*at) < REPORT_FRESH_FOR
+        });
         let Some((chosen, _)) = candidates.max_by_key(|(cell, _)| cell.offset) else {
             let reasons = others
                 .iter()
@@ -241,6 +246,9 @@ impl Cells {
                             "{} is a read replica: its proxy runs with `--takeover never`",
                             cell.name
                         )
+                    }
+                    true if has_session(cell) => {
+                        format!("{} has not reported since it was the writer", cell.name)
                     }
                     true => format!("{}: {}", cell.name, cell.unfit),
                     false => format!("{} last reported {:.0?} ago", cell.name, now.since(*at)),
@@ -393,6 +401,18 @@ mod tests {
         // The handover expires, because the named cell may have died.
         assert!(!cells.must_hand_over(Epoch::FIRST, at(6000)));
         assert_eq!(wait_of(&cells, 1, 6000), None);
+    }
+
+    #[test]
+    fn a_handover_does_not_go_to_a_silent_former_writer() {
+        let (cells, now) = (Cells::default(), (Epoch::FIRST.next(), id(1), Offset::new(50)));
+        let mut former = cell(2, 90, "");
+        former.upstream.get_or_insert_default().is_master = true;
+        cells.put(former, at(0));
+        let why = cells.plan(now, None, at(1600)).unwrap_err();
+        assert!(why.contains("since it was the writer"), "{why}");
+        cells.put(cell(3, 50, ""), at(1600));
+        assert_eq!(cells.plan(now, None, at(1600)).unwrap().holder, 3);
     }
 
     #[test]

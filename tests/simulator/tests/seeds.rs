@@ -31,7 +31,9 @@ fn assert_reaches(args: &[&str], paths: &[&str]) -> String {
 
 #[test]
 fn a_seed_gives_the_same_run_in_two_processes_and_at_two_log_levels() {
-    let [brief, verbose] = ["redoubt=info", "debug"].map(|level| simulator(&["trace", "2", "--log", level]));
+    let focus = "archiver,users,register,power-cut@leader,kill@proxy";
+    let [brief, verbose] =
+        ["redoubt=info", "debug"].map(|level| simulator(&["trace", "0", "--focus", focus, "--log", level]));
     assert!(
         brief.contains("FAULT") && brief.contains("serving epoch="),
         "{brief}"
@@ -88,7 +90,7 @@ fn slots_move_under_faults() {
         "a client follows MOVED",
         "a message reaches another shard",
     ];
-    assert_reaches(&["3", "--focus", "shards"], &paths);
+    assert_reaches(&["1", "--focus", "shards,kill@leader"], &paths);
 }
 
 #[test]

@@ -26,6 +26,9 @@ struct Synced {
     last_sync: (Duration, u64),
 }
 
+/// The time at which a process has applied each entry, and the entry's index.
+type AppliedEntries = Vec<(Duration, u64)>;
+
 #[derive(Default)]
 struct Facts {
     /// For each journal, the time at which each epoch was granted, and the epoch's cell.
@@ -34,8 +37,8 @@ struct Facts {
     /// The journals that each process has opened.
     opened: BTreeMap<Pid, Vec<ClusterId>>,
     bases: BTreeSet<BaseName>,
-    /// For each disk and journal, the process that has last applied entries, and the time and index of each of them.
-    progress: BTreeMap<(u64, ClusterId), (Pid, Vec<(Duration, u64)>)>,
+    /// For each disk and journal, the process that has last applied entries, and those entries.
+    progress: BTreeMap<(u64, ClusterId), (Pid, AppliedEntries)>,
     /// For each journal, the tail and the digest after each entry, as the first node has applied it.
     applied: BTreeMap<ClusterId, BTreeMap<u64, (Offset, [u64; 6])>>,
 }

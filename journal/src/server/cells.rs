@@ -10,7 +10,7 @@ use crate::raft::election::nearness::Location;
 use redoubt_env::blocking::lock;
 use redoubt_env::net::host_of;
 use redoubt_proto::v1;
-use redoubt_types::warning::Topic;
+use redoubt_types::warning::{Topic, with_remedy};
 use redoubt_types::{BootTime, CellDetails, Epoch, HolderId, Offset, WallTime, Zone};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -113,9 +113,21 @@ impl CellReports {
     }
 }
 
-/// Whether the cell served clients when it sent this report. A former writer that is frozen or dead leaves such a report behind.
+/// Whether the cell served clients when it sent this report.
 fn has_session(cell: &v1::Cell) -> bool {
     cell.upstream.as_ref().is_some_and(|upstream| upstream.is_master)
+}
+
+/// Returns why `cell` can't take over from `writer`, or an empty text. A former writer that is frozen, cut off or dead leaves a report
+/// behind that names no reason, and whose offset may lie beyond the tail.
+fn why_unfit(cell: &v1::Cell, writer: HolderId) -> String {
+    if cell.holder == writer.get() || !has_session(cell) {
+        return cell.unfit.clone();
+    }
+    with_remedy(
+        "it has not reported since it was the writer",
+        "Wait a few seconds. If this lasts, check that the cell's `redoubt-proxy` runs, and that its host can reach the journal nodes.",
+    )
 }
 
 /// The cells' reports and the planned handover.
@@ -217,6 +229,17 @@ impl Cells {
         lock(&self.0).cells.values().map(status).collect()
     }
 
+    /// Works like [`Cells::all`], but also marks the former writers before `writer` as unfit.
+    pub(crate) fn all_beside(&self, writer: Option<HolderId>, now: BootTime) -> Vec<v1::CellStatus> {
+        let mut all = self.all(now);
+        if let Some(writer) = writer {
+            for cell in all.iter_mut().filter_map(|status| status.cell.as_mut()) {
+                cell.unfit = why_unfit(cell, writer);
+            }
+        }
+        all
+    }
+
     /// Plans a handover away from the holder `from`, which is the writer of `epoch`. Returns the successor: the cell named `to`, or the
     /// cell nearest to the tail if `to` is `None`. The handover begins once the successor's server has reached `tail`.
     ///
@@ -234,9 +257,9 @@ impl Cells {
         let others: Vec<_> = others
             .filter(|(cell, _)| to.is_none_or(|to| cell.name == to))
             .collect();
-        let candidates = others.iter().filter(|(cell, at)| {
-            cell.unfit.is_empty() && !has_session(cell) && now.since(*at) < REPORT_FRESH_FOR
-        });
+        let candidates = others
+            .iter()
+            .filter(|(cell, at)| why_unfit(cell, from).is_empty() && now.since(*at) < REPORT_FRESH_FOR);
         let Some((chosen, _)) = candidates.max_by_key(|(cell, _)| cell.offset) else {
             let reasons = others
                 .iter()
@@ -247,10 +270,7 @@ impl Cells {
                             cell.name
                         )
                     }
-                    true if has_session(cell) => {
-                        format!("{} has not reported since it was the writer", cell.name)
-                    }
-                    true => format!("{}: {}", cell.name, cell.unfit),
+                    true => format!("{}: {}", cell.name, why_unfit(cell, from)),
                     false => format!("{} last reported {:.0?} ago", cell.name, now.since(*at)),
                 });
             let reasons: Vec<_> = reasons.collect();
@@ -321,7 +341,7 @@ impl Cells {
             // Ignore the last writer. Its server may report an offset beyond the tail, but those extra bytes are not in the journal.
             cell.holder != claimant.get()
                 && cell.holder != writer.holder.get()
-                && cell.unfit.is_empty()
+                && why_unfit(cell, writer.holder).is_empty()
                 && now.since(*at) < REPORT_FRESH_FOR
                 && cell.offset > claimant_offset
         };
@@ -404,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handover_does_not_go_to_a_silent_former_writer() {
+    fn a_silent_former_writer_is_unfit_and_has_no_priority() {
         let (cells, now) = (Cells::default(), (Epoch::FIRST.next(), id(1), Offset::new(50)));
         let mut former = cell(2, 90, "");
         former.upstream.get_or_insert_default().is_master = true;
@@ -412,6 +432,17 @@ mod tests {
         let why = cells.plan(now, None, at(1600)).unwrap_err();
         assert!(why.contains("since it was the writer"), "{why}");
         cells.put(cell(3, 50, ""), at(1600));
+        assert_eq!(wait_of(&cells, 3, 1600), None);
+        let unfit_beside = |writer| {
+            cells
+                .all_beside(Some(id(writer)), at(1600))
+                .remove(0)
+                .cell
+                .unwrap()
+                .unfit
+        };
+        assert!(unfit_beside(1).contains("since it was the writer"));
+        assert_eq!(unfit_beside(2), "");
         assert_eq!(cells.plan(now, None, at(1600)).unwrap().holder, 3);
     }
 

@@ -149,6 +149,7 @@ impl OpenCopy {
         let confirmed = env.timeout(CONFIRM_WITHIN, copy.confirm()).await;
         let confirmed = confirmed.is_ok_and(|confirmed| confirmed.is_ok());
         let members = copy.members().into_iter();
+        let writer = copy.state().admission.writer().map(|writer| writer.holder);
         v1::StatusResponse {
             identity: Some(self.identity()),
             role: copy.role().to_owned(),
@@ -161,7 +162,7 @@ impl OpenCopy {
             standings: copy.standings().into_iter().map(encode_member_health).collect(),
             // Cells report only to the leader, so any reports on another node are outdated.
             cells: match copy.consensus.is_leader() {
-                true => self.cells.all(env.now()),
+                true => self.cells.all_beside(writer, env.now()),
                 false => Vec::new(),
             },
             is_open_to_all: is_open_to_all(copy.config()),

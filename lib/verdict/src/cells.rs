@@ -18,11 +18,8 @@ pub fn is_silent(report_age: Duration) -> bool {
 
 /// Returns the reason why a serving cell refuses a handover, if it does.
 pub fn hand_over_refusal(cell: &Cell) -> Option<&str> {
-    (has_session(cell) && !cell.unfit.is_empty()).then_some(&cell.unfit)
-}
-
-fn has_session(cell: &Cell) -> bool {
-    cell.upstream.as_ref().is_some_and(|upstream| upstream.is_master)
+    let is_master = cell.upstream.as_ref().is_some_and(|upstream| upstream.is_master);
+    (is_master && !cell.unfit.is_empty()).then_some(&cell.unfit)
 }
 
 /// Leaves out the capabilities that follow the version in a cell's description of its server.
@@ -67,9 +64,6 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             read_replicas.push(cell.name.as_str());
             let state = "is a read replica, but can't serve reads";
             problems.extend(has_fault.then(|| unfit_cell(facts, cell, state)));
-        } else if has_session(cell) {
-            unfit += 1;
-            problems.push(former_writer(cell));
         } else if !has_fault {
             fit += 1;
             // An older server is unfit, and has its own problem.
@@ -154,17 +148,6 @@ fn refused_handover(facts: &Facts<'_>, cell: &Cell) -> Option<Problem> {
     );
     let remedy = format!("Remove that cause, and then run {}.", facts.command("failover"));
     Some(Problem::new(Kind::CellUnfit, message, remedy))
-}
-
-/// Describes a cell that still reports a session, although its epoch has ended. It forwards no client, and its server is not fed.
-fn former_writer(cell: &Cell) -> Problem {
-    let message = format!(
-        "Cell {} can't take over: it has not noticed yet that it no longer serves.",
-        cell.name
-    );
-    let remedy =
-        "Wait a few seconds. If the problem stays, check that the cell's host can reach the journal nodes.";
-    Problem::new(Kind::CellUnfit, message, remedy)
 }
 
 /// A writer reports a reason if it has no session, or can't inspect its server. A session that ends at once leaves no time for a probe.

@@ -344,13 +344,6 @@ fn upstream(is_master: bool) -> redoubt_client::Upstream {
 }
 
 #[test]
-fn a_former_writer_that_still_has_its_session_is_no_standby() {
-    assert_finds(&[Kind::CellUnfit], "it no longer serves", |c| {
-        c.leader().cells[1].0.upstream = Some(upstream(true))
-    });
-}
-
-#[test]
 fn only_the_writers_probe_makes_a_journal_down() {
     use redoubt_types::warning::Warning;
     let outage = Warning::new(Topic::Outage, "it is busy", "Run `redoubt failover`.").to_string();

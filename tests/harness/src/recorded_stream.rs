@@ -107,7 +107,8 @@ impl RecordedStream {
                 let _ended = feed(conn, &bytes).await;
             }
         });
-        let server = crate::Server::start_debuggable(program, &[]).await;
+        // This master sends no PING. After a timeout, a second full sync would flush the server while a test reads it.
+        let server = crate::Server::start_debuggable(program, &["--repl-timeout", "1000000"]).await;
         let mut conn = server.connect().await;
         exec(&mut conn, ("REPLICAOF", "127.0.0.1", port)).await;
         crate::eventually("a replay from the first byte", REPLAY_TIMEOUT, || async {

@@ -62,7 +62,7 @@ impl fmt::Display for Action {
             Action::Promote(p) => write!(f, "promote the server at offset {} of replid {}", p.at, p.replid),
             Action::Capture(a) => write!(
                 f,
-                "read the replication stream from offset {} of replid {} ({} bytes are compared with the journal)",
+                "read the replication stream from offset {} of replid {} (up to {} bytes are compared with the journal)",
                 a.at, a.under, a.overlap
             ),
             Action::RecordLineage(l) => {

@@ -41,6 +41,8 @@ pub(super) struct Performer {
     /// The server process that those failures belong to.
     aside_server: Option<RunId>,
     link: Option<Link>,
+    /// The journal's beginning, as it was last described.
+    beginning: Offset,
     /// Why the last action has failed. An [`Event`] carries only a message.
     cause: Cause,
     pub(super) applier: Arc<Applier>,
@@ -57,6 +59,7 @@ impl Performer {
             aside_failures: 0,
             aside_server: None,
             link: None,
+            beginning: Offset::ZERO,
             cause: Cause::default(),
             applier: Arc::new(Applier::new(env.clone(), client.clone(), upstream.clone())),
             settings: None,
@@ -96,6 +99,7 @@ impl Performer {
             Action::Look => self.look().await.unwrap_or_else(|event| event),
             Action::Describe => match client.describe(JOURNAL_DEADLINE).await {
                 Ok(journal) => {
+                    self.beginning = journal.beginning;
                     self.applier.note_journal(journal.writer.session.is_some());
                     self.described(journal.into()).await.unwrap_or_else(|event| event)
                 }
@@ -305,6 +309,8 @@ impl Performer {
         }
         let (env, client) = (&self.context.env, &self.context.client);
         let from = Offset::new(attach.at.get().saturating_sub(attach.overlap));
+        // A reader asks every endpoint for trimmed bytes, and may wait longer for silent endpoints than the comparison can.
+        let from = self.beginning.clamp(from, attach.at);
         let target = Target {
             upstream: self.context.upstream.clone(),
             run_id: attach.run_id,
@@ -322,7 +328,7 @@ impl Performer {
         };
         match overlap::compare(env, client, &mut link, from, attach.at).await {
             Ok(()) => {
-                tracing::info!(%replid, at = %attach.at, overlap = attach.overlap, "the proxy now reads the server's replication stream");
+                tracing::info!(%replid, at = %attach.at, overlap = attach.at.get() - from.get(), "the proxy now reads the server's replication stream");
                 self.link = Some(link);
                 Event::Captured(replid)
             }

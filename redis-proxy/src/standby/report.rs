@@ -22,6 +22,8 @@ use tokio::sync::watch;
 const REPORT_PAUSE_MAX: Duration = OBSERVE_EVERY.saturating_mul(2);
 /// A takeover waits for the new cell's clock to pass the writer's (H10). A standby warns if its clock is further behind than this.
 const CLOCK_BEHIND_MAX: Duration = Duration::from_secs(5);
+const FINISH_TAKEOVER: &str = "If the clocks differ, run NTP on all hosts, and wait for up to 30 s. Otherwise fix the cell's other \
+                               problems, or stop its `redoubt-proxy` so that a standby takes over.";
 
 /// The task that reports this cell to the leader.
 pub(crate) struct Reporter {
@@ -118,13 +120,17 @@ impl Reporter {
         if self.has_session() || !self.is_writer() {
             return retry.succeeded();
         }
-        let cause = match &*self.status.standby_reason.borrow().why {
+        retry.failed(
+            self.env.now(),
+            Warning::new(Topic::Outage, self.unfinished_takeover(), FINISH_TAKEOVER),
+        );
+    }
+
+    fn unfinished_takeover(&self) -> String {
+        match &*self.status.standby_reason.borrow().why {
             "" => "the cell has not finished its takeover".to_owned(),
             why => format!("the cell has not finished its takeover: {why}"),
-        };
-        let remedy = "If the clocks differ, run NTP on all hosts, and wait for up to 30 s. Otherwise fix the cell's other problems, or \
-                      stop its `redoubt-proxy` so that a standby takes over.";
-        retry.failed(self.env.now(), Warning::new(Topic::Outage, cause, remedy));
+        }
     }
 
     fn check_client_limit(&self, retry: &mut Retry) {
@@ -183,6 +189,11 @@ impl Reporter {
                 None if seen.is_master => still_master(),
                 None => String::new(),
             },
+        };
+        // A takeover may wait after it has promoted the server.
+        let unfit = match self.is_writer() && unfit == still_master() {
+            true => with_remedy(&self.unfinished_takeover(), FINISH_TAKEOVER),
+            false => unfit,
         };
         // The Sentinel ports direct readers to the stale-reads ports that the cells report. A replica that is still catching up must get no
         // readers, so its cell reports no stale-reads port.

@@ -25,7 +25,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
                 Kind::ReplicaDiffers,
                 format!("The data of server {replica} differs from the journal."),
                 "The replay reloads that server's data as soon as the server is connected. Run `CONFIG SET replica-read-only yes` \
-                 on that server, so that no client can write to it directly.",
+                 on that server, so that no client can write to it directly. If you have removed that server, restart its `redoubt-replay`.",
             )
         }));
     }

@@ -438,6 +438,10 @@ async fn stream(
         if let Some(full) = full {
             full.send(&replica.shared.env, share, &mut writer).await?;
             share.base_sent();
+            replica
+                .shared
+                .registry()
+                .record_base_sent(&replica.address, replica.id);
             replica.is_receiving_base.store(false, Ordering::Relaxed);
         }
         let mut buffered = BufWriter::with_capacity(LINK_BUFFER_BYTES, &mut writer);

@@ -30,8 +30,12 @@ pub(crate) fn host_and_port(ip: &str, port: &str) -> String {
 }
 
 /// Returns as many of `addresses` as one report may name.
-fn first_reportable(addresses: &BTreeSet<String>) -> Vec<String> {
-    addresses.iter().take(DIFFERING_REPORTED_MAX).cloned().collect()
+fn first_reportable<'a>(addresses: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+    addresses
+        .into_iter()
+        .take(DIFFERING_REPORTED_MAX)
+        .cloned()
+        .collect()
 }
 
 /// The state of a link.
@@ -95,6 +99,8 @@ pub(crate) struct Registry {
     pub(crate) last_error: Option<String>,
     /// The replicas that differ from the journal and have not loaded a base since.
     differing: BTreeSet<String>,
+    /// Those of `differing` that were sent a whole base, but have not acknowledged it.
+    sent_base: BTreeSet<String>,
     /// The replicas that differ from the journal but follow another replay. Each stays here until it has been reported to the journal's
     /// leader.
     unreported_differing: BTreeSet<String>,
@@ -185,6 +191,13 @@ impl Registry {
         }
     }
 
+    /// Records that connection `id` was sent a whole base.
+    pub(crate) fn record_base_sent(&mut self, address: &str, id: u64) {
+        if self.link(address, id).is_some() && self.is_differing(address) {
+            self.sent_base.insert(address.to_owned());
+        }
+    }
+
     /// Records that the replica has acknowledged everything before `acked`.
     pub(crate) fn acked(&mut self, address: &str, id: u64, acked: Offset) {
         if let Some(link) = self.link(address, id) {
@@ -193,6 +206,7 @@ impl Registry {
                 // The replica has loaded its base, so its old data is gone.
                 link.state = LinkState::CatchingUp;
                 self.differing.remove(address);
+                self.sent_base.remove(address);
             }
         }
     }
@@ -201,6 +215,7 @@ impl Registry {
     /// replica has no link here, its address is queued for a report to the journal's leader. The leader passes the address on to the replay
     /// that the replica follows.
     pub(crate) fn mark_differing(&mut self, address: &str) {
+        self.sent_base.remove(address);
         let link = self.links.get(address);
         self.expelled.extend(link.map(|link| link.id));
         let all = match link {
@@ -233,9 +248,11 @@ impl Registry {
         self.expelled.contains(&id)
     }
 
-    /// Returns this replay's replicas that differ from the journal.
+    /// Returns this replay's replicas that differ from the journal. It leaves out a replica that has left after its base, because a server
+    /// can be promoted before its first acknowledgement, and then never sends one. If that replica returns, it gets another full sync.
     pub(crate) fn differing(&self) -> Vec<String> {
-        first_reportable(&self.differing)
+        let has_left = |address: &&String| self.sent_base.contains(*address) && !self.has_link(address);
+        first_reportable(self.differing.iter().filter(|address| !has_left(address)))
     }
 
     /// Returns the replicas that have loaded their base, the most advanced first.
@@ -371,6 +388,25 @@ mod tests {
         assert_eq!(followers(&r), ["h:2"]);
         r.acked("h:1", 3, Offset::new(1));
         assert!(!r.is_differing("h:1"));
+    }
+
+    #[test]
+    fn h19_a_replica_that_is_promoted_after_its_base_is_no_longer_reported() {
+        let mut r = Registry::default();
+        r.record_psync("h:1", 1);
+        r.mark_differing("h:1");
+        r.remove_link("h:1", 1);
+        assert_eq!(r.differing(), ["h:1"], "it has got no base");
+        r.record_psync("h:1", 2);
+        r.record_reply("h:1", 2, replid(), Offset::ZERO, true);
+        r.record_base_sent("h:1", 2);
+        assert_eq!(r.differing(), ["h:1"], "it may still load");
+        r.remove_link("h:1", 2);
+        assert_eq!(r.differing(), [""; 0]);
+        assert!(
+            r.is_differing("h:1"),
+            "nothing proves that it has loaded the base"
+        );
     }
 
     #[test]

@@ -15,7 +15,7 @@ mod restores;
 pub(crate) mod sentinel;
 pub(crate) mod service;
 pub(crate) mod standby_clients;
-mod users;
+pub(crate) mod users;
 
 use crate::check::history::History;
 use crate::check::record::Record;
@@ -152,6 +152,8 @@ pub(crate) struct Journal {
     pub(crate) memory_faults: Shared<u32>,
     /// The number of elements that an adopted server had acknowledged directly.
     pub(crate) adopted: Shared<usize>,
+    /// The commands that change a user, and have got no reply.
+    pub(crate) unanswered_user_changes: Shared<Vec<String>>,
     /// The operators' instance, or `None` if no operators manage the cells.
     pub(crate) instance: Shared<Option<&'static Instance>>,
 }

@@ -21,6 +21,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
+/// The leader repeats a failed compaction within this many surveys, unless it has failed more than three times.
+const COMPACTION_PAUSE_SURVEYS: usize = 22;
 
 /// The verdicts on all journals.
 #[derive(Clone, Default)]
@@ -117,9 +119,41 @@ impl Monitor {
                     tracing::info!("VERDICT on {name}: {}", describe(problems));
                 }
             }
+            if *cluster.stage.borrow() >= Stage::Healing {
+                follow_remedies(env, cluster, &survey).await;
+            }
             last = survey.clone();
             self.surveys.send_modify(|all| all.push(survey));
             pause.await;
+        }
+    }
+}
+
+/// Follows the remedies for the two retries that the programs limit on purpose: handovers of a faulty cell, and compactions.
+async fn follow_remedies(env: &Env, cluster: &Cluster, survey: &Survey) {
+    let is_held_back = |problem: &Problem| problem.remedy.contains("makes it hand over again");
+    for journal in cluster.journals.get() {
+        let name = &journal.name;
+        let compaction_fails = |survey: &Survey| {
+            survey
+                .kinds(name)
+                .unwrap_or_default()
+                .contains(&Kind::CompactionFails)
+        };
+        let is_paused = compaction_fails(survey)
+            && cluster
+                .monitor
+                .surveys
+                .borrow()
+                .iter()
+                .nth_back(COMPACTION_PAUSE_SURVEYS)
+                .is_some_and(compaction_fails);
+        if survey.problems.get(name).into_iter().flatten().any(is_held_back) {
+            tracing::info!("{name} is handed over, as the remedy says");
+            let _may_be_refused = journal.client(env).hand_over(None, SURVEY_EVERY).await;
+        } else if is_paused {
+            tracing::info!("{name} is compacted, as the remedy says");
+            let _may_be_refused = journal.client(env).compact(SURVEY_EVERY).await;
         }
     }
 }

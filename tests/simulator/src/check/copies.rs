@@ -7,6 +7,7 @@ use crate::cluster::admin::DEADLINE;
 use crate::cluster::adoption::{ADOPTED_LIST, ADOPTED_USER};
 use crate::cluster::clients::QUEUE;
 use crate::cluster::sentinel::master_named_by;
+use crate::cluster::users::repeat_unanswered;
 use crate::cluster::{Cell, Cluster, Journal, Node};
 use crate::machine;
 use crate::simulation::fail;
@@ -43,6 +44,11 @@ pub(super) async fn check(cluster: &Cluster, journal: &Journal) {
             eventually(env, SETTLE_BOUND, || check_sentinel(env, journal, cell)).await;
         }
     }
+    eventually(env, SETTLE_BOUND, || async {
+        let repeated = repeat_unanswered(env, journal).await;
+        repeated.ok_or("a change of a user can't be repeated".to_owned())
+    })
+    .await;
     eventually(env, SETTLE_BOUND, || async { check_users(journal) }).await;
     for node in journal.members.get() {
         eventually(env, SETTLE_BOUND, || check_node(cluster, journal, node, tail)).await;
@@ -133,11 +139,13 @@ fn check_server(journal: &Journal, cell: &Cell, tail: u64) -> Result<(), String>
     compare(journal, &cell.server.name, offset, &server.dataset())
 }
 
-/// Checks that the servers have the same users (H32). A server that has outlived a proxy may keep an unacknowledged change, as the manual says.
+/// Checks that the servers have the same users (H32).
 fn check_users(journal: &Journal) -> Result<(), String> {
-    let mut cells = journal.cells.get();
-    cells.retain(|cell| cell.proxy.started_at.get() <= cell.server.started_at.get());
-    let servers = cells.into_iter().filter_map(|cell| cell.model.get());
+    let servers = journal
+        .cells
+        .get()
+        .into_iter()
+        .filter_map(|cell| cell.model.get());
     let mut users = Vec::from_iter(servers.map(|server| server.passwords()));
     users.dedup();
     match &users[..] {

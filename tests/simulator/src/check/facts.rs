@@ -24,6 +24,8 @@ struct Synced {
     log_end: u64,
     /// The time of the last sync, and the log's end before that sync.
     last_sync: (Duration, u64),
+    /// The process that made the last sync.
+    process: Option<Pid>,
 }
 
 /// The time at which a process has applied each entry, and the entry's index.
@@ -106,6 +108,20 @@ impl Facts {
             .unwrap_or(journal)
     }
 
+    /// Records that the running node has applied an entry. A follower may apply entries that it has not synced yet. Its recent commits then
+    /// wait behind those entries, for any time.
+    fn record_progress(&mut self, disk: u64, journal: ClusterId, index: u64) {
+        let (own_id, pid, now) = (self.own_id(journal), process::current(), clock::now());
+        let mut copies = self.synced.iter();
+        let lags =
+            copies.any(|(copy, it)| copy.0 == own_id && it.process == Some(pid) && it.log_end <= index);
+        let (_, progress) = self.progress.entry((disk, journal)).or_insert((pid, Vec::new()));
+        match lags {
+            true => progress.truncate(progress.partition_point(|(at, _)| *at + COMMIT_RECORDED_WITHIN < now)),
+            false => progress.push((now, index)),
+        }
+    }
+
     fn check(&mut self, cluster: &Cluster, fact: Fact) -> Result<(), String> {
         let disk = process::current_disk();
         match fact {
@@ -136,11 +152,7 @@ impl Facts {
                 tail,
                 digest,
             } => {
-                let (_, progress) = self
-                    .progress
-                    .entry((disk.number, journal))
-                    .or_insert((process::current(), Vec::new()));
-                progress.push((clock::now(), index));
+                self.record_progress(disk.number, journal, index);
                 let journal = self.own_id(journal);
                 let first = *self
                     .applied
@@ -161,7 +173,7 @@ impl Facts {
                 if synced.last_sync.0 != clock::now() {
                     synced.last_sync = (clock::now(), synced.log_end);
                 }
-                synced.log_end = log_end;
+                (synced.log_end, synced.process) = (log_end, Some(process::current()));
             }
             Fact::Truncates { copy, log_end } => {
                 let synced = self.synced.entry(copy).or_default();

@@ -8,7 +8,7 @@
 use super::copies::archiver_waits_before_a_gap;
 use super::{eventually, facts};
 use crate::cluster::{Cell, Cluster, Journal, Stage};
-use crate::faults::INJECTED;
+use crate::faults::{CLOCK_JUMPS, INJECTED};
 use crate::machine::{self, clock};
 use crate::monitor::{Survey, WRITE_EVERY, Writer, describe};
 use crate::simulation::fail;
@@ -28,6 +28,8 @@ const WELL_WAIT: Duration = Duration::from_secs(2);
 const TAKEOVER_BOUND: Duration = Duration::from_secs(20);
 /// How soon after the last fault every journal must be well.
 const RETURN_BOUND: Duration = Duration::from_secs(30);
+/// How long a takeover may wait for its clock. The manual gives this bound.
+const CLOCK_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Checks the first rule for the writes that have failed since the writer's last acknowledgement.
 ///
@@ -127,7 +129,10 @@ async fn lose_serving_cell(cluster: &Cluster, journal: &Journal) {
 
 /// Checks the third rule. Call it when the last fault has ended.
 pub(crate) async fn check_return(cluster: &Cluster) {
-    let until = clock::now() + RETURN_BOUND;
+    let mut until = clock::now() + RETURN_BOUND;
+    if machine::counts().contains_key(CLOCK_JUMPS) {
+        until += CLOCK_WAIT_MAX;
+    }
     if cluster.setup.stays_well {
         cluster.env.sleep(RETURN_BOUND).await;
     }
@@ -138,6 +143,10 @@ pub(crate) async fn check_return(cluster: &Cluster) {
             undecided,
             ..
         } = cluster.monitor.next_survey().await;
+        // The faults may have postponed a roll-out, and each of its steps shows in the verdict. Another check bounds the operators' work.
+        for instance in cluster.journals.get().iter().filter_map(|it| it.instance.get()) {
+            until = until.max(instance.tasks.lock().changed_at + 2 * NOTICE_BOUND);
+        }
         // An archiver waits ten minutes before it leaves a gap, and the verdict rightly reports that wait.
         for journal in cluster.journals.get().into_iter().filter(|_| began >= until) {
             if archiver_waits_before_a_gap(&journal.client(&cluster.env)).await

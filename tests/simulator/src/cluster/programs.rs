@@ -175,6 +175,7 @@ impl Cluster {
         cells: usize,
     ) -> &'static Journal {
         let journal = leak(Journal {
+            unanswered_user_changes: Shared::default(),
             name,
             id,
             members,

@@ -56,6 +56,37 @@ async fn call(env: &Env, connection: &mut Connection, line: &str) -> Option<Resu
     Some(reply.as_error().map(str::to_owned).map_or(Ok(reply), Err))
 }
 
+/// Works like [`call`], and remembers the command until it has a reply.
+async fn change(
+    env: &Env,
+    journal: &Journal,
+    admin: &mut Connection,
+    line: &str,
+) -> Option<Result<Value, String>> {
+    journal.unanswered_user_changes.lock().push(line.to_owned());
+    let reply = call(env, admin, line).await?;
+    let mut unanswered = journal.unanswered_user_changes.lock();
+    if let Some(own) = unanswered.iter().rposition(|other| other == line) {
+        unanswered.remove(own);
+    }
+    Some(reply)
+}
+
+/// Repeats the unanswered changes, if a server has outlived its proxy. Such a server alone may keep a change, and the manual gives this remedy.
+pub(crate) async fn repeat_unanswered(env: &Env, journal: &Journal) -> Option<()> {
+    let cells = journal.cells.get();
+    if cells
+        .iter()
+        .any(|cell| cell.proxy.started_at.get() > cell.server.started_at.get())
+    {
+        for line in journal.unanswered_user_changes.get() {
+            let mut admin = connect_to(env, journal.serving_cell()?, PROXY_PORT).await?;
+            call(env, &mut admin, &line).await?.ok()?;
+        }
+    }
+    Some(())
+}
+
 async fn reads(env: &Env, connection: &mut Connection) -> Option<bool> {
     Some(call(env, connection, "GET unused").await?.is_ok())
 }
@@ -71,7 +102,7 @@ pub(super) async fn create_users_during_faults(
         cluster.burst_end.subscribe().changed().await.ok()?;
         env.sleep(6 * cluster.setup.commit_time()).await;
         let line = format!("ACL SETUSER late-{} off", clock::now().as_micros());
-        call(env, &mut admin, &line).await?.ok()?;
+        change(env, journal, &mut admin, &line).await?.ok()?;
     }
 }
 
@@ -133,10 +164,15 @@ impl UserAdmin {
     /// The name is as long as the names of a hundred users together, which must not crowd out the rest of a cell's report.
     async fn add_user_with_long_name(&mut self) -> Option<()> {
         let (mut admin, name) = (self.admin().await?, "long-name-".repeat(110));
-        call(&self.env, &mut admin, &format!("ACL SETUSER {name} off"))
-            .await?
-            .ok()
-            .map(drop)
+        change(
+            &self.env,
+            self.journal,
+            &mut admin,
+            &format!("ACL SETUSER {name} off"),
+        )
+        .await?
+        .ok()
+        .map(drop)
     }
 
     async fn set_parameter(&mut self) -> Option<()> {
@@ -169,7 +205,10 @@ impl UserAdmin {
         };
         let former = self.valid.take();
         for line in lines {
-            if !matches!(call(&self.env, &mut admin, &line).await, Some(Ok(_))) {
+            if !matches!(
+                change(&self.env, self.journal, &mut admin, &line).await,
+                Some(Ok(_))
+            ) {
                 self.user = format!("user-{}", self.changes);
                 return None;
             }
@@ -220,8 +259,9 @@ impl UserAdmin {
     async fn check_own_rights(&mut self) -> Option<()> {
         let (env, user) = (self.env.clone(), format!("guest-{}", self.changes));
         let mut admin = self.admin().await?;
-        call(
+        change(
             &env,
+            self.journal,
             &mut admin,
             &format!("ACL SETUSER {user} reset on >old &* +@all"),
         )
@@ -232,9 +272,14 @@ impl UserAdmin {
             password: "old".to_owned(),
         };
         let mut guest = self.log_in(PROXY_PORT, &login).await?.ok()?;
-        call(&env, &mut admin, &format!("ACL SETUSER {user} resetpass >new"))
-            .await?
-            .ok()?;
+        change(
+            &env,
+            self.journal,
+            &mut admin,
+            &format!("ACL SETUSER {user} resetpass >new"),
+        )
+        .await?
+        .ok()?;
         for _ in 0..COMMANDS_BEFORE_SHARING {
             call(&env, &mut guest, "PING").await?.ok()?;
         }
@@ -243,7 +288,7 @@ impl UserAdmin {
                 "a client gets another user's rights: {user} reads a key"
             ));
         }
-        call(&env, &mut admin, &format!("ACL DELUSER {user}"))
+        change(&env, self.journal, &mut admin, &format!("ACL DELUSER {user}"))
             .await
             .map(drop)
     }

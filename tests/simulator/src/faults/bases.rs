@@ -6,6 +6,7 @@ use crate::cluster::admin::DEADLINE;
 use crate::machine;
 use crate::simulation::fail;
 use bytes::Bytes;
+use redoubt_rdb::RdbReader;
 use redoubt_types::{Base, BaseChecksum, BaseName, Chain};
 use std::time::Duration;
 
@@ -40,6 +41,11 @@ impl Injection {
             return None;
         }
         let mut rdb = dataset.to_rdb(replid, position.tail.get(), position.db.get());
+        let mut reader = RdbReader::new();
+        let summary = reader
+            .feed(&rdb)
+            .and_then(|_| reader.finish())
+            .expect("the model writes valid files");
         let mut base = Base {
             name: BaseName {
                 at: position.tail,
@@ -54,7 +60,7 @@ impl Injection {
             rdb_version: 10,
             server: "redis 7.0.15".to_owned(),
             keys: dataset.keys().len() as u64,
-            digest: 0,
+            digest: u128::from_be_bytes(summary.digest.to_bytes()),
         };
         let flaw = self.random.pick(&[
             Flaw::OnOneNode,

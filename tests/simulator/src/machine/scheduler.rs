@@ -62,10 +62,17 @@ pub(crate) fn run() {
 
 /// Waits for `delay` of true time. Unlike a runtime's timer, it does not round up to milliseconds.
 pub(crate) async fn delay(delay: Duration) {
-    let until = clock::now() + delay;
+    let (until, mut scheduled) = (clock::now() + delay, None::<Waker>);
     poll_fn(|context| match until.checked_sub(clock::now()) {
         Some(left) if !left.is_zero() => {
-            schedule(left, Event::Wake(process::current(), context.waker().clone()));
+            // With one event for each poll, the delays of one task would multiply each other's events.
+            if !scheduled
+                .as_ref()
+                .is_some_and(|waker| waker.will_wake(context.waker()))
+            {
+                let waker = scheduled.insert(context.waker().clone());
+                schedule(left, Event::Wake(process::current(), waker.clone()));
+            }
             Poll::Pending
         }
         _ => Poll::Ready(()),

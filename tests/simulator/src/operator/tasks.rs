@@ -22,6 +22,8 @@ pub(crate) struct Tasks {
     pub(crate) end: Offset,
     pub(crate) begun: BTreeSet<u64>,
     ended: BTreeSet<u64>,
+    /// When a task last began or ended.
+    pub(crate) changed_at: Duration,
 }
 
 impl Tasks {
@@ -39,6 +41,9 @@ impl Tasks {
             if value.contains("the master belongs in") && value.contains(r#""result":"done""#) {
                 machine::count("an operator moves the master");
             }
+        }
+        if number("task/").or(number("event/")).is_some() {
+            self.changed_at = machine::clock::now();
         }
         if key == "redoubt-store:epoch" && !self.begun.is_subset(&self.ended) {
             machine::count("an operator finds an open task");

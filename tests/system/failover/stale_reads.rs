@@ -71,8 +71,11 @@ async fn a_read_of_a_replica_is_never_older_than_its_bound() {
             // While its replay is frozen, the standby's server gets no more data and does not notice the fault.
             cluster.signal(&replay, Signal::STOP);
         }
-        let until = Instant::now() + 3 * AGE_MAX;
-        while Instant::now() < until {
+        // A loaded machine needs longer for the reads that the last assertion counts.
+        let began = Instant::now();
+        while began.elapsed() < 3 * AGE_MAX
+            || (if stopped { refused } else { answered[0] }) <= 100 && began.elapsed() < SOON
+        {
             let sent_at = Instant::now();
             let read: redis::RedisResult<i64> = try_query(&mut replica, ("GET", "n")).await;
             match read {

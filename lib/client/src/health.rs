@@ -104,12 +104,14 @@ impl Health {
         }
     }
 
-    /// Returns all nodes in the order in which a search asks them. Nodes that are known only from a hint come last, because a hint may hold
-    /// an address that other nodes can reach but this client cannot.
-    fn nodes_in_turn(&self) -> impl Iterator<Item = usize> {
-        (self.preferred..self.configured)
-            .chain(0..self.preferred)
-            .chain(self.configured..self.nodes.len())
+    /// Returns all nodes in the order in which a search asks them. A node that has failed comes after the others, and the latest failure
+    /// comes last. Otherwise two silent nodes could use up the deadline of every request. Among equals, a node that is known only from a hint
+    /// comes last, because a hint may hold an address that other nodes can reach but this client cannot.
+    fn nodes_in_turn(&self) -> Vec<usize> {
+        let configured = (self.preferred..self.configured).chain(0..self.preferred);
+        let mut nodes = Vec::from_iter(configured.chain(self.configured..self.nodes.len()));
+        nodes.sort_by_key(|node| self.nodes[*node].backoff_until);
+        nodes
     }
 
     /// Whether the client is backing off from the node at `now`.
@@ -141,9 +143,6 @@ pub(crate) enum SearchStep {
 pub(crate) struct NodeSearch {
     target: SearchTarget,
     tried: BTreeSet<usize>,
-    /// The nodes that were backing off when their turn came. They wait for the next round. Otherwise a node that answers and then fails
-    /// would get its next turn before the nodes after it get their first.
-    skipped: Vec<usize>,
     rounds: u32,
 }
 
@@ -153,7 +152,7 @@ impl NodeSearch {
         NodeSearch {
             target,
             tried: BTreeSet::new(),
-            skipped: Vec::new(),
+
             rounds: 0,
         }
     }
@@ -169,7 +168,7 @@ impl NodeSearch {
             return SearchStep::Node(leader);
         }
         for node in health.nodes_in_turn() {
-            if self.tried.contains(&node) || self.skipped.contains(&node) {
+            if self.tried.contains(&node) {
                 continue;
             }
             // Each request must learn of a final refusal itself. Otherwise one task could renew the backoff for ever, and all other tasks
@@ -178,12 +177,11 @@ impl NodeSearch {
                 self.tried.insert(node);
                 return SearchStep::Node(node);
             }
-            self.skipped.push(node);
         }
         let pause = backoff(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX, self.rounds);
         self.rounds += 1;
         self.tried.clear();
-        self.skipped.clear();
+
         SearchStep::Pause(pause)
     }
 }
@@ -226,10 +224,25 @@ mod tests {
         health.record_failure(0, at(0));
         let mut search = NodeSearch::new(Any);
         assert_eq!(search.next(&health, at(0)), SearchStep::Node(2));
-        assert_eq!(search.next(&health, at(0)), SearchStep::Node(1));
-        // Node 1 takes two seconds to time out.
-        assert_eq!(round(&mut search, &health, at(2000)), [0; 0]);
-        assert_eq!(round(&mut search, &health, at(2020)), [2, 0, 1]);
+        // Node 2 takes two seconds to time out.
+        assert_eq!(round(&mut search, &health, at(2000)), [1, 0]);
+    }
+
+    #[test]
+    fn silent_endpoints_do_not_keep_a_search_from_a_leader_that_it_has_never_reached() {
+        let mut health = Health::new(3, 0);
+        health.add_node();
+        // Node 0 names node 3 as the leader. Each search has time for one silent node.
+        let silent_nodes = [0, 5000, 10_000, 15_000].map(|millis| {
+            let node = first_round(Leader, &health, at(millis))
+                .into_iter()
+                .find(|node| *node != 0)
+                .unwrap();
+            health.record_response(0);
+            health.record_failure(node, at(millis + 2000));
+            node
+        });
+        assert_eq!(silent_nodes, [1, 2, 3, 1]);
     }
 
     #[test]

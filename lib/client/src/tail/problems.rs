@@ -22,7 +22,7 @@ pub(super) enum NodeProblem {
     },
     /// The node's log ends at the position, although a quorum has more. A removed node answers like that for ever.
     Behind,
-    /// The node did not respond. This may be temporary.
+    /// The node did not respond, or is not ready. This may be temporary, but a removed node may stay so for ever.
     Silent,
 }
 

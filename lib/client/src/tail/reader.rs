@@ -3,7 +3,7 @@
 
 use super::leader_watch::LeaderWatch;
 use super::problems::{NodeProblem, Problems};
-use super::stall_check::{StallAction, StallCheck};
+use super::stall_check::{Progress, StallAction, StallCheck};
 use super::verify::{MarkOutcome, ReceivedEntry, Rejected, TailEvent, Verified, Verifier};
 use crate::client::Client;
 use crate::error::{ClientError, TailError};
@@ -236,7 +236,8 @@ impl TailTask {
         match refused.scope() {
             RefusalScope::Temporary | RefusalScope::ThisNodeTemporary => {
                 self.leave_node(node, &why);
-                return None;
+                self.record_problem(node, NodeProblem::Silent);
+                return self.problems.trimmed_error(self.client.inner.env.now());
             }
             RefusalScope::ThisNode => {
                 self.leave_node(node, &why);
@@ -278,6 +279,13 @@ impl TailTask {
         None
     }
 
+    fn progress(&self) -> Progress {
+        Progress {
+            offset: self.verifier.position(),
+            replids: self.verifier.replids(),
+        }
+    }
+
     fn silence_max(&self) -> Duration {
         match self.was_useful {
             true => USEFUL_SILENCE_MAX,
@@ -306,8 +314,8 @@ impl TailTask {
         let mut messages = inner.nodes.call(RPC_DEADLINE, journal.tail(request)).await?;
         self.verifier.on_stream_opened();
         let mut last_useful_at = inner.env.now();
-        let mut stall_check = StallCheck::new(self.verifier.position(), last_useful_at);
-        let mut quorum_query: Option<BoxFuture<'_, Option<Offset>>> = None;
+        let mut stall_check = StallCheck::new(self.progress(), last_useful_at);
+        let mut quorum_query: Option<BoxFuture<'_, Option<Progress>>> = None;
         let mut other_leader = std::pin::pin!(async move {
             match leader_watch {
                 Some(watch) => watch.other_leader(node).await,
@@ -346,12 +354,16 @@ impl TailTask {
                 let why = format!("the node sent no data for {silence:?}");
                 return Err(StreamEnd::fault(why));
             }
-            match stall_check.check(self.verifier.position(), now) {
+            match stall_check.check(self.progress(), now) {
                 StallAction::Nothing => {}
                 StallAction::AskQuorum => {
                     let client = &client;
                     quorum_query = Some(Box::pin(async {
-                        client.describe(RPC_DEADLINE).await.ok().map(|d| d.position.tail)
+                        let journal = client.describe(RPC_DEADLINE).await.ok()?;
+                        Some(Progress {
+                            offset: journal.position.tail,
+                            replids: journal.lineage.steps().count(),
+                        })
                     }));
                 }
                 StallAction::CutOff(tail) => return Err(StreamEnd::CutOff(tail)),

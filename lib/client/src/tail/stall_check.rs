@@ -20,11 +20,18 @@ pub(super) enum StallAction {
     CutOff(Offset),
 }
 
+/// How far a reader or a journal has come. A takeover adds a replid, and may add no byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Progress {
+    pub(super) offset: Offset,
+    pub(super) replids: usize,
+}
+
 /// Tracks how long a reader has made no progress.
 #[derive(Debug)]
 pub(super) struct StallCheck {
     /// The reader's last known position.
-    at: Offset,
+    at: Progress,
     since: BootTime,
     /// The journal's tail as a quorum confirmed it, and the time at which the confirmation arrived. It is set only if that tail is beyond
     /// `at`.
@@ -32,7 +39,7 @@ pub(super) struct StallCheck {
 }
 
 impl StallCheck {
-    pub(super) fn new(at: Offset, now: BootTime) -> Self {
+    pub(super) fn new(at: Progress, now: BootTime) -> Self {
         StallCheck {
             at,
             since: now,
@@ -41,7 +48,7 @@ impl StallCheck {
     }
 
     /// Returns the action for a reader that is now at `position`.
-    pub(super) fn check(&mut self, position: Offset, now: BootTime) -> StallAction {
+    pub(super) fn check(&mut self, position: Progress, now: BootTime) -> StallAction {
         if position != self.at {
             *self = StallCheck::new(position, now);
         }
@@ -58,9 +65,9 @@ impl StallCheck {
     }
 
     /// Records that a quorum has confirmed `tail`.
-    pub(super) fn record_confirmed_tail(&mut self, tail: Offset, now: BootTime) {
+    pub(super) fn record_confirmed_tail(&mut self, tail: Progress, now: BootTime) {
         if tail > self.at {
-            self.confirmed_tail = Some((tail, now));
+            self.confirmed_tail = Some((tail.offset, now));
         }
     }
 }
@@ -77,25 +84,38 @@ mod tests {
 
     #[test]
     fn a_tail_that_stands_still_behind_the_quorum_is_cut_off() {
-        let ten = Offset::new(10);
+        let ten = progress(10, 1);
         let mut stall = StallCheck::new(ten, at(0));
         assert_eq!(stall.check(ten, at(4_000)), Nothing);
         assert_eq!(stall.check(ten, at(5_001)), AskQuorum);
         assert_eq!(stall.check(ten, at(5_002)), Nothing, "asked once per so often");
-        stall.record_confirmed_tail(Offset::new(20), at(5_100));
+        stall.record_confirmed_tail(progress(20, 1), at(5_100));
         assert_eq!(stall.check(ten, at(8_000)), Nothing, "it may be on its way");
         assert_eq!(stall.check(ten, at(8_101)), CutOff(Offset::new(20)));
     }
 
+    fn progress(offset: u64, replids: usize) -> Progress {
+        let offset = Offset::new(offset);
+        Progress { offset, replids }
+    }
+
+    #[test]
+    fn a_tail_that_lacks_only_a_replid_is_cut_off() {
+        let mut stall = StallCheck::new(progress(10, 1), at(0));
+        stall.record_confirmed_tail(progress(10, 2), at(5_100));
+        assert_eq!(stall.check(progress(10, 1), at(8_101)), CutOff(Offset::new(10)));
+        assert_eq!(stall.check(progress(10, 2), at(8_102)), Nothing);
+    }
+
     #[test]
     fn a_moving_or_up_to_date_tail_keeps_its_node() {
-        let ten = Offset::new(10);
+        let ten = progress(10, 1);
         let mut stall = StallCheck::new(ten, at(0));
         stall.record_confirmed_tail(ten, at(100));
         assert_eq!(stall.check(ten, at(4_000)), Nothing);
-        stall.record_confirmed_tail(Offset::new(20), at(4_000));
-        assert_eq!(stall.check(Offset::new(11), at(9_000)), Nothing);
-        assert_eq!(stall.check(Offset::new(11), at(13_000)), Nothing);
-        assert_eq!(stall.check(Offset::new(11), at(14_001)), AskQuorum);
+        stall.record_confirmed_tail(progress(20, 1), at(4_000));
+        assert_eq!(stall.check(progress(11, 1), at(9_000)), Nothing);
+        assert_eq!(stall.check(progress(11, 1), at(13_000)), Nothing);
+        assert_eq!(stall.check(progress(11, 1), at(14_001)), AskQuorum);
     }
 }

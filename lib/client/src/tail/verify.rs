@@ -140,6 +140,11 @@ impl Verifier {
         self.position
     }
 
+    /// Returns the number of replids that were delivered.
+    pub(crate) fn replids(&self) -> usize {
+        self.lineage.as_ref().map_or(0, |lineage| lineage.steps().count())
+    }
+
     /// Returns the chain of the stream before the position, once it is known.
     pub(crate) fn chain(&self) -> Option<Chain> {
         self.chain

@@ -1,7 +1,7 @@
 //! Makes reports wait briefly for an election. Healthy nodes move leaders by themselves, and a report must not call that an outage.
 
 use crate::connect::NodeResponse;
-use redoubt_client::{Client, ClientError, JournalList, ListedJournal, Survey};
+use redoubt_client::{Client, ClientError, JournalList, ListedJournal};
 use redoubt_env::Env;
 use redoubt_types::BootTime;
 use std::time::Duration;
@@ -34,17 +34,6 @@ pub(crate) fn lacks_confirmation(responses: &[NodeResponse]) -> bool {
     let mut descriptions = statuses.clone().filter_map(|status| status.description.as_ref());
     !descriptions.any(|description| description.confirmed)
         && is_majority(statuses.map(|status| status.members.len()))
-}
-
-/// Whether the leader is so new that the serving cell and its `standbys` have not all reported to it yet.
-pub(crate) fn awaits_cells(survey: &Survey, standbys: usize) -> bool {
-    let mut statuses = survey.responses.iter().flat_map(|(_, status)| status);
-    statuses.any(|status| {
-        let vitals = survey.vitals.get(&status.identity.node);
-        let cells = status.cells.iter();
-        let cells = cells.filter(|(cell, _)| !cell.details(vitals).is_read_replica);
-        vitals.is_some_and(|vitals| vitals.is_new_leader) && cells.count() <= standbys
-    })
 }
 
 /// Whether most members of a journal answer, but no member leads.

@@ -2,7 +2,7 @@
 
 use crate::args::Health;
 use crate::declared::DeclaredReader;
-use crate::election::{ElectionWait, awaits_cells, lacks_confirmation, lacks_leader};
+use crate::election::{ElectionWait, lacks_confirmation, lacks_leader};
 use crate::failure::Failure;
 use crate::journal_name;
 use crate::output::{self, Output, size};
@@ -87,7 +87,7 @@ impl Survey {
             let own = listed.iter().find(|journal| journal.name == name);
             JournalHealth {
                 is_electing: lacks_confirmation(&survey.responses)
-                    || awaits_cells(&survey, facts.standbys_min)
+                    || redoubt_verdict::awaits_cells(&facts)
                     || own.is_some_and(lacks_leader),
                 view,
                 virtual_ips: declared.virtual_ips(name.as_str()),

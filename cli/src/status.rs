@@ -6,7 +6,7 @@ mod view;
 use crate::args::Journal;
 use crate::connect::{NodeResponse, list_without_old_nodes};
 use crate::declared::DeclaredReader;
-use crate::election::{ElectionWait, awaits_cells, lacks_confirmation, lacks_leader};
+use crate::election::{ElectionWait, lacks_confirmation, lacks_leader};
 use crate::failure::{self, Failure};
 use crate::journal::list::Summary;
 use crate::journal_name;
@@ -47,7 +47,7 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
         );
         let (survey, (_, list), _) = &results;
         let is_electing = lacks_confirmation(&survey.responses)
-            || awaits_cells(survey, redoubt_verdict::STANDBYS_MIN)
+            || redoubt_verdict::awaits_cells(&Facts::of(&name, survey, &[]))
             || list.iter().flat_map(|(list, _)| &list.journals).any(lacks_leader);
         // Ask again if host names were still being looked up, so that a slow name server does not make the nodes look unreachable.
         if !(env.net().finish_look_ups().await || (is_electing && wait.pause().await)) {

@@ -16,6 +16,23 @@ pub fn is_silent(report_age: Duration) -> bool {
     report_age > REPORT_AGE_MAX
 }
 
+/// Whether the leader is so new that the writer or a required standby has not reported to it yet. The verdict may then be too good, because
+/// a new leader renews even a dead writer's lease.
+pub fn awaits_cells(facts: &Facts<'_>) -> bool {
+    facts.statuses().any(|status| {
+        let vitals = facts.vitals_of(status);
+        let cells = status.cells.iter().map(|(cell, _)| cell);
+        let mut cells = cells.filter(|cell| !cell.details(vitals).is_read_replica);
+        let writer = status.description.as_ref().map(|journal| &journal.writer);
+        let holder = writer
+            .filter(|writer| !writer.released)
+            .and_then(|writer| writer.holder);
+        vitals.is_some_and(|vitals| vitals.is_new_leader)
+            && (cells.clone().count() <= facts.standbys_min
+                || holder.is_some_and(|holder| cells.all(|cell| cell.holder != holder)))
+    })
+}
+
 /// Returns the reason why a serving cell refuses a handover, if it does.
 pub fn hand_over_refusal(cell: &Cell) -> Option<&str> {
     let is_master = cell.upstream.as_ref().is_some_and(|upstream| upstream.is_master);

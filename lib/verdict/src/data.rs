@@ -24,8 +24,9 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             Problem::new(
                 Kind::ReplicaDiffers,
                 format!("The data of server {replica} differs from the journal."),
-                "The replay reloads that server's data as soon as the server is connected. Run `CONFIG SET replica-read-only yes` \
-                 on that server, so that no client can write to it directly. If you have removed that server, restart its `redoubt-replay`.",
+                facts.name_journal("The replay reloads that server's data as soon as the server is connected as a replica. If it has become the master, \
+                 run `redoubt failover`. Run `CONFIG SET replica-read-only yes` on that server, so that no client can write to it directly. \
+                 If you have removed that server, restart its `redoubt-replay`."),
             )
         }));
     }

@@ -9,7 +9,7 @@ mod shards;
 #[cfg(test)]
 mod tests;
 
-pub use cells::{hand_over_refusal, is_silent, product_and_version};
+pub use cells::{awaits_cells, hand_over_refusal, is_silent, product_and_version};
 pub use data::archived_end;
 pub use metrics::add_metrics;
 pub use shards::DatasetFacts;

@@ -246,6 +246,29 @@ fn a_new_leader_blames_only_the_members_that_fail_the_caller_too() {
 }
 
 #[test]
+fn a_new_leader_awaits_the_writers_own_report() {
+    let awaits = |is_new_leader, cells| {
+        let mut cluster = Cluster::well();
+        cluster.vitals(1).is_new_leader = is_new_leader;
+        cluster.leader().cells = cells;
+        let (name, responses) = (
+            JournalName::default(),
+            [(String::new(), Ok(cluster.leader().clone()))],
+        );
+        let mut facts = Facts::new(&name, &responses, &[]);
+        facts.vitals = &cluster.vitals;
+        awaits_cells(&facts)
+    };
+    assert!(!awaits(true, vec![cell("a", 1), cell("b", 2)]));
+    assert!(awaits(true, vec![cell("a", 1)]), "the standby is missing");
+    assert!(
+        awaits(true, vec![cell("a", 3), cell("b", 2)]),
+        "the writer has restarted"
+    );
+    assert!(!awaits(false, vec![cell("a", 3)]));
+}
+
+#[test]
 fn a_node_that_runs_is_not_called_stopped() {
     assert_finds(&[Kind::MemberMissing], "to host2:7100 from node n1", |c| {
         c.leader().standings[1].heard = None

@@ -240,6 +240,7 @@ impl Takeover {
                 self.refuse_diverged(held.grant.epoch, state.server.run_id, &why)
             }
             (Phase::RecordingLineage(held, state), Event::Done) => self.await_wall_clock(held, state, moment),
+            (Phase::WatchingServer(wait), event) => self.on_watched(wait, event, moment),
             (Phase::AwaitingWallClock(held, state), _) => self.serve(held, &state),
             (Phase::RecordingSession(held, _), Event::Failed(why)) if held.last_writer.is_unserved() => {
                 // This is the first session of an adopted server. Don't retry the session record, because the capture link may be gone by

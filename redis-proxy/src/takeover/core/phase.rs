@@ -33,6 +33,15 @@ pub(super) struct Feed {
     pub(super) since: BootTime,
 }
 
+/// A promoted server that may not serve until this cell's clock has passed the previous writer's.
+#[derive(Clone, Debug)]
+pub(super) struct ClockWait {
+    pub(super) held: HeldEpoch,
+    pub(super) state: Box<ServerState>,
+    pub(super) until: BootTime,
+    pub(super) why: String,
+}
+
 /// The pending step.
 #[derive(Clone, Debug)]
 pub(super) enum Phase {
@@ -49,6 +58,8 @@ pub(super) enum Phase {
     /// Contains the server's state, and a flag that is true if a live master is being resumed.
     Capturing(HeldEpoch, Box<ServerState>, bool),
     RecordingLineage(HeldEpoch, Box<ServerState>),
+    /// Every part of the wait for the clock but the last one. The server is inspected after each part.
+    WatchingServer(ClockWait),
     AwaitingWallClock(HeldEpoch, Box<ServerState>),
     Serving(RunId),
     Releasing(String, bool),

@@ -1,15 +1,18 @@
 //! Takes the steps from a server that has the whole journal to a server that serves. [`super`] explains their order.
 
-use super::phase::{HeldEpoch, Phase};
+use super::phase::{ClockWait, HeldEpoch, Phase};
 use super::{Takeover, WALL_WAIT_MAX};
 use crate::service::remedy::START_EMPTY;
-use crate::takeover::actions::{Action, CaptureStart, Moment, SessionStart};
+use crate::takeover::actions::{Action, CaptureStart, Event, Moment, SessionStart};
 use crate::takeover::server_state::{Promotion, ServerState};
 use redoubt_client::Session as SessionRecord;
 use redoubt_env::planted;
 use redoubt_types::warning::with_remedy;
 use redoubt_types::{Epoch, LineageStep, ReplId, RunId};
 use std::time::Duration;
+
+/// How often a cell inspects its server during a long wait for its clock.
+const WATCH_EVERY: Duration = Duration::from_secs(4);
 
 impl Takeover {
     pub(super) fn record_session(&mut self, held: HeldEpoch, state: Box<ServerState>) -> Action {
@@ -129,12 +132,48 @@ impl Takeover {
         if !self.other_writer_may_have_served || missing.is_zero() {
             return self.serve(held, &state);
         }
-        let pause = missing.min(WALL_WAIT_MAX);
+        let until = moment.now.plus(missing.min(WALL_WAIT_MAX));
         let why = format!(
             "by this host's clock, the previous writer's lease lasts another {missing:?}, so this cell waits \
              that long (at most 30 s) before it serves. If this repeats, run NTP on all hosts"
         );
-        self.wait_in(Phase::AwaitingWallClock(held, state), pause, why)
+        self.continue_clock_wait(
+            ClockWait {
+                held,
+                state,
+                until,
+                why,
+            },
+            moment,
+        )
+    }
+
+    fn continue_clock_wait(&mut self, wait: ClockWait, moment: Moment) -> Action {
+        let (left, why) = (wait.until.since(moment.now), wait.why.clone());
+        match left > WATCH_EVERY {
+            true => self.wait_in(Phase::WatchingServer(wait), WATCH_EVERY, why),
+            false => self.wait_in(Phase::AwaitingWallClock(wait.held, wait.state), left, why),
+        }
+    }
+
+    /// Gives the lease back if the server is lost during the wait. The next cell may have to wait just as long, so it should begin soon.
+    pub(super) fn on_watched(&mut self, wait: ClockWait, event: Event, moment: Moment) -> Action {
+        let identity =
+            |state: &ServerState| (state.server.run_id, state.replication.replid, state.is_master());
+        let why = match event {
+            Event::Done => {
+                self.phase = Phase::WatchingServer(wait);
+                return Action::Look;
+            }
+            Event::Looked(state) if identity(&state) == identity(&wait.state) => {
+                return self.continue_clock_wait(wait, moment);
+            }
+            Event::Failed(why) | Event::Refused(why) => why,
+            _ => {
+                "the server has restarted or changed its role while the cell waited for its clock".to_owned()
+            }
+        };
+        self.release(wait.held.grant.epoch, why, false)
     }
 
     pub(super) fn serve(&mut self, held: HeldEpoch, state: &ServerState) -> Action {

@@ -276,6 +276,45 @@ fn h10_a_new_cell_waits_for_the_previous_writers_clock() {
 }
 
 #[test]
+fn h10_a_long_wait_for_the_clock_ends_when_the_server_is_lost() {
+    let (fed, own) = (
+        || inspected(replica(50, 2, 500)),
+        || master(50, 3, Some((2, 500)), 500),
+    );
+    let Event::Granted(mut grant) = granted(2, served_by(40)) else {
+        panic!()
+    };
+    grant.previous_wall = WallTime::from_ms(2_000_000);
+    let waiting = || {
+        let mut core = core();
+        core.play(&[
+            (Event::Started, "look"),
+            (fed(), "acquire"),
+            (Event::Granted(grant.clone()), "look"),
+            (fed(), "prepare"),
+            (Event::Done, "record session 2 at 500"),
+            (Event::Done, "promote 2 at 500"),
+            (promoted(own()), "capture 2 at 500 overlap 40"),
+            (Event::Captured(id(3)), "record lineage 3 from 500"),
+            (Event::Done, "wait"),
+            (Event::Done, "look"),
+            (inspected(own()), "wait"),
+            (Event::Done, "look"),
+        ]);
+        core
+    };
+    waiting().play(&[(Event::Failed("connection refused".into()), "release 2")]);
+    waiting().play(&[(inspected(replica(51, 2, 500)), "release 2")]);
+    let mut core = waiting();
+    let last_part = core.step(inspected(own()), second(27));
+    assert!(
+        matches!(last_part, Action::Wait { pause, .. } if pause == Duration::from_secs(3)),
+        "{last_part}"
+    );
+    core.play(&[(Event::Done, "serve 2 under 3")]);
+}
+
+#[test]
 fn h10_an_unserved_epoch_does_not_skip_the_clock_wait() {
     let journal = || last_writer(record(1, 40, 500), &[(1, 0), (2, 0)], 500);
     let fed = || inspected(replica(50, 2, 500));

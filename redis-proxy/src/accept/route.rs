@@ -43,7 +43,7 @@ pub(crate) async fn serve_client(
         }
     }
     let mut until = common.env.now().plus(common.options.release_deadline);
-    let (mut has_first_bytes, mut retry) = (false, common.env.retry());
+    let (mut has_first_bytes, mut failures, mut retry) = (false, 0, common.env.retry());
     loop {
         let left = until.since(common.env.now());
         let serving_location = match common.env.timeout(left, serving_location(&common)).await {
@@ -58,7 +58,9 @@ pub(crate) async fn serve_client(
                 retry.succeeded();
                 serve_here(&common, arrival).await
             }
-            Some(cell) if has_first_bytes => relay::relay_client(&common, arrival, &cell, &mut retry).await,
+            Some(cell) if has_first_bytes => {
+                relay::relay_client(&common, arrival, &cell, &mut failures, &mut retry).await
+            }
             Some(_) => {
                 let mut serving = common.serving.clone();
                 has_first_bytes = tokio::select! {

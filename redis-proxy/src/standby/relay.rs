@@ -23,7 +23,7 @@ use crate::standby::serving_cell::{ServingCell, WriterLocation};
 use crate::watched::wait_until;
 use bytes::{Buf, BytesMut};
 use redoubt_env::net::Conn;
-use redoubt_env::{Env, Retry, planted};
+use redoubt_env::{Env, Retry, backoff, planted};
 use redoubt_resp::stream::encoded;
 use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, CONNECT_DEADLINE};
 use redoubt_types::warning::{Topic, Warning};
@@ -50,8 +50,8 @@ const INTRODUCTION_WAIT: Duration = Duration::from_millis(50);
 const REPLY_BYTES_MAX: usize = 1024;
 /// How long to keep a connection to a cell that no longer serves. Replies may still arrive on it.
 const LAST_REPLIES_WAIT: Duration = Duration::from_secs(1);
-/// The pause before an unreachable cell is tried again.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// The first and the longest pause before a client tries an unreachable cell again. Each waiting client opens its own connections.
+const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
 /// Returns the most specific introduction that `writer` can confirm: its holder id if possible, and otherwise the journal's name.
 fn introduction_for(journal: &JournalName, cluster: Option<ClusterId>, writer: HolderId) -> Option<Vec<u8>> {
@@ -137,11 +137,12 @@ pub(crate) async fn read_first_bytes(common: &ThreadContext, arrival: &mut Incom
 }
 
 /// Forwards a client to the cell `to`, for as long as that cell serves. If no serving cell was reached, returns the client, with the bytes
-/// that were read from it.
+/// that were read from it. `failures` counts the client's earlier attempts.
 pub(crate) async fn relay_client(
     common: &ThreadContext,
     mut arrival: IncomingClient,
     to: &ServingCell,
+    failures: &mut u32,
     retry: &mut Retry,
 ) -> Option<IncomingClient> {
     // A forwarded client needs a second file descriptor, as a client with a dedicated connection does.
@@ -165,7 +166,7 @@ pub(crate) async fn relay_client(
                     to.cell, to.address
                 ));
             }
-            env.sleep(RETRY_PAUSE).await;
+            pause_after(env, location, Some(to), failures).await;
             return Some(arrival);
         }
     };
@@ -217,6 +218,26 @@ pub(super) async fn reach(
         }
     }
     reached
+}
+
+/// Waits before a client's next attempt, but only while `tried` is the serving cell. `failures` counts the client's earlier attempts.
+pub(super) async fn pause_after(
+    env: &Env,
+    location: &watch::Receiver<WriterLocation>,
+    tried: Option<&ServingCell>,
+    failures: &mut u32,
+) {
+    // Such an attempt opens no connection, and nothing announces the writer's next renewal.
+    let doublings = *failures * u32::from(!location.borrow().may_be_gone(env.now()));
+    *failures = failures.saturating_add(1);
+    let (pause, mut location) = (
+        backoff(RETRY_PAUSES.0, RETRY_PAUSES.1, doublings),
+        location.clone(),
+    );
+    let changed = wait_until(&mut location, |known| {
+        known.other_serving_cell().as_ref() != tried
+    });
+    let _is_unchanged = env.timeout(pause, changed).await;
 }
 
 /// Waits until the process `to` no longer serves, and its last replies have had time to arrive.

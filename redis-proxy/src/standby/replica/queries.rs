@@ -6,20 +6,19 @@ use super::client::Client;
 use super::commands::{Query, QueryKind};
 use super::expiry::{EXEC, MULTI, is_error};
 use super::links::{Links, NoMaster};
+use crate::standby::relay;
 use bytes::Bytes;
 use redoubt_env::{Retry, simulation};
 use redoubt_types::BootTime;
 use std::io;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+
 use tokio::sync::{mpsc, oneshot};
 
 /// The bounds of the number of a client's queries that run together. The number shrinks if the replies are large.
 const WINDOW_FIRST: usize = 16;
 const WINDOW_MAX: usize = 1024;
 const WINDOW_REPLY_BYTES: usize = 1024 * 1024;
-/// The pause before a client looks for the master again.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A client, and the means to answer it.
 pub(super) struct Queries<'a> {
@@ -78,21 +77,22 @@ impl<'a> Queries<'a> {
             if self.read_here().await? {
                 continue;
             }
-            let (until, retry) =
-                waiting.get_or_insert_with(|| (self.deadline(), self.cell.context.env.retry()));
-            Box::pin(self.try_master(*until, retry)).await?;
+            let (until, retry, failures) =
+                waiting.get_or_insert_with(|| (self.deadline(), self.cell.context.env.retry(), 0));
+            Box::pin(self.try_master(*until, retry, failures)).await?;
         }
         Ok(())
     }
 
     /// Makes one attempt to have the master answer the pending queries. After `until`, the client gets errors instead.
-    async fn try_master(&mut self, until: BootTime, retry: &mut Retry) -> io::Result<()> {
+    async fn try_master(&mut self, until: BootTime, retry: &mut Retry, failures: &mut u32) -> io::Result<()> {
         if let Some(slot) = self.cell.foreign_slot(&self.pending[0]) {
             self.pending.remove(0);
             self.client.redirect(slot);
             return Ok(());
         }
-        let env = &self.cell.context.env;
+        let (env, location) = (&self.cell.context.env, &self.cell.status.writer_location);
+        let tried = location.borrow().other_serving_cell();
         match self
             .client
             .during(false, self.links.open_master(until, retry))
@@ -103,7 +103,10 @@ impl<'a> Queries<'a> {
                 Some(slot) => self.client.redirect(slot),
                 None => self.client.reply_line(&format!("-{error}")),
             },
-            _ if env.now() < until => self.client.during(false, env.sleep(RETRY_PAUSE)).await?,
+            _ if env.now() < until => {
+                let pause = relay::pause_after(env, location, tried.as_ref(), failures);
+                self.client.during(false, pause).await?;
+            }
             _ => {
                 let line = self.unavailable();
                 self.pending.drain(..).for_each(|_| self.client.reply_line(&line));

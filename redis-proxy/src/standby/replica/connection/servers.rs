@@ -4,13 +4,14 @@ use super::super::commands::Class;
 use super::super::expiry::is_error;
 use super::super::identity::{hides_option, login_in};
 use super::super::links::NoMaster;
-use super::super::queries::RETRY_PAUSE;
+
 use super::super::requests::{Request, encode};
 use super::Connection;
 use crate::forward::resp_version::name_in_hello;
 use crate::inspect::{CommandAction, inspect};
 use crate::rewrite::monitor::Monitor;
 use crate::shard::commands::shows_owners;
+use crate::standby::relay;
 use crate::upstream::DEFAULT_USER;
 use crate::upstream::protected_connections::Peers;
 use bytes::Bytes;
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 /// How long a command about the standby's server waits for that server. A former master needs a moment to become a replica.
 const SERVER_WAIT_MAX: Duration = Duration::from_secs(3);
+const SERVER_POLL_EVERY: Duration = Duration::from_millis(20);
 /// How long a command such as `SAVE` may take.
 const OWN_COMMAND_MAX: Duration = Duration::from_secs(3600);
 const NO_SERVER: &str = "-LOADING this replica's server is down, or may lack the journal's data or users";
@@ -46,7 +48,9 @@ impl Connection<'_> {
         let env = &self.queries.cell.context.env;
         let queries = &mut self.queries;
         let (until, mut retry) = (queries.deadline(), env.retry());
+        let (location, mut failures) = (&queries.cell.status.writer_location, 0);
         while !(takes_any && queries.links.open_server().await?) {
+            let tried = location.borrow().other_serving_cell();
             match queries
                 .client
                 .during(false, queries.links.open_master(until, &mut retry))
@@ -55,7 +59,10 @@ impl Connection<'_> {
                 Ok(()) => break,
                 Err(NoMaster::Refused(error)) => return Ok(Err(format!("-{error}"))),
                 Err(NoMaster::Unreachable) if env.now() >= until => return Ok(Err(queries.unavailable())),
-                Err(NoMaster::Unreachable) => queries.client.during(false, env.sleep(RETRY_PAUSE)).await?,
+                Err(NoMaster::Unreachable) => {
+                    let pause = relay::pause_after(env, location, tried.as_ref(), &mut failures);
+                    queries.client.during(false, pause).await?;
+                }
             }
         }
         Ok(Ok(()))
@@ -294,7 +301,7 @@ impl Connection<'_> {
             if env.now() >= until || cell.status.server.borrow().condition == ServerCondition::Loading {
                 return Ok(false);
             }
-            env.sleep(RETRY_PAUSE).await;
+            env.sleep(SERVER_POLL_EVERY).await;
         }
         let Some(run_id) = links.server.as_ref().map(|server| server.run_id) else {
             return Ok(false);

@@ -98,12 +98,17 @@ impl Fault {
         }
     }
 
+    /// Whether the fault is a refusal that does not end by itself.
+    pub(super) fn needs_an_administrator(&self) -> bool {
+        matches!(self, Fault::Refused(Refusal::Misconf | Refusal::Oom, _))
+    }
+
     /// How long the fault may last before the cell acts.
     pub(super) fn patience(&self) -> Duration {
         match self {
             // The loop has been failing for long enough already.
             Fault::Loop(_) => Duration::ZERO,
-            Fault::Refused(Refusal::Misconf | Refusal::Oom, _) => REFUSAL_PATIENCE,
+            _ if self.needs_an_administrator() => REFUSAL_PATIENCE,
             _ => PATIENCE,
         }
     }

@@ -52,6 +52,10 @@ impl GiveWayLimit {
 pub(super) struct Meter {
     limit: GiveWayLimit,
     failing: Option<Failing>,
+    /// The fault that the last failed probe has reported.
+    reported: Option<Fault>,
+    /// The number of probes that have passed since the last failure, or `None` if no probe of the session has passed.
+    passed: Option<u32>,
 }
 
 /// An unbroken series of failed probes.
@@ -74,7 +78,12 @@ pub(super) struct Lasting<'a> {
 
 impl Meter {
     pub(super) fn new(limit: GiveWayLimit) -> Self {
-        Meter { limit, failing: None }
+        Meter {
+            limit,
+            failing: None,
+            reported: None,
+            passed: None,
+        }
     }
 
     /// Takes the result of a probe that ran from `began` until `now`.
@@ -92,8 +101,19 @@ impl Meter {
                 .filter(|it| began.since(it.since) > it.fault.patience())?
                 .fault
                 .clone(),
-            Ok(()) => return None,
+            Ok(()) => {
+                // One success does not end a reported fault. The clients that it releases may cause the next one, which would go unreported for seconds.
+                let earlier_passes = self.passed.unwrap_or(0);
+                self.passed = Some(earlier_passes.saturating_add(1));
+                let fault = self.reported.as_ref().filter(|_| earlier_passes == 0)?;
+                return Some(Lasting {
+                    fault,
+                    gives_way: false,
+                    is_held_back: false,
+                });
+            }
         };
+        self.passed = self.passed.and(Some(0));
         let since = earlier.as_ref().map_or(began, |earlier| earlier.since);
         // One failed probe never causes a handover, because the proxy itself may have been paused meanwhile.
         let repeated_since =
@@ -108,7 +128,10 @@ impl Meter {
             same_since,
         };
         let fault = &self.failing.insert(failing).fault;
-        (now.since(since) >= fault.patience()).then_some(Lasting {
+        // If a session begins with such a refusal, the takeover has ended no outage.
+        let is_from_start = self.passed.is_none() && fault.needs_an_administrator();
+        self.reported = (is_from_start || now.since(since) >= fault.patience()).then(|| fault.clone());
+        self.reported.as_ref().map(|fault| Lasting {
             fault,
             gives_way: is_due && is_allowed,
             is_held_back: is_due && !is_allowed,
@@ -134,6 +157,7 @@ mod tests {
     /// gives way.
     fn fail(limit: GiveWayLimit, fault: &Fault, from_ms: u64) -> (Option<u64>, Option<u64>) {
         let (mut meter, mut reported) = (Meter::new(limit), None);
+        meter.record(Ok(()), at(from_ms), at(from_ms));
         for ms in (0..60_000).step_by(500) {
             let now = at(from_ms + ms);
             if let Some(lasting) = meter.record(Err(fault.clone()), now, now) {
@@ -167,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cause_needs_its_own_time_and_a_success_ends_the_fault() {
+    fn a_new_cause_needs_its_own_time_and_two_successes_end_the_fault() {
         let mut meter = Meter::new(GiveWayLimit::default());
         let mut record = |result, began, now| meter.record(result, at(began), at(now)).map(|it| it.gives_way);
         assert_eq!(record(Err(Fault::NoBarrier), 0, 9000), Some(false));
@@ -176,8 +200,19 @@ mod tests {
             record(Err(refused(Refusal::NoReplicas)), 10_000, 10_000),
             Some(false)
         );
-        assert_eq!(record(Ok(()), 10_500, 10_500), None);
-        assert_eq!(record(Err(Fault::Busy), 11_000, 11_000), None);
+        assert_eq!(record(Ok(()), 10_500, 10_500), Some(false));
+        assert_eq!(record(Ok(()), 11_000, 11_000), None);
+        assert_eq!(record(Err(Fault::Busy), 11_500, 11_500), None);
+        assert_eq!(record(Ok(()), 12_000, 12_000), None);
+    }
+
+    #[test]
+    fn a_session_that_begins_with_a_lasting_refusal_reports_it_at_once() {
+        for (refusal, expected) in [(Refusal::Misconf, Some(false)), (Refusal::NoReplicas, None)] {
+            let mut meter = Meter::new(GiveWayLimit::default());
+            let lasting = meter.record(Err(refused(refusal)), at(0), at(0));
+            assert_eq!(lasting.map(|it| it.gives_way), expected, "{refusal:?}");
+        }
     }
 
     #[test]

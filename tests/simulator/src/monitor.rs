@@ -6,15 +6,16 @@ mod writers;
 
 pub(crate) use writers::{WRITE_EVERY, Writer};
 
+use crate::check::facts;
 use crate::cluster::admin::client_of;
 use crate::cluster::{Cluster, Shared, Stage, addresses};
 use crate::machine::host::Host;
 use crate::machine::{clock, process};
 use futures_util::future::join_all;
-use redoubt_client::{Client, NodeStatus};
+use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_types::JournalName;
-use redoubt_verdict::{Facts, Kind, Problem, Verdict};
+use redoubt_verdict::{Facts, Kind, Problem, Verdict, awaits_cells};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -23,6 +24,8 @@ use tokio::sync::watch;
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
 /// The leader repeats a failed compaction within this many surveys, unless it has failed more than three times.
 const COMPACTION_PAUSE_SURVEYS: usize = 22;
+/// A replay reloads a differing replica within this many surveys, unless that replica has become the master.
+const RELOAD_SURVEYS: usize = 12;
 
 /// The verdicts on all journals.
 #[derive(Clone, Default)]
@@ -129,29 +132,36 @@ impl Monitor {
     }
 }
 
-/// Follows the remedies for the two retries that the programs limit on purpose: handovers of a faulty cell, and compactions.
+/// Follows the remedies for a master that differed as a replica, and for the two retries that the programs limit on purpose: handovers of a
+/// faulty cell, and compactions.
 async fn follow_remedies(env: &Env, cluster: &Cluster, survey: &Survey) {
     let is_held_back = |problem: &Problem| problem.remedy.contains("makes it hand over again");
     for journal in cluster.journals.get() {
         let name = &journal.name;
-        let compaction_fails = |survey: &Survey| {
-            survey
-                .kinds(name)
-                .unwrap_or_default()
-                .contains(&Kind::CompactionFails)
+        let has = |survey: &Survey, kind| survey.kinds(name).unwrap_or_default().contains(&kind);
+        let has_lasted = |kind, surveys| {
+            let earlier = cluster.monitor.surveys.borrow();
+            has(survey, kind)
+                && earlier
+                    .iter()
+                    .nth_back(surveys)
+                    .is_some_and(|earlier| has(earlier, kind))
         };
-        let is_paused = compaction_fails(survey)
-            && cluster
-                .monitor
-                .surveys
-                .borrow()
-                .iter()
-                .nth_back(COMPACTION_PAUSE_SURVEYS)
-                .is_some_and(compaction_fails);
-        if survey.problems.get(name).into_iter().flatten().any(is_held_back) {
+        let is_master = |problem: &Problem| {
+            let master = facts::newest_grant(journal.id).map(|(_, cell)| cell);
+            let master = journal
+                .cells
+                .get()
+                .into_iter()
+                .find(|cell| Some(&cell.name) == master.as_ref());
+            problem.kind == Kind::ReplicaDiffers
+                && master.is_some_and(|cell| problem.message.contains(&format!(" {}:", cell.host.ip())))
+        };
+        let mut problems = survey.problems.get(name).into_iter().flatten();
+        if problems.any(|it| is_held_back(it) || is_master(it) && has_lasted(it.kind, RELOAD_SURVEYS)) {
             tracing::info!("{name} is handed over, as the remedy says");
             let _may_be_refused = journal.client(env).hand_over(None, SURVEY_EVERY).await;
-        } else if is_paused {
+        } else if has_lasted(Kind::CompactionFails, COMPACTION_PAUSE_SURVEYS) {
             tracing::info!("{name} is compacted, as the remedy says");
             let _may_be_refused = journal.client(env).compact(SURVEY_EVERY).await;
         }
@@ -181,7 +191,7 @@ async fn survey(env: &Env, cluster: &Cluster, nodes: &Client) -> Survey {
         .chain(journals.iter().map(|it| &it.name));
     let judge = |name: JournalName| async move {
         let answers = nodes.survey(&name).await;
-        let (responses, vitals) = (&answers.responses, &answers.vitals);
+
         let mut facts = Facts::of(&name, &answers, listed);
         facts.datasets = datasets;
         if let Some(journal) = journals.iter().find(|journal| journal.name == name) {
@@ -189,15 +199,7 @@ async fn survey(env: &Env, cluster: &Cluster, nodes: &Client) -> Survey {
         }
         let mut problems = Verdict::of(&facts).problems;
         problems.retain(|problem| !is_of_the_setup(cluster, problem));
-        let awaits_cells = |status: &NodeStatus| {
-            let vitals = vitals.get(&status.identity.node);
-            let cells = status.cells.iter();
-            let cells = cells.filter(|(cell, _)| !cell.details(vitals).is_read_replica);
-            vitals.is_some_and(|vitals| vitals.is_new_leader) && cells.count() <= facts.standbys_min
-        };
-        let is_undecided = responses
-            .iter()
-            .any(|(_, status)| status.as_ref().is_ok_and(awaits_cells));
+        let is_undecided = awaits_cells(&facts);
         (is_undecided.then(|| name.clone()), (name, problems))
     };
     let judged = join_all(BTreeSet::from_iter(names.cloned()).into_iter().map(judge)).await;

@@ -7,7 +7,7 @@
 use super::history::Token;
 use crate::machine::host::Host;
 use crate::simulation::fail;
-use redoubt_types::BaseName;
+use redoubt_types::{BaseName, Offset};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -56,8 +56,21 @@ pub(crate) fn check(token: Token, reply: &str) {
 }
 
 /// Returns the name of a base's files, without their extension.
-pub(super) fn file_stem(base: BaseName) -> String {
+fn file_stem(base: BaseName) -> String {
     format!("{:020}-{:016x}", base.at.get(), base.checksum)
+}
+
+/// Returns the base that the file at `path` marks as complete.
+pub(super) fn complete_base_at(path: &Path) -> Option<BaseName> {
+    let (at, checksum) = path
+        .file_name()?
+        .to_str()?
+        .strip_suffix(".sums")?
+        .split_once('-')?;
+    Some(BaseName {
+        at: Offset::new(at.parse().ok()?),
+        checksum: u64::from_str_radix(checksum, 16).ok()?,
+    })
 }
 
 /// Checks that a majority of the nodes have synced a base that has just been committed.

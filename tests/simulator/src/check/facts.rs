@@ -38,7 +38,9 @@ struct Facts {
     synced: BTreeMap<(ClusterId, NodeId), Synced>,
     /// The journals that each process has opened.
     opened: BTreeMap<Pid, Vec<ClusterId>>,
-    bases: BTreeSet<BaseName>,
+    committed_bases: BTreeSet<BaseName>,
+    /// The bases that a fault has offered with a wrong manifest or wrong bytes.
+    wrong_bases: Vec<BaseName>,
     /// For each disk and journal, the process that has last applied entries, and those entries.
     progress: BTreeMap<(u64, ClusterId), (Pid, AppliedEntries)>,
     /// For each journal, the tail and the digest after each entry, as the first node has applied it.
@@ -70,6 +72,15 @@ pub(crate) fn cluster() -> &'static Cluster {
 pub(crate) fn committed_tail(journal: ClusterId) -> u64 {
     let last = |facts: &Facts| Some(facts.applied.get(&journal)?.last_key_value()?.1.0.get());
     FACTS.with_borrow(last).unwrap_or(0)
+}
+
+/// Returns the highest term in which a node has voted.
+pub(crate) fn highest_term() -> u64 {
+    FACTS.with_borrow(|facts| facts.synced.values().map(|copy| copy.term).max().unwrap_or(0))
+}
+
+pub(crate) fn note_wrong_base(base: BaseName) {
+    FACTS.with_borrow_mut(|facts| facts.wrong_bases.push(base));
 }
 
 /// Returns the time of the newest grant of `journal`, and the cell that received the grant.
@@ -113,12 +124,14 @@ impl Facts {
     fn record_progress(&mut self, disk: u64, journal: ClusterId, index: u64) {
         let (own_id, pid, now) = (self.own_id(journal), process::current(), clock::now());
         let mut copies = self.synced.iter();
-        let lags =
-            copies.any(|(copy, it)| copy.0 == own_id && it.process == Some(pid) && it.log_end <= index);
+        let is_synced =
+            copies.any(|(copy, it)| copy.0 == own_id && it.process == Some(pid) && it.log_end > index);
         let (_, progress) = self.progress.entry((disk, journal)).or_insert((pid, Vec::new()));
-        match lags {
-            true => progress.truncate(progress.partition_point(|(at, _)| *at + COMMIT_RECORDED_WITHIN < now)),
-            false => progress.push((now, index)),
+        match is_synced {
+            true => progress.push((now, index)),
+            false => {
+                progress.truncate(progress.partition_point(|(at, _)| *at + COMMIT_RECORDED_WITHIN < now))
+            }
         }
     }
 
@@ -234,10 +247,17 @@ impl Facts {
             }
             // A repair may leave out entries that were never committed.
             Fact::Repairs { copy } => return self.check(cluster, Fact::Truncates { copy, log_end: 0 }),
-            Fact::BaseCommitted(base) if self.bases.insert(base) => durable::check_base(base)?,
+            Fact::BaseCommitted(base) if self.committed_bases.insert(base) => durable::check_base(base)?,
             Fact::Trims { to } => {
-                let is_held = |base: &BaseName| disk.has_file(&format!("{}.sums", durable::file_stem(*base)));
-                if !self.bases.iter().any(|base| base.at >= to && is_held(base)) && !disk.is_damaged() {
+                // A compactor compares a base before the upload, so the base counts even if it was never committed.
+                let is_right =
+                    |base: &BaseName| self.committed_bases.contains(base) || !self.wrong_bases.contains(base);
+                let mut held = disk
+                    .files
+                    .paths()
+                    .into_iter()
+                    .filter_map(|path| durable::complete_base_at(&path));
+                if !held.any(|base| base.at >= to && is_right(&base)) && !disk.is_damaged() {
                     return Err(format!("a trim has no base: the log begins at {to}"));
                 }
             }

@@ -3,7 +3,7 @@
 use super::{SETTLE_BOUND, eventually};
 use crate::cluster::Journal;
 use crate::cluster::admin::{DEADLINE, client_of};
-use crate::machine;
+use crate::machine::{self, clock};
 use crate::operator::Instance;
 use crate::simulation::fail;
 use redoubt_env::Env;
@@ -11,17 +11,37 @@ use redoubt_store::{Entries, Reader};
 use redoubt_types::JournalName;
 use redoubt_workload::{Kind, Status, master_key};
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The operator counts this path.
+const DELAYED_HANDOVER: &str = "an operator delays a handover";
 
 pub(super) async fn check(env: &Env, journal: &Journal) {
     let Some(instance) = journal.instance.get() else {
         return;
     };
+    let until = clock::now() + SETTLE_BOUND / 2;
     eventually(env, SETTLE_BOUND, || async {
+        if clock::now() > until {
+            follow_remedy(env, journal, instance).await;
+        }
         let settled = check_settled(env, journal, instance).await;
         settled.map_err(|why| format!("the instance does not settle: {why}"))
     })
     .await;
     machine::count("an instance settles");
+}
+
+/// Moves the master home if the operator keeps delaying that. It waits for minutes after a cell's fault, and names this command meanwhile.
+async fn follow_remedy(env: &Env, journal: &Journal, instance: &Instance) {
+    let delays = || machine::counts().get(DELAYED_HANDOVER).copied();
+    let before = delays();
+    env.sleep(Duration::from_secs(3)).await;
+    if delays() != before {
+        let home = &instance.declaration.get().hosts[0].name;
+        tracing::info!("{} is handed over to {home}, as the remedy says", journal.name);
+        let _may_be_refused = journal.client(env).hand_over(Some(home), DEADLINE).await;
+    }
 }
 
 /// Checks that the instance is as declared and that no task is open.

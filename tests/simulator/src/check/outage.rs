@@ -14,6 +14,9 @@ use std::time::Duration;
 
 /// The manual's times are for one machine. A takeover or an election has about this many commits, which take longer in a simulation.
 const COMMITS: u32 = 16;
+/// The manual adds this time for a split vote.
+const SPLIT_VOTE_TIME: Duration = Duration::from_secs(1);
+const SPLIT_VOTES_MAX: u64 = 2;
 /// The monitor writes this often during the allowed outage.
 const WRITES: u32 = 16;
 const PACE_MIN: Duration = Duration::from_millis(40);
@@ -30,7 +33,7 @@ pub(crate) async fn check(cluster: &Cluster, fault: Fault, allowed: Duration) {
     env.sleep(fault.at - WRITE_EVERY).await;
     monitor.write_every.set(pace);
     env.sleep(WRITE_EVERY).await;
-    let began = clock::now();
+    let (began, term) = (clock::now(), facts::highest_term());
     env.sleep(allowed + WATCHED_AFTER).await;
     monitor.write_every.set(WRITE_EVERY);
 
@@ -45,7 +48,11 @@ pub(crate) async fn check(cluster: &Cluster, fault: Fault, allowed: Duration) {
         .map(|pair| pair[1] - pair[0])
         .max()
         .unwrap_or_default();
-    let bound = allowed + 2 * pace + COMMITS * cluster.setup.commit_time();
+    let split_votes = (facts::highest_term() - term)
+        .saturating_sub(1)
+        .min(SPLIT_VOTES_MAX);
+    let bound =
+        allowed + SPLIT_VOTE_TIME * split_votes as u32 + 2 * pace + COMMITS * cluster.setup.commit_time();
     tracing::info!("the outage has lasted {longest:.3?}, and the manual allows {allowed:.3?}");
     machine::count("an outage is timed");
     if longest > bound {

@@ -1,6 +1,7 @@
 //! Injects the requests of a faulty compactor. The nodes must refuse each of its bases.
 
 use super::Injection;
+use crate::check::facts;
 use crate::cluster::addresses;
 use crate::cluster::admin::DEADLINE;
 use crate::machine;
@@ -77,6 +78,9 @@ impl Injection {
             Flaw::OtherHistory => base.chain = base.chain.extend(b"other"),
             Flaw::DamagedBytes => rdb[self.random.below(base.bytes as usize)] ^= 1,
             Flaw::Adoption => (base.chain, base.groups) = (Chain::behind_adopted(base.name.checksum), 0),
+        }
+        if flaw != Flaw::OnOneNode {
+            facts::note_wrong_base(base.name);
         }
         let rdb = Bytes::from(rdb);
         for node in &nodes[..if flaw == Flaw::OnOneNode { 1 } else { nodes.len() }] {

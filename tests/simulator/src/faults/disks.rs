@@ -3,7 +3,7 @@
 use super::Injection;
 use crate::check::facts;
 use crate::cluster::programs::{DIR, DISK_BYTES};
-use crate::cluster::{Cluster, Node};
+use crate::cluster::{Cluster, Node, Stage};
 use crate::machine;
 use crate::simulation::fail;
 use redoubt_env::sim_files::{Call, Fault, SimFiles};
@@ -33,7 +33,16 @@ async fn replace_if_not_repaired(cluster: &Cluster, node: Node) {
     while attempts() == earlier {
         cluster.env.sleep(Duration::from_secs(2)).await;
     }
-    let _admin = cluster.admin.lock().await;
+    // An earlier change of the members may wait for this node. The administrator leaves that command running after a while.
+    let is_stuck = async {
+        cluster.wait_for(Stage::Healing).await;
+        cluster.env.sleep(Duration::from_secs(45)).await;
+    };
+    let _admin = tokio::select! {
+        biased;
+        admin = cluster.admin.lock() => Some(admin),
+        () = is_stuck => None,
+    };
     if node.disk.get().is_damaged() && cluster.members().lock().contains(&node) {
         tracing::info!("{} is replaced", node.name);
         wipe_and_replace(cluster, node, async {}).await;

@@ -46,7 +46,8 @@ impl Injection {
     }
 
     pub(super) async fn isolate(&self) {
-        self.cut(self.exposed_hosts(), "all hosts").await;
+        self.cut([self.exposed_hosts(), Host::upcoming()].concat(), "all hosts")
+            .await;
     }
 
     /// Cuts a host from the nodes. Clients and cells still reach it.

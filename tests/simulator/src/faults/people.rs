@@ -3,7 +3,7 @@
 use super::{Injection, Target};
 use crate::check::durable;
 use crate::cluster::admin::DEADLINE;
-use crate::cluster::programs::DIR;
+use crate::cluster::programs::{DIR, DISK_BYTES};
 use crate::cluster::{Shared, leak};
 use crate::machine::{self, clock, process};
 use crate::simulation::fail;
@@ -109,11 +109,23 @@ impl Injection {
         let ((host, name), (done, recovered)) = (cluster.new_host("recover"), oneshot::channel());
         process::start(&name, host, &node.disk.get(), |env, _| {
             Box::pin(async move {
-                let survivor = Survivor::of(&env, Path::new(DIR), &mut drop).ok();
-                // The administrator gives up the recovery if the node lacks the base.
-                let survivor = survivor.filter(|survivor| survivor.lacks_base.is_none());
-                let recover = |it: Survivor| (it.make_new_cluster(&env, Path::new(DIR), &node.address()), it);
-                done.send(survivor.map(recover))
+                let recover = || {
+                    let survivor = Survivor::of(&env, Path::new(DIR), &mut drop).ok();
+                    // The administrator gives up the recovery if the node lacks the base.
+                    let survivor = survivor.filter(|survivor| survivor.lacks_base.is_none())?;
+                    Some((
+                        survivor.make_new_cluster(&env, Path::new(DIR), &node.address()),
+                        survivor,
+                    ))
+                };
+                let mut recovered = recover();
+                // A failed command may have changed the directory. Its error says to run it again.
+                while matches!(&recovered, Some((Err(error), _)) if format!("{error:?}").contains("No space"))
+                {
+                    node.disk.get().files.set_capacity(Some(DISK_BYTES));
+                    recovered = recover();
+                }
+                done.send(recovered)
                     .map_err(|_| "the director is gone".to_owned())
             })
         });
@@ -127,10 +139,8 @@ impl Injection {
                 cluster.journals.set(vec![new]);
                 machine::count("a node is recovered");
             }
-            Some((Err(error), _)) if !format!("{error:?}").contains("No space") => {
-                fail(&format!("a node can't be recovered: {error}"));
-            }
-            _ => tracing::info!("the recovery is given up"),
+            Some((Err(error), _)) => fail(&format!("a node can't be recovered: {error}")),
+            None => tracing::info!("the recovery is given up"),
         }
         node.release();
         self.last().await;

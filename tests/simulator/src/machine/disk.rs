@@ -88,11 +88,6 @@ impl Disk {
         lock(&self.condition).is_damaged
     }
 
-    /// Whether some directory has a file of this name.
-    pub(crate) fn has_file(&self, name: &str) -> bool {
-        self.files.paths().iter().any(|path| path.ends_with(name))
-    }
-
     /// Returns the file system for a process on `host`.
     pub(super) fn mount_on(&self, host: Host) -> Arc<dyn Files> {
         self.files.put(Path::new(BOOT_ID), host.boot_id().as_bytes());

@@ -6,6 +6,8 @@ use std::cell::RefCell;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+const UPCOMING_MAX: usize = 64;
+
 /// A handle on a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Host(usize);
@@ -48,6 +50,11 @@ impl Host {
 
     pub(crate) fn all() -> impl Iterator<Item = Host> {
         (0..HOSTS.with_borrow(Vec::len)).map(Host)
+    }
+
+    /// Returns the hosts that the seed may still add.
+    pub(crate) fn upcoming() -> Vec<Host> {
+        Vec::from_iter((HOSTS.with_borrow(Vec::len)..).take(UPCOMING_MAX).map(Host))
     }
 
     fn with<T>(self, access: impl FnOnce(&mut State) -> T) -> T {

@@ -3,6 +3,7 @@
 use super::host::Host;
 use super::process::{self, Pid};
 use super::scheduler::delay;
+use super::socket::Socket;
 use super::{random, socket};
 use redoubt_env::net::{BoxFuture, Conn, Listener, Net, UNIX};
 use std::cell::RefCell;
@@ -38,7 +39,7 @@ enum Port {
 struct Backlog {
     owner: Pid,
     ip: Ipv4Addr,
-    connections: VecDeque<(Box<dyn Conn>, String)>,
+    connections: VecDeque<(Socket, String)>,
     waker: Option<Waker>,
 }
 
@@ -63,7 +64,7 @@ pub(crate) fn change_link(from: Host, to: Host, change: impl FnOnce(&mut Link)) 
     NETWORK.with_borrow_mut(|network| change(network.links.entry((from, to)).or_default()));
 }
 
-fn link(from: Host, to: Host) -> Link {
+pub(super) fn link(from: Host, to: Host) -> Link {
     NETWORK.with_borrow(|network| network.links.get(&(from, to)).copied().unwrap_or_default())
 }
 
@@ -200,18 +201,20 @@ fn open(port: Port, ip: Ipv4Addr) -> io::Result<Box<dyn Conn>> {
         process::current_host().ip()
     };
     let own_address = format!("{own_ip}:{}", free_port());
-    NETWORK.with_borrow_mut(|network| {
+    let own = NETWORK.with_borrow_mut(|network| {
         let backlog = network.listeners.get_mut(&port);
         let backlog = backlog.filter(|backlog| backlog.ip == ip || backlog.ip.is_unspecified());
         let backlog = backlog.ok_or(ErrorKind::ConnectionRefused)?;
         let (own, accepted) = socket::pair(process::current(), backlog.owner);
-        backlog.connections.push_back((Box::new(accepted), own_address));
+        backlog.connections.push_back((accepted, own_address));
         if let Some(waker) = backlog.waker.take() {
             waker.wake();
             process::run_soon(backlog.owner);
         }
-        Ok(Box::new(own) as Box<dyn Conn>)
-    })
+        io::Result::Ok(own)
+    })?;
+    own.finish_handshake();
+    Ok(Box::new(own))
 }
 
 struct SimListener {
@@ -228,10 +231,12 @@ impl Listener for SimListener {
                     .get_mut(&self.port)
                     .ok_or(ErrorKind::NotConnected)?;
                 backlog.waker = Some(context.waker().clone());
-                backlog
-                    .connections
-                    .pop_front()
-                    .map_or(Poll::Pending, |new| Poll::Ready(Ok(new)))
+                let mut connections = backlog.connections.iter();
+                let ready = connections.position(|(socket, _)| socket.poll_established(context).is_ready());
+                match ready.and_then(|at| backlog.connections.remove(at)) {
+                    Some((socket, peer)) => Poll::Ready(Ok((Box::new(socket) as Box<dyn Conn>, peer))),
+                    None => Poll::Pending,
+                }
             })
         }))
     }

@@ -1,7 +1,7 @@
 //! Simulates TCP connections: ordered packets, a window, retransmission during a cut, resets and keepalive.
 
 use super::host::Host;
-use super::network::{corrupt, is_open, travel_time};
+use super::network::{corrupt, is_open, link, travel_time};
 use super::process::{self, Pid};
 use super::scheduler::{Event, schedule};
 use super::{clock, memory, random, trace};
@@ -21,6 +21,8 @@ const PACKET_BYTES_MAX: usize = 64 * 1024;
 const BYTE_TIME: Duration = Duration::from_nanos(8);
 /// The first and the longest pause before a lost packet is sent again.
 const RETRANSMISSION_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(3200));
+/// How long a socket goes on sending while no acknowledgement reaches it.
+const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(1);
 /// The time after which keepalive finds that the peer's host has lost its power.
 const KEEPALIVE: Duration = Duration::from_secs(25);
 
@@ -29,6 +31,8 @@ const KEEPALIVE: Duration = Duration::from_secs(25);
 pub(super) struct Id(usize);
 
 enum Packet {
+    /// The last packet of the handshake.
+    Ack,
     Data(Bytes),
     Fin,
     Reset,
@@ -40,6 +44,10 @@ struct State {
     /// The packets on their way to the peer, each with its earliest arrival.
     sent: VecDeque<(Duration, Packet)>,
     retransmission_pause: Duration,
+    /// When the oldest packet arrived whose acknowledgement a cut has stopped.
+    unacknowledged_since: Option<Duration>,
+    /// Whether the listener may accept this socket.
+    is_established: bool,
     /// The bytes that were sent, and that the peer has not read.
     unread_bytes: usize,
     received: VecDeque<Bytes>,
@@ -79,6 +87,8 @@ impl State {
             host: process::with(owner, |process| process.host),
             sent: VecDeque::new(),
             retransmission_pause: RETRANSMISSION_PAUSES.0,
+            unacknowledged_since: None,
+            is_established: true,
             unread_bytes: 0,
             received: VecDeque::new(),
             has_sent_fin: false,
@@ -101,7 +111,7 @@ impl State {
         if self.sent.is_empty() {
             schedule(arrival - clock::now(), Event::Arrive(id));
         }
-        self.sent.push_back((arrival, packet));
+        memory::charge_to(None, || self.sent.push_back((arrival, packet)));
     }
 
     fn wake(&self, waker: Option<Waker>) {
@@ -151,7 +161,15 @@ pub(super) fn pair(one: Pid, other: Pid) -> (Socket, Socket) {
 
 pub(super) fn on_arrival(id: Id) {
     with(id, |own, peer| {
-        if !own.sent.is_empty() && !is_open(own.host, peer.host) {
+        let (now, loses_acks) = (
+            clock::now(),
+            own.host != peer.host && link(peer.host, own.host).cuts > 0,
+        );
+        own.unacknowledged_since = loses_acks.then(|| own.unacknowledged_since.unwrap_or(now));
+        let is_stalled = own
+            .unacknowledged_since
+            .is_some_and(|since| now > since + UNACKNOWLEDGED_MAX);
+        if !own.sent.is_empty() && (is_stalled || !is_open(own.host, peer.host)) {
             schedule(own.retransmission_pause, Event::Arrive(id));
             own.retransmission_pause = RETRANSMISSION_PAUSES.1.min(own.retransmission_pause * 2);
             return;
@@ -159,13 +177,14 @@ pub(super) fn on_arrival(id: Id) {
         own.retransmission_pause = RETRANSMISSION_PAUSES.0;
         match own.sent.pop_front().map(|(_, packet)| packet) {
             None => {}
+            Some(Packet::Ack) => peer.is_established = true,
             Some(Packet::Reset) => peer.fail(ErrorKind::ConnectionReset),
             Some(Packet::Data(_)) if peer.is_closed || peer.error.is_some() => {
                 peer.send(Id(id.0 ^ 1), own.host, Packet::Reset);
             }
             Some(Packet::Data(data)) => {
                 trace::note_delivery(id.0, &data);
-                peer.received.push_back(data);
+                memory::charge_to(None, || peer.received.push_back(data));
             }
             Some(Packet::Fin) => peer.has_received_fin = true,
         }
@@ -214,6 +233,28 @@ pub(super) fn reset_between(one: Host, other: Host) {
 
 /// One side of a connection.
 pub(super) struct Socket(Id);
+
+impl Socket {
+    /// Keeps the listener from accepting the connection earlier than its first bytes can arrive. Only on a slow link is that worth an event.
+    pub(super) fn finish_handshake(&self) {
+        with(self.0, |own, peer| {
+            if own.host != peer.host && !link(own.host, peer.host).extra_delay.is_zero() {
+                peer.is_established = false;
+                own.send(self.0, peer.host, Packet::Ack);
+            }
+        });
+    }
+
+    pub(super) fn poll_established(&self, context: &Context<'_>) -> Poll<()> {
+        with(self.0, |own, _| {
+            if own.is_established || own.error.is_some() {
+                return Poll::Ready(());
+            }
+            own.reader = Some(context.waker().clone());
+            Poll::Pending
+        })
+    }
+}
 
 impl AsyncRead for Socket {
     fn poll_read(

@@ -193,6 +193,7 @@ fn has_renewed(earlier: &Description, later: &Description) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
     use redoubt_types::WallTime;
 
     fn writer(epoch: u64, holder: u64, address: &str) -> Writer {
@@ -208,6 +209,24 @@ mod tests {
             holder_address: Some(address.to_owned()).filter(|a| !a.is_empty()),
             since: WallTime::default(),
         }
+    }
+
+    #[tokio::test]
+    async fn a_clients_pause_ends_as_soon_as_another_cell_serves() {
+        let location = watch::Sender::new(WriterLocation::new(HolderId::new(1).unwrap(), None));
+        location.send_modify(|known| assert!(known.record_writer(writer(5, 2, "b:1"))));
+        let (env, known, mut failures) = (redoubt_env::Env::real(), location.subscribe(), 9);
+        let tried = known.borrow().other_serving_cell();
+        let mut pause = Box::pin(crate::standby::relay::pause_after(
+            &env,
+            &known,
+            tried.as_ref(),
+            &mut failures,
+        ));
+        assert!(pause.as_mut().now_or_never().is_none());
+        location.send_modify(|known| assert!(known.record_writer(writer(6, 3, "c:1"))));
+        assert!(pause.now_or_never().is_some());
+        assert_eq!(failures, 10);
     }
 
     #[test]

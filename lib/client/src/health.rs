@@ -152,7 +152,6 @@ impl NodeSearch {
         NodeSearch {
             target,
             tried: BTreeSet::new(),
-
             rounds: 0,
         }
     }
@@ -181,7 +180,6 @@ impl NodeSearch {
         let pause = backoff(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX, self.rounds);
         self.rounds += 1;
         self.tried.clear();
-
         SearchStep::Pause(pause)
     }
 }

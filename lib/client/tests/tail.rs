@@ -286,3 +286,19 @@ async fn a_tail_at_the_leader_asks_no_follower() {
     }
     assert_eq!(fake.calls("tail"), [2, 2, 2]);
 }
+
+#[tokio::test]
+async fn a_tail_reads_from_an_unlisted_leader_if_no_endpoint_serves() {
+    let fake = journal(3, 10).await;
+    fake.change(|s| s.leader = Some(2));
+    let mut config = fake.config();
+    config.endpoints.truncate(2);
+    for former_member in &fake.nodes[..2] {
+        let mut faults = former_member.faults();
+        (faults.refuse, faults.unconfirmed) = (Some(redoubt_proto::v1::Reason::NotReady), true);
+    }
+    let client = Client::new(redoubt_env::Env::real(), config);
+    let mut tailer = tail(&client, 0);
+    let read = tokio::time::timeout(Duration::from_secs(10), assert_reads(&mut tailer, 10));
+    read.await.expect("the tail finds the leader");
+}

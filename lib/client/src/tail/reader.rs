@@ -73,6 +73,9 @@ pub(super) struct TailTask {
     health: Health,
     search: NodeSearch,
     problems: Problems,
+    /// The last leader that is not among the endpoints. It has one more slot in `health` and `problems`, because all configured nodes may be
+    /// former members.
+    unlisted_leader: Option<usize>,
     /// Whether the current stream has delivered a useful message.
     was_useful: bool,
     /// Whether a warning was logged and no stream has been useful since.
@@ -97,6 +100,7 @@ impl TailTask {
             health: Health::new(nodes, first),
             search: NodeSearch::new(SearchTarget::Any),
             problems: Problems::new(nodes, from),
+            unlisted_leader: None,
             was_useful: false,
             warned: false,
             client,
@@ -105,8 +109,9 @@ impl TailTask {
 
     pub(super) async fn run(mut self, mut leader_watch: Option<LeaderWatch>) {
         loop {
+            self.learn_leader();
             let node = match self.search.next(&self.health, self.client.inner.env.now()) {
-                SearchStep::Node(node) => node,
+                SearchStep::Node(slot) => self.node_in(slot),
                 SearchStep::Pause(pause) => {
                     self.client.inner.env.sleep(pause).await;
                     continue;
@@ -133,13 +138,7 @@ impl TailTask {
                     self.leave_node(node, &why);
                     self.record_problem(node, NodeProblem::Behind);
                     // Several nodes may be cut off or removed, and each would cost the same wait. The leader has the confirmed tail.
-                    if let Some(leader) = self
-                        .client
-                        .inner
-                        .nodes
-                        .configured_leader()
-                        .filter(|it| *it != node)
-                    {
+                    if let Some(leader) = self.learn_leader().filter(|it| *it != node) {
                         self.continue_at(leader);
                     }
                     self.problems.trimmed_error(self.client.inner.env.now()).map(Err)
@@ -160,9 +159,33 @@ impl TailTask {
         }
     }
 
+    /// Returns the client's presumed leader, after giving it a slot if it has none.
+    fn learn_leader(&mut self) -> Option<usize> {
+        let leader = self.client.inner.nodes.health().leader()?;
+        let slot = self.slot_of(leader);
+        if self.node_in(slot) != leader || slot == self.problems.of_nodes.len() {
+            if self.unlisted_leader.replace(leader).is_none() {
+                self.health.add_node();
+            }
+            self.problems.of_nodes.truncate(slot);
+            self.problems.of_nodes.push(None);
+        }
+        Some(leader)
+    }
+
+    fn slot_of(&self, node: usize) -> usize {
+        node.min(self.client.inner.nodes.len())
+    }
+
+    fn node_in(&self, slot: usize) -> usize {
+        self.unlisted_leader
+            .filter(|leader| self.slot_of(*leader) == slot)
+            .unwrap_or(slot)
+    }
+
     /// Makes `leader` the next node that the tail asks.
     fn continue_at(&mut self, leader: usize) {
-        self.health.set_leader(leader);
+        self.health.set_leader(self.slot_of(leader));
         self.search = NodeSearch::new(SearchTarget::Leader);
     }
 
@@ -186,7 +209,8 @@ impl TailTask {
                 "can't continue reading the journal from a node"
             );
         }
-        self.health.record_failure(node, self.client.inner.env.now());
+        self.health
+            .record_failure(self.slot_of(node), self.client.inner.env.now());
     }
 
     fn on_rejected(&mut self, node: usize, rejected: Rejected) -> Option<TailError> {
@@ -209,18 +233,21 @@ impl TailTask {
         self.leave_node(node, &why);
         self.record_problem(node, NodeProblem::Damaged(why));
         let mut all = Vec::new();
-        for (node, problem) in self.problems.of_nodes.iter().enumerate() {
+        for (slot, problem) in self.problems.of_nodes.iter().enumerate() {
             let Some(NodeProblem::Damaged(why)) = problem else {
                 return None;
             };
-            all.push(format!("{}: {why}", self.client.inner.nodes.endpoint(node)));
+            all.push(format!(
+                "{}: {why}",
+                self.client.inner.nodes.endpoint(self.node_in(slot))
+            ));
         }
         Some(TailError::DamagedEverywhere(all.join("; ")))
     }
 
     fn record_problem(&mut self, node: usize, problem: NodeProblem) {
         let (position, now) = (self.verifier.position(), self.client.inner.env.now());
-        self.problems.record(node, problem, position, now);
+        self.problems.record(self.slot_of(node), problem, position, now);
     }
 
     async fn on_refused(&mut self, node: usize, refused: Refusal) -> Option<TailError> {
@@ -237,7 +264,12 @@ impl TailTask {
             RefusalScope::Temporary | RefusalScope::ThisNodeTemporary => {
                 self.leave_node(node, &why);
                 self.record_problem(node, NodeProblem::Silent);
-                return self.problems.trimmed_error(self.client.inner.env.now());
+                let trimmed = self.problems.trimmed_error(self.client.inner.env.now());
+                if trimmed.is_none() && self.problems.of_nodes.iter().all(Option::is_some) {
+                    // The client learns the leader from the answers.
+                    let _may_lack_a_quorum = self.client.describe(RPC_DEADLINE).await;
+                }
+                return trimmed;
             }
             RefusalScope::ThisNode => {
                 self.leave_node(node, &why);
@@ -413,7 +445,7 @@ impl TailTask {
             // soon.
             self.was_useful = true;
             self.warned = false;
-            self.health.record_response(node);
+            self.health.record_response(self.slot_of(node));
             self.search = NodeSearch::new(SearchTarget::Any);
         }
         Ok(true)

@@ -151,7 +151,7 @@ impl Reconciler {
         plan.tasks.retain(|(task, why)| match task {
             Task::Handover { to, .. } if !self.give_ways.allows(&to.container, now) => {
                 redoubt_env::simulation::reached("an operator delays a handover");
-let (cell, journal) = (&to.container, &self.name);
+                let (cell, journal) = (&to.container, &self.name);
                 plan.wait_reasons.push(format!(
                     "{why}, but {cell} has recently given up the master role: to move the master now, run `redoubt failover --journal {journal} --to {cell}`"
                 ));

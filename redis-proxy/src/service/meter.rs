@@ -52,10 +52,10 @@ impl GiveWayLimit {
 pub(super) struct Meter {
     limit: GiveWayLimit,
     failing: Option<Failing>,
-    /// The fault that the last failed probe has reported.
+    /// The fault that is reported.
     reported: Option<Fault>,
-    /// The number of probes that have passed since the last failure, or `None` if no probe of the session has passed.
-    passed: Option<u32>,
+    /// Whether any probe of the session has passed.
+    has_passed: bool,
 }
 
 /// An unbroken series of failed probes.
@@ -82,7 +82,7 @@ impl Meter {
             limit,
             failing: None,
             reported: None,
-            passed: None,
+            has_passed: false,
         }
     }
 
@@ -102,10 +102,11 @@ impl Meter {
                 .fault
                 .clone(),
             Ok(()) => {
-                // One success does not end a reported fault. The clients that it releases may cause the next one, which would go unreported for seconds.
-                let earlier_passes = self.passed.unwrap_or(0);
-                self.passed = Some(earlier_passes.saturating_add(1));
-                let fault = self.reported.as_ref().filter(|_| earlier_passes == 0)?;
+                // One success does not end a reported fault. The clients that it releases may cause the next one, which would go
+                // unreported for seconds.
+                self.has_passed = true;
+                self.reported.take_if(|_| earlier.is_none());
+                let fault = self.reported.as_ref()?;
                 return Some(Lasting {
                     fault,
                     gives_way: false,
@@ -113,7 +114,6 @@ impl Meter {
                 });
             }
         };
-        self.passed = self.passed.and(Some(0));
         let since = earlier.as_ref().map_or(began, |earlier| earlier.since);
         // One failed probe never causes a handover, because the proxy itself may have been paused meanwhile.
         let repeated_since =
@@ -129,8 +129,9 @@ impl Meter {
         };
         let fault = &self.failing.insert(failing).fault;
         // If a session begins with such a refusal, the takeover has ended no outage.
-        let is_from_start = self.passed.is_none() && fault.needs_an_administrator();
-        self.reported = (is_from_start || now.since(since) >= fault.patience()).then(|| fault.clone());
+        let is_from_start = !self.has_passed && fault.needs_an_administrator();
+        let is_reported = is_from_start || self.reported.is_some() || now.since(since) >= fault.patience();
+        self.reported = is_reported.then(|| fault.clone());
         self.reported.as_ref().map(|fault| Lasting {
             fault,
             gives_way: is_due && is_allowed,
@@ -200,6 +201,8 @@ mod tests {
             record(Err(refused(Refusal::NoReplicas)), 10_000, 10_000),
             Some(false)
         );
+        assert_eq!(record(Ok(()), 10_100, 10_100), Some(false));
+        assert_eq!(record(Err(Fault::Busy), 10_200, 10_200), Some(false));
         assert_eq!(record(Ok(()), 10_500, 10_500), Some(false));
         assert_eq!(record(Ok(()), 11_000, 11_000), None);
         assert_eq!(record(Err(Fault::Busy), 11_500, 11_500), None);

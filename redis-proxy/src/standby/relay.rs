@@ -237,7 +237,9 @@ pub(super) async fn pause_after(
     let changed = wait_until(&mut location, |known| {
         known.other_serving_cell().as_ref() != tried
     });
-    let _is_unchanged = env.timeout(pause, changed).await;
+    if env.timeout(pause, changed).await.is_ok() {
+        *failures = 0;
+    }
 }
 
 /// Waits until the process `to` no longer serves, and its last replies have had time to arrive.

@@ -226,7 +226,7 @@ mod tests {
         assert!(pause.as_mut().now_or_never().is_none());
         location.send_modify(|known| assert!(known.record_writer(writer(6, 3, "c:1"))));
         assert!(pause.now_or_never().is_some());
-        assert_eq!(failures, 10);
+        assert_eq!(failures, 0);
     }
 
     #[test]

@@ -12,7 +12,6 @@ use redoubt_env::{Retry, simulation};
 use redoubt_types::BootTime;
 use std::io;
 use std::sync::atomic::Ordering;
-
 use tokio::sync::{mpsc, oneshot};
 
 /// The bounds of the number of a client's queries that run together. The number shrinks if the replies are large.

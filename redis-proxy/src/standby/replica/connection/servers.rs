@@ -4,7 +4,6 @@ use super::super::commands::Class;
 use super::super::expiry::is_error;
 use super::super::identity::{hides_option, login_in};
 use super::super::links::NoMaster;
-
 use super::super::requests::{Request, encode};
 use super::Connection;
 use crate::forward::resp_version::name_in_hello;

@@ -14,6 +14,9 @@ const FIRST_UPLOAD_MS: u64 = 120_000;
 /// An election or a restart can interrupt a compaction, and the next attempt then succeeds. So a failure without a remedy counts only once
 /// this many attempts have failed.
 const INTERRUPTIONS_MAX: u32 = 3;
+const RELOAD_REPLICA: &str = "The replay reloads that server's data as soon as the server is connected as a replica. If it has become \
+                              the master, run `redoubt failover`. Run `CONFIG SET replica-read-only yes` on that server, so that no \
+                              client can write to it directly. If you have removed that server, restart its `redoubt-replay`.";
 
 pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) -> Vec<Problem> {
     let mut problems = Vec::from_iter(quota_problem(facts));
@@ -24,9 +27,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             Problem::new(
                 Kind::ReplicaDiffers,
                 format!("The data of server {replica} differs from the journal."),
-                facts.name_journal("The replay reloads that server's data as soon as the server is connected as a replica. If it has become the master, \
-                 run `redoubt failover`. Run `CONFIG SET replica-read-only yes` on that server, so that no client can write to it directly. \
-                 If you have removed that server, restart its `redoubt-replay`."),
+                facts.name_journal(RELOAD_REPLICA),
             )
         }));
     }

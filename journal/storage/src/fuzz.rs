@@ -77,7 +77,7 @@ fn record(bytes: &[u8]) {
         assert_eq!(read, Some(header), "what is read is not what is written");
     }
     let _ = EditlogHeader::decode(bytes);
-    let _ = EditlogHeader::decode_second_copy(bytes);
+    let _ = EditlogHeader::decode_damaged(bytes);
 }
 
 /// Decodes `bytes` as each kind of value that is stored in a block or in the metadata.

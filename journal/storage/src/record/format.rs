@@ -188,12 +188,16 @@ impl EditlogHeader {
         Ok((header, crc))
     }
 
-    /// Decodes the second copy of the fields in a damaged block.
-    pub(crate) fn decode_second_copy(b: &[u8]) -> Option<Self> {
+    /// Decodes a damaged block from an intact copy of its fields. The second copy has its own checksum. The first copy is intact if it
+    /// encodes to a block with the stored checksum.
+    pub(crate) fn decode_damaged(b: &[u8]) -> Option<Self> {
+        let b = b.get(..EDITLOG_HEADER_BYTES as usize)?;
         let crc_at = HEADER_COPY_AT + HEADER_FIELDS_BYTES;
-        let fields = b.get(HEADER_COPY_AT..crc_at)?;
-        let crc = b.get(crc_at..crc_at + 4).map(|b| get_u32(b, 0))?;
-        (crc32fast::hash(fields) == crc || crate::ignores_checksums()).then(|| Self::decode_fields(fields))?
+        let second = &b[HEADER_COPY_AT..crc_at];
+        if crc32fast::hash(second) == get_u32(b, crc_at) || crate::ignores_checksums() {
+            return Self::decode_fields(second);
+        }
+        Self::decode_fields(b).filter(|first| first.encode().1 == get_u32(b, b.len() - 4))
     }
 
     /// Returns the copy that the next editlog's header keeps of this header. `crc` is this block's checksum.

@@ -332,7 +332,7 @@ impl HeaderBlock {
                 }
                 let mut block = vec![0; EDITLOG_HEADER_BYTES as usize];
                 let read = file.read_at(&mut block, 0).map_err(OpenError::io("read", path))?;
-                let header = EditlogHeader::decode_second_copy(&block[..read]);
+                let header = EditlogHeader::decode_damaged(&block[..read]);
                 Ok(HeaderBlock {
                     header: header.filter(|h| h.editlog == number).map(with_crc),
                     is_header_damaged: true,

@@ -134,6 +134,21 @@ fn the_encoding_matches_the_golden_file() {
     );
 }
 
+/// No other file has a copy of the last editlog's header until `end` is saved.
+#[test]
+fn a_header_block_with_any_one_damaged_byte_rebuilds_itself() {
+    let (whole, _) = header().encode();
+    let damaged = |bytes: &[usize]| {
+        let mut block = whole.clone();
+        bytes.iter().for_each(|byte| block[*byte] ^= 1);
+        EditlogHeader::decode_damaged(&block)
+    };
+    for byte in 0..whole.len() {
+        assert_eq!(damaged(&[byte]), Some(header()), "{byte}");
+    }
+    assert_eq!(damaged(&[30, 2048]), None, "both copies are damaged");
+}
+
 #[test]
 fn an_editlog_whose_header_has_no_copies_is_read() {
     // In the current format, a header block holds a second copy of its own fields, at byte 2048. Older files have zeros there, and the

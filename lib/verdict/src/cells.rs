@@ -2,8 +2,8 @@
 
 use crate::{Facts, Kind, Level, NO_REMEDY, Problem};
 use redoubt_client::{Cell, NodeStatus, Writer};
-use redoubt_types::ServerCondition;
 use redoubt_types::warning::{Topic, split_remedy};
+use redoubt_types::{Offset, ServerCondition};
 use std::time::Duration;
 
 /// A cell reports twice a second. One report may wait 2 s for a silent node.
@@ -56,7 +56,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
         .iter()
         .map(|(cell, _)| cell)
         .find(|cell| is_writer(cell));
-    let mut problems = Vec::from_iter(writer_problem(facts, writer, serving));
+    let mut problems = Vec::from_iter(writer_problem(facts, leader, writer, serving));
     // A writer without a session uses the gRPC API, and has no cell.
     let has_serving_cell = problems.is_empty() && writer.session.is_some();
     let vitals = facts.vitals_of(leader);
@@ -184,12 +184,23 @@ fn unfit_cell(facts: &Facts<'_>, cell: &Cell, state: &str) -> Problem {
     Problem::new(Kind::CellUnfit, message, facts.name_journal(remedy))
 }
 
-fn writer_problem(facts: &Facts<'_>, writer: &Writer, cell: Option<&Cell>) -> Option<Problem> {
+fn writer_problem(
+    facts: &Facts<'_>,
+    leader: &NodeStatus,
+    writer: &Writer,
+    cell: Option<&Cell>,
+) -> Option<Problem> {
     // A cell records its session before it promotes its server.
     let is_replica = |cell: &Cell| cell.upstream.as_ref().is_some_and(|server| !server.is_master);
     let is_taking_over = |cell: &Cell| {
         !writer.serves() || is_replica(cell) && cell.unfit.is_empty() && cell.warning(Topic::Outage).is_none()
     };
+    // A cell that has not reported differs from a writer of the gRPC API: it gives an address, and appends nothing before its first session.
+    let is_empty = leader
+        .description
+        .as_ref()
+        .is_some_and(|journal| journal.position.tail == Offset::ZERO);
+    let is_first_takeover = is_empty && writer.session.is_none() && writer.holder_address.is_some();
     let name = &writer.holder_name;
     let message = if writer.epoch.is_none() {
         "No cell has ever served.".to_owned()
@@ -197,7 +208,7 @@ fn writer_problem(facts: &Facts<'_>, writer: &Writer, cell: Option<&Cell>) -> Op
         format!("No cell serves: {name} gave its lease back.")
     } else if writer.lease_remaining.is_some_and(|left| left.is_zero()) {
         format!("No cell serves: the lease of {name} has lapsed.")
-    } else if cell.is_some_and(is_taking_over) {
+    } else if cell.map_or(is_first_takeover, is_taking_over) {
         format!("No cell serves: {name} is still taking over.")
     } else {
         return None;

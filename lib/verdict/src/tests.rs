@@ -415,6 +415,21 @@ fn a_missing_report_counts_only_once_the_leader_has_had_time_for_it() {
 }
 
 #[test]
+fn a_cell_that_dies_in_the_first_takeover_is_no_writer_of_the_api() {
+    let lose_cell = |c: &mut Cluster| {
+        c.leader().cells.clear();
+        c.journal().writer.session = None;
+        c.journal().writer.holder_address = Some("host:6379".to_owned());
+    };
+    assert_finds(&[Kind::NoWriter], "still taking over", lose_cell);
+    let has_appended = after(|c| {
+        lose_cell(c);
+        c.journal().position.tail = Offset::new(1);
+    });
+    assert_eq!(has_appended.level, Level::Well);
+}
+
+#[test]
 fn journals_without_cells_need_no_standby() {
     let api_writer = after(|c| {
         c.leader().cells.clear();

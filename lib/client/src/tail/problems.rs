@@ -4,8 +4,9 @@ use crate::error::TailError;
 use redoubt_types::{BootTime, Offset};
 use std::time::Duration;
 
-/// How long a tail waits for silent endpoints once a working cluster has trimmed its position. They may be former members.
-const TRIMMED_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How long a tail waits for silent endpoints once a working cluster has trimmed its position. They may be former members. The time
+/// is enough to ask each of four silent nodes, and a standby can't take over meanwhile.
+const TRIMMED_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The reason why a node can't serve the current position.
 #[derive(Clone, Debug)]
@@ -126,7 +127,7 @@ mod tests {
     #[test]
     fn a_tail_does_not_wait_for_ever_for_former_members() {
         assert!(gives_up(false, 1, 0), "a silent minority");
-        assert!(!gives_up(true, 2, 29) && gives_up(true, 2, 30));
+        assert!(!gives_up(true, 2, 9) && gives_up(true, 2, 10));
         assert!(
             !gives_up(false, 2, 3600),
             "without a quorum, the silent nodes may be the cluster"

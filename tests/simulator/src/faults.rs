@@ -232,12 +232,17 @@ impl Injection {
         }
     }
 
-    /// Logs and counts the fault.
-    fn begin(&self, description: &str) {
+    /// Gives the verdict new time to notice the writes that this fault may stop. That time begins after `wait`.
+    fn restart_outages(&self, wait: Duration) {
         let writers = self.cluster.monitor.writers.get().into_iter();
         writers
             .filter(|writer| self.may_stop(writer))
-            .for_each(Writer::restart_clock);
+            .for_each(|writer| writer.restart_clock_after(wait));
+    }
+
+    /// Logs and counts the fault.
+    fn begin(&self, description: &str) {
+        self.restart_outages(Duration::ZERO);
         *self.cluster.is_disturbed.lock() |= !self.is_harmless();
         *self.cluster.may_need_full_syncs.lock() |= matches!(
             self.fault.kind,

@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, Shared, Stage, addresses};
 use crate::machine::host::Host;
 use crate::machine::{clock, process};
 use futures_util::future::join_all;
-use redoubt_client::Client;
+use redoubt_client::{Client, ClientError, ListedJournal};
 use redoubt_env::Env;
 use redoubt_types::JournalName;
 use redoubt_verdict::{Facts, Kind, Problem, Verdict, awaits_cells};
@@ -107,16 +107,20 @@ impl Monitor {
     }
 
     async fn take_surveys(&self, env: &Env, cluster: &Cluster) {
-        let mut endpoints = addresses(cluster.members());
+        let (mut endpoints, mut is_refused) = (addresses(cluster.members()), false);
         let mut nodes = client_of(env, endpoints.clone(), &JournalName::default());
         let mut last = Survey::default();
         while !self.is_done.get() {
-            if endpoints != addresses(cluster.members()) {
+            // The client may have bound itself to a stranger at a node's address. Each run of `redoubt health` has a new client.
+            if is_refused || endpoints != addresses(cluster.members()) {
                 endpoints = addresses(cluster.members());
                 nodes = client_of(env, endpoints.clone(), &JournalName::default());
             }
             let pause = env.timer(SURVEY_EVERY);
-            let survey = survey(env, cluster, &nodes).await;
+            let (began, list) = (clock::now(), nodes.journals(Duration::ZERO).await);
+            is_refused = matches!(list, Err(ClientError::Refused { .. }));
+            let listed = list.map(|list| list.journals).unwrap_or_default();
+            let survey = survey(env, cluster, &nodes, began, &listed).await;
             for (name, problems) in &survey.problems {
                 if survey.kinds(name) != last.kinds(name) {
                     tracing::info!("VERDICT on {name}: {}", describe(problems));
@@ -177,13 +181,14 @@ pub(crate) fn describe(problems: &[Problem]) -> String {
         .unwrap_or_else(|| "well".to_owned())
 }
 
-async fn survey(env: &Env, cluster: &Cluster, nodes: &Client) -> Survey {
-    let (began, journals) = (clock::now(), &cluster.journals.get());
-    let listed = &nodes
-        .journals(Duration::ZERO)
-        .await
-        .map(|list| list.journals)
-        .unwrap_or_default();
+async fn survey(
+    env: &Env,
+    cluster: &Cluster,
+    nodes: &Client,
+    began: Duration,
+    listed: &[ListedJournal],
+) -> Survey {
+    let journals = &cluster.journals.get();
     let datasets = &redoubt_dataset::survey(env, nodes, listed).await;
     let names = listed
         .iter()
@@ -191,7 +196,6 @@ async fn survey(env: &Env, cluster: &Cluster, nodes: &Client) -> Survey {
         .chain(journals.iter().map(|it| &it.name));
     let judge = |name: JournalName| async move {
         let answers = nodes.survey(&name).await;
-
         let mut facts = Facts::of(&name, &answers, listed);
         facts.datasets = datasets;
         if let Some(journal) = journals.iter().find(|journal| journal.name == name) {

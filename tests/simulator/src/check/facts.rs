@@ -14,7 +14,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How soon a node with a healthy disk writes into its log that an entry is committed.
+/// How soon a node with a healthy disk writes into its log that an entry is committed. Only the disk's idle time counts,
+/// because the commit waits behind all entries that the node has received before it.
 const COMMIT_RECORDED_WITHIN: Duration = Duration::from_millis(500);
 
 /// The vote and the entries that one node has synced for one journal.
@@ -24,11 +25,9 @@ struct Synced {
     log_end: u64,
     /// The time of the last sync, and the log's end before that sync.
     last_sync: (Duration, u64),
-    /// The process that made the last sync.
-    process: Option<Pid>,
 }
 
-/// The time at which a process has applied each entry, and the entry's index.
+/// The disk's idle time at which a process has applied each entry, and the entry's index.
 type AppliedEntries = Vec<(Duration, u64)>;
 
 #[derive(Default)]
@@ -119,22 +118,6 @@ impl Facts {
             .unwrap_or(journal)
     }
 
-    /// Records that the running node has applied an entry. A follower may apply entries that it has not synced yet. Its recent commits then
-    /// wait behind those entries, for any time.
-    fn record_progress(&mut self, disk: u64, journal: ClusterId, index: u64) {
-        let (own_id, pid, now) = (self.own_id(journal), process::current(), clock::now());
-        let mut copies = self.synced.iter();
-        let is_synced =
-            copies.any(|(copy, it)| copy.0 == own_id && it.process == Some(pid) && it.log_end > index);
-        let (_, progress) = self.progress.entry((disk, journal)).or_insert((pid, Vec::new()));
-        match is_synced {
-            true => progress.push((now, index)),
-            false => {
-                progress.truncate(progress.partition_point(|(at, _)| *at + COMMIT_RECORDED_WITHIN < now))
-            }
-        }
-    }
-
     fn check(&mut self, cluster: &Cluster, fact: Fact) -> Result<(), String> {
         let disk = process::current_disk();
         match fact {
@@ -165,7 +148,9 @@ impl Facts {
                 tail,
                 digest,
             } => {
-                self.record_progress(disk.number, journal, index);
+                let progress = self.progress.entry((disk.number, journal));
+                let (_, progress) = progress.or_insert((process::current(), Vec::new()));
+                progress.push((disk.idle_time_until(clock::now()), index));
                 let journal = self.own_id(journal);
                 let first = *self
                     .applied
@@ -186,7 +171,7 @@ impl Facts {
                 if synced.last_sync.0 != clock::now() {
                     synced.last_sync = (clock::now(), synced.log_end);
                 }
-                (synced.log_end, synced.process) = (log_end, Some(process::current()));
+                synced.log_end = log_end;
             }
             Fact::Truncates { copy, log_end } => {
                 let synced = self.synced.entry(copy).or_default();
@@ -232,7 +217,7 @@ impl Facts {
                     .unwrap_or((process::current(), Vec::new()));
                 let ended = process::ended_at(pid)
                     .filter(|_| !disk.is_troubled())
-                    .unwrap_or_default();
+                    .map_or(Duration::ZERO, |at| disk.idle_time_until(at));
                 let recorded = progress
                     .iter()
                     .rfind(|(at, _)| *at + COMMIT_RECORDED_WITHIN < ended);

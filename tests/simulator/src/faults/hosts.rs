@@ -97,8 +97,14 @@ impl Injection {
         }
         self.pause_all(process::running_on(self.host)).await;
         if stops_clock {
-            self.host.restart_clock();
+            self.restart_clock(self.host);
         }
+    }
+
+    /// The host's programs then take their old knowledge for new, until their timeouts pass.
+    fn restart_clock(&self, host: Host) {
+        host.restart_clock();
+        self.restart_outages(Duration::ZERO);
     }
 
     /// Pauses the hosts of the leader and of the serving cell together. Their clocks stop if the proxies use quorum reads. In half of the cases,
@@ -123,7 +129,7 @@ impl Injection {
         stopped.iter().for_each(|host| host.stop_clock());
         self.pause_all(pair.into_iter().flat_map(process::running_on).collect())
             .await;
-        stopped.iter().for_each(|host| host.restart_clock());
+        stopped.iter().for_each(|host| self.restart_clock(*host));
         self.cluster.env.sleep(Duration::from_secs(1)).await;
         links
             .iter()

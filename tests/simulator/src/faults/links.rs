@@ -166,6 +166,8 @@ impl Injection {
         self.begin(&format!(
             "most links of {name} take {delay:?} more ({direction:?})"
         ));
+        // A cell's last report may reach the leader a round trip late, and counts as new.
+        self.restart_outages(2 * delay);
         self.change_links(
             others,
             |link| link.extra_delay += delay,

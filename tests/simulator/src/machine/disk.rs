@@ -42,6 +42,8 @@ struct Condition {
     /// The usual time of a sync.
     sync_time: Duration,
     read_time: Duration,
+    /// The sum of the times of all syncs so far.
+    time_in_syncs: Duration,
     garbles_merges: bool,
     refuses_bases: bool,
     is_copy: bool,
@@ -130,16 +132,22 @@ impl Disk {
             .power_cut(random::draw(("power cut", self.number), random::Random::next));
     }
 
+    /// Returns how much of the time until `at` the disk has not spent in syncs. Later and parallel syncs make the result too small.
+    pub(crate) fn idle_time_until(&self, at: Duration) -> Duration {
+        at.saturating_sub(lock(&self.condition).time_in_syncs)
+    }
+
     /// Runs `sync` at some moment within the time that a sync takes.
     fn sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let usual = lock(&self.condition).sync_time.as_micros() as u64;
-        pause(random::draw(("sync", self.number), |random| {
-            random.micros(usual / 2..=usual)
-        }));
+        let wait = |least| {
+            let time = random::draw(("sync", self.number), |random| random.micros(least..=usual));
+            lock(&self.condition).time_in_syncs += time;
+            pause(time);
+        };
+        wait(usual / 2);
         let result = memory::charge_to(None, sync);
-        pause(random::draw(("sync", self.number), |random| {
-            random.micros(usual / 8..=usual)
-        }));
+        wait(usual / 8);
         result
     }
 }

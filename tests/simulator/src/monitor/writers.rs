@@ -89,7 +89,12 @@ impl Writer {
     }
 
     pub(crate) fn restart_clock(&self) {
-        self.clock_start.set(clock::now());
+        self.restart_clock_after(Duration::ZERO);
+    }
+
+    pub(crate) fn restart_clock_after(&self, delay: Duration) {
+        self.clock_start
+            .set(self.clock_start.get().max(clock::now() + delay));
     }
 
     /// Whether all its writes go to `journal`.

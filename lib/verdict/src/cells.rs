@@ -195,7 +195,7 @@ fn writer_problem(
     let is_taking_over = |cell: &Cell| {
         !writer.serves() || is_replica(cell) && cell.unfit.is_empty() && cell.warning(Topic::Outage).is_none()
     };
-    // A cell that has not reported differs from a writer of the gRPC API: it gives an address, and appends nothing before its first session.
+    // Without a report, a writer counts as a cell if it has given an address for clients, and has neither a session nor data.
     let is_empty = leader
         .description
         .as_ref()

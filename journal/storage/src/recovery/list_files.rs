@@ -252,7 +252,7 @@ pub(crate) fn find(
         if block.is_header_damaged {
             tracing::error!(
                 "segment" = number,
-                "an editlog's header is damaged or lost: the node rebuilds it from the other files"
+                "an editlog's header is damaged or lost: the node rebuilds it from a copy"
             );
         }
         editlogs.push(FoundEditlog {

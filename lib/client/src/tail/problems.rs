@@ -4,8 +4,8 @@ use crate::error::TailError;
 use redoubt_types::{BootTime, Offset};
 use std::time::Duration;
 
-/// How long a tail waits for silent endpoints once a working cluster has trimmed its position. They may be former members. The time
-/// is enough to ask each of four silent nodes, and a standby can't take over meanwhile.
+/// How long a tail waits for silent endpoints once a working cluster has trimmed its position. They may be former members. The wait
+/// is short, because the tail's standby is unfit until it ends.
 const TRIMMED_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The reason why a node can't serve the current position.
@@ -31,7 +31,7 @@ pub(super) struct Problems {
     pub(super) of_nodes: Vec<Option<NodeProblem>>,
     /// The position at which the problems were found.
     position: Offset,
-    /// When a node first said that it has trimmed the position.
+    /// When a quorum first confirmed a node's answer that it has trimmed the position. Until then, the silent nodes may be the cluster.
     trimmed_since: Option<BootTime>,
 }
 
@@ -49,7 +49,7 @@ impl Problems {
         if self.position != position {
             *self = Problems::new(self.of_nodes.len(), position);
         }
-        if matches!(problem, NodeProblem::Trimmed { .. }) {
+        if matches!(problem, NodeProblem::Trimmed { is_confirmed, .. } if is_confirmed) {
             self.trimmed_since.get_or_insert(now);
         }
         if self.of_nodes[node].is_none() || !matches!(problem, NodeProblem::Silent) {
@@ -122,6 +122,22 @@ mod tests {
             now,
         );
         assert!(problems.trimmed_error(now).is_some());
+    }
+
+    #[test]
+    fn the_wait_for_silent_nodes_begins_when_a_quorum_works() {
+        let (position, beginning, began) = (Offset::new(5), Offset::new(9), BootTime::default());
+        let trimmed = |is_confirmed| NodeProblem::Trimmed {
+            beginning,
+            is_confirmed,
+        };
+        let (mut problems, returned) = (Problems::new(3, position), began.plus(2 * TRIMMED_WAIT_MAX));
+        problems.record(0, trimmed(false), position, began);
+        problems.record(1, NodeProblem::Silent, position, began);
+        problems.record(2, NodeProblem::Silent, position, began);
+        problems.record(0, trimmed(true), position, returned);
+        assert!(problems.trimmed_error(returned).is_none());
+        assert!(problems.trimmed_error(returned.plus(TRIMMED_WAIT_MAX)).is_some());
     }
 
     #[test]

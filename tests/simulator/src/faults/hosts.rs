@@ -101,7 +101,7 @@ impl Injection {
         }
     }
 
-    /// The host's programs then take their old knowledge for new, until their timeouts pass.
+    /// Restarts the clock. The host's programs treat old reports as fresh until their timeouts pass, so the verdict gets new time.
     fn restart_clock(&self, host: Host) {
         host.restart_clock();
         self.restart_outages(Duration::ZERO);

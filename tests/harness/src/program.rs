@@ -78,6 +78,19 @@ fn state_and_parent(dir: &Path) -> Option<(char, u32)> {
     Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
 }
 
+/// Returns a line for each thread of a process: its name, its state, and the kernel function in which it waits.
+fn describe_threads(pid: u32) -> String {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten();
+    let lines = threads.flatten().map(|thread| {
+        let read = |file| std::fs::read_to_string(thread.path().join(file)).unwrap_or_default();
+        let state = state_and_parent(&thread.path()).map_or('?', |(state, _)| state);
+        format!("{} {state} {}\n", read("comm").trim(), read("wchan"))
+    });
+    lines.collect()
+}
+
 /// Sends SIGKILL, unless the process has ended already.
 pub(crate) fn kill(pid: u32) {
     if let Some(pid) = Pid::from_raw(pid as i32) {
@@ -183,9 +196,12 @@ impl Program {
     }
 
     /// Sends SIGTERM and waits for the exit.
-    pub async fn stop(mut self) -> std::process::ExitStatus {
+    ///
+    /// # Panics
+    /// When the program still runs after the time that systemd allows by default.
+    pub async fn stop(self) -> std::process::ExitStatus {
         self.signal(Signal::TERM);
-        self.child.wait().await.expect("the program ends")
+        self.wait_for_exit(Duration::from_secs(90)).await
     }
 
     /// Sends SIGKILL and waits for the exit.
@@ -228,7 +244,10 @@ impl Program {
     /// When it does not exit in time.
     pub async fn wait_for_exit(mut self, timeout: Duration) -> std::process::ExitStatus {
         let ended = tokio::time::timeout(timeout, self.child.wait()).await;
-        let ended = ended.unwrap_or_else(|_| panic!("the program goes on after {timeout:?}"));
+        let ended = ended.unwrap_or_else(|_| {
+            let (log, threads) = (self.log.display(), describe_threads(self.pid()));
+            panic!("the program of {log} goes on after {timeout:?}. Its threads:\n{threads}")
+        });
         ended.expect("the program ends")
     }
 

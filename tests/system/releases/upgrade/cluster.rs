@@ -195,7 +195,10 @@ impl Cluster {
         command
             .args(args)
             .args(["--endpoints", &self.endpoints.join(",")]);
-        let output = command.kill_on_drop(true).output().await.unwrap();
+        let output = tokio::time::timeout(2 * SOON, command.kill_on_drop(true).output()).await;
+        let output = output
+            .unwrap_or_else(|_| panic!("`redoubt {}` does not end", args[0]))
+            .unwrap();
         let out = String::from_utf8_lossy(&output.stdout).into_owned();
         match output.status.success() {
             true => Ok(out),

@@ -287,8 +287,8 @@ async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
     assert_eq!(bases, [committed]);
 }
 
-#[tokio::test]
-async fn a_compaction_right_after_a_failover_finds_the_new_master() {
+/// Compacts while the replay's list of servers has only the former master, at the port `former`.
+async fn assert_finds_the_new_master(former: impl std::fmt::Display) {
     let fixture = Fixture::new().await;
     let journal = &fixture.journal;
     let (written, node) = FakeJournal::promoted().await;
@@ -297,7 +297,7 @@ async fn a_compaction_right_after_a_failover_finds_the_new_master() {
     let master = Redis::start(&[&["--replicaof", &feed][..], &NO_SYNC_DELAY].concat()).await;
     write_keys(journal, 0);
     master.wait_for_offset(write_keys(&written, 0)).await;
-    journal.set_master(format!("127.0.0.1:{}", free_port()));
+    journal.set_master(format!("127.0.0.1:{former}"));
     let reports = journal.differing().len();
     until("a report", async || journal.differing().len() > reports).await;
     journal.forget_cells();
@@ -307,6 +307,22 @@ async fn a_compaction_right_after_a_failover_finds_the_new_master() {
         journal.set_master(format!("127.0.0.1:{}", master.port));
     };
     assert_eq!(tokio::join!(fixture.compact(), name_new_master).0, Ok(()));
+}
+
+#[tokio::test]
+async fn a_compaction_right_after_a_failover_finds_the_new_master() {
+    assert_finds_the_new_master(free_port()).await;
+}
+
+#[tokio::test]
+async fn a_compaction_looks_beyond_a_former_master_that_has_nothing_new() {
+    let (_empty, node) = FakeJournal::promoted().await;
+    let feeding = replay("127.0.0.1:0", &[&node]).await;
+    let feed = format!("127.0.0.1 {}", feeding.port);
+    let former = Redis::start(&[&["--replicaof", &feed][..], &NO_SYNC_DELAY].concat()).await;
+    let is_synced = async || former.replication("master_link_status").await == "up";
+    until("a full sync", is_synced).await;
+    assert_finds_the_new_master(former.port).await;
 }
 
 #[tokio::test]

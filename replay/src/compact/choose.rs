@@ -106,10 +106,7 @@ impl Compaction<'_> {
                 }
                 tried.push(server.address);
             }
-            if matches!(last_error, CompactionError::NothingNew { .. }) {
-                break;
-            }
-            // The list of servers may be older than a failover.
+            // The list of servers may be older than a failover. The former master may be dead, ahead of the journal, or behind it.
             self.report_progress("waiting for a new list of the cells' servers");
             self.shared.wait_for_upstreams(LIVE_REPLICA_WAIT).await;
             candidates = servers(self.shared).candidates(&[]);

@@ -1,4 +1,5 @@
-//! Checks that a standby would serve after a takeover, although its data is in order: it must make progress, and pass a rehearsal.
+//! Checks that a standby would serve after a takeover, although its data is in order: it must make progress, reach the leader quickly,
+//! and pass a rehearsal.
 
 use crate::service::remedy;
 use crate::upstream::cause::{Cause, Diagnosis};
@@ -39,6 +40,37 @@ impl Progress {
             return false;
         }
         now.since(*self.stalled_since.get_or_insert(now)) >= STALL_MAX
+    }
+}
+
+/// Follows the leader's answers to this cell's reports. This type is pure.
+#[derive(Debug, Default)]
+pub(super) struct LeaderLink {
+    /// Whether the last report got no answer.
+    pub(super) is_unanswered: bool,
+    /// How many answers in a row were slow.
+    slow_answers: u32,
+}
+
+impl LeaderLink {
+    /// A writer sends one renewal at a time. So its lease has gaps if a round trip takes more than half of `lease`.
+    pub(super) fn record_answer(&mut self, round_trip: Duration, lease: Duration) {
+        self.slow_answers = match round_trip > lease / 2 {
+            true => self.slow_answers.saturating_add(1),
+            false => 0,
+        };
+    }
+
+    /// Returns a warning if the answers are slow. The cell stays fit, because slow service is better than none. One slow answer does not
+    /// count, because its report may have waited for an election.
+    pub(super) fn warning(&self) -> Option<String> {
+        (self.slow_answers > 1).then(|| {
+            with_remedy(
+                "its round trip to the journal's leader takes more than half of its lease, so its replies would stall after a takeover",
+                "Check the network between this cell and the nodes, and the load of their hosts. If the delay is normal, restart its \
+                 `redoubt-proxy` with a larger `--lease-ms`.",
+            )
+        })
     }
 }
 
@@ -104,6 +136,22 @@ pub(super) async fn rehearse(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_is_too_slow_from_its_second_slow_answer_to_its_next_quick_one() {
+        let mut link = LeaderLink::default();
+        for (millis, is_too_slow) in [
+            (1900, false),
+            (750, false),
+            (751, false),
+            (751, true),
+            (1900, true),
+            (1, false),
+        ] {
+            link.record_answer(Duration::from_millis(millis), Duration::from_millis(1500));
+            assert_eq!(link.warning().is_some(), is_too_slow, "{millis}");
+        }
+    }
 
     #[test]
     fn a_server_stalls_only_behind_the_tail_and_without_a_large_read() {

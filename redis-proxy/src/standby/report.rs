@@ -3,6 +3,7 @@
 //! The reports never wait for the server. So a cell whose server hangs is not mistaken for a dead proxy.
 
 use super::CellStatus;
+use super::fitness::LeaderLink;
 use super::observe::{OBSERVE_EVERY, still_master};
 use super::serving_cell::WriterLocation;
 use crate::accept::client_limit::ClientLimit;
@@ -29,6 +30,7 @@ const FINISH_TAKEOVER: &str = "If the clocks differ, run NTP on all hosts, and w
 pub(crate) struct Reporter {
     pub(crate) env: Env,
     pub(crate) client: Client,
+    pub(crate) lease: Duration,
     /// The parts of a report that never change: the cell's name, its holder id and its addresses.
     pub(crate) cell: Cell,
     /// How the proxy reaches the server.
@@ -50,24 +52,14 @@ impl Reporter {
         responses: watch::Sender<CellResponse>,
         hand_over: watch::Sender<Option<Epoch>>,
     ) {
-        let (mut logged, mut clock_warning) = (None, None);
+        let (mut logged, mut clock_warning, mut link) = (None, None, LeaderLink::default());
         let [mut reports, mut takeover, mut clients] = [(); 3].map(|()| self.env.retry());
         // A cell that has not looked at its server knows nothing yet.
         drop(self.status.server.changed().await);
         loop {
             self.check_takeover(&mut takeover);
             self.check_client_limit(&mut clients);
-            let service = self.status.service.borrow_and_update().clone();
-            let mut cell = self.describe(&service);
-            cell.warnings.extend(clock_warning.take());
-            let mut details = self.details(&service);
-            if self.status.is_read_replica {
-                mark_as_read_replica(&mut cell.unfit, &mut details);
-            }
-            let reported = self
-                .client
-                .report_service(&cell, Some(&details), RPC_DEADLINE)
-                .await;
+            let reported = self.report(&mut link, clock_warning.take()).await;
             match &reported {
                 Ok(response) => {
                     reports.succeeded();
@@ -100,6 +92,39 @@ impl Reporter {
                 () = self.env.sleep(REPORT_PAUSE_MAX) => {}
             }
         }
+    }
+
+    async fn report(
+        &mut self,
+        link: &mut LeaderLink,
+        clock_warning: Option<String>,
+    ) -> Result<CellResponse, WriterError> {
+        let is_standby = !self.status.is_read_replica && !self.is_writer() && !self.has_session();
+        // The leader may receive reports whose answers come too late. The grant of an epoch would come too late as well. So a standby
+        // stays silent until the leader answers a request that changes nothing.
+        if is_standby && link.is_unanswered {
+            let answer = self.client.settings_newer_than(u64::MAX, RPC_DEADLINE).await;
+            if let Err(error @ WriterError::Unavailable(_)) = answer {
+                return Err(error);
+            }
+        }
+        let service = self.status.service.borrow_and_update().clone();
+        let (mut cell, mut details) = (self.describe(&service), self.details(&service));
+        cell.warnings.extend(clock_warning);
+        cell.warnings.extend(link.warning().filter(|_| is_standby));
+        if self.status.is_read_replica {
+            mark_as_read_replica(&mut cell.unfit, &mut details);
+        }
+        let sent_at = self.env.now();
+        let reported = self
+            .client
+            .report_service(&cell, Some(&details), RPC_DEADLINE)
+            .await;
+        link.is_unanswered = matches!(reported, Err(WriterError::Unavailable(_)));
+        if reported.is_ok() {
+            link.record_answer(self.env.now().since(sent_at), self.lease);
+        }
+        reported
     }
 
     fn has_session(&self) -> bool {

@@ -45,6 +45,7 @@ impl Cell {
         let reporter = Reporter {
             env: env.clone(),
             client: client.clone(),
+            lease: config.lease(),
             cell: self.blank_report(),
             upstream: redoubt_client::Upstream {
                 address: config.upstream.clone(),

@@ -62,6 +62,8 @@ pub(crate) struct Monitor {
     pub(crate) write_every: Shared<Duration>,
     /// The times at which the writers got their acknowledgements.
     pub(crate) acknowledgements: Shared<Vec<Duration>>,
+    /// When each link that has become slow has had time for one round trip.
+    pub(crate) slow_links_count_from: Shared<Duration>,
     /// Whether the checks need no more surveys.
     pub(crate) is_done: Shared<bool>,
 }
@@ -74,6 +76,7 @@ impl Monitor {
             writers: Shared::default(),
             write_every: Shared::new(WRITE_EVERY),
             acknowledgements: Shared::default(),
+            slow_links_count_from: Shared::default(),
             is_done: Shared::default(),
         }
     }

@@ -128,6 +128,13 @@ fn a_standby_whose_clock_is_behind_is_reported() {
     assert!(trace.contains("behind the serving cell's"), "{trace}");
 }
 
+/// This standby's takeover would never end.
+#[test]
+fn a_standby_with_a_slow_link_to_the_leader_is_reported() {
+    let trace = simulator(&["trace", "159", "--focus", "delay@standby-proxy+,lose-cell"]);
+    assert!(trace.contains("more than half of its lease"), "{trace}");
+}
+
 /// The log's time is then minutes ahead of both cells. A takeover that waited for that time would fail the seed.
 #[test]
 fn a_takeover_is_not_delayed_after_the_serving_cells_clock_was_set_back() {

@@ -89,8 +89,9 @@ async fn stays_well(cluster: &Cluster, journal: &Journal) -> bool {
     let (until, mut well_since) = (clock::now() + WELL_WAIT, None);
     loop {
         let survey = cluster.monitor.next_survey().await;
+        let since = survey.began.max(cluster.monitor.slow_links_count_from.get());
         match survey.is_well(&journal.name) {
-            true if survey.began >= *well_since.get_or_insert(survey.began) + NOTICE_BOUND => return true,
+            true if survey.began >= *well_since.get_or_insert(since) + NOTICE_BOUND => return true,
             true => {}
             false if clock::now() >= until => return false,
             false => well_since = None,

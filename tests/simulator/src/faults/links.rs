@@ -3,6 +3,7 @@
 use super::hosts::power_off;
 use super::{Injection, Target};
 use crate::cluster::Stage;
+use crate::machine::clock;
 use crate::machine::host::Host;
 use crate::machine::network::{self, Link};
 use crate::plan::{Direction, Place, Program};
@@ -168,6 +169,8 @@ impl Injection {
         ));
         // A cell's last report may reach the leader a round trip late, and counts as new.
         self.restart_outages(2 * delay);
+        let noticed_from = &self.cluster.monitor.slow_links_count_from;
+        noticed_from.set(noticed_from.get().max(clock::now() + 2 * delay));
         self.change_links(
             others,
             |link| link.extra_delay += delay,

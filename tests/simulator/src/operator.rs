@@ -63,6 +63,16 @@ impl Journal {
         declared.unwrap_or(cells.count()).saturating_sub(1)
     }
 
+    /// Whether more cells exist than are declared.
+    pub(crate) fn has_spare_cells(&self) -> bool {
+        let existing = self
+            .cells
+            .get()
+            .into_iter()
+            .filter(|it| !it.is_read_replica && !self.lacks(it));
+        existing.count() > self.standbys() + 1
+    }
+
     /// Whether the operators have not created `cell` yet, or have removed it.
     pub(crate) fn lacks(&self, cell: &Cell) -> bool {
         let mut agents = self

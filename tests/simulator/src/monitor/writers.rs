@@ -3,7 +3,7 @@
 //! The other clients can't show how long a service has failed, because they pause, read and change cells. A writer stays at its cell, like
 //! a client that knows one address. It begins each write on time, on a new connection if an earlier write still waits.
 
-use crate::check::verdict;
+use crate::check::{facts, verdict};
 use crate::cluster::clients::connect;
 use crate::cluster::{Cell, Cluster, Journal, Shared, leak};
 use crate::machine::clock;
@@ -44,7 +44,10 @@ pub(super) async fn run(env: &Env, cluster: &Cluster) {
             () = &mut tick => tick = env.timer(cluster.monitor.write_every.get()),
         }
         for writer in current_writers(cluster) {
-            if writer.journals[0].lacks(writer.cell.get()) {
+            let (journal, cell) = (writer.journals[0], writer.cell.get());
+            let is_standby = || facts::newest_grant(journal.id).is_some_and(|(_, name)| name != cell.name);
+            // A new leader does not miss a standby while it has enough others.
+            if journal.lacks(cell) || journal.has_spare_cells() && is_standby() {
                 writer.restart_clock();
             }
             verdict::check_outage(cluster, writer);

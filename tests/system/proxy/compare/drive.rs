@@ -70,6 +70,8 @@ impl Connection {
             Ok(0) => self.is_closed = true,
             Ok(n) => self.received.extend_from_slice(&buf[..n]),
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => return false,
+            // A signal interrupts a read that has a timeout. The connection is still open.
+            Err(e) if e.kind() == ErrorKind::Interrupted => return self.fill(wait),
             Err(_) => self.is_closed = true,
         }
         true
@@ -317,7 +319,11 @@ impl Comparison {
         {
             proxied.push(frame);
         }
-        self.matchers[c].compare(&plain, &proxied, covered)?;
+        let compared = self.matchers[c].compare(&plain, &proxied, covered);
+        compared.map_err(|difference| match self.proxied.connections[c].is_closed {
+            true => format!("{difference}; the proxy has closed the connection"),
+            false => difference,
+        })?;
         match outcome {
             StepOutcome::Answered => {}
             StepOutcome::Executed | StepOutcome::Blocked => {

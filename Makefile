@@ -48,6 +48,8 @@ RELEASE ?= HEAD
 SIMULATE_TIME ?= 10m
 SEED ?=
 FOCUS ?=
+# If set, the simulator is built with profile-guided optimization, for long searches.
+TUNED ?=
 # The programs of a cluster, without the operator, the tests and the benchmarks.
 PROGRAMS := --bins --package redoubt-cli --package redoubt-journal --package redoubt-proxy --package redoubt-replay
 FUZZ_TARGETS := record values directory request pass reply stream psync
@@ -99,7 +101,7 @@ help:
 	@echo 'make test-system  run all other tests of the product, as root; lists and installs the system packages that are missing'
 	@echo 'make planted  check that the simulator and the tests with real processes catch the planted bugs, as root'
 	@echo 'make versions  fetch the servers of other versions that are tested, into $(TARGET)/servers'
-	@echo 'make simulate  run new seeds of the simulator for $(SIMULATE_TIME) (SIMULATE_TIME=T, FOCUS=KIND,KIND); SEED=N repeats and shrinks one'
+	@echo 'make simulate  run new seeds of the simulator for $(SIMULATE_TIME) (SIMULATE_TIME=T, FOCUS=KIND,KIND, TUNED=1); SEED=N repeats and shrinks one'
 	@echo 'make simulate-planted  print how soon the simulator finds each planted bug'
 	@echo 'make record-planted  record a seed that finds each planted bug, which keeps make planted short'
 	@echo 'make nightly  run the storage property tests $(NIGHTLY_CASES) times instead of 256 (NIGHTLY_CASES=N for another number)'
@@ -247,9 +249,15 @@ release:
 	$(CARGO) build --release --workspace --exclude redoubt-simulator
 
 # The simulator is optimized like a release, but has the planted bugs and all assertions.
-SIMULATOR := $(TARGET)/simulator/redoubt-simulator
+SIMULATOR := $(TARGET)/$(if $(TUNED),tuned-)simulator/redoubt-simulator
+BUILD_SIMULATOR := $(CARGO) build --workspace --bin redoubt-simulator --features redoubt-env/planted-bugs
 simulator:
-	$(CARGO) build --profile simulator --workspace --bin redoubt-simulator --features redoubt-env/planted-bugs
+ifeq ($(TUNED),)
+	$(BUILD_SIMULATOR) --profile simulator
+else
+	@$(FETCH) llvm-profdata
+	tests/simulator/build-tuned $(abspath $(TARGET)) $(BUILD_SIMULATOR)
+endif
 
 simulate: simulator
 	$(SIMULATOR) $(if $(filter-out new,$(SEED)),shrink $(SEED),search --time $(SIMULATE_TIME)) $(if $(FOCUS),--focus $(FOCUS))

@@ -17,6 +17,8 @@ use tracing_subscriber::filter::Targets;
 
 /// The real time after which a seed counts as stuck. A seed takes about a second.
 const SEED_TIMEOUT: Duration = Duration::from_secs(120);
+/// Makes the C library keep freed memory, which saves page faults.
+const MALLOC_SETTINGS: &str = "glibc.malloc.mmap_threshold=33554432:glibc.malloc.trim_threshold=1073741824";
 
 /// Runs Redoubt clusters in simulated time, under faults that a seed chooses.
 #[derive(Parser)]
@@ -97,7 +99,9 @@ impl Run {
 
     fn command(&self) -> process::Command {
         let mut command = process::Command::new("/proc/self/exe");
-        command.args(self.arguments());
+        command
+            .args(self.arguments())
+            .env("GLIBC_TUNABLES", MALLOC_SETTINGS);
         command
     }
 

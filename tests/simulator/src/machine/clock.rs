@@ -74,6 +74,7 @@ impl HostClock {
     fn boot_time(&self) -> Duration {
         let (at, boot_time) = self.changed;
         match self.stops {
+            0 if self.rate == MILLION => boot_time + (now() - at),
             0 => boot_time + (now() - at) * self.rate / MILLION,
             _ => boot_time,
         }

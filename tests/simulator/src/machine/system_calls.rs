@@ -50,6 +50,14 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, len: usize, _flags: libc::c_uint
 
 /// Ends the program at once. The usual exit would drop the simulated processes, in the middle of their work.
 pub(crate) fn exit(status: i32) -> ! {
+    // Only the usual exit would write the profile for tests/simulator/build-tuned.
+    #[cfg(profiling)]
+    {
+        unsafe extern "C" {
+            safe fn __llvm_profile_write_file() -> libc::c_int;
+        }
+        __llvm_profile_write_file();
+    }
     // SAFETY: the call takes no pointer.
     unsafe { libc::_exit(status) }
 }

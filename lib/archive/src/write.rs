@@ -33,7 +33,7 @@ use futures_util::future::{join, join_all};
 use job::Job;
 use next::NextSpan;
 use redoubt_client::{
-    Client, ClientError, Description, ReplicaReport, TailError, TailEvent, Tailer, WriterError,
+    Client, ClientConfig, ClientError, Description, ReplicaReport, TailError, TailEvent, Tailer, WriterError,
 };
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
@@ -294,7 +294,10 @@ impl ArchiveWriter {
             // A gap in the archive is permanent, so wait before leaving one. A node that is briefly unreachable may still have the bytes
             // that the other nodes have trimmed.
             let since = *self.trimmed_since.get_or_insert(self.job.env.now());
-            if !have_all_answered && self.job.env.now().since(since) < GAP_WAIT_MAX {
+            if !have_all_answered
+                && self.job.env.now().since(since) < GAP_WAIT_MAX
+                && !self.have_all_members_trimmed(next.name).await
+            {
                 return Err(WriteError::Trimmed);
             }
             // An empty archive may begin anywhere, as it does after an adoption.
@@ -322,6 +325,32 @@ impl ArchiveWriter {
         let beginning = next::usable_beginning(logs, end).unwrap_or(lowest_beginning);
         let next = NextSpan::choose(last.as_ref(), beginning, &bases).ok_or(WriteError::NoBase(beginning))?;
         Ok((next, nodes.len() >= self.job.config.endpoints.len()))
+    }
+
+    /// Whether every current member says that it has trimmed `offset`. A silent endpoint is then a former member, or a former address.
+    async fn have_all_members_trimmed(&self, offset: Offset) -> bool {
+        let mut statuses = self
+            .job
+            .client
+            .status()
+            .await
+            .into_iter()
+            .flat_map(|(_, status)| status);
+        let Some(confirmed) = statuses.find(|it| it.description.as_ref().is_some_and(|it| it.confirmed))
+        else {
+            return false;
+        };
+        let members = confirmed.members.iter();
+        let config = ClientConfig {
+            endpoints: members.clone().map(|member| member.address.clone()).collect(),
+            journal: self.job.config.journal.clone(),
+            cluster: self.job.client.cluster(),
+        };
+        let client = Client::new(self.job.env.clone(), config);
+        let answers = join_all(members.map(|member| client.describe_node(&member.address, false))).await;
+        answers
+            .into_iter()
+            .all(|answer| answer.is_ok_and(|log| log.beginning > offset))
     }
 
     /// Returns the descriptions of the nodes that respond.

@@ -68,15 +68,14 @@ pub(super) async fn check(cluster: &Cluster, journal: &Journal) {
     }
 }
 
-/// Whether the archiver has stopped at an offset that a node has trimmed.
+/// Whether the archiver has stopped at an offset that only some members have trimmed. The others may not be among its endpoints.
 pub(super) async fn archiver_waits_before_a_gap(client: &Client) -> bool {
     let responses = client.status().await;
     let statuses = || responses.iter().filter_map(|(_, status)| status.as_ref().ok());
-    let beginning = statuses()
-        .filter_map(|status| Some(status.description.as_ref()?.beginning))
-        .max();
+    let beginnings = || statuses().filter_map(|status| Some(status.description.as_ref()?.beginning));
+    let partly_trimmed = beginnings().min()..beginnings().max();
     let mut reports = statuses().flat_map(|status| &status.replicas);
-    reports.any(|(_, report, _)| report.state == "failing" && Some(report.acked) < beginning)
+    reports.any(|(_, report, _)| report.state == "failing" && partly_trimmed.contains(&Some(report.acked)))
 }
 
 fn check_history(journal: &Journal, tail: u64) {

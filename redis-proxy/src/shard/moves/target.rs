@@ -12,7 +12,8 @@ use bytes::Bytes;
 use redoubt_client::Freshness;
 use redoubt_env::planted;
 use redoubt_shards::{Change, Incoming, Outcome, Slots, slot_of};
-use redoubt_types::JournalName;
+use redoubt_types::warning::{Topic, Warning, rough_duration};
+use redoubt_types::{JournalName, WallTime};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -248,6 +249,27 @@ impl Mover {
         }
     }
 
+    /// Waits until this host's clock has passed the time of the freeze (S14). No shard serves the slots meanwhile.
+    async fn wait_for_clock(&self, incoming: &Incoming, frozen_at: WallTime) {
+        let env = &self.cell.env;
+        let (until, mut retry) = (env.now().plus(WALL_WAIT_MAX), env.retry());
+        loop {
+            let behind = frozen_at.since(env.wall());
+            if behind.is_zero() || env.now() >= until {
+                return;
+            }
+            let cause = format!(
+                "the slots that move here from {} stay closed for up to 30 s, because this cell's clock is {} behind that shard's",
+                incoming.source,
+                rough_duration(behind)
+            );
+            let remedy = "Run NTP on the hosts of both shards, for example with `timedatectl set-ntp true`.";
+            retry.failed(env.now(), Warning::new(Topic::Refusals, cause, remedy));
+            // NTP may set the clock forwards or backwards meanwhile.
+            env.sleep(behind.min(RETRY_PAUSE)).await;
+        }
+    }
+
     /// Takes or abandons the incoming move, if its source has decided.
     pub(super) async fn settle_incoming(&mut self) -> Result<(), Failure> {
         let Some(incoming) = self.record()?.incoming else {
@@ -262,9 +284,8 @@ impl Mover {
             Outcome::Undecided if !planted::on("s11_target_gives_up_alone") => return Ok(()),
             Outcome::Given(generation, frozen_at) => {
                 self.pause_at("pause_before_take").await;
-                let behind = frozen_at.since(self.cell.env.wall());
-                if !behind.is_zero() && !planted::on("s14_takes_at_once") {
-                    self.cell.env.sleep(behind.min(WALL_WAIT_MAX)).await;
+                if !planted::on("s14_takes_at_once") {
+                    self.wait_for_clock(&incoming, frozen_at).await;
                 }
                 tracing::info!(slots = %incoming.slots, from = %incoming.source, "took over the slots from the other shard");
                 Change::Take(generation)

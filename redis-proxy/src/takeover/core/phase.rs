@@ -2,7 +2,7 @@
 
 use crate::takeover::server_state::{LastWriter, Promotion, ServerState};
 use redoubt_client::Grant;
-use redoubt_types::{BootTime, Offset, ReplId, RunId};
+use redoubt_types::{BootTime, Offset, ReplId, RunId, WallTime};
 
 /// An epoch that this cell has been granted, but in which the cell does not serve clients yet.
 #[derive(Clone, Debug)]
@@ -38,6 +38,8 @@ pub(super) struct Feed {
 pub(super) struct ClockWait {
     pub(super) held: HeldEpoch,
     pub(super) state: Box<ServerState>,
+    /// The wait ends when the wall clock shows this time, or at `until`. NTP may set that clock meanwhile.
+    pub(super) passed_at: WallTime,
     pub(super) until: BootTime,
     pub(super) why: String,
 }

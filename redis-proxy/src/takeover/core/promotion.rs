@@ -8,7 +8,7 @@ use crate::takeover::server_state::{Promotion, ServerState};
 use redoubt_client::Session as SessionRecord;
 use redoubt_env::planted;
 use redoubt_types::warning::with_remedy;
-use redoubt_types::{Epoch, LineageStep, ReplId, RunId};
+use redoubt_types::{Epoch, LineageStep, ReplId, RunId, WallTime};
 use std::time::Duration;
 
 /// How often a cell inspects its server during a long wait for its clock.
@@ -127,12 +127,12 @@ impl Takeover {
         moment: Moment,
     ) -> Action {
         let lease_ms = u64::try_from(held.grant.previous_lease.as_millis()).unwrap_or(u64::MAX);
-        let passed_at = held.grant.previous_wall.ms().saturating_add(lease_ms);
-        let missing = Duration::from_millis(passed_at.saturating_sub(moment.wall.ms()));
+        let passed_at = WallTime::from_ms(held.grant.previous_wall.ms().saturating_add(lease_ms));
+        let missing = passed_at.since(moment.wall);
         if !self.other_writer_may_have_served || missing.is_zero() {
             return self.serve(held, &state);
         }
-        let until = moment.now.plus(missing.min(WALL_WAIT_MAX));
+        let until = moment.now.plus(WALL_WAIT_MAX);
         let why = format!(
             "by this host's clock, the previous writer's lease lasts another {missing:?}, so this cell waits \
              that long (at most 30 s) before it serves. If this repeats, run NTP on all hosts"
@@ -141,6 +141,7 @@ impl Takeover {
             ClockWait {
                 held,
                 state,
+                passed_at,
                 until,
                 why,
             },
@@ -149,7 +150,11 @@ impl Takeover {
     }
 
     fn continue_clock_wait(&mut self, wait: ClockWait, moment: Moment) -> Action {
-        let (left, why) = (wait.until.since(moment.now), wait.why.clone());
+        let left = wait
+            .until
+            .since(moment.now)
+            .min(wait.passed_at.since(moment.wall));
+        let why = wait.why.clone();
         match left > WATCH_EVERY {
             true => self.wait_in(Phase::WatchingServer(wait), WATCH_EVERY, why),
             false => self.wait_in(Phase::AwaitingWallClock(wait.held, wait.state), left, why),

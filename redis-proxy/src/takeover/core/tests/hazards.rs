@@ -276,7 +276,7 @@ fn h10_a_new_cell_waits_for_the_previous_writers_clock() {
 }
 
 #[test]
-fn h10_a_long_wait_for_the_clock_ends_when_the_server_is_lost() {
+fn h10_a_long_wait_for_the_clock_ends_when_the_server_is_lost_or_the_clock_is_set() {
     let (fed, own) = (
         || inspected(replica(50, 2, 500)),
         || master(50, 3, Some((2, 500)), 500),
@@ -305,13 +305,17 @@ fn h10_a_long_wait_for_the_clock_ends_when_the_server_is_lost() {
     };
     waiting().play(&[(Event::Failed("connection refused".into()), "release 2")]);
     waiting().play(&[(inspected(replica(51, 2, 500)), "release 2")]);
-    let mut core = waiting();
-    let last_part = core.step(inspected(own()), second(27));
-    assert!(
-        matches!(last_part, Action::Wait { pause, .. } if pause == Duration::from_secs(3)),
-        "{last_part}"
-    );
-    core.play(&[(Event::Done, "serve 2 under 3")]);
+    let mut after_ntp = second(8);
+    after_ntp.wall = WallTime::from_ms(3_000_000);
+    for (moment, seconds_left) in [(second(27), 3), (after_ntp, 0)] {
+        let mut core = waiting();
+        let last_part = core.step(inspected(own()), moment);
+        assert!(
+            matches!(last_part, Action::Wait { pause, .. } if pause == Duration::from_secs(seconds_left)),
+            "{last_part}"
+        );
+        core.play(&[(Event::Done, "serve 2 under 3")]);
+    }
 }
 
 #[test]

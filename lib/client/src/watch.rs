@@ -9,12 +9,14 @@ use crate::printable::printable;
 use crate::refusal::{Refusal, RefusalScope};
 use crate::types::{JournalEvent, Writer};
 use redoubt_proto::v1;
-use redoubt_types::limits::{RPC_DEADLINE, TAIL_SILENCE_MAX};
+use redoubt_types::limits::{RPC_DEADLINE, TAIL_MARK_EVERY, TAIL_SILENCE_MAX};
 use std::time::Duration;
 use tonic::{Code, Streaming};
 
 /// How often to poll a node that can't stream changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A stream sends the writer at least every [`TAIL_MARK_EVERY`]. After this time without a writer, the watch also polls.
+const HEARTBEAT_OVERDUE: Duration = TAIL_MARK_EVERY.saturating_add(POLL_INTERVAL);
 /// The longest pause between two searches for a node. It is short, because a cell can't forward clients while it does not know the writer.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// How often a watch checks whether the leader has changed.
@@ -127,19 +129,43 @@ async fn wait_for_other_leader(client: &Client, node: usize) {
     }
 }
 
+/// Waits for `delay`, and then asks for the writer until a quorum confirms an answer.
+async fn poll_writer(client: &Client, mut delay: Duration) -> Writer {
+    loop {
+        client.inner.env.sleep(delay).await;
+        match client.describe(RPC_DEADLINE).await {
+            Ok(described) => return described.writer,
+            Err(ClientError::Unavailable(_)) => delay = PAUSE_MAX,
+            Err(_) => delay = POLL_INTERVAL,
+        }
+    }
+}
+
 impl WriterWatch {
     /// Returns the writer whenever it changes, and about once a second as a heartbeat. Cancel-safe.
     pub async fn next(&mut self) -> Writer {
+        // The search for a stream may wait at a silent endpoint, and it knows only the configured nodes. A poll profits from the client's
+        // other requests, which find the leader anywhere.
+        let client = self.client.clone();
+        let writer = tokio::select! {
+            biased;
+            writer = self.next_from_stream() => return writer,
+            writer = poll_writer(&client, HEARTBEAT_OVERDUE) => writer,
+        };
+        if let Some((node, _)) = self.stream.take() {
+            self.health.record_failure(node, client.inner.env.now());
+        }
+        self.search = NodeSearch::new(SearchTarget::Leader);
+        writer
+    }
+
+    async fn next_from_stream(&mut self) -> Writer {
         loop {
             if self.stream.is_none() {
                 self.open().await;
             }
             if self.is_polling {
-                self.client.inner.env.sleep(POLL_INTERVAL).await;
-                if let Ok(described) = self.client.describe(RPC_DEADLINE).await {
-                    return described.writer;
-                }
-                continue;
+                return poll_writer(&self.client, POLL_INTERVAL).await;
             }
             let Some((node, stream)) = &mut self.stream else {
                 continue;

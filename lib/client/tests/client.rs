@@ -32,6 +32,20 @@ async fn a_description_comes_from_a_node_that_has_a_quorum() {
 }
 
 #[tokio::test]
+async fn a_watch_finds_the_writer_through_an_unlisted_leader() {
+    let mut fake = FakeCluster::cluster(3).await;
+    fake.change(|s| s.leader = Some(2));
+    let mut config = fake.config();
+    config.endpoints.truncate(1);
+    let client = Client::new(fake.env.clone(), config);
+    client.describe(DEADLINE).await.unwrap();
+    fake.nodes[0].kill().await;
+    fake.change(|s| (s.epoch, s.holder) = (7, 1));
+    let writer = fake.env.timeout(DEADLINE, client.watch_writer().next()).await;
+    assert_eq!(writer.unwrap().epoch, Epoch::new(7));
+}
+
+#[tokio::test]
 async fn without_a_quorum_the_deadline_is_kept_and_every_node_accounted_for() {
     let mut fake = FakeCluster::cluster(3).await;
     fake.nodes[0].faults().unconfirmed = true;

@@ -38,8 +38,8 @@ struct Facts {
     /// The journals that each process has opened.
     opened: BTreeMap<Pid, Vec<ClusterId>>,
     committed_bases: BTreeSet<BaseName>,
-    /// The bases that a fault has offered with a wrong manifest or wrong bytes.
-    wrong_bases: Vec<BaseName>,
+    /// The bases that faults have offered, and whether any offer had the right manifest and the right bytes.
+    offered_bases: BTreeMap<BaseName, bool>,
     /// For each disk and journal, the process that has last applied entries, and those entries.
     progress: BTreeMap<(u64, ClusterId), (Pid, AppliedEntries)>,
     /// For each journal, the tail and the digest after each entry, as the first node has applied it.
@@ -78,8 +78,8 @@ pub(crate) fn highest_term() -> u64 {
     FACTS.with_borrow(|facts| facts.synced.values().map(|copy| copy.term).max().unwrap_or(0))
 }
 
-pub(crate) fn note_wrong_base(base: BaseName) {
-    FACTS.with_borrow_mut(|facts| facts.wrong_bases.push(base));
+pub(crate) fn note_offered_base(base: BaseName, is_right: bool) {
+    FACTS.with_borrow_mut(|facts| *facts.offered_bases.entry(base).or_default() |= is_right);
 }
 
 /// Returns the time of the newest grant of `journal`, and the cell that received the grant.
@@ -235,8 +235,9 @@ impl Facts {
             Fact::BaseCommitted(base) if self.committed_bases.insert(base) => durable::check_base(base)?,
             Fact::Trims { to } => {
                 // A compactor compares a base before the upload, so the base counts even if it was never committed.
-                let is_right =
-                    |base: &BaseName| self.committed_bases.contains(base) || !self.wrong_bases.contains(base);
+                let is_right = |base: &BaseName| {
+                    self.committed_bases.contains(base) || self.offered_bases.get(base) != Some(&false)
+                };
                 let mut held = disk
                     .files
                     .paths()

@@ -79,9 +79,7 @@ impl Injection {
             Flaw::DamagedBytes => rdb[self.random.below(base.bytes as usize)] ^= 1,
             Flaw::Adoption => (base.chain, base.groups) = (Chain::behind_adopted(base.name.checksum), 0),
         }
-        if flaw != Flaw::OnOneNode {
-            facts::note_wrong_base(base.name);
-        }
+        facts::note_offered_base(base.name, flaw == Flaw::OnOneNode);
         let rdb = Bytes::from(rdb);
         for node in &nodes[..if flaw == Flaw::OnOneNode { 1 } else { nodes.len() }] {
             let open = |from: u64| {

@@ -34,7 +34,7 @@ use crate::takeover::server_state::ServerState;
 use crate::upstream::Upstream;
 use follow::Follower;
 use redoubt_client::{
-    ADOPTED, ADOPTING, AppendStart, Client, ClientError, Grant, ReplicaReport, WriterError,
+    ADOPTED, ADOPTING, AppendStart, Client, ClientError, Grant, ReplicaReport, Writer, WriterError,
 };
 use redoubt_env::files::remove_if_present;
 use redoubt_env::net::BoxFuture;
@@ -58,6 +58,7 @@ const SUCCESSOR_WAIT: Duration = Duration::from_secs(10);
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// The time between two reports for `redoubt status`.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
+const HAS_SERVED: &str = "that writer has already served clients; run `redoubt adopt` again";
 
 /// The settings of one adoption.
 #[derive(Clone, Debug)]
@@ -123,17 +124,10 @@ async fn adopt_unboxed(
         return Err(AdoptError::Unfit(why));
     }
     let journal = client.describe(JOURNAL_DEADLINE).await?;
-    let is_resumed = match journal.writer.session {
-        // Repeating a finished adoption succeeds.
-        Some(session) if session.run_id == server_state.server.run_id => {
-            return Ok(Adopted {
-                by: journal.writer.holder_name,
-                at: session.at,
-            });
-        }
-        Some(_) => return Err(AdoptError::Taken),
-        None => resumes_adoption(&server_state, &journal.lineage, journal.position.tail)?,
-    };
+    if let Some(adopted) = finished_adoption(&server_state, journal.writer)? {
+        return Ok(adopted);
+    }
+    let is_resumed = resumes_adoption(&server_state, &journal.lineage, journal.position.tail)?;
     // Set up the backlog before any request for the stream, so that a broken link can always be resumed.
     server.keep_backlog().await.map_err(server_error)?;
     let status = ReplicaReport {
@@ -155,12 +149,17 @@ async fn adopt_unboxed(
         progress,
     };
     let _reporter = adopter.spawn_status_reporter();
-    let (grant, keeper) = adopter.acquire_lease().await?;
+    let (grant, keeper) = match adopter.acquire_lease().await {
+        Ok(claimed) => claimed,
+        // After an interrupted run, the server's proxy may have finished the adoption meanwhile.
+        Err(error) => {
+            let writer = client.describe(JOURNAL_DEADLINE).await?.writer;
+            return finished_adoption(&adopter.server_state, writer)?.ok_or(error);
+        }
+    };
     // Check again: another adoption may have finished since `describe` returned.
     if grant.session.is_some() {
-        return Err(AdoptError::Fenced(
-            "that writer has already served clients; run `redoubt adopt` again".to_owned(),
-        ));
+        return Err(AdoptError::Fenced(HAS_SERVED.to_owned()));
     }
     let (follower, chain) = if resumes_adoption(&adopter.server_state, &grant.lineage, grant.position.tail)? {
         progress("resuming an interrupted adoption".to_owned());
@@ -178,6 +177,18 @@ async fn adopt_unboxed(
     };
     adopter.fresh_file_path("stream")?;
     Ok(adopted)
+}
+
+/// Returns the adoption of this server if a proxy has finished it, because repeating a finished adoption succeeds.
+fn finished_adoption(server_state: &ServerState, writer: Writer) -> Result<Option<Adopted>, AdoptError> {
+    match writer.session {
+        Some(session) if session.run_id == server_state.server.run_id => Ok(Some(Adopted {
+            by: writer.holder_name,
+            at: session.at,
+        })),
+        Some(_) => Err(AdoptError::Taken),
+        None => Ok(None),
+    }
 }
 
 /// Returns `true` if this run resumes an earlier adoption of the server, and `false` if it begins a new adoption. The journal must have no
@@ -203,7 +214,8 @@ fn holder(env: &Env) -> HolderId {
 }
 
 impl Adopter<'_> {
-    /// Becomes the writer. If an earlier holder has not released its lease, first waits for that lease to expire.
+    /// Becomes the writer. If an earlier holder has not released its lease, first waits for that lease to expire. The wait ends
+    /// with an error once a proxy serves.
     async fn acquire_lease(&self) -> Result<(Grant, LeaseKeeper), AdoptError> {
         let name = format!("adopting {}", self.adoption.upstream);
         let until = self.env.now().plus(CLAIM_DEADLINE);
@@ -213,6 +225,9 @@ impl Adopter<'_> {
                 Ok(grant) => break grant,
                 Err(WriterError::LeaseHeld { retry_after, .. }) if self.env.now() < until => {
                     self.env.sleep(retry_after.max(CHECK_EVERY)).await;
+                    if let Ok(Some(_)) = self.serving_proxy().await {
+                        return Err(AdoptError::Fenced(HAS_SERVED.to_owned()));
+                    }
                 }
                 Err(WriterError::LeaseRenewed) if self.env.now() < until => {}
                 Err(e) => return Err(e.into()),

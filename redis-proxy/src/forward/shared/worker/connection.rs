@@ -40,6 +40,8 @@ pub(super) struct SharedConnection {
     pub(super) hold_timer: HoldTimer,
     /// The bytes that the server has not taken yet.
     pub(super) outbound: BytesMut,
+    /// Whether the server has answered this connection's last barrier with `BUSY`.
+    pub(super) was_busy: bool,
     barrier_timeout: BarrierTimeout,
 }
 
@@ -60,6 +62,7 @@ impl SharedConnection {
             is_group: false,
             pipeline: Pipeline::new(release_point),
             outbound: BytesMut::new(),
+            was_busy: false,
             barrier_timeout: BarrierTimeout::new(common.options.fence_failing_max),
         }
     }
@@ -136,7 +139,8 @@ impl SharedConnection {
             return true;
         }
         barrier_result.record(&self.session, barrier.mark, now);
-        if let BarrierResult::Busy(_) = barrier_result {
+        self.was_busy = matches!(barrier_result, BarrierResult::Busy(_));
+        if self.was_busy {
             // The server is busy, but replies that depend on no data can still be sent to their clients.
             for slot in self.pipeline.slots_until(barrier.batch) {
                 clients.serve(slot, &self.pipeline);

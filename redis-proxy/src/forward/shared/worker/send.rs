@@ -28,8 +28,8 @@ pub(super) struct BatchSender {
     scripts: Vec<(ClientKey, Bytes)>,
     /// Whether the last batch had scripts.
     last_batch_had_scripts: bool,
-    /// Whether the last batch was a probe: a batch during which a script was kept waiting. The reply to the probe's barrier shows that the
-    /// server is not busy, so the script can be sent in the next batch.
+    /// Whether the last batch was a probe: a batch during which a script was kept waiting. The reply to the probe's barrier shows whether
+    /// the server is busy. If it is not, the script can be sent in the next batch.
     probed: bool,
     /// The server's error while a script keeps it busy.
     busy: Watched<Option<Busy>>,
@@ -109,8 +109,10 @@ impl BatchSender {
     /// another connection's script may be running. If the new script were sent while the other one runs, the server would reply `-BUSY` to
     /// it, and the proxy would have to hold that reply until the running script ends.
     fn fill_batch(&mut self, server: &mut SharedConnection, clients: &mut ClientTable) {
-        let is_free =
+        let seems_free =
             self.probed || self.session.hold.busy_tracker().state(self.common.env.now()) == BusyState::Free;
+        // A late reply on another connection can make the session forget this connection's `BUSY`.
+        let is_free = seems_free && !server.was_busy;
         let (mut script_bytes, mut waiting) = (0, Vec::new());
         while server.outbound.len() + script_bytes < PIPELINE_BATCH_BYTES_MAX
             && let Some(slot) = clients.queue.pop()

@@ -153,8 +153,10 @@ async fn adopt_unboxed(
         Ok(claimed) => claimed,
         // After an interrupted run, the server's proxy may have finished the adoption meanwhile.
         Err(error) => {
-            let writer = client.describe(JOURNAL_DEADLINE).await?.writer;
-            return finished_adoption(&adopter.server_state, writer)?.ok_or(error);
+            return match client.describe(JOURNAL_DEADLINE).await {
+                Ok(journal) => finished_adoption(&adopter.server_state, journal.writer)?.ok_or(error),
+                Err(_) => Err(error),
+            };
         }
     };
     // Check again: another adoption may have finished since `describe` returned.

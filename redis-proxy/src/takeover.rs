@@ -163,6 +163,9 @@ impl Cell {
                 self.lease.keeper = None;
                 self.performer.settings = None;
             }
+            if core.serves_reads() {
+                retry.succeeded();
+            }
             if !waits_for_lease {
                 writer_changes.mark_unchanged();
             }

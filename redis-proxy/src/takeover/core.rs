@@ -264,6 +264,11 @@ impl Takeover {
         self.phase.holds_epoch()
     }
 
+    /// Whether the cell is a read replica, and has no step left to take.
+    pub(super) fn serves_reads(&self) -> bool {
+        matches!(self.phase, Phase::ServingReads)
+    }
+
     pub(super) fn set_settings_refusal(&mut self, refusal: Option<String>) {
         self.settings_refusal = refusal;
     }
@@ -352,7 +357,7 @@ impl Takeover {
         }
         if self.is_read_replica {
             let why = "this cell is a read replica, which never takes over";
-            return self.wait(READ_REPLICA_EVERY, why.to_owned());
+            return self.wait_in(Phase::ServingReads, READ_REPLICA_EVERY, why.to_owned());
         }
         self.phase = Phase::Acquiring(before_grant);
         Action::Acquire

@@ -51,6 +51,8 @@ pub(super) enum Phase {
     Inspecting,
     Describing(Box<ServerState>),
     Demoting,
+    /// A read replica waits here, where another cell would ask for an epoch.
+    ServingReads,
     Acquiring(Option<LastWriter>),
     Beginning(HeldEpoch),
     Preparing(HeldEpoch, Box<ServerState>),
@@ -72,7 +74,12 @@ impl Phase {
     pub(super) fn holds_epoch(&self) -> bool {
         let is_before_grant = matches!(
             self,
-            Phase::Idle | Phase::Inspecting | Phase::Describing(_) | Phase::Demoting | Phase::Acquiring(_)
+            Phase::Idle
+                | Phase::ServingReads
+                | Phase::Inspecting
+                | Phase::Describing(_)
+                | Phase::Demoting
+                | Phase::Acquiring(_)
         );
         !is_before_grant && !matches!(self, Phase::Releasing(..))
     }

@@ -87,6 +87,12 @@ pub(crate) fn newest_grant(journal: ClusterId) -> Option<(Duration, String)> {
     FACTS.with_borrow(|facts| facts.grants.get(&journal)?.values().next_back().cloned())
 }
 
+/// Whether `journal` had granted its first epoch by `time`.
+pub(super) fn had_epoch_at(journal: ClusterId, time: Duration) -> bool {
+    let first = FACTS.with_borrow(|facts| Some(facts.grants.get(&journal)?.values().next()?.0));
+    first.is_some_and(|granted| granted <= time)
+}
+
 /// Checks an answered read that began at `began`. The read's connection got its first reply at `connected`. Fails if an epoch was granted
 /// between these two times.
 ///

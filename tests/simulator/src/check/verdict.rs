@@ -45,7 +45,7 @@ pub(crate) fn check_outage(cluster: &Cluster, writer: &Writer) {
         .take_while(|survey| survey.began >= failing_since + NOTICE_BOUND);
     for survey in late.filter(|survey| survey.ended + WRITER_LAG <= now) {
         machine::count("a writer fails for 5 s");
-        let is_well = |journal: &&Journal| survey.is_well(&journal.name) && !seems_unused(cluster, journal);
+        let is_well = |it: &&Journal| survey.is_well(&it.name) && !seems_unused(cluster, it, survey);
         if writer.journals.iter().all(is_well) {
             fail(&format!(
                 "the verdict hides an outage: it is well at {:.3?}, and no write of {} through {} was acknowledged since {failing_since:.3?}",
@@ -58,9 +58,9 @@ pub(crate) fn check_outage(cluster: &Cluster, writer: &Writer) {
 }
 
 /// Nodes with named journals always carry `default`. Until a cell gets its first epoch, they may not know that `default` has cells.
-fn seems_unused(cluster: &Cluster, journal: &Journal) -> bool {
+fn seems_unused(cluster: &Cluster, journal: &Journal, survey: &Survey) -> bool {
     let has_named = cluster.journals.get().iter().any(|it| !it.name.is_default());
-    journal.name.is_default() && has_named && facts::newest_grant(journal.id).is_none()
+    journal.name.is_default() && has_named && !facts::had_epoch_at(journal.id, survey.began)
 }
 
 /// Freezes the faults, and checks the second rule for each journal that should have a standby.

@@ -6,6 +6,7 @@ mod check;
 mod direct_clients;
 mod sentinels;
 mod server;
+mod service;
 
 pub(crate) use server::upstream;
 
@@ -101,16 +102,23 @@ pub(crate) async fn until_served(
     let address = adoption.upstream.address();
     let print_progress = output::progress_printer(env);
     let progress = |text: String| print_progress(format!("{prefix}{text}"));
-    let adopted = tokio::select! {
+    let serving = async {
+        let adopted = adopt(env, client, adoption, &progress).await;
+        let adopted = adopted.map_err(|e| explain(&e, client.journal(), scope))?;
+        output::note(&format!(
+            "  {prefix}{} has the server, and the writes that it acknowledges are durable: waiting until it serves",
+            adopted.by
+        ));
+        Ok::<_, Failure>((service::wait_for_serving_cell(env, client).await?, adopted.at))
+    };
+    let (proxy, at) = tokio::select! {
         biased;
-        adopted = adopt(env, client, adoption, &progress) => adopted,
+        served = serving => served?,
         _ = tokio::signal::ctrl_c() => {
             let text = format!("the adoption was interrupted, and the Redis at {address} runs as before: run the same command to resume");
             return Err(Failure::killed(text));
         }
     };
-    let adopted = adopted.map_err(|e| explain(&e, client.journal(), scope))?;
-    let (proxy, at) = (adopted.by, adopted.at);
     let text =
         format!("{proxy} serves {address} from offset {at} on: the writes that it acknowledges are durable");
     output::line_about(client.journal(), &text);

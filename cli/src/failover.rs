@@ -158,7 +158,7 @@ fn reported_name<'a>(name: &'a str, reported: &[&'a str]) -> &'a str {
     proxy.map_or(name, |proxy| proxy)
 }
 
-fn has_lease(writer: &Writer) -> bool {
+pub(crate) fn has_lease(writer: &Writer) -> bool {
     !writer.released && writer.lease_remaining.is_some_and(|left| !left.is_zero())
 }
 

@@ -458,7 +458,7 @@ async fn h22_a_server_keeps_its_data_after_an_abandoned_adoption() {
 
 /// This test is slow because the command tries for 5 s to reach the lost server.
 #[tokio::test]
-async fn h22_an_adoption_that_loses_its_stream_after_a_proxy_has_served_succeeds() {
+async fn h22_an_adoption_that_loses_its_stream_after_a_proxy_has_served_keeps_its_journal() {
     let journal = Journal::start().await;
     let server = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
     let mut direct = server.connect().await;
@@ -474,6 +474,31 @@ async fn h22_an_adoption_that_loses_its_stream_after_a_proxy_has_served_succeeds
         adopting.log()
     })
     .await;
+}
+
+/// This test is slow because the command waits 5 s for a writer.
+#[tokio::test]
+async fn a_repeated_adoption_succeeds_only_while_a_proxy_serves() {
+    let journal = Journal::start().await;
+    let server = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
+    let (proxy, _) = journal.proxy_at(&server.address(), "cell-1", &["--wait-for-adoption"]);
+    for _ in 0..2 {
+        assert!(
+            journal
+                .adopt(&server)
+                .wait_for_exit(ADOPT_TIMEOUT)
+                .await
+                .success()
+        );
+        assert!(proxy.log().contains("serving epoch="), "{}", proxy.log());
+    }
+    proxy.signal(Signal::TERM);
+    proxy.wait_for_exit(SOON).await;
+    let (code, out, err) = redoubt(&["adopt", "--endpoints", &journal.endpoints, &server.address()]).await;
+    assert!(
+        code == 3 && out.is_empty() && err.contains("no cell serves clients"),
+        "{code}: {out}{err}"
+    );
 }
 
 async fn info_role(conn: &mut MultiplexedConnection) -> String {

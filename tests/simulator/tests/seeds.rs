@@ -128,6 +128,24 @@ fn a_standby_whose_clock_is_behind_is_reported() {
     assert!(trace.contains("behind the serving cell's"), "{trace}");
 }
 
+#[test]
+fn a_move_that_waits_for_the_targets_clock_is_reported() {
+    let trace = simulator(&["trace", "1", "--focus", "shards,clock-jump@proxy"]);
+    assert!(
+        trace
+            .lines()
+            .any(|line| line.contains("VERDICT") && line.contains("stay closed")),
+        "{trace}"
+    );
+}
+
+/// Two wiped nodes are replaced, and all members trim the archiver's next bytes. An archiver that goes on waiting fails the seed.
+#[test]
+fn an_archiver_does_not_wait_for_former_members() {
+    let trace = assert_reaches(&["8000025"], &["an archive is compared"]);
+    assert!(trace.contains("waiting for the other nodes"), "{trace}");
+}
+
 /// This standby's takeover would never end.
 #[test]
 fn a_standby_with_a_slow_link_to_the_leader_is_reported() {

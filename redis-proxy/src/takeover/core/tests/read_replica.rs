@@ -34,6 +34,19 @@ fn a_read_replica_demotes_the_last_master_only_once_another_cell_has_taken_over(
     ]);
 }
 
+/// The warning about a failed step lasts until then.
+#[test]
+fn a_read_replica_has_no_step_left_only_once_its_server_is_a_replica() {
+    let mut core = read_replica();
+    core.play(&[
+        (Event::Started, "look"),
+        (Event::Failed("connection refused".into()), "wait"),
+    ]);
+    assert!(!core.serves_reads());
+    core.play(&[(Event::Done, "look"), (inspected(replica(51, 2, 500)), "wait")]);
+    assert!(core.serves_reads());
+}
+
 #[test]
 fn a_read_replica_refuses_a_foreign_server() {
     read_replica().play(&[

@@ -10,7 +10,7 @@ use crate::space::budget::DiskSpace;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
-use openraft::{ChangeMembers, Precondition};
+use openraft::{ChangeMembers, Membership, Precondition};
 use redoubt_env::{Env, simulation};
 use redoubt_types::Histogram;
 use redoubt_types::limits::RPC_DEADLINE;
@@ -168,6 +168,7 @@ impl Proposer {
     ) -> Result<(), ProposeError> {
         self.heartbeats.wake().await;
         self.consensus.leading()?;
+        check_is_member(seen.membership(), self.consensus.identity().node.get())?;
         let if_seen: [Precondition<TypeConfig>; 1] = [Precondition::LastMembershipLogId {
             last_membership_log_id: *seen.log_id(),
         }];
@@ -177,5 +178,34 @@ impl Proposer {
         changed
             .map(drop)
             .map_err(|e| ProposeError::NotReady(e.to_string()))
+    }
+}
+
+/// A node that is elected between the two halves of its own removal finishes that change, and leads for a moment longer. openraft does not
+/// allow that leader to change the members again.
+fn check_is_member(membership: &Membership<u64, Peer>, leader: u64) -> Result<(), ProposeError> {
+    match membership.get_node(&leader) {
+        Some(_) => Ok(()),
+        None => Err(ProposeError::NotReady(
+            "the leader was removed from the cluster, and is about to step down".to_owned(),
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn a_leader_may_finish_its_own_removal_but_makes_no_later_change() {
+        let (old, new) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 3]));
+        let joint = Membership::new_with_defaults(vec![old, new.clone()], []);
+        let finished = Membership::new_with_defaults(vec![new], []);
+        assert!(check_is_member(&joint, 2).is_ok() && check_is_member(&finished, 1).is_ok());
+        assert!(matches!(
+            check_is_member(&finished, 2),
+            Err(ProposeError::NotReady(_))
+        ));
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct Mark {
     pub(crate) passed: Passed,
     /// How many times the proxy had found that no script kept the server busy.
     times_free: u64,
-    at: BootTime,
+    pub(crate) at: BootTime,
 }
 
 /// The latest times at which another cell could have taken over.

@@ -38,6 +38,8 @@ pub(crate) struct BusyTracker {
     times_free: AtomicU64,
     /// When the server was last found free, in nanoseconds of the boot-time clock.
     free_at: AtomicU64,
+    /// When the newest barrier was sent that got an offset, in the same unit.
+    barrier_sent_at: AtomicU64,
 }
 
 impl BusyTracker {
@@ -47,6 +49,7 @@ impl BusyTracker {
             refusal: watch::Sender::new(None),
             times_free: AtomicU64::new(0),
             free_at: AtomicU64::new(0),
+            barrier_sent_at: AtomicU64::new(0),
         }
     }
 
@@ -62,6 +65,20 @@ impl BusyTracker {
             self.times_free.fetch_add(1, Ordering::Relaxed);
             published.take().is_some()
         });
+    }
+
+    /// Works like [`BusyTracker::on_free`], for a barrier that was sent at `sent_at`.
+    pub(crate) fn on_barrier_offset(&self, sent_at: BootTime) {
+        self.barrier_sent_at
+            .fetch_max(sent_at.since_boot().as_nanos() as u64, Ordering::Relaxed);
+        self.on_free();
+    }
+
+    /// Whether the server was free at about `time`, or later. The arrival of a reply does not show that, because a server may keep a reply
+    /// in its buffer while it runs a script.
+    pub(crate) fn was_free_since(&self, time: BootTime) -> bool {
+        let sent_at = Duration::from_nanos(self.barrier_sent_at.load(Ordering::Relaxed));
+        time.since(BootTime::new(sent_at)) < STALL_AFTER
     }
 
     /// Records that the server no longer answers. No client is then refused because of an earlier `BUSY`.

@@ -54,7 +54,7 @@ impl BarrierResult {
     pub(crate) fn record(&self, session: &Session, sent_at: Mark, now: BootTime) {
         match self {
             BarrierResult::Busy(says) => session.refused_as_busy(says, sent_at, now),
-            BarrierResult::Offset(_) => session.hold.busy_tracker().on_free(),
+            BarrierResult::Offset(_) => session.hold.busy_tracker().on_barrier_offset(sent_at.at),
             BarrierResult::NoReply | BarrierResult::Failed(_) | BarrierResult::Changed(_) => {
                 session.hold.busy_tracker().on_silent()
             }

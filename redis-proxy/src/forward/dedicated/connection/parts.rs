@@ -5,6 +5,7 @@ use crate::inspect::pause;
 use crate::session::Session;
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, Timer};
+use redoubt_types::BootTime;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::sync::watch;
@@ -62,8 +63,8 @@ impl Caching {
 #[derive(Default)]
 pub(super) struct BarrierWait {
     pending: Option<BoxFuture<'static, ()>>,
-    /// Whether the reply to that barrier has just arrived.
-    pub(super) has_reply: bool,
+    /// Since when a command has waited to learn whether the server is busy.
+    pub(super) since: Option<BootTime>,
 }
 
 impl BarrierWait {

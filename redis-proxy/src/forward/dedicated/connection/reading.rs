@@ -80,13 +80,14 @@ impl Connection {
         }
         let waited_since = self.waiting_since.take();
         self.requests.hold_writes(self.pauses.watcher.held_writes(paused));
-        let has_barrier_reply = std::mem::take(&mut self.barrier_wait.has_reply);
-        let busy_state = self.session.hold.busy_tracker().state(self.env.now());
-        self.requests.server_is(match busy_state {
-            // This client has already waited for a barrier (the proxy's `INFO replication`) to learn whether the server is busy, and no
-            // `BUSY` is on record. Treat the server as free, even if that barrier's reply is old by now.
-            BusyState::Unasked if has_barrier_reply => BusyState::Free,
-            known => known,
+        let (asked_since, now) = (self.barrier_wait.since.take(), self.env.now());
+        let tracker = self.session.hold.busy_tracker();
+        self.requests.server_is(match (tracker.state(now), asked_since) {
+            (known @ BusyState::Busy, _) | (known, None) => known,
+            // This client waits for a barrier (the proxy's `INFO replication`) to learn whether the server is busy. A barrier from that
+            // wait counts, even if its reply is old by now. A late reply to an earlier barrier does not.
+            (_, Some(since)) if tracker.was_free_since(since) => BusyState::Free,
+            (_, Some(_)) => BusyState::Unasked,
         });
         if self.forward_requests() {
             return Step::Progress;
@@ -97,8 +98,8 @@ impl Connection {
                 Some(busy) if reason == NotForwarded::Refusable => return self.refuse_next(&busy, cx),
                 _ => {}
             }
+            self.barrier_wait.since = asked_since.or(Some(now));
             if self.barrier_wait.poll(&self.session, cx).is_ready() {
-                self.barrier_wait.has_reply = reason == NotForwarded::Unasked;
                 return Step::Progress;
             }
             self.waiting_since = waited_since.or_else(|| Some(self.env.now()));

@@ -120,13 +120,20 @@ impl FromStr for Slots {
                 last.parse::<u16>().ok()?.checked_add(1)?,
             ])
         };
-        text.split_terminator(',')
-            .try_fold(Slots::default(), |slots, item| match parse_range(item.trim()) {
-                Some(range) => Ok(&slots | &range),
-                None => Err(format!(
-                    "{item:?} is neither a slot from 0 to 16383 nor a range such as 0-99"
-                )),
-            })
+        let parse_item = |item: &str| {
+            parse_range(item.trim())
+                .ok_or_else(|| format!("{item:?} is neither a slot from 0 to 16383 nor a range such as 0-99"))
+        };
+        let ranges: Result<Vec<_>, _> = text.split_terminator(',').map(parse_item).collect();
+        Ok(union_of(&ranges?))
+    }
+}
+
+/// Joins the sets by halves. One union for each set would take quadratic time, and a shard may have thousands of ranges.
+fn union_of(sets: &[Slots]) -> Slots {
+    match sets.split_at(sets.len() / 2) {
+        ([], rest) => rest.first().cloned().unwrap_or_default(),
+        (first, second) => &union_of(first) | &union_of(second),
     }
 }
 

@@ -17,6 +17,8 @@ use tracing_subscriber::filter::Targets;
 
 /// The real time after which a seed counts as stuck. A seed takes about a second.
 const SEED_TIMEOUT: Duration = Duration::from_secs(120);
+/// The kind of that failure.
+const STUCK: &str = "the simulation is stuck";
 /// Makes the C library keep freed memory, which saves page faults.
 const MALLOC_SETTINGS: &str = "glibc.malloc.mmap_threshold=33554432:glibc.malloc.trim_threshold=1073741824";
 
@@ -131,9 +133,7 @@ fn report_of(mut command: process::Command) -> Report {
         Ok(text) => {
             serde_json::from_str(&text).unwrap_or_else(|_| failed(format!("the simulation dies: {status}")))
         }
-        Err(_) => failed(format!(
-            "the simulation is stuck: it takes more than {SEED_TIMEOUT:?}"
-        )),
+        Err(_) => failed(format!("{STUCK}: it takes more than {SEED_TIMEOUT:?}")),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Plants known bugs, and measures how soon the simulator finds each.
 
 use super::search::in_parallel;
-use super::{Run, kind_of, report_of};
+use super::{Run, STUCK, kind_of, report_of};
 use crate::plan::{Focus, UNFOCUSED_SEED_MIN};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,8 @@ fn find(bug: &str, focus: &[Focus], mut seeds: impl Iterator<Item = u64>) -> Opt
         let mut command = run.command();
         // The second form plants a pause for `planted::held`. An empty file makes the pause apply to every process.
         command.env("REDOUBT_PLANTED_BUGS", format!("{bug},{bug}=/dev/null"));
-        let failure = report_of(command).failure?;
+        // A slow machine can make a seed stuck too, so that failure shows no bug.
+        let failure = report_of(command).failure.filter(|it| kind_of(it) != STUCK)?;
         // A seed that also fails without the bug has not found the bug.
         match run.report().failure {
             Some(failure) => eprintln!("`{}` fails without a bug: {failure}", run.arguments().join(" ")),

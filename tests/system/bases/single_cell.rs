@@ -1,8 +1,8 @@
 //! Tests that a cell without a standby can compact the journal. Its master forks to produce the base.
 
 use redoubt_tests::{
-    Cell, DevCluster, NodeSet, Options, assert_equal, connect, ensure, eventually, exec, info_field,
-    run_commands, try_query, write_all_types,
+    Cell, DevCluster, NodeSet, Options, assert_equal, connect, eventually, exec, info_field, run_commands,
+    try_query, write_all_types,
 };
 use redoubt_types::Quota;
 use rustix::process::Signal;
@@ -93,11 +93,7 @@ async fn h19_a_single_cell_compacts_a_full_journal_despite_an_uncommitted_write(
     let mut write = redis::pipe();
     write.cmd("SET").arg(("k", vec![b'x'; 500_000])).ignore();
     write.cmd("INCR").arg("count");
-    let is_full = || async {
-        let listed = nodes.listed_journal(0, "full").await?;
-        let copy = listed.copy.ok_or("the copy is closed")?;
-        ensure(copy.disk_bytes >= Quota::DISK_BYTES_MIN, format!("{copy:?}"))
-    };
+    let is_full = || nodes.ensure_full("full");
     let resumes = async {
         eventually("a full journal", Duration::from_secs(60), is_full).await;
         cell.replay.signal(Signal::CONT);

@@ -24,13 +24,10 @@ async fn overwrite(cell: &Cell) {
 async fn wait_until_stuck(nodes: &NodeSet) {
     let journal = nodes.client("large");
     eventually("a full journal with nothing to compact", SOON, || async {
-        // The leader applies the quota to its own files. A follower's files can be a little smaller.
-        let (leader, _) = *nodes.leaders().await?.get("large").ok_or("no leader")?;
-        let listed = nodes.listed_journal(leader, "large").await?;
-        let copy = listed.copy.ok_or("the copy is closed")?;
+        nodes.ensure_full("large").await?;
         let now = journal.describe(SOON).await.map_err(|error| error.to_string())?;
         let is_covered = now.base.is_some_and(|base| base.at() == now.position.tail);
-        ensure(is_covered && copy.disk_bytes >= QUOTA, format!("{copy:?}"))
+        ensure(is_covered, "the base ends before the tail".to_owned())
     })
     .await;
 }

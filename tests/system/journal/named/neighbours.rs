@@ -88,10 +88,8 @@ async fn wait_until_full(nodes: &NodeSet, journal: &str, flood: &Load, quota_byt
             "{written} bytes passed a quota of {quota_bytes}"
         );
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let listed = nodes.listed_journal(1, journal).await?;
-        let copy = listed.copy.ok_or("the copy is closed")?;
-        let is_full = copy.disk_bytes >= quota_bytes && flood.acknowledged() == before;
-        is_full.then_some(()).ok_or(format!("{copy:?}"))
+        nodes.ensure_full(journal).await?;
+        ensure(flood.acknowledged() == before, "the writes go on".to_owned())
     })
     .await;
 }

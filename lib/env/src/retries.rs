@@ -45,6 +45,11 @@ impl Retry {
         }
     }
 
+    /// Records that the loop can't even make an attempt at `now`. That adds no warning, but the wait counts if the next attempt fails.
+    pub fn waits(&mut self, now: BootTime) {
+        self.failing_since.get_or_insert(now);
+    }
+
     /// Records a success, which ends the loop's warning.
     pub fn succeeded(&mut self) {
         self.failing_since = None;
@@ -120,5 +125,17 @@ mod tests {
         assert_eq!(env.failing_loops(), [warning]);
         drop(second);
         assert_eq!(env.failing_loops(), []);
+    }
+
+    #[tokio::test]
+    async fn the_first_failure_after_a_long_wait_is_listed() {
+        let (env, at) = (Env::real(), |seconds| BootTime::new(Duration::from_secs(seconds)));
+        let warning = Warning::new(Topic::Retry, "the server is silent", "Start it.");
+        let mut retry = env.retry();
+        retry.waits(at(10));
+        retry.waits(at(13));
+        assert_eq!(env.failing_loops(), []);
+        retry.failed(at(13), warning.clone());
+        assert_eq!(env.failing_loops(), [warning]);
     }
 }

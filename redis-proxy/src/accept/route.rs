@@ -45,6 +45,9 @@ pub(crate) async fn serve_client(
     let mut until = common.env.now().plus(common.options.release_deadline);
     let (mut has_first_bytes, mut failures, mut retry) = (false, 0, common.env.retry());
     loop {
+        if !arrival.input.is_empty() && common.writer_location.borrow().other_serving_cell().is_none() {
+            retry.waits(common.env.now());
+        }
         let left = until.since(common.env.now());
         let serving_location = match common.env.timeout(left, serving_location(&common)).await {
             // The deadline also applies when the serving cell is known but unreachable.

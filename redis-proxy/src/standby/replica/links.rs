@@ -192,10 +192,10 @@ impl<'a> Links<'a> {
         if cell.is_removed() {
             return Err(NoMaster::Refused(REMOVED));
         }
-        let master = location
-            .borrow()
-            .other_serving_cell()
-            .ok_or(NoMaster::Unreachable)?;
+        let Some(master) = location.borrow().other_serving_cell() else {
+            retry.waits(env.now());
+            return Err(NoMaster::Unreachable);
+        };
         let permit = Arc::clone(&cell.link_permits).try_acquire_owned();
         let permit = permit.map_err(|_| NoMaster::Refused(TOO_MANY_CLIENTS))?;
         let reached = relay::reach(env, &cell.options, location, self.peer, &master, retry).await;

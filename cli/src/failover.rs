@@ -1,16 +1,13 @@
 //! `redoubt failover`: hands the writer's role over to another cell, and checks that this cell serves clients.
 
-mod leader;
-
 use crate::args::Journal;
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
+use crate::leader::{Leader, LeaderView, reason_of};
 use crate::output;
-use leader::{Leader, LeaderView};
 use redoubt_client::{Cell, Client, Writer, WriterError};
 use redoubt_env::Env;
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::warning::Topic;
 use redoubt_verdict::hand_over_refusal;
 use std::time::Duration;
 
@@ -97,7 +94,7 @@ impl Handover<'_> {
             None => self.before.serves() && writer.holder != self.before.holder,
         };
         view.report_of(writer.holder)
-            .filter(|_| is_wanted && has_lease(writer))
+            .filter(|_| is_wanted && view.has_lease())
     }
 
     /// Waits until `next` serves clients. `asked` is the leader that has the request.
@@ -110,7 +107,7 @@ impl Handover<'_> {
         while env.now().since(began) < HANDOVER_TIMEOUT {
             match self.leader.ask().await {
                 None => {}
-                Some(view) if view.writer.holder == Some(next.holder) => match check_service(&view, next) {
+                Some(view) if view.writer.holder == Some(next.holder) => match view.check_service(next) {
                     Ok(()) => return Ok(()),
                     Err(why) => failure = Failure::failed(format!("{name} has taken over, but {why}")),
                 },
@@ -158,33 +155,6 @@ fn reported_name<'a>(name: &'a str, reported: &[&'a str]) -> &'a str {
     proxy.map_or(name, |proxy| proxy)
 }
 
-pub(crate) fn has_lease(writer: &Writer) -> bool {
-    !writer.released && writer.lease_remaining.is_some_and(|left| !left.is_zero())
-}
-
-/// Checks that the writer `next` serves clients. The error says why it does not.
-fn check_service(view: &LeaderView, next: &Cell) -> Result<(), String> {
-    let report = view
-        .report_of(Some(next.holder))
-        .ok_or("its proxy does not report to the journal")?;
-    if let Some(outage) = report.warning(Topic::Outage) {
-        return Err(outage.clone());
-    }
-    // The session's record comes before the promotion, which may still fail. An earlier release reports no `upstream`, even for a standby.
-    let is_master = report
-        .upstream
-        .as_ref()
-        .map_or(next.upstream.is_none(), |it| it.is_master);
-    if !(is_master && view.writer.serves() && has_lease(&view.writer)) {
-        return Err(format!("it does not serve clients{}", reason_of(report)));
-    }
-    // A fault such as `maxmemory` is the same on every cell, and the handover itself has worked.
-    if let Some(warning) = report.warning(Topic::WritesFail) {
-        output::note(&format!("warning: {}: {warning}", next.name));
-    }
-    Ok(())
-}
-
 fn lost_to_another(view: &LeaderView, next: &Cell) -> Failure {
     let reason = view.report_of(Some(next.holder)).map(reason_of);
     Failure::failed(format!(
@@ -193,14 +163,6 @@ fn lost_to_another(view: &LeaderView, next: &Cell) -> Failure {
         next.name,
         reason.unwrap_or_default()
     ))
-}
-
-/// Returns the reason why a cell is unfit after a colon, or nothing.
-fn reason_of(cell: &Cell) -> String {
-    match cell.unfit.is_empty() {
-        true => String::new(),
-        false => format!(": {}", cell.unfit),
-    }
 }
 
 #[cfg(test)]

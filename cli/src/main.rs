@@ -25,6 +25,7 @@ mod failure;
 mod health;
 mod journal;
 mod journal_name;
+mod leader;
 mod member;
 mod operator;
 mod output;

@@ -1,10 +1,9 @@
 //! Checks that a cell serves clients after an adoption. The journal's session record does not show that, because a proxy may die after it.
 
-use crate::failover::has_lease;
 use crate::failure::Failure;
-use redoubt_client::{Cell, Client, NodeStatus};
+use crate::leader::{Leader, LeaderView};
+use redoubt_client::Client;
 use redoubt_env::Env;
-use redoubt_types::warning::Topic;
 use std::time::Duration;
 
 /// A takeover may wait 30 s for its clock.
@@ -15,17 +14,16 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Waits until the journal's writer reports that it serves clients, and returns its name.
 pub(super) async fn wait_for_serving_cell(env: &Env, client: &Client) -> Result<String, Failure> {
+    let leader = Leader::with_clients(env, vec![client.clone()]);
     let (began, mut writer_seen) = (env.now(), env.now());
     while env.now().since(began) < TAKEOVER_TIMEOUT && env.now().since(writer_seen) < NO_WRITER_MAX {
-        let responses = client.status().await;
-        match responses
-            .iter()
-            .flat_map(|(_, status)| status)
-            .find_map(writers_report)
+        if let Some(view) = leader.ask().await.filter(LeaderView::has_lease)
+            && let Some(cell) = view.report_of(view.writer.holder)
         {
-            Some(cell) if serves(cell) => return Ok(cell.name.clone()),
-            Some(_) => writer_seen = env.now(),
-            None => {}
+            match view.check_service(cell) {
+                Ok(()) => return Ok(cell.name.clone()),
+                Err(_) => writer_seen = env.now(),
+            }
         }
         env.sleep(CHECK_EVERY).await;
     }
@@ -34,23 +32,4 @@ pub(super) async fn wait_for_serving_cell(env: &Env, client: &Client) -> Result<
          advice of `redoubt health --journal {}`",
         client.journal()
     )))
-}
-
-/// Returns the report of the cell that holds the lease. Only the leader has that report.
-fn writers_report(status: &NodeStatus) -> Option<&Cell> {
-    let journal = status
-        .description
-        .as_ref()
-        .filter(|it| it.confirmed && has_lease(&it.writer))?;
-    let mut cells = status.cells.iter().map(|(cell, _)| cell);
-    cells.find(|cell| Some(cell.holder) == journal.writer.holder)
-}
-
-fn serves(cell: &Cell) -> bool {
-    // An earlier release reports no `upstream`.
-    let is_master = cell
-        .upstream
-        .as_ref()
-        .map_or(cell.unfit.is_empty(), |server| server.is_master);
-    is_master && cell.warning(Topic::Outage).is_none()
 }

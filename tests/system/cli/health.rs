@@ -1,6 +1,7 @@
 //! `redoubt health` and `redoubt status` name a fault, and stop naming it when it ends.
 
 use redoubt_tests::{Cell, DevCluster, NodeSet, Options, assert_contains, ensure, eventually, redoubt};
+use rustix::process::Signal;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -52,6 +53,27 @@ async fn a_failover_accepts_both_names_of_a_cell_of_dev_up() {
         let (code, out, err) = cluster.admin(&["failover", "--to", to]).await;
         assert_eq!((code, out.trim()), (0, &*format!("{serving} serves")), "{err}");
     }
+}
+
+/// The lease and the last report of a proxy outlive it.
+#[tokio::test]
+async fn a_failover_to_a_writer_that_has_just_stopped_fails() {
+    let cluster = DevCluster::start(Options::default().cells(2).replicas(0)).await;
+    wait_for_health(
+        &cluster.endpoints().join(","),
+        &[],
+        0,
+        &["well", "proxy-1", "proxy-2"],
+    )
+    .await;
+    let writer = cluster.describe(SOON).await.writer.holder_name;
+    cluster.signal(&writer, Signal::STOP);
+    let (code, out, err) = cluster.admin(&["failover", "--to", &writer]).await;
+    cluster.signal(&writer, Signal::CONT);
+    assert!(
+        code != 0 && out.is_empty() && err.contains(&writer),
+        "{code}: {out}{err}"
+    );
 }
 
 #[tokio::test]

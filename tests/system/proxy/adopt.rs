@@ -456,7 +456,7 @@ async fn h22_a_server_keeps_its_data_after_an_abandoned_adoption() {
     assert!(code == 1 && err.contains("bootstrap the journal anew"), "{err}");
 }
 
-/// This test is slow because the command tries for 5 s to reach the lost server.
+/// This test is slow because the command tries for 5 s to reach the lost server, and then waits 5 s for a writer.
 #[tokio::test]
 async fn h22_an_adoption_that_loses_its_stream_after_a_proxy_has_served_keeps_its_journal() {
     let journal = Journal::start().await;
@@ -466,14 +466,17 @@ async fn h22_an_adoption_that_loses_its_stream_after_a_proxy_has_served_keeps_it
     let adopting = journal.adopt(&server);
     wait_for_log("has caught up with the server", SOON, || adopting.log()).await;
     adopting.signal(Signal::STOP);
-    let (_proxy, port) = journal.proxy(&server, "cell-1");
+    let (proxy, port) = journal.proxy(&server, "cell-1");
     run_commands(&mut connect_when_serving(port).await, "SET acknowledged 1").await;
+    proxy.kill().await;
     drop(server);
     adopting.signal(Signal::CONT);
     wait_for_log("that it acknowledges are durable", Duration::from_secs(7), || {
         adopting.log()
     })
     .await;
+    wait_for_log("Keep the journal", SOON, || adopting.log()).await;
+    assert_eq!(adopting.wait_for_exit(SOON).await.code(), Some(3));
 }
 
 /// This test is slow because the command waits 5 s for a writer.
@@ -492,8 +495,7 @@ async fn a_repeated_adoption_succeeds_only_while_a_proxy_serves() {
         );
         assert!(proxy.log().contains("serving epoch="), "{}", proxy.log());
     }
-    proxy.signal(Signal::TERM);
-    proxy.wait_for_exit(SOON).await;
+    proxy.kill().await;
     let (code, out, err) = redoubt(&["adopt", "--endpoints", &journal.endpoints, &server.address()]).await;
     assert!(
         code == 3 && out.is_empty() && err.contains("no cell serves clients"),

@@ -1,0 +1,116 @@
+//! Asks a journal's leader for the writer and the cells' reports, and checks that the writer serves clients.
+
+use crate::args::Journal;
+use crate::output;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use redoubt_client::{Cell, Client, Writer};
+use redoubt_env::Env;
+use redoubt_types::warning::Topic;
+use redoubt_types::{BootTime, HolderId};
+use redoubt_verdict::is_silent;
+
+/// One answer of the leader, confirmed by a quorum.
+pub(crate) struct LeaderView {
+    pub(crate) address: Option<String>,
+    pub(crate) writer: Writer,
+    /// The reports of the cells that are not silent.
+    pub(crate) cells: Vec<Cell>,
+    /// Whether the writer has reported since the [`Leader`] was created. A killed proxy's last report and its lease outlive it.
+    has_new_report: bool,
+}
+
+impl LeaderView {
+    pub(crate) fn report_of(&self, holder: Option<HolderId>) -> Option<&Cell> {
+        self.cells.iter().find(|cell| Some(cell.holder) == holder)
+    }
+
+    pub(crate) fn has_lease(&self) -> bool {
+        !self.writer.released && self.writer.lease_remaining.is_some_and(|left| !left.is_zero())
+    }
+
+    /// Checks that the writer serves clients. `known` is any report of that cell. The error says why the cell does not serve.
+    pub(crate) fn check_service(&self, known: &Cell) -> Result<(), String> {
+        let report = self.report_of(Some(known.holder)).filter(|_| self.has_new_report);
+        let report = report.ok_or("its proxy does not report to the journal")?;
+        if let Some(outage) = report.warning(Topic::Outage) {
+            return Err(outage.clone());
+        }
+        // The session's record comes before the promotion, which may still fail.
+        let is_master = match &report.upstream {
+            Some(server) => server.is_master,
+            // An earlier release reports no `upstream`, even for a standby.
+            None => known.upstream.is_none() && report.unfit.is_empty(),
+        };
+        if !(is_master && self.writer.serves() && self.has_lease()) {
+            return Err(format!("it does not serve clients{}", reason_of(report)));
+        }
+        // A fault such as `maxmemory` is the same on every cell, and the takeover itself has worked.
+        if let Some(warning) = report.warning(Topic::WritesFail) {
+            output::note(&format!("warning: {}: {warning}", known.name));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the reason why a cell is unfit after a colon, or nothing.
+pub(crate) fn reason_of(cell: &Cell) -> String {
+    match cell.unfit.is_empty() {
+        true => String::new(),
+        false => format!(": {}", cell.unfit),
+    }
+}
+
+/// Asks whichever node leads.
+pub(crate) struct Leader {
+    env: Env,
+    clients: Vec<Client>,
+    created_at: BootTime,
+}
+
+impl Leader {
+    /// Uses one client for each endpoint, so that a silent node delays no answer.
+    pub(crate) fn new(env: &Env, journal: &Journal) -> Leader {
+        let client = |endpoints: &[String]| {
+            let mut journal = journal.clone();
+            journal.endpoints = endpoints.to_vec().into();
+            crate::connect::client(env, journal)
+        };
+        Leader::with_clients(env, journal.endpoints.list.chunks(1).map(client).collect())
+    }
+
+    pub(crate) fn with_clients(env: &Env, clients: Vec<Client>) -> Leader {
+        Leader {
+            env: env.clone(),
+            clients,
+            created_at: env.now(),
+        }
+    }
+
+    /// Returns `None` if no leader has a quorum.
+    pub(crate) async fn ask(&self) -> Option<LeaderView> {
+        let waited = self.env.now().since(self.created_at);
+        let mut pending = FuturesUnordered::from_iter(self.clients.iter().map(Client::status));
+        while let Some(responses) = pending.next().await {
+            for status in responses.into_iter().flat_map(|(_, status)| status) {
+                if let Some(journal) = status.description
+                    && journal.confirmed
+                    && status.role == "leader"
+                {
+                    let is_writer = |cell: &Cell| Some(cell.holder) == journal.writer.holder;
+                    let has_new_report = status
+                        .cells
+                        .iter()
+                        .any(|(cell, age)| is_writer(cell) && *age < waited);
+                    let cells = status.cells.into_iter().filter(|(_, age)| !is_silent(*age));
+                    return Some(LeaderView {
+                        address: journal.leader,
+                        writer: journal.writer,
+                        cells: cells.map(|(cell, _)| cell).collect(),
+                        has_new_report,
+                    });
+                }
+            }
+        }
+        None
+    }
+}

@@ -3,7 +3,7 @@
 use crate::args::Journal;
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
-use crate::leader::{Leader, LeaderView, reason_of};
+use crate::leader::{Leader, LeaderView, SILENT_PROXY, reason_of};
 use crate::output;
 use redoubt_client::{Cell, Client, Writer, WriterError};
 use redoubt_env::Env;
@@ -100,22 +100,25 @@ impl Handover<'_> {
     /// Waits until `next` serves clients. `asked` is the leader that has the request.
     async fn wait_for(&self, next: &Cell, mut asked: Option<String>) -> Result<(), Failure> {
         let (env, began, name) = (self.env, self.env.now(), &next.name);
-        let mut failure = Failure::unavailable(format!(
-            "{name} has not taken over within {HANDOVER_TIMEOUT:?}: its server may not have caught up. See `redoubt events` and \
-             that cell's log"
-        ));
+        let too_late = |why: &str| {
+            Failure::unavailable(format!(
+                "{name} has not taken over within {HANDOVER_TIMEOUT:?}: {why}"
+            ))
+        };
+        let mut failure = too_late("see `redoubt health`");
         while env.now().since(began) < HANDOVER_TIMEOUT {
             match self.leader.ask().await {
                 None => {}
                 Some(view) if view.writer.holder == Some(next.holder) => match view.check_service(next) {
                     Ok(()) => return Ok(()),
-                    Err(why) => failure = Failure::failed(format!("{name} has taken over, but {why}")),
+                    Err(why) => failure = Failure::failed(format!("{name} is the writer, but {why}")),
                 },
                 Some(view) if view.writer.epoch > self.before.epoch && view.writer.serves() => {
                     return Err(lost_to_another(&view, next));
                 }
                 Some(view) if view.writer.epoch > self.before.epoch => {}
                 Some(view) => {
+                    failure = too_late(why_late(view.report_of(Some(next.holder))));
                     let refused = self.refusal(&view);
                     if let Some(refused) = refused.filter(|_| env.now().since(began) >= PLAN_EXPIRY) {
                         return Err(refused);
@@ -153,6 +156,15 @@ fn reported_name<'a>(name: &'a str, reported: &[&'a str]) -> &'a str {
         .iter()
         .find(|other| number.is_some() && other.strip_prefix("proxy-") == number);
     proxy.map_or(name, |proxy| proxy)
+}
+
+/// Explains a handover that has not begun. `report` is that of the chosen cell.
+fn why_late(report: Option<&Cell>) -> &str {
+    match report.map(|cell| cell.unfit.as_str()) {
+        None => SILENT_PROXY,
+        Some("") => "its server may not have caught up. See `redoubt events` and that cell's log",
+        Some(unfit) => unfit,
+    }
 }
 
 fn lost_to_another(view: &LeaderView, next: &Cell) -> Failure {

@@ -9,6 +9,8 @@ use redoubt_types::warning::Topic;
 use redoubt_types::{BootTime, HolderId};
 use redoubt_verdict::is_silent;
 
+pub(crate) const SILENT_PROXY: &str = "its proxy does not report to the journal. Check that its `redoubt-proxy` runs, and reaches the journal nodes";
+
 /// One answer of the leader, confirmed by a quorum.
 pub(crate) struct LeaderView {
     pub(crate) address: Option<String>,
@@ -31,7 +33,7 @@ impl LeaderView {
     /// Checks that the writer serves clients. `known` is any report of that cell. The error says why the cell does not serve.
     pub(crate) fn check_service(&self, known: &Cell) -> Result<(), String> {
         let report = self.report_of(Some(known.holder)).filter(|_| self.has_new_report);
-        let report = report.ok_or("its proxy does not report to the journal")?;
+        let report = report.ok_or(SILENT_PROXY)?;
         if let Some(outage) = report.warning(Topic::Outage) {
             return Err(outage.clone());
         }

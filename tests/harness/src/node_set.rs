@@ -262,16 +262,15 @@ impl NodeSet {
         found.ok_or_else(|| format!("node {node} does not list {journal}"))
     }
 
-    /// Succeeds if `journal` has used up its disk quota. The leader applies the quota to its own files, and a follower's can be smaller.
+    /// Succeeds if `journal` has used up `quota_bytes`. The leader applies the quota to its own files, and a follower's can be smaller.
     ///
     /// # Errors
     /// When the journal has space left, or has no leader.
-    pub async fn ensure_full(&self, journal: &str) -> Result<(), String> {
+    pub async fn ensure_full(&self, journal: &str, quota_bytes: u64) -> Result<(), String> {
         let (leader, _) = *self.leaders().await?.get(journal).ok_or("no leader")?;
         let listed = self.listed_journal(leader, journal).await?;
-        let quota = listed.quota.and_then(|quota| quota.disk_bytes);
         let copy = listed.copy.ok_or("the copy is closed")?;
-        crate::ensure(copy.disk_bytes >= quota.ok_or("no quota")?, format!("{copy:?}"))
+        crate::ensure(copy.disk_bytes >= quota_bytes, format!("{copy:?}"))
     }
 
     /// Returns the leading node and the term of each named journal. This does not contact a quorum, so it does not wake an idle journal.

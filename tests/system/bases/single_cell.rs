@@ -93,7 +93,7 @@ async fn h19_a_single_cell_compacts_a_full_journal_despite_an_uncommitted_write(
     let mut write = redis::pipe();
     write.cmd("SET").arg(("k", vec![b'x'; 500_000])).ignore();
     write.cmd("INCR").arg("count");
-    let is_full = || nodes.ensure_full("full");
+    let is_full = || nodes.ensure_full("full", Quota::DISK_BYTES_MIN);
     let resumes = async {
         eventually("a full journal", Duration::from_secs(60), is_full).await;
         cell.replay.signal(Signal::CONT);

@@ -24,7 +24,7 @@ async fn overwrite(cell: &Cell) {
 async fn wait_until_stuck(nodes: &NodeSet) {
     let journal = nodes.client("large");
     eventually("a full journal with nothing to compact", SOON, || async {
-        nodes.ensure_full("large").await?;
+        nodes.ensure_full("large", QUOTA).await?;
         let now = journal.describe(SOON).await.map_err(|error| error.to_string())?;
         let is_covered = now.base.is_some_and(|base| base.at() == now.position.tail);
         ensure(is_covered, "the base ends before the tail".to_owned())

@@ -88,7 +88,7 @@ async fn wait_until_full(nodes: &NodeSet, journal: &str, flood: &Load, quota_byt
             "{written} bytes passed a quota of {quota_bytes}"
         );
         tokio::time::sleep(Duration::from_secs(1)).await;
-        nodes.ensure_full(journal).await?;
+        nodes.ensure_full(journal, quota_bytes).await?;
         ensure(flood.acknowledged() == before, "the writes go on".to_owned())
     })
     .await;

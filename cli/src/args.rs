@@ -8,6 +8,7 @@ mod dev;
 mod health;
 mod journal;
 mod member;
+mod mirror;
 mod recover;
 mod restore;
 mod settings;
@@ -25,6 +26,7 @@ pub(crate) use dev::{DevCommand, Up};
 pub(crate) use health::Health;
 pub(crate) use journal::{Deletion, JournalCommand, Limits};
 pub(crate) use member::MemberCommand;
+pub(crate) use mirror::MirrorCommand;
 pub(crate) use recover::Recover;
 pub(crate) use restore::*;
 pub(crate) use settings::{SettingKind, SettingsCommand};
@@ -166,6 +168,11 @@ pub(crate) enum Command {
     Settings {
         #[command(subcommand)]
         command: SettingsCommand,
+    },
+    /// Copy a journal to a second region, and move the writes there: in a switch that loses nothing, or after a disaster.
+    Mirror {
+        #[command(subcommand)]
+        command: MirrorCommand,
     },
     /// List or change the members of the cluster.
     Member {

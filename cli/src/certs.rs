@@ -39,18 +39,19 @@ pub(crate) fn issue_and_revoke(env: &Env, args: &Certs) -> Result<(), Failure> {
     }
     if subjects.is_empty() && args.revoke.is_empty() {
         return Err(Failure::failed(
-            "the certificate authority exists already, and no certificate was requested: add --node, --cell, --reader or --admin",
+            "the certificate authority exists already, and no certificate was requested: add --node, --cell, --reader, --mirror or --admin",
         ));
     }
     for (mut subject, journals) in subjects {
-        let mut role = subject.role.to_string();
+        let is_mirror = subject.role == Role::Reader && args.mirror.contains(&subject.name);
+        let mut role = if is_mirror { "mirror" } else { subject.role.name() }.to_owned();
         if let Some(first) = journals.first() {
             // Add the journal to the name, which is also the directory's name. Cells of different journals may share a host, and must not
             // overwrite each other's files.
             subject.name = format!("{}@{first}", subject.name);
             role = format!("{role} of {}", journals.join(", "));
         }
-        sign(env, &args.dir, &authority, &subject, journals)?;
+        sign(env, &args.dir, &authority, &subject, journals, is_mirror)?;
         let subject_dir = args.dir.join(&subject.name);
         output::line(&format!("{}  {role}", subject_dir.display()));
     }
@@ -94,6 +95,7 @@ fn subjects(args: &Certs) -> Vec<Subject> {
         (Role::Node, &args.node),
         (Role::Writer, &args.cell),
         (Role::Reader, &args.reader),
+        (Role::Reader, &args.mirror),
         (Role::Admin, &args.admin),
     ];
     let named = all
@@ -151,9 +153,13 @@ fn sign(
     authority: &Authority,
     subject: &Subject,
     journals: &[&str],
+    is_mirror: bool,
 ) -> Result<(), Failure> {
     check_directory(env, dir, subject)?;
-    let signed = authority.sign_limited(subject, journals, now(env));
+    let signed = match is_mirror {
+        true => authority.sign_mirror(subject, journals, now(env)),
+        false => authority.sign_limited(subject, journals, now(env)),
+    };
     let signed = signed
         .map_err(|e| Failure::failed(format!("can't issue a certificate for {}: {e}", subject.name)))?;
     let subject_dir = dir.join(&subject.name);
@@ -199,6 +205,15 @@ pub(crate) fn now(env: &Env) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(seconds as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
+/// Returns the files in the directory of one certificate.
+pub(crate) fn files_in(dir: &Path) -> ClusterTls {
+    ClusterTls {
+        cluster_ca: Some(dir.join(CA)),
+        cluster_cert: Some(dir.join(CERT)),
+        cluster_key: Some(dir.join(KEY)),
+    }
+}
+
 /// The certificates of a cluster on one machine. `dev up` issues new ones at each start.
 pub(crate) struct DevCertificates {
     /// For the journal nodes.
@@ -219,13 +234,8 @@ pub(crate) fn for_loopback(env: &Env, dir: &Path) -> Result<DevCertificates, Fai
             hosts: vec!["127.0.0.1".to_owned(), "localhost".to_owned()],
             days: 3650,
         };
-        sign(env, dir, &authority, &subject, &[])?;
-        let subject_dir = dir.join(name);
-        Ok::<_, Failure>(ClusterTls {
-            cluster_ca: Some(subject_dir.join(CA)),
-            cluster_cert: Some(subject_dir.join(CERT)),
-            cluster_key: Some(subject_dir.join(KEY)),
-        })
+        sign(env, dir, &authority, &subject, &[], false)?;
+        Ok::<_, Failure>(files_in(&dir.join(name)))
     };
     Ok(DevCertificates {
         node: files(Role::Node, "node")?,

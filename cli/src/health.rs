@@ -212,15 +212,13 @@ fn render(survey: &Survey) -> String {
 
 fn row(journal: &JournalHealth) -> [String; 9] {
     let view = &journal.view;
-    let is_down = view.verdict.level == Level::Down;
-    let serving = view.writer.as_ref().filter(|_| !is_down);
     let live = || view.cells.iter().filter(|cell| !cell.is_silent);
     let standbys = live().filter(|cell| !cell.writes && cell.unfit.is_none());
     let standbys = standbys.map(|cell| format!("{} ({})", cell.name, size(cell.lag_bytes.unwrap_or(0))));
     [
         view.journal.clone().unwrap_or_default(),
         view.verdict.level.to_string(),
-        list(serving.map(|writer| writer.name.clone())),
+        list(view.serving().map(str::to_owned)),
         list(standbys),
         list(live().map(|cell| product_and_version(&cell.server).to_owned())),
         list(view.nodes.iter().filter_map(|node| node.version.clone())),

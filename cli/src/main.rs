@@ -27,6 +27,7 @@ mod journal;
 mod journal_name;
 mod leader;
 mod member;
+mod mirror;
 mod operator;
 mod output;
 mod quote;
@@ -133,6 +134,7 @@ async fn run(env: &Env, tls: &ClusterTls, mut command: Command) -> Result<(), Fa
         Command::Journal { command } => journal::run(env, command).await,
         Command::Shards { command } => shards::run(env, command).await,
         Command::Settings { command } => settings::run(env, command).await,
+        Command::Mirror { command } => mirror::run(env, command).await,
         Command::Member { command } => member::run(env, command).await,
         Command::Recover(recover_args) => recover::run(env, recover_args).await,
         Command::Compact { journal, timeout } => compact::run(env, &client(env, journal), timeout).await,

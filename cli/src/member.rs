@@ -99,7 +99,7 @@ fn as_member(identity: NodeIdentity) -> Member {
 async fn join(env: &Env, journal: Journal, new: &str, old: Option<&str>) -> Result<Member, Failure> {
     let unavailable = |e: &dyn std::fmt::Display| Failure::unavailable(format!("nothing was changed: {e}"));
     let client = client(env, journal);
-    let described = client.describe(REQUEST_TIMEOUT).await;
+    let described = client.describe_for_join(REQUEST_TIMEOUT).await;
     let described = described.map_err(|e| unavailable(&e))?;
     let Some(first) = described.lineage.steps().next().map(|step| step.replid) else {
         return Err(unavailable(&"the journal has no replication id yet"));

@@ -1,8 +1,8 @@
 //! `redoubt tail`: prints the journal's commands, one per line. With `--key`, `history` prints only those of some keys.
 
 mod history;
-mod printer;
-mod read;
+pub(crate) mod printer;
+pub(crate) mod read;
 mod shards;
 
 use crate::args::Tail;

@@ -34,6 +34,7 @@ pub(crate) use copy_handle::{CopyHandle, CopyState, OpenCopy};
 use super::server::audit::AuditLog;
 use crate::budget::Budget;
 use crate::host::catalog::{Catalog, DEFAULT_NUMBER};
+use crate::mirror::remote::Remote;
 use crate::raft::{NodeConfig, Peers};
 use crate::space::budget::DiskNeeds;
 use crate::storage::Options;
@@ -71,6 +72,7 @@ pub(super) struct Host {
     pub(super) budget: Budget,
     pub(super) audit: AuditLog,
     pub(super) peers: Peers,
+    pub(super) remote: Remote,
     pub(super) questions: Questions,
     is_stopping: AtomicBool,
     stalls: Mutex<Stalls>,
@@ -94,6 +96,7 @@ impl Host {
         named_storage: Options,
         placement: Placement,
         compacts_by_cost: bool,
+        remote: Remote,
     ) -> Arc<Host> {
         Arc::new(Host {
             peers: Peers::new(env.clone()),
@@ -119,6 +122,7 @@ impl Host {
             named_storage,
             placement,
             compacts_by_cost,
+            remote,
         })
     }
 

@@ -23,6 +23,9 @@ pub mod tail;
 pub mod base;
 pub mod space;
 
+// A mirror copies the journal to the nodes of another region.
+mod mirror;
+
 // A node finds damage, and repairs it with data from its peers. If a majority of the nodes is lost, a new cluster can start from a
 // surviving data directory.
 pub mod verify;

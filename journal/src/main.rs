@@ -124,6 +124,18 @@ struct Args {
     /// az://container/path, as given to redoubt-replay.
     #[arg(long, value_name = "URL", value_parser = Archive::at)]
     archive: Option<Archive>,
+    /// The journal nodes of the other region, for `redoubt mirror`.
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = redoubt_client::parse_listed_address)]
+    remote_endpoints: Vec<String>,
+    /// PEM file with the other region's CA. [default: --cluster-ca]
+    #[arg(long, value_name = "FILE", requires_all = ["remote_cert", "remote_key"])]
+    remote_ca: Option<PathBuf>,
+    /// PEM file with a certificate from `redoubt certs --mirror` in the other region. [default: --cluster-cert]
+    #[arg(long, value_name = "FILE", requires_all = ["remote_ca", "remote_key"])]
+    remote_cert: Option<PathBuf>,
+    /// PEM file with the key of --remote-cert.
+    #[arg(long, value_name = "FILE", requires_all = ["remote_ca", "remote_cert"])]
+    remote_key: Option<PathBuf>,
     #[command(flatten)]
     tls: ClusterTls,
 }
@@ -244,6 +256,12 @@ async fn run(
     arguments.threads = args.threads.map_or(cores.min(DEFAULT_THREADS_MAX), usize::from);
     arguments.listen = Some(args.listen);
     arguments.named_editlog_bytes = args.named_editlog_bytes;
+    arguments.remote_endpoints = args.remote_endpoints;
+    arguments.remote_tls = ClusterTls {
+        cluster_ca: args.remote_ca,
+        cluster_cert: args.remote_cert,
+        cluster_key: args.remote_key,
+    };
     arguments.placement.zone = args.zone;
     arguments.placement.is_off = args.leader_placement == "off";
     Ok(start(Env::real(), arguments, Box::pin(stop)).await?)

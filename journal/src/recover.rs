@@ -274,7 +274,7 @@ impl Survivor {
         });
         run_storage_operation(|done| storage.append(records.collect(), done))?;
         run_storage_operation(|done| storage.close(done))?;
-        Ok(cluster)
+        Ok(cluster.after_rejoins(admission.region().rejoins))
     }
 }
 
@@ -331,7 +331,7 @@ impl ReplayedLog {
             replayed.end = LogEnd { term, index };
             replayed.membership = Some(beginning.membership.membership().clone());
             replayed.catalog = Catalog::clone(&beginning.catalog);
-            replayed.admission = beginning.admission_state.into();
+            replayed.admission = beginning.admission();
             replayed.captured = replayed.admission.base().map(|base| base.captured);
         }
         while next < salvage.end() {
@@ -363,6 +363,11 @@ impl ReplayedLog {
             EntryPayload::Normal(data) => {
                 match LogEntry::decode(&data.0).map_err(|e| garbled(e.to_string()))? {
                     LogEntry::Command(command) => self.apply_command(&command),
+                    LogEntry::Mirrored(revision, append) => {
+                        self.admission.apply_mirrored(revision, &append);
+                        self.captured = Some(self.admission.region().captured);
+                    }
+                    LogEntry::Region(entry) => drop(self.admission.apply_region(&entry, index)),
                     LogEntry::Settings(_) | LogEntry::Shard(_) => {}
                 }
             }

@@ -37,6 +37,7 @@ pub use crate::limits::ConnectionLimits;
 
 use crate::host::copies::CopyTasks;
 use crate::host::{CopyState, Host, heartbeats, lifecycle, place_leaders, poll_copies, sync_members};
+use crate::mirror::remote::Remote;
 use crate::raft::{CopyConfig, NodeConfig, NodeError};
 use crate::storage::Options;
 use authorize::is_open_to_all;
@@ -44,6 +45,7 @@ use futures_util::future::maybe_done;
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, ServiceState, Task};
 use redoubt_metrics::MetricsPort;
+use redoubt_security::ClusterTls;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -72,6 +74,10 @@ pub struct NodeArguments {
     /// The number of threads over which the node spreads its named journals. With 1, the default, they share the thread that polls the
     /// node. That thread always runs the port and the journal `default`.
     pub threads: usize,
+    /// The nodes of the other region, for journals that have a mirror or are one.
+    pub remote_endpoints: Vec<String>,
+    /// The authority of those nodes, and a certificate that it has signed. By default the node uses its own.
+    pub remote_tls: ClusterTls,
 }
 
 impl NodeArguments {
@@ -84,6 +90,8 @@ impl NodeArguments {
             listen: None,
             compacts_by_cost: false,
             threads: 1,
+            remote_endpoints: Vec::new(),
+            remote_tls: ClusterTls::default(),
         }
     }
 
@@ -137,6 +145,8 @@ async fn run_until(
         placement,
         listen,
         compacts_by_cost,
+        remote_endpoints,
+        remote_tls,
         ..
     } = arguments;
     let listen = listen.unwrap_or_else(|| config.address.clone());
@@ -149,7 +159,13 @@ async fn run_until(
                  its nodes. Set --cluster-ca, --cluster-cert and --cluster-key"
         );
     }
-    let host = Host::new(env, config.clone(), named, placement, compacts_by_cost);
+    let remote = Remote {
+        env: remote_tls
+            .reloadable_towards_nodes(&env, &config.ports.reloads)
+            .map_err(NodeError::Tls)?,
+        endpoints: remote_endpoints,
+    };
+    let host = Host::new(env, config.clone(), named, placement, compacts_by_cost, remote);
     let _metrics = match &config.metrics {
         None => None,
         Some(place) => Some(serve_metrics(&host, place.clone()).await?),

@@ -7,7 +7,7 @@
 //!
 //! This module does no network I/O. It only yields events.
 
-use crate::admission::{AppendEntry, Command, IndexEntry, Seek};
+use crate::admission::{AppendEntry, Command, IndexEntry, LogEntry, Seek};
 use crate::budget::{Account, BufferCharge};
 use crate::raft::{JournalCopy, ProposeError};
 use crate::storage::{ReadError, RecordKind};
@@ -94,6 +94,8 @@ pub struct Cursor {
     seek: Seek,
     at: Offset,
     lineage_steps_sent: usize,
+    /// Changes when a mirror's stream is reset. The reader must then ask again (R5).
+    stream_index: u64,
     /// The offset at which the stream ends, or `None` if the reader follows new entries.
     until: Option<Offset>,
     ready: VecDeque<(IndexEntry, AppendEntry)>,
@@ -115,6 +117,7 @@ impl Cursor {
         from: Offset,
         follow: bool,
     ) -> Result<(Self, Lineage, Offset), TailError> {
+        let stream_index = copy.state().stream_index();
         let mut tail = copy.state().admission.position().tail;
         if from > tail || !follow {
             copy.confirm().await?;
@@ -134,6 +137,7 @@ impl Cursor {
             seek: Seek::Offset(from),
             at: from,
             lineage_steps_sent: lineage.len(),
+            stream_index,
             until: if follow { None } else { Some(tail) },
             ready: VecDeque::new(),
             account: None,
@@ -159,6 +163,7 @@ impl Cursor {
         let mut progress = self.copy.progress();
         loop {
             progress.mark_unchanged();
+            self.check_stream()?;
             if let Some(step) = self.next_lineage_step() {
                 return Ok(TailEvent::Lineage(step));
             }
@@ -173,7 +178,9 @@ impl Cursor {
             if self.until.is_some_and(|until| self.at >= until) {
                 return Ok(TailEvent::End);
             }
-            if self.fill().await? {
+            let filled = self.fill().await;
+            self.check_stream()?;
+            if filled? {
                 continue;
             }
             let position = self.copy.state().admission.position();
@@ -189,6 +196,15 @@ impl Cursor {
             if changed.is_ok_and(|alive| alive.is_err()) {
                 return Err(ProposeError::NotReady("the node is shutting down".into()).into());
             }
+        }
+    }
+
+    fn check_stream(&self) -> Result<(), ProposeError> {
+        match self.copy.state().stream_index() == self.stream_index {
+            true => Ok(()),
+            false => Err(ProposeError::NotReady(
+                "the mirror has begun again at a base of its source".into(),
+            )),
         }
     }
 
@@ -265,7 +281,7 @@ impl Cursor {
                     "the record there is not part of the replication stream".into(),
                 ));
             }
-            match Command::decode(&record.payload) {
+            match LogEntry::decode_as_command(&record.payload) {
                 Ok(Command::Append(entry)) if entry.start == index.start => {
                     self.ready.push_back((index, entry))
                 }

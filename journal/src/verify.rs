@@ -111,7 +111,7 @@ fn replay(salvage: &Salvage, mut replayed: impl FnMut(u64)) -> Result<Option<Pos
         Some(state) => {
             let start = Checkpoint::decode(state)
                 .ok_or("the summary of the log's trimmed part is damaged, or a newer release wrote it")?;
-            (Admission::from(start.admission_state), start.applied.index + 1)
+            (start.admission(), start.applied.index + 1)
         }
     };
     while next < salvage.committed_end() {
@@ -128,6 +128,8 @@ fn replay(salvage: &Salvage, mut replayed: impl FnMut(u64)) -> Result<Option<Pos
             let entry = LogEntry::decode(&record.payload);
             match entry.map_err(|e| format!("record {} is invalid: {e}", record.id.index))? {
                 LogEntry::Command(command) => drop(admission.apply(&command)),
+                LogEntry::Mirrored(revision, append) => drop(admission.apply_mirrored(revision, &append)),
+                LogEntry::Region(entry) => drop(admission.apply_region(&entry, record.id.index)),
                 LogEntry::Settings(_) | LogEntry::Shard(_) => {}
             }
         }

@@ -10,7 +10,7 @@ groups:
         expr: max without (instance) (redoubt_operator_problem or redoubt_ui_problem)
 
       - alert: RedoubtJournalDown
-        expr: 'redoubt:problem{kind=~"no_quorum|no_writer|no_space|not_served|writes_fail"}'
+        expr: 'redoubt:problem{kind=~"no_quorum|no_writer|no_space|not_served|writes_fail|fenced|no_source"}'
         for: 10s
         labels: {severity: critical}
         annotations:
@@ -18,7 +18,7 @@ groups:
           manual: docs/run/alerts.md#redoubtjournaldown
 
       - alert: RedoubtJournalDegraded
-        expr: 'redoubt:problem{kind!~"no_quorum|no_writer|no_space|not_served|writes_fail|setting|versions_differ"}'
+        expr: 'redoubt:problem{kind!~"no_quorum|no_writer|no_space|not_served|writes_fail|fenced|no_source|setting|versions_differ"}'
         for: 10s
         labels: {severity: warning}
         annotations:

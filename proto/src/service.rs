@@ -74,6 +74,9 @@ pub struct ServiceState {
     /// The writer's wall clock, which the next writer's clock must pass.
     #[prost(uint64, optional, tag = "3")]
     pub writer_wall_ms: Option<u64>,
+    /// The code of the journal's role in its pair.
+    #[prost(int32, tag = "4")]
+    pub role: i32,
 }
 
 impl ServiceState {
@@ -82,6 +85,7 @@ impl ServiceState {
         ServiceState {
             tail: tail.get(),
             outage,
+            role: 0,
             writer_wall_ms: writer_wall.map(WallTime::ms),
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::{InvalidField, v1};
 use prost::Message;
-use redoubt_types::{Setting, SettingName, Settings, SettingsEdit, payload_crc};
+use redoubt_types::{Setting, SettingName, Settings, SettingsEdit, SettingsUpdate, payload_crc};
 
 /// The first bytes of a file: the magic and the version 1. The message and a CRC-32 of all earlier bytes follow.
 const FILE_HEADER: &[u8] = b"redoubtU\x01\0\0\0";
@@ -64,6 +64,24 @@ pub fn edit_from_wire(message: v1::SettingsEdit) -> SettingsEdit {
     edit.entries = message.entries.into_iter().map(entry_from_wire).collect();
     edit.closed_users = message.closed_users.iter().map(|user| user.to_vec()).collect();
     edit
+}
+
+/// Converts an update to its message.
+pub fn update_to_wire(update: &SettingsUpdate) -> v1::WatchSettingsResponse {
+    v1::WatchSettingsResponse {
+        refused: None,
+        edit: Some(edit_to_wire(0, update.revision, &update.edit)),
+        is_on: update.is_on,
+        is_whole: update.is_whole,
+    }
+}
+
+/// Converts a message to an update.
+pub fn update_from_wire(message: v1::WatchSettingsResponse) -> SettingsUpdate {
+    let (edit, mut update) = (message.edit.unwrap_or_default(), SettingsUpdate::default());
+    (update.revision, update.is_on, update.is_whole) = (edit.revision, message.is_on, message.is_whole);
+    update.edit = edit_from_wire(edit);
+    update
 }
 
 /// Returns the content of a file with these settings.

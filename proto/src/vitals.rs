@@ -42,6 +42,7 @@ pub fn are_requested(metadata: &MetadataMap) -> bool {
 
 /// Adds the vitals to a response.
 pub fn write(metadata: &mut MetadataMap, vitals: Vitals) {
+    crate::region::write(metadata, vitals.region);
     let cells = vitals.cells.iter();
     let wire = WireVitals {
         is_disk_full: vitals.is_disk_full,
@@ -69,6 +70,7 @@ pub fn read(metadata: &MetadataMap) -> Option<Vitals> {
     vitals.is_new_leader = wire.is_new_leader;
     let cell = |(holder, cell): (u64, WireDetails)| Some((HolderId::new(holder)?, cell.into()));
     vitals.cells = wire.cells.into_iter().filter_map(cell).collect();
+    vitals.region = crate::region::read(metadata).ok()?;
     Some(vitals)
 }
 

@@ -73,6 +73,9 @@ pub(crate) struct Up {
     /// Read replicas of each master: further cells that serve current reads, and never take over [default: what DIR last ran with, else 0].
     #[arg(long, value_name = "N")]
     pub(crate) read_replicas: Option<u16>,
+    /// With 2, a second region mirrors the first. Its ports are 500 higher [default: what DIR last ran with, else 1].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=2))]
+    pub(crate) regions: Option<u16>,
     /// Use TLS for all connections to the journal nodes, with certificates generated in DIR/tls.
     #[arg(long)]
     pub(crate) tls: bool,

@@ -36,6 +36,9 @@ pub(crate) struct Component {
     /// Whether its cell never takes over. Absent otherwise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_read_replica: bool,
+    /// 2 in the second region. Absent in the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) region: Option<u16>,
 }
 
 impl Cluster {
@@ -64,6 +67,7 @@ mod tests {
                     cell: None,
                     journal: None,
                     is_read_replica: false,
+                    region: None,
                 },
                 Component {
                     name: "master-1".into(),
@@ -75,6 +79,7 @@ mod tests {
                     cell: Some("cell-1".into()),
                     journal: None,
                     is_read_replica: false,
+                    region: None,
                 },
             ],
         };

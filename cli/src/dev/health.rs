@@ -5,10 +5,10 @@
 use super::layout::{ComponentKind, ComponentSpec, endpoints, shard_proxies};
 use crate::redis;
 use futures_util::future::join_all;
-use redoubt_client::{Client, ClientError, Description};
+use redoubt_client::{Client, ClientError, Description, Reason};
 use redoubt_env::Env;
 use redoubt_resp::info::{ReplicationInfo, Role, parse_replication, parse_server};
-use redoubt_types::{JournalName, Offset, RunId};
+use redoubt_types::{JournalName, Offset, RegionRole, RunId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -27,8 +27,8 @@ pub(crate) struct HealthChecker {
     pub(super) parts: Vec<ComponentSpec>,
     /// The client of the `default` journal.
     pub(super) client: Client,
-    /// The journal clients: one for each master's journal, and one for `default`.
-    journals: BTreeMap<JournalName, Client>,
+    /// The journal clients: one for each master's journal, and one for `default`, in each region.
+    pub(super) journals: BTreeMap<(u16, JournalName), Client>,
 }
 
 /// The state that a redis-server reports.
@@ -39,12 +39,12 @@ struct ServerInfo {
 
 impl HealthChecker {
     pub(crate) fn new(env: &Env, parts: &[ComponentSpec]) -> Self {
-        let client = crate::connect::plain_client(env, &endpoints(parts));
-        let mut journals = BTreeMap::from([(JournalName::default(), client.clone())]);
+        let nodes = [0, 1].map(|region| crate::connect::plain_client(env, &endpoints(parts, region)));
+        let client = nodes[0].clone();
+        let mut journals = BTreeMap::from([((0, JournalName::default()), client.clone())]);
         for part in parts {
-            journals
-                .entry(part.journal.clone())
-                .or_insert_with_key(|name| client.of_journal(name));
+            let entry = journals.entry((part.region, part.journal.clone()));
+            entry.or_insert_with(|| nodes[usize::from(part.region)].of_journal(&part.journal));
         }
         HealthChecker {
             env: env.clone(),
@@ -56,8 +56,18 @@ impl HealthChecker {
 
     /// Returns the named journals that the cluster needs.
     pub(crate) fn named_journals(&self) -> Vec<JournalName> {
-        let named = self.journals.keys().filter(|name| !name.is_default());
-        named.cloned().collect()
+        let named = self
+            .journals
+            .keys()
+            .filter(|(region, name)| *region == 0 && !name.is_default());
+        named.map(|(_, name)| name.clone()).collect()
+    }
+
+    /// Returns each region's client of `default`.
+    pub(super) fn regions(&self) -> impl Iterator<Item = &Client> {
+        self.journals
+            .values()
+            .filter(|client| client.journal().is_default())
     }
 
     pub(crate) fn is_sharded(&self) -> bool {
@@ -66,30 +76,62 @@ impl HealthChecker {
 
     /// Returns the health of every component, in order.
     pub(crate) async fn check_all(&self) -> Vec<Health> {
-        let described = join_all(self.journals.values().map(|c| c.describe(DESCRIBE_WAIT))).await;
-        let described = described.into_iter().map(|d| d.map_err(|e| e.to_string()));
+        let described = join_all(
+            self.journals
+                .values()
+                .map(|c| c.describe_with_region(DESCRIBE_WAIT)),
+        )
+        .await;
+        let described = described.into_iter().map(|d| {
+            let (journal, region) = d.map_err(|e| e.to_string())?;
+            Ok((journal, region.unwrap_or_default().own.role))
+        });
         let journals: BTreeMap<_, _> = self.journals.keys().zip(described).collect();
         let parts = self.parts.iter();
-        join_all(parts.map(|part| self.check_component(part, &journals[&part.journal]))).await
+        join_all(
+            parts.map(|part| self.check_component(part, &journals[&(part.region, part.journal.clone())])),
+        )
+        .await
     }
 
-    async fn check_component(&self, part: &ComponentSpec, journal: &Result<Description, String>) -> Health {
+    async fn check_component(
+        &self,
+        part: &ComponentSpec,
+        journal: &Result<(Description, RegionRole), String>,
+    ) -> Health {
         let (env, address) = (&self.env, part.address());
         let is_its_replay = |p: &&ComponentSpec| p.kind == ComponentKind::Replay && p.cell == part.cell;
         let replay_port = self.parts.iter().find(is_its_replay).map(|replay| replay.port);
+        let role = journal.as_ref().map_or(RegionRole::Source, |(_, role)| *role);
         match part.kind {
-            ComponentKind::Master if part.is_read_replica => {
+            ComponentKind::Proxy if role != RegionRole::Source => {
+                match redis::send_command(env, &address, &["PING"], QUERY_TIMEOUT).await {
+                    Err(why) if !why.contains("READONLY") => Err(why),
+                    _ if role == RegionRole::Joining => {
+                        Err("its journal still gets the source's base".to_owned())
+                    }
+                    _ => Ok(format!(
+                        "its journal's role is {role}; stale reads at {}",
+                        part.stale_reads_address()
+                    )),
+                }
+            }
+            ComponentKind::Master if part.is_read_replica || role != RegionRole::Source => {
                 replica_health(&self.server(part).await?, replay_port)
             }
             ComponentKind::Journal => {
                 let response = env
-                    .timeout(QUERY_TIMEOUT, self.client.describe_node(&address, true))
+                    .timeout(
+                        QUERY_TIMEOUT,
+                        self.journals[&(part.region, part.journal.clone())].describe_node(&address, true),
+                    )
                     .await;
                 let description = response.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
                 journal_node_health(&description, &address)
             }
             ComponentKind::Master => {
-                let (server, journal) = (self.server(part).await?, journal.as_ref().map_err(Clone::clone)?);
+                let (server, (journal, _)) =
+                    (self.server(part).await?, journal.as_ref().map_err(Clone::clone)?);
                 let is_standby = part.has_other_cells(&self.parts)
                     && journal.writer.serves()
                     && journal.writer.session.as_ref().map(|s| s.run_id) != Some(server.run_id);
@@ -159,16 +201,20 @@ impl HealthChecker {
             loop {
                 match client.describe(DESCRIBE_WAIT).await {
                     Ok(journal) if self.all_reached(name, journal.position.tail).await => break,
-                    Err(ClientError::Refused { reason, .. }) if client.why_gone(reason).is_some() => break,
+                    Err(ClientError::Refused { reason, .. })
+                        if reason == Reason::WrongCluster || client.why_gone(reason).is_some() =>
+                    {
+                        break;
+                    }
                     _ => self.env.sleep(Duration::from_millis(50)).await,
                 }
             }
         }
     }
 
-    async fn all_reached(&self, journal: &JournalName, tail: Offset) -> bool {
+    async fn all_reached(&self, (region, journal): &(u16, JournalName), tail: Offset) -> bool {
         let replicas = self.parts.iter().filter(|p| p.kind == ComponentKind::Replica);
-        for part in replicas.filter(|p| p.journal == *journal) {
+        for part in replicas.filter(|p| (&p.region, &p.journal) == (region, journal)) {
             // A replica that does not answer was stopped or has died, so it will not catch up.
             let Ok(server) = self.server(part).await else {
                 continue;

@@ -13,6 +13,8 @@
 //! is the seventh.
 //!
 //! Shards are laid out like masters. The cluster bus of a shard's proxy is at P+3, and that of its server at P+4.
+//!
+//! A second region has the same layout at B+500. Its components continue the numbers of the first region.
 
 use ComponentKind::{Journal, Master, Proxy, Replay, Replica};
 use redoubt_shards::shard_name;
@@ -36,6 +38,8 @@ const PORT_SPAN: u16 = 301;
 const MASTERS_MAX: u16 = 100;
 /// The distance from the base to the first port of the tenth cell.
 const FURTHER_CELLS_FROM: u16 = 400;
+/// The distance between the ports of two regions.
+const REGION_DISTANCE: u16 = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -101,6 +105,8 @@ pub(crate) struct ComponentSpec {
     pub(crate) is_read_replica: bool,
     /// The journal that the component serves. A journal node serves all journals, but this field is `default` for it.
     pub(crate) journal: JournalName,
+    /// Its region, counted from 0.
+    pub(crate) region: u16,
 }
 
 impl ComponentSpec {
@@ -158,6 +164,7 @@ pub(crate) struct Layout {
     masters: u16,
     /// Whether the masters are the shards of one dataset.
     is_sharded: bool,
+    regions: u16,
 }
 
 impl Layout {
@@ -194,6 +201,7 @@ impl Layout {
             read_replicas: 0,
             masters: 1,
             is_sharded: false,
+            regions: 1,
         })
     }
 
@@ -248,6 +256,45 @@ impl Layout {
         .with_masters(shards)
     }
 
+    /// Returns this layout with one or two regions.
+    ///
+    /// # Errors
+    /// When a second region does not fit. The error is a sentence for the user.
+    pub(crate) fn with_regions(self, regions: u16) -> Result<Self, String> {
+        let [.., span] = cell_ports(self.masters * self.cells_per_master() - 1);
+        match regions {
+            2 if self.is_sharded => {
+                Err("shards can't have a mirror: leave out --regions or --shards".to_owned())
+            }
+            2 if span >= REGION_DISTANCE => {
+                Err("--regions 2 allows 19 cells in each region: lower --masters or --cells".to_owned())
+            }
+            2 if self.port_base.checked_add(REGION_DISTANCE + span).is_none() => Err(format!(
+                "--port-base must be {} at most for two regions",
+                u16::MAX - REGION_DISTANCE - span
+            )),
+            _ => Ok(Layout { regions, ..self }),
+        }
+    }
+
+    pub(crate) fn regions(&self) -> u16 {
+        self.regions
+    }
+
+    /// Returns the numbers of masters, cells and replicas, if there are two regions.
+    pub(crate) fn mirrored(&self) -> Option<[u16; 3]> {
+        (self.regions > 1).then_some([self.masters, self.cells, self.replicas])
+    }
+
+    /// Returns the layout of one region by itself.
+    pub(crate) fn region(&self, region: u16) -> Layout {
+        Layout {
+            port_base: self.port_base + region * REGION_DISTANCE,
+            regions: 1,
+            ..*self
+        }
+    }
+
     /// Returns the numbers of shards and cells, if the cluster has shards.
     pub(crate) fn shape(&self) -> Option<Shape> {
         self.is_sharded.then_some(Shape {
@@ -286,11 +333,25 @@ impl Layout {
 
     /// Returns all components in display order.
     pub(crate) fn parts(&self) -> Vec<ComponentSpec> {
+        let mut parts = self.parts_of_first_region();
+        for mut part in (1..self.regions).flat_map(|region| self.region(region).parts()) {
+            let earlier = parts.iter().filter(|other| other.kind == part.kind).count();
+            (part.name, part.region) = (format!("{}-{}", part.kind.word(), earlier + 1), 1);
+            part.cell = part
+                .cell
+                .map(|cell| cell + self.masters * self.cells_per_master());
+            parts.push(part);
+        }
+        parts
+    }
+
+    fn parts_of_first_region(&self) -> Vec<ComponentSpec> {
         let cells = self.cells_per_master();
         let part =
             |kind: ComponentKind, i: u16, port: u16, metrics: Option<u16>, cell: Option<u16>| ComponentSpec {
                 name: format!("{}-{}", kind.word(), i + 1),
                 kind,
+                region: 0,
                 port: self.port_base + port,
                 metrics_port: metrics.map(|port| self.port_base + port),
                 cell: cell.map(|cell| cell + 1),
@@ -361,9 +422,9 @@ pub(crate) fn find(parts: &[ComponentSpec], name: &str) -> Result<usize, String>
     ))
 }
 
-/// Returns the addresses of the journal nodes.
-pub(crate) fn endpoints(parts: &[ComponentSpec]) -> Vec<String> {
-    let nodes = parts.iter().filter(|p| p.kind == Journal);
+/// Returns the addresses of a region's journal nodes.
+pub(crate) fn endpoints(parts: &[ComponentSpec], region: u16) -> Vec<String> {
+    let nodes = parts.iter().filter(|p| p.kind == Journal && p.region == region);
     nodes.map(ComponentSpec::address).collect()
 }
 
@@ -405,7 +466,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            endpoints(&parts),
+            endpoints(&parts, 0),
             ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"]
         );
     }

@@ -32,7 +32,7 @@ pub(crate) struct DevOutput {
     pub(super) output: Output,
     pub(super) parts: Vec<ComponentSpec>,
     /// The address of the web page, if it is served.
-    pub(super) ui_address: Option<String>,
+    pub(super) ui_addresses: Vec<String>,
 }
 
 impl DevOutput {
@@ -63,7 +63,7 @@ impl DevOutput {
 
     fn hints(&self, paths: &Paths, took: Duration) -> String {
         let program = shell_word(std::env::args().next().unwrap_or_else(|| "redoubt".to_owned()));
-        let nodes = endpoints(&self.parts).join(",");
+        let nodes = endpoints(&self.parts, 0).join(",");
         let dir = shell_word(paths.dir().as_os_str().as_encoded_bytes());
         let mut lines = vec![format!(
             "\nReady after {}. Clients connect to the proxy. Try:",
@@ -78,7 +78,14 @@ impl DevOutput {
         ));
         let proxies = self.parts.iter().filter(|p| p.kind == ComponentKind::Proxy);
         lines.extend(proxies.filter(|p| p.is_read_replica).map(describe_read_replica));
-        if let Some(address) = &self.ui_address {
+        let second = endpoints(&self.parts, 1).join(",");
+        if !second.is_empty() {
+            lines.push(format!(
+                "  {program} status --endpoints {second}        # the second region"
+            ));
+            lines.push(format!("  {program} mirror switch --endpoints {nodes}"));
+        }
+        for address in &self.ui_addresses {
             lines.push(format!("Watch the cluster at http://{address}/"));
         }
         lines.push(format!(
@@ -100,7 +107,9 @@ impl DevOutput {
         }
         lines.push(format!("  {program} status --endpoints {nodes}"));
         let proxies = self.parts.iter().filter(|p| p.kind == ComponentKind::Proxy);
-        let mut named: Vec<_> = proxies.filter(|p| !p.journal.is_default()).collect();
+        let mut named: Vec<_> = proxies
+            .filter(|p| !p.journal.is_default() && p.region == 0)
+            .collect();
         named.dedup_by_key(|proxy| &proxy.journal);
         for ComponentSpec { port, journal, .. } in &named {
             lines.push(format!(

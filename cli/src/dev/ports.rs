@@ -113,6 +113,7 @@ mod tests {
         let listener = env.net().listen("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().rsplit_once(':').unwrap().1.parse().unwrap();
         let part = ComponentSpec {
+            region: 0,
             name: "proxy-1".into(),
             kind: ComponentKind::Proxy,
             port,

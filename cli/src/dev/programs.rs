@@ -91,7 +91,7 @@ impl Programs {
                 .map(ComponentSpec::address)
                 .unwrap_or_default()
         };
-        let journal = endpoints(all).join(",");
+        let journal = endpoints(all, part.region).join(",");
         let redoubt_args = |flags: &[(&str, &str)]| {
             let (address, metrics) = (part.address(), part.metrics_address());
             let mut pairs = vec![("--name", part.name.as_str()), ("--listen", &address)];
@@ -103,6 +103,10 @@ impl Programs {
             ComponentKind::Journal => {
                 let mut args = redoubt_args(&[]);
                 args.extend(["--dir".into(), paths.data(&part.name).into()]);
+                let remote = endpoints(all, 1 - part.region);
+                args.extend(
+                    (!remote.is_empty()).then(|| format!("--remote-endpoints={}", remote.join(",")).into()),
+                );
                 (&self.journal, args)
             }
             ComponentKind::Replay => {

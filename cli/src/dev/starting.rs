@@ -5,6 +5,7 @@ use super::health::{Health, HealthChecker};
 use super::paths::Paths;
 use super::shards;
 use crate::failure::Failure;
+use crate::mirror::{self, Region};
 use crate::output;
 use crate::{bootstrap, duration, journal};
 use futures_util::future::{FutureExt, try_join_all};
@@ -52,7 +53,9 @@ pub(crate) async fn start(
     let until = env.now().plus(timeout);
     // A send fails only if the supervisor is gone, which also ends this task.
     let send = |event| events.send(event).map(drop);
-    let bootstrapping = checker.client.bootstrap(timeout);
+    let bootstrapping = try_join_all(Vec::from_iter(
+        checker.regions().map(|nodes| nodes.bootstrap(timeout)),
+    ));
     match with_progress_message(&env, "waiting for the journal nodes", bootstrapping).await {
         Ok(_) => {}
         Err(ClientError::Unavailable(_)) => {
@@ -79,9 +82,19 @@ async fn create_journals(
     if checker.is_sharded() {
         return shards::create(env, checker, paths, until.since(env.now())).await;
     }
-    for names in checker.named_journals().chunks(journal::CREATIONS_MAX) {
-        let create = |name| journal::create(env, &checker.client, name, Quota::default(), until);
-        try_join_all(names.iter().map(create)).await?;
+    for nodes in Vec::from_iter(checker.regions()) {
+        for names in checker.named_journals().chunks(journal::CREATIONS_MAX) {
+            let create = |name| journal::create(env, nodes, name, Quota::default(), until);
+            try_join_all(names.iter().map(create)).await?;
+        }
+    }
+    for ((region, name), client) in &checker.journals {
+        let source = Region::new(env, checker.journals[&(0, name.clone())].clone());
+        // The user may have changed the roles since an earlier start, or ended the pair.
+        if *region == 1 && source.read().await?.status.own.revision == 0 {
+            mirror::add::add_for_dev(&source, &Region::new(env, client.clone()), until.since(env.now()))
+                .await?;
+        }
     }
     Ok(())
 }

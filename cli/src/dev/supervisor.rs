@@ -287,6 +287,7 @@ impl Supervisor {
             cell: p.cell.map(|cell| format!("cell-{cell}")),
             journal: output::name_of(&p.journal),
             is_read_replica: p.is_read_replica,
+            region: (p.region > 0).then_some(p.region + 1),
         };
         Cluster {
             components: self.setup.parts.iter().enumerate().map(component).collect(),

@@ -39,6 +39,9 @@ struct StoredLayout {
     /// The read replicas of each master. The number may change unless there are shards.
     #[serde(default)]
     read_replicas: u16,
+    /// With two regions, the numbers of masters, cells and replicas. The second region's names depend on them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    mirrored: Option<[u16; 3]>,
 }
 
 /// Runs a cluster until it is asked to stop.
@@ -94,11 +97,18 @@ async fn run_with_lock(
     if let Some(warning) = ports::ephemeral_range_warning(files, &parts) {
         output::note(&format!("note: {warning}"));
     }
-    let ui_server = serve_ui(env, layout).await;
+    let mut ui_servers = Vec::new();
+    for region in (0..layout.regions()).map(|region| layout.region(region)) {
+        ui_servers.extend(
+            serve_ui(env, region)
+                .await
+                .map(|task| (region.ui_address(), task)),
+        );
+    }
     let printer = DevOutput {
         output: options.output,
         parts: parts.clone(),
-        ui_address: ui_server.is_some().then(|| layout.ui_address()),
+        ui_addresses: ui_servers.iter().map(|(address, _)| address.clone()).collect(),
     };
     let setup = Setup {
         parts,
@@ -116,7 +126,7 @@ async fn run_with_lock(
 async fn serve_ui(env: &Env, layout: Layout) -> Option<Task<()>> {
     let args = Ui {
         journals: Health {
-            endpoints: endpoints(&layout.parts()).into(),
+            endpoints: endpoints(&layout.parts(), 0).into(),
             journal: None,
             standbys: layout.standbys(),
         },
@@ -185,6 +195,7 @@ fn load_or_store_layout(files: &dyn Files, paths: &Paths, options: &Up) -> Resul
         journals: layout.journals(),
         dataset: layout.shape().max(stored.and_then(|stored| stored.dataset)),
         read_replicas: layout.read_replicas(),
+        mirrored: layout.mirrored(),
     };
     if stored != Some(current) {
         small_files::replace(files, &path, &serde_json::to_vec(&current).unwrap_or_default())
@@ -202,13 +213,26 @@ fn decide_layout(stored: Option<StoredLayout>, options: &Up, dir: &str) -> Resul
         .unwrap_or(stored.map_or(JOURNALS, |s| s.journals));
     let layout =
         |replicas, cells| Layout::new(port_base, journals, options.replicas.unwrap_or(replicas), cells);
+    let mirrored = stored.and_then(|stored| stored.mirrored);
     let requested = match Shape::decide(stored.map(|stored| stored.dataset), options, dir)? {
         Some(shape) => layout(0, shape.cells)?.with_shards(shape.shards)?,
-        None => layout(1, options.cells.unwrap_or(1))?.with_masters(options.masters)?,
+        None => {
+            let [_, cells, replicas] = mirrored.unwrap_or([1; 3]);
+            layout(replicas, options.cells.unwrap_or(cells))?.with_masters(options.masters)?
+        }
     };
     let read_replicas = options.read_replicas.or(stored.map(|s| s.read_replicas));
     let requested = requested.with_read_replicas(read_replicas.unwrap_or(0))?;
+    let requested = requested.with_regions(options.regions.unwrap_or(1 + u16::from(mirrored.is_some())))?;
     match stored {
+        Some(StoredLayout {
+            mirrored: Some([masters, cells, replicas]),
+            read_replicas,
+            ..
+        }) if (mirrored, read_replicas) != (requested.mirrored(), requested.read_replicas()) => Err(format!(
+            "the cluster in {dir} has --regions 2 --masters {masters} --cells {cells} --replicas {replicas} --read-replicas \
+                 {read_replicas}, which can't be changed with a mirror: keep those settings, or choose another --dir"
+        )),
         // Cells are numbered across all shards. So another number would give a server's files to another shard.
         Some(stored) if stored.dataset.is_some() && stored.read_replicas != requested.read_replicas() => {
             Err(format!(
@@ -243,6 +267,7 @@ mod tests {
     fn a_cluster_with_shards_keeps_its_cells_and_may_grow() {
         let decide = |dataset, shards, cells| {
             let stored = StoredLayout {
+                mirrored: None,
                 port_base: 7000,
                 journals: 3,
                 dataset,
@@ -310,6 +335,7 @@ mod tests {
         let new = decide_layout(None, &options(None, None), "d").unwrap();
         assert_eq!((new.port_base(), new.journals()), (7000, 3));
         let stored = Some(StoredLayout {
+            mirrored: None,
             port_base: 8000,
             journals: 5,
             dataset: None,

@@ -98,6 +98,9 @@ fn head(view: &View, columns: Option<u16>) -> String {
         table.add_row(["journal", name]);
     }
     table.add_row(["cluster", view.cluster.as_deref().unwrap_or(no_cluster)]);
+    if let Some(region) = &view.region {
+        table.add_row(["region", &region.summary]);
+    }
     // The nodes that answered may not know the current leader.
     let no_leader = if view.cluster.is_some() {
         "unknown"
@@ -118,6 +121,7 @@ fn head(view: &View, columns: Option<u16>) -> String {
     table.add_row(["committed", &or_absent(view.committed)]);
     table.add_row(["epoch", &or_absent(view.epoch)]);
     match &view.writer {
+        _ if view.region.as_ref().is_some_and(|region| !region.is_source()) => {}
         None => drop(table.add_row(["writer", missing])),
         Some(writer) => {
             table.add_row(["writer", &lease(writer)]);

@@ -3,6 +3,7 @@
 //! This module is pure. Each node describes the journal, and the descriptions may disagree. The view prefers a description that a quorum
 //! has confirmed. Among equally confirmed descriptions, it prefers the leader's.
 
+use super::region::RegionView;
 use crate::connect::NodeResponse;
 use crate::duration::ms;
 use crate::failure::cause_of;
@@ -14,7 +15,7 @@ use redoubt_client::{
     VitalsByNode, Writer,
 };
 use redoubt_types::{ClusterId, Offset, WallTime};
-use redoubt_verdict::Verdict;
+use redoubt_verdict::{Level, Verdict};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -75,6 +76,9 @@ fn exclude_foreign_nodes(responses: &mut [NodeResponse], wanted: Option<ClusterI
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct View {
     pub(crate) verdict: Verdict,
+    /// Absent unless the journal has a mirror, or is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) region: Option<RegionView>,
     /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) journal: Option<String>,
@@ -292,6 +296,7 @@ impl View {
             nodes: responses.iter().map(node).collect(),
             cluster: cluster.map(|c| c.to_string()),
             leader: leader(responses, &statuses),
+            region: RegionView::of(survey),
             ..View::default()
         };
         add_members(&mut view.nodes, &statuses);
@@ -306,6 +311,15 @@ impl View {
         view.base = base(&statuses, now);
         view.compaction = statuses.iter().find_map(|s| s.fold.as_ref()).map(compaction_view);
         view
+    }
+
+    /// Returns the name of the cell that serves. A mirror has its role there.
+    pub(crate) fn serving(&self) -> Option<&str> {
+        match self.region.as_ref().filter(|region| !region.is_source()) {
+            _ if self.verdict.level == Level::Down => None,
+            Some(_) => Some("(mirror)"),
+            None => self.writer.as_ref().map(|writer| writer.name.as_str()),
+        }
     }
 
     /// Returns the members, or all nodes if no leader says which are members. The endpoints may still list a node that was replaced.

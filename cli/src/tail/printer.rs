@@ -92,7 +92,7 @@ pub(crate) struct Printer {
     db: u32,
     in_multi: bool,
     join_bytes_max: usize,
-    printed: bool,
+    first_txid: Option<Txid>,
     note: Option<String>,
 }
 
@@ -109,9 +109,22 @@ impl Printer {
             db: 0,
             in_multi: false,
             join_bytes_max: JOIN_BYTES_MAX,
-            printed: false,
+            first_txid: None,
             note: None,
         }
+    }
+
+    /// Prints JSON, and cuts no command off.
+    pub(crate) fn lossless(from: Offset) -> Self {
+        Printer {
+            join_bytes_max: usize::MAX,
+            ..Printer::new(from, Output::Json)
+        }
+    }
+
+    /// Returns the txid of the first printed command.
+    pub(crate) const fn first_txid(&self) -> Option<Txid> {
+        self.first_txid
     }
 
     /// Takes the pending message for the user, if there is one.
@@ -148,7 +161,7 @@ impl Printer {
         self.txid = entry.first_txid;
         self.db = entry.db.get();
         self.in_multi = false;
-        if entry.start > self.from && !self.printed {
+        if entry.start > self.from && self.first_txid.is_none() {
             self.note = Some(format!(
                 "# offset {} lies within a large transaction; the next transaction begins at {}",
                 self.from, entry.start
@@ -164,7 +177,7 @@ impl Printer {
         for command in whole.by_ref() {
             let command = command.map_err(|why| Malformed { at, why })?;
             if at >= self.from {
-                self.printed = true;
+                self.first_txid.get_or_insert(self.txid);
                 let args = command.args.iter().map(|arg| (*arg, arg.len()));
                 self.write_line(at, entry, args, false, &mut lines);
             }
@@ -233,7 +246,7 @@ impl Printer {
 
     fn cut_off(&mut self, entry: &TailedEntry, lines: &mut String) {
         if self.joined_at >= self.from {
-            self.printed = true;
+            self.first_txid.get_or_insert(self.txid);
             self.write_line(self.joined_at, entry, leading_args(&self.joined), true, lines);
         }
         self.joined = BytesMut::new();

@@ -48,7 +48,7 @@ pub(super) async fn start(client: &Client, window: Window) -> Result<(Descriptio
 }
 
 /// Waits for the next event. With `follow`, it waits through any outage.
-pub(super) async fn next_event(
+pub(crate) async fn next_event(
     env: &Env,
     client: &Client,
     events: &mut Tailer,
@@ -94,7 +94,7 @@ async fn search_start(client: &Client, since: WallTime, beginning: Offset) -> Re
 
 /// Returns the offset at which reading starts, which is `from` minus the maximum size of an entry. The entry that contains `from` then
 /// arrives whole. The printer needs the whole entry to find where each command begins.
-pub(super) fn read_from(from: Offset, beginning: Offset) -> Offset {
+pub(crate) fn read_from(from: Offset, beginning: Offset) -> Offset {
     let step = ENTRY_PAYLOAD_BYTES_ACCEPTED as u64;
     beginning.max(Offset::new(from.get().saturating_sub(step)))
 }

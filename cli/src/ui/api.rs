@@ -20,7 +20,7 @@ use redoubt_client::{Client, ClosedCopies, ListedJournal};
 use redoubt_env::Env;
 use redoubt_metrics::Page;
 use redoubt_types::JournalName;
-use redoubt_verdict::{DatasetFacts, Facts, Level, Verdict, survey_pause};
+use redoubt_verdict::{DatasetFacts, Facts, Verdict, survey_pause};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -162,8 +162,8 @@ impl Api {
 }
 
 fn row(view: &View) -> Value {
-    let serving = view.writer.as_ref().filter(|_| view.verdict.level != Level::Down);
-    json!({ "name": view.journal, "level": view.verdict.level, "serving": serving.map(|writer| &writer.name) })
+    let serving = view.serving();
+    json!({ "name": view.journal, "level": view.verdict.level, "serving": serving })
 }
 
 async fn poll_survey(env: Env, nodes: Client, args: Health, results: Results<Arc<Survey>>) {

@@ -156,6 +156,8 @@ pub(super) mod kind {
     pub(crate) const SETTINGS: u8 = 11;
     pub(crate) const SHARD: u8 = 12;
     pub(crate) const SETTINGS_EDIT: u8 = 13;
+    pub(crate) const MIRRORED: u8 = 14;
+    pub(crate) const REGION: u8 = 15;
 }
 
 impl Command {

@@ -1,12 +1,12 @@
 //! Encodes and admits the log entries that replace or edit a journal's users and parameters (H32).
 
 use super::command::{VERSION, kind};
-use super::{Admission, AdmissionOutcome};
+use super::{Admission, AdmissionOutcome, Refused};
 use bytes::Bytes;
 use prost::Message;
 use redoubt_proto::settings::{edit_from_wire, edit_to_wire, from_wire, to_wire};
 use redoubt_proto::v1;
-use redoubt_types::{Epoch, Settings, SettingsEdit, SettingsTable};
+use redoubt_types::{Epoch, Settings, SettingsEdit, SettingsTable, SettingsUpdate};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -133,17 +133,40 @@ impl SettingsChange {
         if let Some(Err(refused)) = self.epoch.map(|epoch| admission.current_writer(epoch)) {
             return AdmissionOutcome::Refused(refused);
         }
+        if let Some(why) = admission.region().role.why_read_only() {
+            return AdmissionOutcome::Refused(Refused::Lineage(why.to_owned()));
+        }
         if self.revision() != current.revision() + 1 {
             return AdmissionOutcome::Blank;
         }
-        match self.content {
+        self.content.store(current);
+        AdmissionOutcome::Done
+    }
+}
+
+impl SettingsContent {
+    fn store(self, current: &mut Arc<SettingsTable>) {
+        match self {
             SettingsContent::Whole(settings) => {
                 let table = edited_into(current, &settings).unwrap_or_else(|| settings.into());
                 *current = Arc::new(table.with_edits(current.has_edits()));
             }
             SettingsContent::Edit { edit, .. } => Arc::make_mut(current).edit(edit),
         }
-        AdmissionOutcome::Done
+    }
+}
+
+/// Applies a source's `update` to its mirror. The mirror counts its own revisions, which must never go back.
+pub(crate) fn copy_settings(update: SettingsUpdate, current: &mut Arc<SettingsTable>) {
+    let (revision, edit) = (current.revision() + 1, update.edit);
+    if !update.is_whole {
+        return SettingsContent::Edit { revision, edit }.store(current);
+    }
+    let is_first_decision = current.revision() == 0 && update.revision > 0;
+    if is_first_decision || current.is_on() != update.is_on || !current.entries().eq(&edit.entries) {
+        let mut settings = Settings::default();
+        (settings.revision, settings.is_on, settings.entries) = (revision, update.is_on, edit.entries);
+        SettingsContent::Whole(settings).store(current);
     }
 }
 

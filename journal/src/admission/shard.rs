@@ -51,6 +51,9 @@ impl ShardChange {
         if self.revision != current.revision {
             return Ok(None);
         }
+        if admission.region().partner.is_some() {
+            return Err("a journal with a mirror can't become a shard");
+        }
         let next = current.changed(self.change.clone(), admission.position().tail)?;
         match current.revision == 0 && admission.writer().is_some() {
             true => Err("the journal has had a writer, and only a new journal can become a shard"),

@@ -5,9 +5,10 @@
 //! final decision is made here, in log order. A refused entry stays in the log and has no effect.
 
 mod invariants;
+mod region;
 
 use super::outcome::{AdmissionOutcome, AdmissionState, Frame, Granted, Refused, WriterState};
-use super::{Acquire, Adopt, AppendEntry, Command, EventKind, Events, Genesis, NewBase};
+use super::{Acquire, Adopt, AppendEntry, Command, EventKind, Events, Genesis, NewBase, RegionRecord};
 use redoubt_env::planted;
 use redoubt_resp::stream::StreamScanner;
 use redoubt_types::limits::RETRY_BOUNDARIES;
@@ -38,6 +39,7 @@ impl From<AdmissionState> for Admission {
             base: s.base,
             begins: s.begins,
             events: s.events,
+            region: RegionRecord::default(),
         }
     }
 }
@@ -60,6 +62,7 @@ pub struct Admission {
     begins: (Offset, Chain),
     /// The history that `redoubt events` shows.
     events: Events,
+    region: RegionRecord,
 }
 
 impl Admission {
@@ -205,6 +208,9 @@ impl Admission {
     }
 
     fn acquire(&mut self, a: &Acquire) -> Result<AdmissionOutcome, Refused> {
+        if self.region.role.why_read_only().is_some() {
+            return Err(Refused::LeaseRenewed);
+        }
         // The leader found the lease expired, but it knew only the renewals that it had applied by then. Since then the log may have gained
         // an append of the old holder, or another claim. Either entry gives its sender a valid lease, so this claim must fail (H1; model:
         // `acquire_no_renewal_check`, `grant_not_renewal`).
@@ -231,10 +237,7 @@ impl Admission {
             redoubt_env::simulation::reached("a failover drops a fragment");
         }
         // Nobody can finish a dead writer's unfinished transaction, so the new writer begins at the tail (H3).
-        self.position.pending_end = self.position.tail;
-        self.position.pending_chain = self.position.tail_chain;
-        self.scanner = StreamScanner::with_db(self.position.db);
-        self.boundaries = VecDeque::from([(self.position.tail, self.position.tail_chain)]);
+        self.drop_fragments();
         self.record_event(EventKind::Acquired {
             cell: self.writer_name(),
             from: previous.as_ref().map(|w| w.called().to_owned()),
@@ -247,6 +250,13 @@ impl Admission {
             session: self.session.clone(),
             previous,
         })))
+    }
+
+    fn drop_fragments(&mut self) {
+        self.position.pending_end = self.position.tail;
+        self.position.pending_chain = self.position.tail_chain;
+        self.scanner = StreamScanner::with_db(self.position.db);
+        self.boundaries = VecDeque::from([(self.position.tail, self.position.tail_chain)]);
     }
 
     fn renew(&mut self, epoch: Epoch, holder: HolderId, sent: WallTime) -> Result<AdmissionOutcome, Refused> {
@@ -398,21 +408,23 @@ impl Admission {
                 "its offset, transaction count or checksum is invalid for an adoption".to_owned(),
             );
         }
-        self.lineage = Some(Lineage::new(base.replid));
-        self.position = Position {
-            tail: origin.0,
-            tail_chain: origin.1,
-            pending_end: origin.0,
-            pending_chain: origin.1,
-            groups: 0,
-            db: base.db,
-        };
-        self.scanner = StreamScanner::with_db(base.db);
-        self.boundaries = VecDeque::from([origin]);
-        self.begins = origin;
-        self.base = Some(base.clone());
+        self.begin_at(Lineage::new(base.replid), Some(base));
         self.record_event(EventKind::Adopted);
         Ok(AdmissionOutcome::Adopted(base.at()))
+    }
+
+    /// Makes the stream begin at `base`, or at offset 0.
+    fn begin_at(&mut self, lineage: Lineage, base: Option<&Base>) {
+        self.position = base.map_or_else(Position::default, |base| Position {
+            tail: base.at(),
+            tail_chain: base.chain,
+            groups: base.groups,
+            db: base.db,
+            ..Position::default()
+        });
+        self.drop_fragments();
+        self.begins = (self.position.tail, self.position.tail_chain);
+        (self.lineage, self.base) = (Some(lineage), base.cloned());
     }
 
     fn append(&mut self, a: &AppendEntry) -> Result<AdmissionOutcome, Refused> {
@@ -425,6 +437,10 @@ impl Admission {
         // Check the epoch before the offsets. This append may come from a replaced writer, and the next writer may have written different
         // bytes at the same offsets (H2).
         self.current_writer(a.epoch)?;
+        self.extend_stream(a)
+    }
+
+    fn extend_stream(&mut self, a: &AppendEntry) -> Result<AdmissionOutcome, Refused> {
         let found = payload_crc(&a.payload);
         if found != a.payload_crc && !planted::on("admit_any_checksum") {
             return Err(Refused::Checksum {
@@ -447,6 +463,9 @@ impl Admission {
             self.position.tail = self.position.pending_end;
             self.position.tail_chain = chain_end;
             self.position.db = self.scanner.db();
+            if self.region.is_used() {
+                self.region.captured = a.captured;
+            }
         }
         self.position.groups += u64::from(frame.groups);
         self.boundaries.push_back((self.position.pending_end, chain_end));

@@ -1,7 +1,7 @@
 //! Checks a base (an RDB snapshot of the dataset) against this node's log. A node *vouches* for a
 //! base if it holds the RDB and its log confirms the base's manifest.
 
-use crate::admission::{Adopt, Command, NewBase, Seek};
+use crate::admission::{Adopt, Command, LogEntry, NewBase, Seek};
 use crate::base::BaseStore;
 use crate::raft::index_pages::Pages;
 use crate::raft::state_machine::StateMachine;
@@ -73,8 +73,9 @@ pub(crate) struct BaseChecker {
     pub(crate) storage: Storage,
     pub(crate) pages: Arc<Pages>,
     pub(crate) bases: BaseStore,
-    /// The bases that the log has confirmed. The committed log never changes, so a check stays valid until a trim passes the base.
-    pub(crate) confirmed: Mutex<Vec<Base>>,
+    /// The bases that the log has confirmed. The committed log never changes, so a check stays valid until a trim passes the base, or
+    /// a mirror is reset. Each base comes with the log index at which its stream began.
+    pub(crate) confirmed: Mutex<Vec<(u64, Base)>>,
 }
 
 impl BaseChecker {
@@ -109,7 +110,7 @@ impl BaseChecker {
         let contradiction = |detail: &str| BaseCheckError::Lies(format!("at offset {at}, {detail}"));
         let record = records.into_iter().next();
         let record = record.ok_or(ReadError::NotFound { index: log_index })?;
-        let Ok(Command::Append(entry)) = Command::decode(&record.payload) else {
+        let Ok(Command::Append(entry)) = LogEntry::decode_as_command(&record.payload) else {
             return Err(contradiction(
                 "this node's log index points to an entry without Redis commands (damage or a bug)",
             ));
@@ -149,6 +150,7 @@ impl BaseChecker {
         if planted::on("h19_any_base") {
             return Ok(());
         }
+        let checked = (self.machine.state().stream_index(), base.clone());
         let in_log = self.stream_position_at(base.at()).await?;
         let in_manifest = StreamPosition {
             chain: base.chain,
@@ -162,8 +164,8 @@ impl BaseChecker {
             )));
         }
         let mut confirmed = lock(&self.confirmed);
-        if !confirmed.contains(base) {
-            confirmed.push(base.clone());
+        if !confirmed.contains(&checked) {
+            confirmed.push(checked);
         }
         Ok(())
     }
@@ -193,16 +195,20 @@ impl BaseChecker {
     /// Checks this node's bases against the log, except those that are newer than the journal's current base. Returns each checked base
     /// with its result, oldest first. Reads the log only for bases that it has not confirmed before.
     pub(crate) async fn check_bases(&self) -> Vec<(Base, Result<(), BaseCheckError>)> {
-        let (last, beginning) = {
+        let (last, beginning, stream_index) = {
             let state = self.machine.state();
-            (state.admission.base().map(Base::at), state.beginning())
+            (
+                state.admission.base().map(Base::at),
+                state.beginning(),
+                state.stream_index(),
+            )
         };
         let held = self.bases.held().borrow().clone();
-        lock(&self.confirmed).retain(|base| base.at() >= beginning && held.contains(base));
+        lock(&self.confirmed).retain(|(_, base)| base.at() >= beginning && held.contains(base));
         let mut checked = Vec::new();
         for base in held {
             if Some(base.at()) <= last {
-                let is_confirmed = lock(&self.confirmed).contains(&base);
+                let is_confirmed = lock(&self.confirmed).contains(&(stream_index, base.clone()));
                 let vouched = match is_confirmed {
                     true => Ok(()),
                     false => self.vouch_for(&base).await,

@@ -82,13 +82,35 @@ impl Compaction {
             BaseCommand::New(new) => (&new.base, false),
             BaseCommand::Adopt(adopt) => (&adopt.base, true),
         };
-        let raft = self.consensus.raft()?;
-        let voters = || -> Vec<BTreeSet<u64>> {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
-            metrics.membership_config.membership().get_joint_config().clone()
+        let configs = match self.ask_voters(base, adopts).await? {
+            Ok(configs) => configs,
+            Err(why) => return Ok(Err(why)),
         };
-        let (configs, peers) = (voters(), self.consensus.members());
+        simulation::delay_at("a checked base is proposed late").await;
+        let if_voters_unchanged = || match self.voters() == Ok(configs) {
+            true => Ok(command.into()),
+            false => Err("the cluster's members changed while the base was checked; try again".to_owned()),
+        };
+        let outcome = self.proposer.propose_if(|_| if_voters_unchanged()).await;
+        if matches!(outcome, Ok(Ok(AdmissionOutcome::Done))) {
+            lock(&self.pace).committed_at = Some(self.env.now());
+        }
+        outcome
+    }
+
+    pub(crate) fn voters(&self) -> Result<Vec<BTreeSet<u64>>, ProposeError> {
+        let metrics = self.consensus.raft()?.metrics();
+        let metrics = metrics.borrow_watched();
+        Ok(metrics.membership_config.membership().get_joint_config().clone())
+    }
+
+    /// Returns the voters, if a majority of them vouch for `base`. With `adopts`, the stream will begin at that base.
+    pub(crate) async fn ask_voters(
+        &self,
+        base: &Base,
+        adopts: bool,
+    ) -> Result<Result<Vec<BTreeSet<u64>>, String>, ProposeError> {
+        let (configs, peers) = (self.voters()?, self.consensus.members());
         let me = self.consensus.identity().node;
         let others = peers.iter().filter(|(id, _)| *id != me);
         let requests = others.map(|(id, peer)| async move {
@@ -116,16 +138,7 @@ impl Compaction {
             );
             return Ok(Err(text));
         }
-        simulation::delay_at("a checked base is proposed late").await;
-        let if_voters_unchanged = || match voters() == configs {
-            true => Ok(command.into()),
-            false => Err("the cluster's members changed while the base was checked; try again".to_owned()),
-        };
-        let outcome = self.proposer.propose_if(|_| if_voters_unchanged()).await;
-        if matches!(outcome, Ok(Ok(AdmissionOutcome::Done))) {
-            lock(&self.pace).committed_at = Some(self.env.now());
-        }
-        outcome
+        Ok(Ok(configs))
     }
 
     /// Works like [`Compaction::hear_offer`], but lets an idle replay wait until its next offer is due. A requested compaction then starts
@@ -155,7 +168,7 @@ impl Compaction {
     fn is_routinely_due(&self, routine: Routine) -> bool {
         let (now, retention) = (self.env.now(), self.config.retention);
         let held = self.checker.bases.held().borrow().clone();
-        let beginning = self.consensus.machine.beginning();
+        let beginning = self.consensus.machine.stream_beginning();
         let beginning = beginning.map(|b| Length::new(b.admission_state.tail, b.admission_state.groups));
         let (state, mut pace) = (self.consensus.state(), lock(&self.pace));
         let (base, position) = (state.admission.base(), state.admission.position());

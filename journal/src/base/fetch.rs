@@ -58,6 +58,11 @@ impl BaseFetcher {
         let Some(base) = self.consensus.state().admission.base().cloned() else {
             return Ok(());
         };
+        self.fetch(base).await
+    }
+
+    /// Like [`BaseFetcher::fetch_base`], for any base.
+    pub(crate) async fn fetch(&self, base: Base) -> Result<(), String> {
         if self.bases.holds(&base) {
             return Ok(());
         }
@@ -151,7 +156,7 @@ impl BaseFetcher {
         let silent = |e: Elapsed| e.to_string();
         match source {
             Source::Archive(archive) => {
-                let cluster = self.consensus.cluster();
+                let cluster = self.consensus.public_cluster();
                 let cluster = cluster.ok_or("this node belongs to no cluster yet")?;
                 let journal_archive = archive.journal_archive(cluster, &self.journal);
                 let opened = self

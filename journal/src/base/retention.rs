@@ -82,6 +82,30 @@ impl Retention {
         }
         RetainedHistory { from: kept }
     }
+
+    /// Like [`Retention::history_to_keep`], but also keeps the stream after `mirror_tail`, as far as the byte limit allows.
+    pub(crate) fn history_with_mirror(
+        &self,
+        (beginning, tail): (Offset, Offset),
+        bases: &[Base],
+        now: WallTime,
+        mirror_tail: Offset,
+    ) -> RetainedHistory {
+        let ageless = Retention {
+            age: Duration::from_millis(u64::MAX),
+            ..*self
+        };
+        let [usual, longest] =
+            [self, &ageless].map(|it| it.history_to_keep(beginning, tail, bases, now).from);
+        let mirrored = bases.iter().map(Base::at).rfind(|at| *at <= mirror_tail);
+        // The stream before the first base is of no use to a restore, but the mirror needs no base.
+        let fits_whole = bases.first().is_some_and(|first| longest <= first.at())
+            && tail.since(beginning) <= Some(self.bytes);
+        let from = mirrored.map_or(if fits_whole { beginning } else { longest }, |at| at.max(longest));
+        RetainedHistory {
+            from: from.min(usual),
+        }
+    }
 }
 
 #[cfg(test)]

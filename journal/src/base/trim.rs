@@ -28,7 +28,7 @@ use crate::storage::Storage;
 use redoubt_env::blocking::lock;
 use redoubt_env::simulation::{self, Fact};
 use redoubt_env::{Env, planted};
-use redoubt_types::{Base, BaseName, Offset};
+use redoubt_types::{Base, BaseName, Offset, RegionRole};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
@@ -59,12 +59,22 @@ impl Trimmer {
     /// # Errors
     /// When trimming is due but not possible.
     pub(crate) async fn trim_below_bases(&self) -> Result<(), String> {
-        let (base, position, beginning) = {
+        let (base, position, beginning, region) = {
             let state = self.consensus.state();
             let base = state.admission.base().cloned();
-            (base, state.admission.position(), state.beginning())
+            (
+                base,
+                state.admission.position(),
+                state.beginning(),
+                state.admission.region().clone(),
+            )
         };
-        let Some(base) = base else { return Ok(()) };
+        // Such a journal may have the only copy of some writes (R7).
+        let keeps_all = matches!(region.role, RegionRole::Fenced | RegionRole::Joining)
+            && !planted::on("r07_trims_unmirrored_writes");
+        let Some(base) = base.filter(|_| !keeps_all) else {
+            return Ok(());
+        };
         let held = self.bases.held().borrow().clone();
         let mut bases = Vec::new();
         for (base, checked) in self.checker.check_bases().await {
@@ -97,7 +107,13 @@ impl Trimmer {
             false => self.retention,
         };
         let now = self.env.wall();
-        let kept = retention.history_to_keep(beginning, position.tail, &bases, now);
+        let mirror_tail = lock(&self.consensus.link).mirror_tail(&region);
+        let kept = match mirror_tail.filter(|_| !planted::on("r07_trims_unmirrored_writes")) {
+            Some(mirror_tail) => {
+                retention.history_with_mirror((beginning, position.tail), &bases, now, mirror_tail)
+            }
+            None => retention.history_to_keep(beginning, position.tail, &bases, now),
+        };
         bases.retain(|b| b.at() >= kept.from);
         let being_read = self.bases.being_read();
         let needless =
@@ -106,7 +122,10 @@ impl Trimmer {
         let bases_kept: Vec<_> = bases.iter().map(|b| b.name).collect();
         // A newer base may soon become the journal's current base. But its upload may also have been abandoned, so keep only the newest few
         // of these bases.
-        let newer = held.iter().rev().filter(|b| b.at() > base.at());
+        let newer = held
+            .iter()
+            .rev()
+            .filter(|b| b.at() > base.at() && Some(*b) != region.wanted_base.as_ref());
         let is_stale = |(i, b): &(usize, &Base)| *i >= NEWER_BASES_MAX || abandoned.contains(&b.name);
         let stale: Vec<_> = newer.enumerate().filter(is_stale).map(|(_, b)| b.name).collect();
         let current_base = base.name;

@@ -4,7 +4,7 @@ use super::{CopyHandle, CopyState, Host, OpenCopy};
 use crate::raft::{CopyConfig, JournalCopy, NodeError};
 use crate::repair::{FULL_DISK_PAUSE, Repair};
 use crate::storage::{DiskTally, Gap, OpenError};
-use crate::workers;
+use crate::{mirror, workers};
 use redoubt_env::simulation::{self, Fact};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -132,8 +132,13 @@ impl<'a> Lifecycle<'a> {
     /// Serves until the handle is stopped, the copy fails, or its log needs a repair. Then closes the copy.
     async fn serve(&mut self, copy: Arc<JournalCopy>) -> Result<CloseReason, NodeError> {
         let (alive, closed) = watch::channel(());
-        let open = OpenCopy::new(copy.clone(), self.handle.thread, self.disk_counters, closed);
-        let open = self.publish(CopyState::Open(Arc::new(open)));
+        let open = Arc::new(OpenCopy::new(
+            copy.clone(),
+            self.handle.thread,
+            self.disk_counters,
+            closed,
+        ));
+        let published = self.publish(CopyState::Open(open.clone()));
         let result = tokio::select! {
             biased; // Check for a stop request first. A requested stop is not a failure, even if the copy fails at the same time.
             () = self.handle.stopping() => Ok(CloseReason::Stopped),
@@ -144,8 +149,9 @@ impl<'a> Lifecycle<'a> {
                 Ok(CloseReason::ForRepair)
             }
             error = self.follow_catalog(&copy) => Err(error),
+            never = mirror::run(&open, &self.host.remote) => match never {},
         };
-        drop((open, alive));
+        drop((open, published, alive));
         let is_clean = copy.shutdown().await;
         self.disk_counters = self.disk_counters + copy.disk_counters();
         match result? {

@@ -32,7 +32,9 @@ impl Host {
     pub(crate) async fn list_journals_at(&self, address: &str) -> Result<ListJournalsResponse, Status> {
         let mut peer =
             CatalogClient::new(self.peers.channel(address)).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        let call = peer.list_journals(ListJournalsRequest::default());
+        let mut request = tonic::Request::new(ListJournalsRequest::default());
+        request.metadata_mut().insert(listing::FOR_NODE, 1.into());
+        let call = peer.list_journals(request);
         let response = self.env.timeout(RESPONSE_TIMEOUT, call).await;
         let response = response.map_err(|e| Status::unavailable(e.to_string()))??;
         Ok(response.into_inner())
@@ -58,7 +60,7 @@ impl Host {
     async fn poll_voter(&self, copy: &JournalCopy, member: SeedMember) -> Voter {
         let is_this_node = copy.identity().node == member.node;
         let response = match is_this_node {
-            true => Some(listing::list_journals(self, copy).await.0),
+            true => Some(listing::list_journals(self, copy, true).await.0),
             false => self.list_journals_at(&member.address).await.ok(),
         };
         // Ignore a response with another node id, because another node may listen at that address by now (H6).

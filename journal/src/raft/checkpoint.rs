@@ -16,7 +16,9 @@ use super::types::{
     LogId, StoredMembership, log_id_from_wire, log_id_to_disk, log_id_to_wire, membership_from_wire,
     membership_to_wire,
 };
-use crate::admission::{AdmissionState, Command, Event, EventKind, Seek, WriterState};
+use crate::admission::{
+    Admission, AdmissionState, Command, Event, EventKind, RegionRecord, Seek, WriterState,
+};
 use crate::host::catalog::Catalog;
 use crate::storage::{Metadata, RecordKind, Storage};
 use prost::Message;
@@ -38,6 +40,8 @@ const VERSION_WITH_SETTINGS: u8 = 3;
 const VERSION_WITH_SHARD: u8 = 4;
 /// The first byte of a checkpoint whose log has had an edit of the settings.
 const VERSION_WITH_EDITS: u8 = 5;
+/// The first byte of a checkpoint whose journal was ever paired with another region.
+const VERSION_WITH_REGION: u8 = 6;
 /// The key `checkpoint/INDEX` holds the checkpoint after entry INDEX.
 const BY_INDEX: &str = "checkpoint/";
 /// The key `checkpoint-at/TAIL/INDEX` records that the tail was TAIL at the checkpoint after entry INDEX.
@@ -72,6 +76,7 @@ pub(crate) struct Checkpoint {
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) settings: Arc<SettingsTable>,
     pub(crate) shard: Arc<SlotRecord>,
+    pub(crate) region: RegionRecord,
 }
 
 fn version_of(
@@ -79,8 +84,10 @@ fn version_of(
     extension: &v1::CheckpointSettings,
     shard: &v1::CheckpointShard,
     edits: v1::CheckpointEdits,
+    region: &v1::CheckpointRegion,
 ) -> u8 {
     match message.catalog {
+        _ if region.record.is_some() => VERSION_WITH_REGION,
         _ if edits.has_settings_edits => VERSION_WITH_EDITS,
         _ if shard.record.is_some() => VERSION_WITH_SHARD,
         _ if extension.settings.is_some() => VERSION_WITH_SETTINGS,
@@ -103,6 +110,18 @@ fn index_of(key: &[u8]) -> Option<u64> {
 }
 
 impl Checkpoint {
+    pub(crate) fn admission(&self) -> Admission {
+        Admission::from(self.admission_state.clone()).with_region(self.region.clone())
+    }
+
+    /// Removes the keys that map offsets to checkpoints, because the stream was reset.
+    pub(crate) fn forget_offsets(storage: &Storage) {
+        storage.forget_between(
+            key_by_tail(Offset::ZERO, 0),
+            key_by_tail(Offset::new(u64::MAX), u64::MAX),
+        );
+    }
+
     /// Saves the checkpoint in the metadata of `storage`.
     pub(crate) fn save(&self, storage: &Storage) {
         let index = self.applied.index;
@@ -218,11 +237,14 @@ impl Checkpoint {
         };
         let mut edits = v1::CheckpointEdits::default();
         edits.has_settings_edits = self.settings.has_edits();
-        let mut bytes = vec![version_of(&message, &extension, &shard, edits)];
+        let mut region = v1::CheckpointRegion::default();
+        region.record = self.region.is_used().then(|| self.region.to_wire());
+        let mut bytes = vec![version_of(&message, &extension, &shard, edits, &region)];
         bytes.extend_from_slice(&message.encode_to_vec());
         bytes.extend_from_slice(&extension.encode_to_vec());
         bytes.extend_from_slice(&shard.encode_to_vec());
         bytes.extend_from_slice(&edits.encode_to_vec());
+        bytes.extend_from_slice(&region.encode_to_vec());
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes
@@ -238,9 +260,10 @@ impl Checkpoint {
         let extension = v1::CheckpointSettings::decode(message).ok()?;
         let shard = v1::CheckpointShard::decode(message).ok()?;
         let edits = v1::CheckpointEdits::decode(message).ok()?;
+        let region = v1::CheckpointRegion::decode(message).ok()?;
         let m = v1::Checkpoint::decode(message)
             .ok()
-            .filter(|m| version_of(m, &extension, &shard, edits) == *version)?;
+            .filter(|m| version_of(m, &extension, &shard, edits, &region) == *version)?;
         let session = match m.session.as_ref().map(Command::decode) {
             None => None,
             Some(Ok(Command::Session(session))) => Some(session),
@@ -265,6 +288,7 @@ impl Checkpoint {
             None => SlotRecord::default(),
             Some(record) => wire::record_from(record)?,
         };
+        let region = region.record.filter(|record| record.revision > 0);
         let boundaries = m.boundaries.chunks_exact(2);
         Some(Checkpoint {
             applied: log_id_from_wire(&m.applied?),
@@ -275,6 +299,7 @@ impl Checkpoint {
             catalog: Arc::new(Catalog::from_wire(m.catalog.unwrap_or_default())?),
             settings: Arc::new(SettingsTable::from(settings).with_edits(edits.has_settings_edits)),
             shard: Arc::new(shard),
+            region: RegionRecord::from_wire(region.unwrap_or_default()).ok()?,
             admission_state: AdmissionState {
                 cluster: redoubt_proto::cluster_id("cluster_id", &m.cluster_id).ok()?,
                 lineage: redoubt_proto::lineage_from(&m.lineage).ok()?,

@@ -20,7 +20,10 @@ impl QuorumReads {
         &self,
         is_delegated: bool,
     ) -> Result<v1::ConfirmTailResponse, ProposeError> {
-        let cluster = self.consensus.cluster().ok_or(ProposeError::NotBootstrapped)?;
+        let cluster = self
+            .consensus
+            .public_cluster()
+            .ok_or(ProposeError::NotBootstrapped)?;
         let me = self.consensus.identity().node.get();
         let mut response = v1::ConfirmTailResponse::default();
         (response.cluster_id, response.node_id) = (cluster.to_string(), me);
@@ -76,6 +79,10 @@ impl QuorumReads {
             position.voters.push(set);
         }
         let state = self.consensus.state();
+        // The other region may have acknowledged later writes (R8).
+        if let Some(why) = state.admission.region().role.why_read_only() {
+            return Err(ProposeError::NotReady(why.to_owned()));
+        }
         let lineage = state.admission.lineage().ok_or_else(|| {
             ProposeError::NotReady("this node has not applied the journal's first entry yet".into())
         })?;

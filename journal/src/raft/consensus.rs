@@ -7,6 +7,7 @@ use super::state_machine::{JournalState, Progress, StateMachine};
 use super::transport::connections::Peers;
 use super::transport::envelope::check_envelope;
 use super::types::{Peer, TypeConfig, membership_to_wire};
+use crate::mirror::link::Link;
 use crate::storage::{Identity, SeedMember};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
@@ -58,6 +59,8 @@ pub(crate) struct Consensus {
     pub(crate) addresses: Addresses,
     /// The connections to the other members.
     pub(crate) peers: Peers,
+    /// This node's knowledge of the other region.
+    pub(crate) link: Mutex<Link>,
     /// `None` until the copy belongs to a cluster.
     pub(crate) raft: watch::Sender<Option<Raft>>,
 }
@@ -71,6 +74,14 @@ impl Consensus {
     /// The cluster, once the copy belongs to one.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         self.identity().cluster.as_ref().map(|seed| seed.cluster)
+    }
+
+    /// The cluster id that clients use. It differs from Raft's after a rejoin (R5).
+    pub(crate) fn public_cluster(&self) -> Option<ClusterId> {
+        Some(
+            self.cluster()?
+                .after_rejoins(self.state().admission.region().rejoins),
+        )
     }
 
     /// Locks the journal's state on this node. Never hold the guard across an await.

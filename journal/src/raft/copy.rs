@@ -86,7 +86,7 @@ pub struct JournalCopy {
     space: Arc<DiskSpace>,
     checker: Arc<BaseChecker>,
     pub(crate) compaction: Compaction,
-    fetcher: BaseFetcher,
+    pub(crate) fetcher: BaseFetcher,
     trimmer: Trimmer,
     repair: RepairTrigger,
     bootstrapping: tokio::sync::Mutex<()>,
@@ -164,7 +164,7 @@ impl JournalCopy {
         // Read the journal's first offset first, and the trimming point second. A journal can adopt a base as its starting point only while
         // the journal is empty. So any trimming point lies after the first offset.
         let began = self.state().admission.begins();
-        let trimmed = self.consensus.machine.beginning();
+        let trimmed = self.consensus.machine.stream_beginning();
         trimmed
             .map(|b| (b.admission_state.tail, b.admission_state.tail_chain))
             .filter(|trimmed| trimmed.0 > began.0)

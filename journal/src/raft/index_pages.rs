@@ -30,6 +30,8 @@ struct Page {
     index: EntryIndex,
     /// The log index after its last entry.
     ends_at: u64,
+    /// The [`JournalState::stream_index`] of its offsets.
+    stream_index: u64,
 }
 
 impl Page {
@@ -38,6 +40,7 @@ impl Page {
         Page {
             index: state.index.clone(),
             ends_at: state.next_index(),
+            stream_index: state.stream_index(),
         }
     }
 
@@ -120,8 +123,15 @@ impl Pages {
         }
     }
 
+    /// Whether a reset has abandoned the stream that began at `stream_index` (R6).
+    fn is_abandoned(&self, stream_index: u64) -> bool {
+        stream_index != self.machine.state().stream_index()
+            && !redoubt_env::planted::on("r06_index_ignores_resets")
+    }
+
     fn find(&self, seek: Seek) -> Option<Arc<Page>> {
         let mut recent = lock(&self.recent);
+        recent.retain(|page| !self.is_abandoned(page.stream_index));
         let at = recent.iter().position(|p| p.read(seek, 1).is_some())?;
         let page = recent.remove(at)?;
         recent.push_front(page.clone());
@@ -150,6 +160,13 @@ impl Pages {
             |checkpoint| JournalState::from_checkpoint(checkpoint, self.checkpoint_every, &self.env);
         let cluster = self.machine.state().admission.cluster();
         let checkpoint = cluster.and_then(|c| Checkpoint::before(&self.storage, seek, c));
+        let start = self.machine.beginning();
+        let found = checkpoint.as_ref().or(start.as_deref());
+        if matches!(seek, Seek::Offset(_)) && self.is_abandoned(found.map_or(0, |it| it.region.stream_index))
+        {
+            let stream_index = self.machine.state().stream_index();
+            return self.state_before(Seek::Log(stream_index));
+        }
         if checkpoint.is_some() {
             return Ok(state_at(checkpoint));
         }
@@ -158,7 +175,7 @@ impl Pages {
         };
         // A trim may be about to move the log's beginning forward. If the trim removes the part that a reader needs, the reader finds out
         // at its next step.
-        let beginning = self.machine.beginning().filter(|b| {
+        let beginning = start.filter(|b| {
             b.applied.index == trimmed.index
                 && match seek {
                     Seek::Log(index) => index > trimmed.index,
@@ -219,7 +236,10 @@ impl Pages {
             for record in self.storage.read(next, end, bytes).await? {
                 slice.yield_if_used_up().await;
                 self.replay(&mut state, record, next)?;
-                let Some(checkpoint) = state.checkpoint() else {
+                let Some(checkpoint) = state
+                    .checkpoint()
+                    .filter(|it| !self.is_abandoned(it.region.stream_index))
+                else {
                     continue;
                 };
                 let page = Page::from_state(&state);

@@ -5,12 +5,14 @@ use super::consensus::{Consensus, Raft, not_leader_error};
 use super::election::heartbeat::Heartbeats;
 use super::state_machine::JournalState;
 use super::types::{EncodedCommand, Peer, StoredMembership, TypeConfig};
-use crate::admission::{AdmissionOutcome, Command, SettingsChange, ShardChange};
+use crate::admission::{AdmissionOutcome, AppendEntry, Command, LogEntry, SettingsChange};
 use crate::space::budget::DiskSpace;
+use bytes::Bytes;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::{ChangeMembers, Membership, Precondition};
+use redoubt_env::blocking::lock;
 use redoubt_env::{Env, simulation};
 use redoubt_types::Histogram;
 use redoubt_types::limits::RPC_DEADLINE;
@@ -92,14 +94,46 @@ impl Proposer {
         self.enqueue(command).await
     }
 
+    /// Proposes an append of the source, like [`Proposer::propose`].
+    pub(crate) async fn propose_mirrored(
+        &self,
+        revision: u64,
+        append: AppendEntry,
+    ) -> Result<PendingProposal, ProposeError> {
+        self.space.quota.throttle().await;
+        self.heartbeats.wake().await;
+        self.enqueue_as(&Command::Append(append), |append| {
+            LogEntry::encode_mirrored(revision, append)
+        })
+        .await
+    }
+
     async fn enqueue(&self, command: &Command) -> Result<PendingProposal, ProposeError> {
+        let state = || self.consensus.state();
+        if matches!(
+            command,
+            Command::Append(_) | Command::Acquire(_) | Command::Renew { .. }
+        ) && state().admission.region().partner.is_some()
+        {
+            self.consensus.leading()?;
+            let checked = lock(&self.consensus.link).check_write(&state().admission, self.env.now());
+            checked.map_err(|why| ProposeError::NotReady(why.to_owned()))?;
+        }
+        self.enqueue_as(command, Command::encode).await
+    }
+
+    async fn enqueue_as(
+        &self,
+        command: &Command,
+        encode: impl FnOnce(&Command) -> Bytes,
+    ) -> Result<PendingProposal, ProposeError> {
         let (raft, term) = self.consensus.leading()?;
         self.space.admits_command(command, &raft, term)?;
         if let Command::Append(entry) = command {
             let bytes = entry.payload.len() as u64;
             self.space.quota.usage().record_append(bytes, self.env.now());
         }
-        PendingProposal::submit(&raft, EncodedCommand(command.encode())).await
+        PendingProposal::submit(&raft, EncodedCommand(encode(command))).await
     }
 
     /// Proposes the next revision of the settings, and waits for its outcome.
@@ -118,12 +152,12 @@ impl Proposer {
         self.await_outcome(proposed).await
     }
 
-    /// Proposes a change of the slot record, and waits for its outcome.
-    pub(crate) async fn propose_shard(&self, change: &ShardChange) -> Result<AdmissionOutcome, ProposeError> {
+    /// Proposes an encoded change of the slot record or the region record, and waits for its outcome.
+    pub(crate) async fn propose_control(&self, entry: Bytes) -> Result<AdmissionOutcome, ProposeError> {
         self.heartbeats.wake().await;
         let (raft, _) = self.consensus.leading()?;
         self.space.admits_control_entry(&raft)?;
-        let proposed = PendingProposal::submit(&raft, EncodedCommand(change.encode())).await?;
+        let proposed = PendingProposal::submit(&raft, EncodedCommand(entry)).await?;
         self.await_outcome(proposed).await
     }
 

@@ -5,7 +5,8 @@ use super::completion::wait_for_completion;
 use super::snapshots::Snapshots;
 use super::types::{Entry, LogId, StoredMembership, TypeConfig, log_id_to_disk};
 use crate::admission::{
-    Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper, LogEntry, WriterState,
+    Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper, LogEntry, RegionChange,
+    RegionEntry, WriterState, copy_settings,
 };
 use crate::host::catalog::Catalog;
 use crate::storage::Storage;
@@ -74,7 +75,7 @@ impl JournalState {
         let tail = checkpoint.admission_state.tail;
         let next = checkpoint.applied.index + 1;
         let mut state = JournalState {
-            admission: checkpoint.admission_state.into(),
+            admission: checkpoint.admission(),
             index: EntryIndex::beginning_at(next, tail),
             applied: Some(checkpoint.applied),
             membership: checkpoint.membership,
@@ -96,6 +97,22 @@ impl JournalState {
     /// The first offset that this node's log holds.
     pub fn beginning(&self) -> Offset {
         self.beginning.max(self.admission.begins().0)
+    }
+
+    /// The log index at which the stream begins. It is 0 unless a mirror was reset.
+    pub(crate) const fn stream_index(&self) -> u64 {
+        self.admission.region().stream_index
+    }
+
+    /// Whether the offsets of `checkpoint` belong to the current stream.
+    pub(crate) const fn is_in_stream(&self, checkpoint: &Checkpoint) -> bool {
+        checkpoint.region.stream_index == self.stream_index()
+    }
+
+    fn record_trim(&mut self, start: &Checkpoint) {
+        if self.is_in_stream(start) {
+            self.beginning = start.admission_state.tail;
+        }
     }
 
     /// The log index of the next entry.
@@ -151,7 +168,26 @@ impl JournalState {
             LogEntry::Command(command) => self.admission.apply(&command),
             LogEntry::Settings(change) => change.apply(&self.admission, &mut self.settings),
             LogEntry::Shard(change) => change.apply(&self.admission, &mut self.shard),
+            LogEntry::Mirrored(revision, append) => self.admission.apply_mirrored(revision, &append),
+            LogEntry::Region(entry) => self.admit_region(*entry),
         })
+    }
+
+    fn admit_region(&mut self, entry: RegionEntry) -> AdmissionOutcome {
+        let outcome = self.admission.apply_region(&entry, self.next_index());
+        let position = self.admission.position();
+        match (&outcome, entry.change) {
+            (AdmissionOutcome::Done, RegionChange::Settings { update, .. }) => {
+                copy_settings(update, &mut self.settings)
+            }
+            (AdmissionOutcome::Adopted(at), _) => {
+                self.index = EntryIndex::beginning_at(self.stream_index(), *at);
+                (self.last_checkpoint, self.beginning) = ((self.stream_index(), *at), *at);
+            }
+            _ if position.pending_end == position.tail => self.index.discard_pending(),
+            _ => {}
+        }
+        outcome
     }
 
     /// Returns the distance between two checkpoints. Each holds all settings, so the distance grows until they add a quarter to the log.
@@ -183,6 +219,7 @@ impl JournalState {
             catalog: self.catalog.clone(),
             settings: self.settings.clone(),
             shard: self.shard.clone(),
+            region: self.admission.region().clone(),
         })
     }
 
@@ -267,6 +304,7 @@ pub(crate) struct StateMachine {
     pub(crate) writer: watch::Sender<WriterSummary>,
     pub(crate) catalog: watch::Sender<Arc<Catalog>>,
     pub(crate) settings_revision: watch::Sender<u64>,
+    pub(crate) region_revision: watch::Sender<u64>,
     snapshots: Arc<Mutex<Snapshots<Arc<Checkpoint>>>>,
     /// Stores the checkpoints.
     storage: Storage,
@@ -281,9 +319,7 @@ impl StateMachine {
         mut state: JournalState,
         beginning: Option<Checkpoint>,
     ) -> Self {
-        state.beginning = beginning
-            .as_ref()
-            .map_or(Offset::ZERO, |b| b.admission_state.tail);
+        beginning.iter().for_each(|start| state.record_trim(start));
         let snapshots = Snapshots::new(beginning.map(|start| (start.applied.index, Arc::new(start))));
         let machine = StateMachine {
             snapshots: Arc::new(Mutex::new(snapshots)),
@@ -292,6 +328,7 @@ impl StateMachine {
             writer: watch::Sender::default(),
             catalog: watch::Sender::default(),
             settings_revision: watch::Sender::default(),
+            region_revision: watch::Sender::default(),
             storage,
             env,
         };
@@ -316,6 +353,9 @@ impl StateMachine {
             if simulation::is_active() {
                 report_facts(&state, entry.log_id.index, &outcome);
             }
+            if state.stream_index() == state.next_index() {
+                Checkpoint::forget_offsets(&self.storage);
+            }
             (outcome, state.checkpoint())
         };
         if let Some(checkpoint) = checkpoint {
@@ -336,6 +376,9 @@ impl StateMachine {
                 self.settings_revision.send_replace(state.settings.revision());
                 self.storage.keep_space_for_state(state.settings.bytes() as u64);
             }
+            let revision = state.admission.region().revision;
+            self.region_revision
+                .send_if_modified(|previous| std::mem::replace(previous, revision) != revision);
             let writer = WriterSummary::of(&state);
             self.writer
                 .send_if_modified(|previous| std::mem::replace(previous, writer) != writer);
@@ -387,7 +430,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         start_log_after(&self.storage, &snapshot).await?;
         let every = self.state().checkpoint_every;
         let mut state = JournalState::from_checkpoint(Some(Checkpoint::clone(&snapshot)), every, &self.env);
-        state.beginning = snapshot.admission_state.tail;
+        state.record_trim(&snapshot);
         *self.state() = state;
         lock(&self.snapshots).start_log_after(snapshot.applied.index, snapshot);
         self.publish();
@@ -422,6 +465,11 @@ impl StateMachine {
         lock(&self.snapshots).at_log_start()
     }
 
+    /// Like [`StateMachine::beginning`], but returns `None` if the stream was reset after that state.
+    pub(crate) fn stream_beginning(&self) -> Option<Arc<Checkpoint>> {
+        self.beginning().filter(|start| self.state().is_in_stream(start))
+    }
+
     /// Makes `checkpoint` the next snapshot, so that the log can be trimmed up to it. Returns `false` if an earlier call has already
     /// begun a trim that reaches as far.
     pub(crate) fn prepare_snapshot(&self, checkpoint: Checkpoint) -> bool {
@@ -446,7 +494,7 @@ impl StateMachine {
             )));
         };
         start_log_after(&self.storage, &checkpoint).await?;
-        self.state().beginning = checkpoint.admission_state.tail;
+        self.state().record_trim(&checkpoint);
         lock(&self.snapshots).start_log_after(upto.index, checkpoint);
         Ok(())
     }

@@ -56,7 +56,7 @@ pub(crate) fn acceptor(
         let (tls, limited_log, quotas) = (tls.clone(), limited_log.clone(), Arc::clone(&quotas));
         let (account, closed) = budget.account();
         Box::pin(async move {
-            let (conn, caller) = eviction.race(identify(tls, conn)).await?.inspect_err(|error| {
+            let (conn, caller, is_mirror) = eviction.race(identify(tls, conn)).await?.inspect_err(|error| {
                     let host = host_of(&address);
                     let hint = match error.to_string().contains("InvalidContentType") {
                         true => " (it does not use TLS: give that program --cluster-ca, --cluster-cert and --cluster-key)",
@@ -70,7 +70,7 @@ pub(crate) fn acceptor(
                     limited_log.warn(format!("a connection from {host} was closed: {Exhausted}"));
                 }
             });
-            let peer = Arc::new(Peer::new(address, caller, account, quotas, ticket));
+            let peer = Arc::new(Peer::new(address, (caller, is_mirror), account, quotas, ticket));
             Ok(Accepted {
                 conn,
                 peer,
@@ -82,14 +82,21 @@ pub(crate) fn acceptor(
     Prepared::new(env.clone(), listener, prepare)
 }
 
+/// Returns the caller, and whether its certificate is that of a mirror.
 async fn identify(
     tls: Option<TlsServer>,
     conn: Box<dyn Conn>,
-) -> io::Result<(Box<dyn Conn>, Option<Caller>)> {
-    let Some(tls) = tls else { return Ok((conn, None)) };
+) -> io::Result<(Box<dyn Conn>, Option<Caller>, bool)> {
+    let Some(tls) = tls else {
+        return Ok((conn, None, false));
+    };
     let (conn, certificate) = tls.accept_known(conn).await?;
     let caller = certificate.as_deref().map(Caller::of).transpose()?;
-    Ok((conn, Some(caller.unwrap_or_default())))
+    Ok((
+        conn,
+        Some(caller.unwrap_or_default()),
+        certificate.as_deref().is_some_and(Caller::is_mirror),
+    ))
 }
 
 /// Whether the node has no TLS and listens beyond loopback, so that any caller may do everything.
@@ -154,6 +161,14 @@ impl Access {
     pub(crate) fn has_role(&self, role: Role, journal: &str) -> bool {
         let caller = self.peer.caller.as_ref();
         caller.is_none_or(|caller| caller.may_in(role, journal))
+    }
+
+    /// Whether a caller that may read `journal` may also read its users, with the hashes of their passwords.
+    pub(crate) fn may_copy_settings(&self, journal: &str) -> bool {
+        self.peer.is_mirror
+            || [Role::Writer, Role::Node]
+                .into_iter()
+                .any(|role| self.has_role(role, meant(journal)))
     }
 
     /// Refuses the request unless the caller has the needed role in `journal`. Pass the request's `journal` field, in which an empty name

@@ -292,6 +292,32 @@ impl Cells {
         Ok(chosen)
     }
 
+    /// Begins a handover from the writer of `epoch` to no cell, because the other region takes over. Returns when it expires.
+    pub(crate) fn reserve_lease(&self, epoch: Option<Epoch>, now: BootTime) -> BootTime {
+        let (mut reports, until) = (lock(&self.0), now.plus(HAND_OVER_MAX));
+        reports.catching_up = None;
+        reports.hand_over =
+            epoch
+                .zip(HolderId::new(u64::MAX))
+                .map(|(epoch, to)| HandOver { epoch, to, until });
+        until
+    }
+
+    /// Returns how many cells have just reported that they could take over.
+    pub(crate) fn fit_standbys(&self, now: BootTime) -> usize {
+        let is_fit = |(cell, at): &&(v1::Cell, BootTime)| {
+            cell.unfit.is_empty() && !has_session(cell) && now.since(*at) < REPORT_FRESH_FOR
+        };
+        lock(&self.0).cells.values().filter(is_fit).count()
+    }
+
+    /// Returns the report of `holder`, if that cell has just reported that it serves clients.
+    pub(crate) fn serving_report(&self, holder: HolderId, now: BootTime) -> Option<v1::Cell> {
+        let (cell, at) = lock(&self.0).cells.get(&holder.get())?.clone();
+        (has_session(&cell) && now.since(at) < REPORT_FRESH_FOR && self.outage_of(holder).is_none())
+            .then_some(cell)
+    }
+
     /// Whether the writer of `epoch` must hand over now.
     pub(crate) fn must_hand_over(&self, epoch: Epoch, now: BootTime) -> bool {
         let planned = lock(&self.0).hand_over;

@@ -148,10 +148,14 @@ impl OpenCopy {
         // Use a short timeout, so that a node that lags or has no leader is reported as such quickly.
         let confirmed = env.timeout(CONFIRM_WITHIN, copy.confirm()).await;
         let confirmed = confirmed.is_ok_and(|confirmed| confirmed.is_ok());
+        let cluster_id = copy.consensus.public_cluster().map(|cluster| cluster.to_string());
         let members = copy.members().into_iter();
         let writer = copy.state().admission.writer().map(|writer| writer.holder);
         v1::StatusResponse {
-            identity: Some(self.identity()),
+            identity: Some(v1::IdentifyResponse {
+                cluster_id,
+                ..self.identity()
+            }),
             role: copy.role().to_owned(),
             leader: copy.leader(),
             description: describe(copy, confirmed),

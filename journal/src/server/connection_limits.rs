@@ -47,6 +47,8 @@ pub(crate) struct Peer {
     pub(crate) address: String,
     /// `None` without TLS.
     pub(crate) caller: Option<Caller>,
+    /// Whether the caller is a node of the other region.
+    pub(crate) is_mirror: bool,
     pub(crate) account: Arc<Account>,
     is_privileged: AtomicBool,
     quotas: Arc<Quotas>,
@@ -61,7 +63,7 @@ enum ConnectionState {
 impl Peer {
     pub(crate) fn new(
         address: String,
-        caller: Option<Caller>,
+        (caller, is_mirror): (Option<Caller>, bool),
         account: Arc<Account>,
         quotas: Arc<Quotas>,
         ticket: Ticket,
@@ -69,6 +71,7 @@ impl Peer {
         Peer {
             address,
             caller,
+            is_mirror,
             account,
             is_privileged: AtomicBool::new(false),
             quotas,

@@ -30,10 +30,10 @@ pub(crate) fn describe(copy: &JournalCopy, confirmed: bool) -> Option<v1::Descri
     let base = copy.state().admission.base().cloned();
     let holds_base = base.as_ref().is_some_and(|base| copy.bases().holds(base));
     let is_leader = copy.consensus.is_leader();
-    let (node_name, node_id, cluster) = {
+    let cluster = copy.consensus.public_cluster()?;
+    let (node_name, node_id) = {
         let identity = copy.identity();
-        let cluster = identity.cluster.as_ref()?.cluster;
-        (identity.name.clone(), identity.node.get(), cluster)
+        (identity.name.clone(), identity.node.get())
     };
     let state = copy.state();
     let lineage = state.admission.lineage()?;
@@ -218,7 +218,7 @@ impl OpenCopy {
             Ok(opened) => opened,
             Err(e) => return refuse(tail_refusal(e)),
         };
-        let cluster = self.copy.consensus.cluster();
+        let cluster = self.copy.consensus.public_cluster();
         let start = v1::TailStart {
             cluster_id: cluster.map(|cluster| cluster.to_string()).unwrap_or_default(),
             node_name: self.copy.identity().name.clone(),

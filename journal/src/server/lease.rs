@@ -6,6 +6,7 @@ use super::responses::{invalid, invalid_field, proposal_refusal, refusal, unexpe
 use crate::admission::{Acquire, AdmissionOutcome, Command, LeaseDecision, WriterState};
 use crate::host::OpenCopy;
 use crate::raft::JournalState;
+use redoubt_env::blocking::lock;
 use redoubt_proto::service::ServiceState;
 use redoubt_proto::{InvalidField, holder, lineage_to, v1};
 use redoubt_types::{CellDetails, HolderId, WallTime, Zone};
@@ -86,7 +87,7 @@ impl OpenCopy {
 
     /// Returns how long `writer` may have served clients after its last renewal, measured by the writer's wall clock (H10). The result is
     /// the full duration of the lease, unless the writer reported when it stopped.
-    fn served_after_renewal(&self, writer: &WriterState) -> Duration {
+    pub(crate) fn served_after_renewal(&self, writer: &WriterState) -> Duration {
         let ended = self.cells.end_time(writer.epoch, writer.holder);
         let ended = ended.filter(|_| writer.released);
         // The subtraction fails if the recorded renewal time is later than the stop time. That can happen because the recorded time never
@@ -108,6 +109,10 @@ impl OpenCopy {
             retry_after_ms: Some(remaining.as_millis() as u64 + 1),
             ..refusal(Reason::LeaseHeld, message)
         };
+        // A cell of any release keeps asking after this refusal, so it takes over once the journal is the source.
+        if let Some(why) = state.admission.region().role.why_read_only() {
+            return Err(lease_held(why.to_owned(), LEASE_MIN));
+        }
         let decision = state.lease.decide(writer, requester, now);
         if matches!(decision, LeaseDecision::Free { .. })
             && let Some(remaining) = writer.and_then(|w| self.cells.must_wait_for(requester, w, now))
@@ -192,13 +197,23 @@ impl OpenCopy {
         let writer = state.admission.writer().filter(|w| !w.released);
         let outage = writer.and_then(|writer| self.cells.outage_of(writer.holder));
         let wall = writer.map(|writer| self.cells.time_to_pass(writer, self.copy.env().now()));
-        ServiceState::new(state.admission.position().tail, outage, wall)
+        let role =
+            lock(&self.copy.consensus.link).role_for_cells(state.admission.region(), self.copy.env().now());
+        let mut service = ServiceState::new(state.admission.position().tail, outage, wall);
+        service.role = redoubt_proto::region::role_to(role);
+        service
     }
 
     pub(crate) fn plan_hand_over(&self, r: &v1::HandOverRequest) -> Result<v1::Cell, v1::Refusal> {
         check_leader(&self.copy, &r.cluster_id, &r.journal)?;
         let state = self.copy.state();
         let writer = state.admission.writer().filter(|w| !w.released);
+        if let Some(why) = state.admission.region().role.why_read_only() {
+            return Err(refusal(
+                Reason::Invalid,
+                format!("{why}: see `redoubt mirror --help`"),
+            ));
+        }
         let writer = writer.ok_or_else(|| {
             refusal(
                 Reason::NotReady,

@@ -8,11 +8,15 @@ use redoubt_proto::v1;
 use redoubt_types::{JournalName, Unavailable};
 use std::collections::BTreeMap;
 
+/// The metadata of a node's request. Such a list has the cluster ids of the Raft groups, which a rejoin does not change.
+pub(crate) const FOR_NODE: &str = "redoubt-for-node";
+
 /// Lists the journal `default` and all journals in its catalog, and describes this node's copy of each. Also returns the code of each
 /// closed copy, by its journal's number. The caller must run on the thread of `default`.
 pub(crate) async fn list_journals(
     host: &Host,
     default: &JournalCopy,
+    is_for_node: bool,
 ) -> (v1::ListJournalsResponse, BTreeMap<u64, Unavailable>) {
     let catalog = default.state().catalog.clone();
     let mut listed = vec![(DEFAULT_NUMBER, JournalName::DEFAULT.to_owned())];
@@ -24,7 +28,7 @@ pub(crate) async fn list_journals(
     );
     let mut jobs = Vec::new();
     for (number, _) in &listed {
-        jobs.push(host.job(*number, |open| describe_copy(&open.copy)));
+        jobs.push(host.job(*number, move |open| describe_copy(&open.copy, is_for_node)));
     }
     let copies = host.run_jobs(jobs).await;
     let (mut journals, mut codes) = (Vec::new(), BTreeMap::new());
@@ -69,8 +73,14 @@ fn why_closed(host: &Host, number: u64) -> (Unavailable, String) {
     }
 }
 
-fn describe_copy(copy: &JournalCopy) -> v1::JournalCopy {
-    let raft_status = copy.consensus.raft_status();
+fn describe_copy(copy: &JournalCopy, is_for_node: bool) -> v1::JournalCopy {
+    let mut raft_status = copy.consensus.raft_status();
+    if !is_for_node {
+        raft_status.cluster_id = raft_status
+            .cluster_id
+            .and(copy.consensus.public_cluster())
+            .map(|id| id.to_string());
+    }
     let state = copy.state();
     let leader_now = copy.consensus.is_leader().then(|| copy.env().now());
     v1::JournalCopy {

@@ -10,7 +10,7 @@ use crate::raft::JournalCopy;
 use crate::storage::DiskTally;
 use redoubt_metrics::{Page, Value};
 use redoubt_proto::ADOPTING;
-use redoubt_types::{Base, Offset};
+use redoubt_types::{Base, Offset, RegionRole};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,6 +98,7 @@ fn open_page(open: &OpenCopy, editlogs: Option<u64>) -> Page {
     add_replica_metrics(&mut page, copy, &open.replica_reports, tail);
     add_quota_metrics(&mut page, copy);
     add_histograms(&mut page, copy);
+    crate::mirror::status::add_metrics(&mut page, open);
     page.gauge_if(
         "editlogs_bytes",
         "Size of the editlogs on this node's disk",
@@ -174,13 +175,13 @@ fn add_stream_metrics(page: &mut Page, copy: &JournalCopy, is_leader: bool) {
         "The writer's epoch, 0 if there has been no writer",
         epoch,
     );
-    // Only the leader tracks how much of the lease remains.
+    // Only the leader tracks how much of the lease remains. A mirror needs no writer.
     let now = copy.env().now();
     let is_held = || writer.is_some_and(|w| !w.released && state.lease.remaining(w, now) > Duration::ZERO);
     page.gauge_if(
         "lease_held",
         "Whether a writer holds the lease (leader only)",
-        is_leader.then(is_held),
+        (is_leader && state.admission.region().role == RegionRole::Source).then(is_held),
     );
 }
 

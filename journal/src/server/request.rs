@@ -27,13 +27,28 @@ pub(crate) fn check(copy: &JournalCopy, cluster: &str, journal: &str) -> Result<
     if meant(journal) != copy.journal().as_str() {
         return Err(wrong_journal_refusal(copy, meant(journal)));
     }
-    match copy.consensus.cluster() {
+    match copy.consensus.public_cluster() {
         None if !copy.journal().is_default() => Err(refusal(
             Reason::NotReady,
             "this node is not a member of the journal yet",
         )),
         None => Err(proposal_refusal(ProposeError::NotBootstrapped)),
         Some(ours) if !cluster.is_empty() && !is_text_of(ours, cluster) => {
+            match cluster.parse::<ClusterId>() {
+                Ok(named) if named.is_rejoin_of(ours) => {
+                    return Err(refusal(
+                        Reason::NotReady,
+                        "this node has not applied the journal's rejoin yet",
+                    ));
+                }
+                Ok(named) if ours.is_rejoin_of(named) => {
+                    let why = format!(
+                        "the journal has rejoined its source as cluster {ours}. Restart the caller, with that id if it has --cluster"
+                    );
+                    return Err(refusal(Reason::WrongCluster, why));
+                }
+                _ => {}
+            }
             let message = format!(
                 "the request is for cluster {cluster:?}, but this node belongs to cluster {ours}. Correct the \
                  caller's --endpoints or --cluster"

@@ -11,6 +11,7 @@ mod members;
 mod raft;
 mod raft_groups;
 mod reads;
+mod regions;
 mod settings;
 mod shard_copies;
 mod shard_masters;

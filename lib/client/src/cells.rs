@@ -9,7 +9,7 @@ use crate::types::Cell;
 use redoubt_proto::service;
 use redoubt_proto::v1::{self, hand_over_response::Outcome};
 use redoubt_types::warning::Topic;
-use redoubt_types::{CellDetails, Epoch, Offset, Vitals, WallTime, Zone};
+use redoubt_types::{CellDetails, Epoch, Offset, RegionRole, Vitals, WallTime, Zone};
 use std::time::Duration;
 
 /// The leader's response to a cell's report. A leader of an earlier release sets only `hand_over`.
@@ -24,6 +24,8 @@ pub struct CellResponse {
     pub outage: Option<String>,
     /// The writer's wall clock. A cell that takes over waits until its own clock has passed this time.
     pub writer_wall: Option<WallTime>,
+    /// The journal's role. Only the cells of a source can take over.
+    pub role: RegionRole,
 }
 
 impl Cell {
@@ -89,6 +91,7 @@ impl Client {
             Ok(CellResponse {
                 hand_over: response.hand_over.and_then(Epoch::new),
                 tail: state.map(|state| state.tail()),
+                role: redoubt_proto::region::role_from(state.map_or(0, |state| state.role))?,
                 outage: state.and_then(|state| state.outage.as_deref()).map(printable),
                 writer_wall: state.and_then(|state| state.writer_wall_ms.map(WallTime::from_ms)),
             })

@@ -14,7 +14,7 @@ use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_proto::v1::{self, describe_response};
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{BootTime, Chain, ClusterId, JournalName, Offset};
+use redoubt_types::{BootTime, Chain, ClusterId, JournalName, Offset, RegionStatus};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -169,16 +169,30 @@ impl Client {
     /// [`ClientError::Unavailable`] when no confirmed response came within `deadline`. [`ClientError::Refused`] when every node refused
     /// permanently.
     pub async fn describe(&self, deadline: Duration) -> Result<Description, ClientError> {
+        Ok(self.describe_with_region(deadline).await?.0)
+    }
+
+    /// Works like [`Client::describe`]. If the journal was ever paired with another region, it also returns the state of that pair.
+    ///
+    /// # Errors
+    /// The same as for [`Client::describe`].
+    pub async fn describe_with_region(
+        &self,
+        deadline: Duration,
+    ) -> Result<(Description, Option<RegionStatus>), ClientError> {
         let nodes = &self.inner.nodes;
         let until = self.inner.env.now().plus(deadline);
         let mut failures = NodeFailures::new(nodes.len());
         let mut search = NodeSearch::new(SearchTarget::Leader);
         while let Some((node, remaining)) = self.next_node(&mut search, until).await {
-            match self.describe_at(node, true, remaining.min(RPC_DEADLINE)).await {
-                Ok(found) => {
+            match self
+                .describe_region_at(node, true, remaining.min(RPC_DEADLINE))
+                .await
+            {
+                Ok((found, region)) => {
                     self.record_leader(node, &found);
                     if found.confirmed {
-                        return Ok(found);
+                        return Ok((found, region));
                     }
                     failures
                         .record_transient(node, "the node's answer is not confirmed by a quorum".to_owned());
@@ -362,18 +376,31 @@ impl Client {
         confirm: bool,
         timeout: Duration,
     ) -> Result<Description, NodeError> {
+        Ok(self.describe_region_at(node, confirm, timeout).await?.0)
+    }
+
+    async fn describe_region_at(
+        &self,
+        node: usize,
+        confirm: bool,
+        timeout: Duration,
+    ) -> Result<(Description, Option<RegionStatus>), NodeError> {
         let nodes = &self.inner.nodes;
         let request = v1::DescribeRequest {
             cluster_id: self.inner.cluster_id(),
             journal: self.inner.journal.clone(),
             confirm,
         };
-        let mut journal = nodes.journal(node)?;
-        match nodes.call(timeout, journal.describe(request)).await?.outcome {
+        let (mut journal, mut region) = (nodes.journal(node)?, Ok(None));
+        let call = async {
+            let response = journal.describe(request).await;
+            response.inspect(|response| region = redoubt_proto::region::read(response.metadata()))
+        };
+        match nodes.call(timeout, call).await?.outcome {
             Some(describe_response::Outcome::Description(d)) => {
                 let found = convert::description(&d)?;
                 let confirmed = self.inner.learn_cluster(node, found.cluster, found.confirmed)?;
-                Ok(Description { confirmed, ..found })
+                Ok((Description { confirmed, ..found }, region?))
             }
             Some(describe_response::Outcome::Refused(r)) => Err(NodeError::refused(&r)),
             None => Err(NodeError::fault(

@@ -15,6 +15,7 @@ mod catalog;
 mod cells;
 mod member;
 mod recovery;
+mod region;
 mod replays;
 mod settings;
 mod shards;
@@ -62,6 +63,7 @@ pub use redoubt_proto::settings::{
 };
 pub use redoubt_proto::{ADOPTED, ADOPTING};
 pub use redoubt_types::{Position, Session};
+pub use region::{RegionAction, RegionReading};
 pub use replays::{ReplayResponse, own_network};
 pub use settings::SettingsState;
 pub use shards::{Freshness, JournalSpace, LiveCell, LiveShard};

@@ -12,6 +12,7 @@ use redoubt_proto::v1::catalog_client::CatalogClient;
 use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_proto::v1::reads_client::ReadsClient;
+use redoubt_proto::v1::regions_client::RegionsClient;
 use redoubt_proto::v1::settings_client::SettingsClient;
 use redoubt_proto::v1::settings_edits_client::SettingsEditsClient;
 use redoubt_proto::v1::shard_masters_client::ShardMastersClient;
@@ -189,6 +190,11 @@ impl Nodes {
     /// Returns a client of the node's Reads service.
     pub(crate) fn reads(&self, node: usize) -> Result<ReadsClient<Channel>, NodeFault> {
         Ok(ReadsClient::new(self.channel(node)?))
+    }
+
+    /// Returns a client of the node's Regions service.
+    pub(crate) fn regions(&self, node: usize) -> Result<RegionsClient<Channel>, NodeFault> {
+        Ok(RegionsClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
     /// Returns a client of the node's Settings service.

@@ -16,6 +16,11 @@ impl ReadAhead {
         window_bytes: TAIL_WINDOW_BYTES,
         prefetch_bytes: TAIL_PREFETCH_BYTES,
     };
+    /// Allows 160 MiB a second at a round trip of 100 ms.
+    pub(crate) const DISTANT: ReadAhead = ReadAhead {
+        window_bytes: 8 * TAIL_WINDOW_BYTES,
+        ..ReadAhead::LARGE
+    };
     pub(crate) const SMALL: ReadAhead = ReadAhead {
         window_bytes: ENTRY_PAYLOAD_BYTES_MAX as u32,
         prefetch_bytes: ENTRY_PAYLOAD_BYTES_MAX / 2,

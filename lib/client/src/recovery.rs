@@ -48,7 +48,7 @@ pub fn was_recovered_from(new: (ClusterId, &Lineage), old: (ClusterId, &Lineage)
 pub struct Recovery {
     /// The recovered cluster.
     pub cluster: ClusterId,
-    /// The endpoints of the nodes that run a cluster from before the recovery.
+    /// The endpoints of the nodes that run a cluster from before the recovery. Empty if a rejoin has changed the id.
     pub old_nodes: Vec<String>,
 }
 
@@ -92,6 +92,9 @@ impl Recovery {
 impl fmt::Display for Recovery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (cluster, nodes) = (self.cluster, self.old_nodes.join(", "));
+        if nodes.is_empty() {
+            return write!(f, "the journal has rejoined its source as cluster {cluster}");
+        }
         write!(
             f,
             "the journal was recovered as cluster {cluster}, but the old cluster still runs at {nodes}"
@@ -162,6 +165,16 @@ impl Client {
 pub struct RecoveryWatch {
     client: Client,
     cluster: Option<ClusterId>,
+    /// The id that the nodes had at the first look.
+    first_seen: Option<ClusterId>,
+}
+
+/// Returns the first answer's cluster id after the latest rejoin that any node knows, or `known` if that is later.
+fn after_rejoins(known: Option<ClusterId>, answers: &[(&str, Description)]) -> Option<ClusterId> {
+    let ids = known
+        .into_iter()
+        .chain(answers.iter().map(|(_, found)| found.cluster));
+    ids.reduce(|latest, id| if id.is_rejoin_of(latest) { id } else { latest })
 }
 
 impl RecoveryWatch {
@@ -186,7 +199,12 @@ impl RecoveryWatch {
                 && answers.iter().all(|(_, found)| found.cluster == first.cluster)
         });
         let cluster = recovery.map(|it| it.cluster).or(alone.map(|it| it.cluster));
-        RecoveryWatch { client, cluster }
+        let first_seen = after_rejoins(cluster, &answers);
+        RecoveryWatch {
+            client,
+            cluster,
+            first_seen,
+        }
     }
 
     /// Returns the recovered cluster that the program must use, if there is one.
@@ -194,17 +212,25 @@ impl RecoveryWatch {
         self.cluster
     }
 
-    /// Waits until the endpoints show a recovery whose cluster is not [`RecoveryWatch::cluster`]. The program may be bound to the old
+    /// Waits until the endpoints show a recovery whose cluster is not [`RecoveryWatch::cluster`], or a rejoin. The program may be bound to the old
     /// cluster then, so it must start again.
     pub async fn wait_for_successor(&self) -> Recovery {
         let env = &self.client.inner.env;
-        let (began, mut lacks_answer) = (env.now(), true);
+        let (began, mut lacks_answer, mut seen) = (env.now(), true, self.first_seen);
         loop {
             let is_early = lacks_answer && env.now().since(began) < EARLY_FOR;
             env.sleep(if is_early { EARLY_LOOK_EVERY } else { LOOK_EVERY })
                 .await;
             let answers = self.client.describe_all(self.client.journal()).await;
             lacks_answer = answers.len() < self.client.nodes();
+            if let Some(cluster) = after_rejoins(seen, &answers)
+                && *seen.get_or_insert(cluster) != cluster
+            {
+                return Recovery {
+                    cluster,
+                    old_nodes: Vec::new(),
+                };
+            }
             if let Some(recovery) =
                 Recovery::in_answers(&answers).filter(|it| Some(it.cluster) != self.cluster)
             {

@@ -39,7 +39,7 @@ pub fn needed(path: &str) -> Role {
         ("redoubt.v1.Shards", "ChangeShard") => Role::Writer,
         ("redoubt.v1.ShardMasters", "ListCopies" | "GetSpace") => Role::Reader,
         ("redoubt.v1.ShardMasters", "NextQuestion") => Role::Writer,
-        ("redoubt.v1.Reads", "ConfirmTail") => Role::Reader,
+        ("redoubt.v1.Reads", "ConfirmTail") | ("redoubt.v1.Regions", "GetRegion") => Role::Reader,
         _ => Role::Admin,
     }
 }

@@ -1,6 +1,7 @@
 //! Signs the certificates of a cluster's programs with a private CA. It does no I/O.
 
 use crate::Role;
+use crate::caller::{MIRROR, PREFIX};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
@@ -108,9 +109,32 @@ impl Authority {
         journals: &[&str],
         now: OffsetDateTime,
     ) -> Result<Pem, AuthorityError> {
+        self.sign_as(subject.role.name(), subject, journals, now)
+    }
+
+    /// Works like [`Authority::sign_limited`], for the nodes of another region. The certificate has the role `mirror` instead of the subject's.
+    ///
+    /// # Errors
+    /// When the subject's hosts are invalid.
+    pub fn sign_mirror(
+        &self,
+        subject: &Subject,
+        journals: &[&str],
+        now: OffsetDateTime,
+    ) -> Result<Pem, AuthorityError> {
+        self.sign_as(MIRROR, subject, journals, now)
+    }
+
+    fn sign_as(
+        &self,
+        role: &str,
+        subject: &Subject,
+        journals: &[&str],
+        now: OffsetDateTime,
+    ) -> Result<Pem, AuthorityError> {
         let organization = match journals {
-            [] => subject.role.organization(),
-            some => format!("{}@{}", subject.role.organization(), some.join(",")),
+            [] => format!("{PREFIX}{role}"),
+            some => format!("{PREFIX}{role}@{}", some.join(",")),
         };
         let mut params = params(&subject.name, now, i64::from(subject.days));
         params.subject_alt_names = CertificateParams::new(subject.hosts.clone())?.subject_alt_names;

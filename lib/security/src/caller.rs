@@ -7,6 +7,8 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// A certificate lists its roles in the organization (`O`) fields of its subject. An organization is a role if it starts with this prefix.
 pub(crate) const PREFIX: &str = "redoubt:";
+/// The role of the other region's nodes. It is the reader's role, with the right to read users and parameters.
+pub(crate) const MIRROR: &str = "mirror";
 
 /// A caller's rights. An administrator has all rights of a writer, and a writer has all rights of a reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -75,6 +77,16 @@ impl Caller {
         Caller::parse_with_limit_flag(der).map(|(caller, _)| caller)
     }
 
+    /// Whether a certificate in DER has the role `mirror`, and no other role. Its [`Caller`] is a reader.
+    pub fn is_mirror(der: &[u8]) -> bool {
+        X509Certificate::from_der(der).is_ok_and(|(_, certificate)| {
+            let organizations = certificate.subject().iter_organization();
+            let roles =
+                organizations.filter_map(|name| name.as_str().ok()?.strip_prefix(PREFIX)?.split('@').next());
+            roles.eq([MIRROR])
+        })
+    }
+
     /// Works like [`Caller::of`], for the first certificate of a PEM file.
     ///
     /// # Errors
@@ -140,7 +152,12 @@ impl Caller {
     /// Adds a role that has the form `ROLE` or `ROLE@JOURNAL,JOURNAL`. An older version of Redoubt that does not support limits reads the
     /// second form as an unknown role, and so grants nothing.
     fn grant(&mut self, grant: &str) {
-        let role = |name| Role::ALL.into_iter().find(|known| known.name() == name);
+        let role = |name| {
+            Role::ALL
+                .into_iter()
+                .find(|known| known.name() == name)
+                .or((name == MIRROR).then_some(Role::Reader))
+        };
         let Some((name, journals)) = grant.split_once('@') else {
             return self.roles.extend(role(grant));
         };

@@ -92,6 +92,19 @@ impl Lineage {
         Some(self.later.get(at).map_or(tail, |next| next.from))
     }
 
+    /// Returns the offset up to which this stream, which ends at `tail`, equals the `other` stream.
+    pub fn shared_end(&self, tail: Offset, (other, other_tail): (&Lineage, Offset)) -> Offset {
+        let shared = self
+            .steps()
+            .zip(other.steps())
+            .take_while(|(own, other)| own == other);
+        let end = shared.last().and_then(|(step, _)| {
+            self.end_of(&step.replid, tail)
+                .min(other.end_of(&step.replid, other_tail))
+        });
+        end.unwrap_or(Offset::ZERO)
+    }
+
     /// Adds the replid of `step.epoch`, which must begin at the journal's tail.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! Defines the measurements that a node reports beside its status.
 
-use crate::{CellDetails, HolderId};
+use crate::{CellDetails, HolderId, RegionStatus};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -24,4 +24,6 @@ pub struct Vitals {
     pub is_new_leader: bool,
     /// The details of the cells that report to this node, by the holder id of their proxy. A proxy of version 0.1.0 sends none.
     pub cells: BTreeMap<HolderId, CellDetails>,
+    /// The journal's pair, if it has a mirror or is one.
+    pub region: Option<RegionStatus>,
 }

@@ -3,7 +3,7 @@
 use crate::{Facts, Kind, Level, NO_REMEDY, Problem};
 use redoubt_client::{Cell, NodeStatus, Writer};
 use redoubt_types::warning::{Topic, split_remedy};
-use redoubt_types::{Offset, ServerCondition};
+use redoubt_types::{Offset, RegionRole, ServerCondition};
 use std::time::Duration;
 
 /// A cell reports twice a second. One report may wait 2 s for a silent node.
@@ -50,13 +50,17 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
     if facts.journal.is_default() && has_named && writer.epoch.is_none() && leader.cells.is_empty() {
         return Vec::new();
     }
-    let is_writer = |cell: &Cell| writer.holder == Some(cell.holder);
+    // All cells of a mirror are standbys.
+    let is_source = facts
+        .region_of(leader)
+        .is_none_or(|it| it.own.role == RegionRole::Source);
+    let is_writer = |cell: &Cell| is_source && writer.holder == Some(cell.holder);
     let serving = leader
         .cells
         .iter()
         .map(|(cell, _)| cell)
         .find(|cell| is_writer(cell));
-    let mut problems = Vec::from_iter(writer_problem(facts, leader, writer, serving));
+    let mut problems = Vec::from_iter(writer_problem(facts, leader, writer, serving).filter(|_| is_source));
     // A writer without a session uses the gRPC API, and has no cell.
     let has_serving_cell = problems.is_empty() && writer.session.is_some();
     let vitals = facts.vitals_of(leader);
@@ -109,7 +113,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
         return problems;
     }
     // A leader of an earlier release does not say that it is new.
-    if serving.is_none() && !leader.cells.is_empty() {
+    if is_source && serving.is_none() && !leader.cells.is_empty() {
         let message = format!(
             "Cell {} holds the writer's lease, but does not report its state to the journal's leader.",
             writer.holder_name

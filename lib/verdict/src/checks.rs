@@ -1,6 +1,6 @@
 //! Runs all checks of a journal in order, and combines their problems into the verdict.
 
-use crate::{Facts, Kind, Level, Verdict, cells, data, nodes, shards};
+use crate::{Facts, Kind, Level, Verdict, cells, data, nodes, regions, shards};
 use std::cmp::Reverse;
 
 impl Verdict {
@@ -11,6 +11,7 @@ impl Verdict {
         match nodes::confirmed_leader(facts) {
             Some((leader, journal)) => {
                 problems.extend(nodes::member_problems(facts, leader));
+                problems.extend(regions::problems(facts, leader));
                 problems.extend(cells::problems(facts, leader, &journal.writer));
                 problems.extend(data::problems(facts, leader, &journal.writer));
                 problems.extend(shards::problems(facts, journal.writer.renewed_wall));

@@ -5,6 +5,7 @@ mod checks;
 mod data;
 mod metrics;
 mod nodes;
+mod regions;
 mod shards;
 #[cfg(test)]
 mod tests;
@@ -16,7 +17,7 @@ pub use shards::DatasetFacts;
 
 use redoubt_client::{ClientError, ClosedCopies, ListedJournal, NodeStatus, Recovery, Survey, VitalsByNode};
 use redoubt_types::warning::{RENEW_CERTIFICATE, Topic, split_remedy};
-use redoubt_types::{JournalName, Unavailable, Vitals};
+use redoubt_types::{JournalName, RegionStatus, Unavailable, Vitals};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -120,6 +121,14 @@ pub enum Kind {
     TaskFails,
     /// Nodes still run the cluster from before a recovery.
     OldCluster,
+    /// The mirror lacks older writes, or copies nothing.
+    MirrorLags,
+    /// The other region does not answer.
+    RemoteSilent,
+    /// The other region was promoted, and this journal awaits its rejoin.
+    Fenced,
+    /// No journal of the pair is known to take writes.
+    NoSource,
 }
 
 impl Kind {
@@ -173,6 +182,7 @@ impl Problem {
             Kind::NoQuorum | Kind::NoWriter | Kind::NoSpace | Kind::NotServed | Kind::WritesFail => {
                 Level::Down
             }
+            Kind::Fenced | Kind::NoSource => Level::Down,
             _ => Level::Degraded,
         };
         Problem {
@@ -278,6 +288,10 @@ impl<'a> Facts<'a> {
 
     fn vitals_of(&self, node: &NodeStatus) -> Option<&'a Vitals> {
         self.vitals.get(&node.identity.node)
+    }
+
+    fn region_of(&self, node: &NodeStatus) -> Option<&'a RegionStatus> {
+        self.vitals_of(node)?.region.as_ref()
     }
 
     /// Adds this journal's name to the commands and proxies in a program's remedy.

@@ -8,7 +8,10 @@ use crate::shard::serve_if_link;
 use crate::standby::relay;
 use crate::standby::replica::{Replica, ReplicaClient};
 use crate::standby::serving_cell::ServingCell;
+use crate::watched::wait_until;
+use redoubt_types::limits::CLIENT_LINGER;
 use std::sync::Arc;
+use tokio::io::AsyncWriteExt;
 
 /// Serves a client here, or forwards it to the serving cell. A shard's standby has a `replica`, which comes with this thread's number.
 pub(crate) async fn serve_client(
@@ -52,8 +55,12 @@ pub(crate) async fn serve_client(
         let serving_location = match common.env.timeout(left, serving_location(&common)).await {
             // The deadline also applies when the serving cell is known but unreachable.
             Ok(_) if left.is_zero() => break,
-            Ok(Some(serving_location)) => serving_location,
-            Ok(None) => return,
+            Ok(Location::Here) => None,
+            Ok(Location::Cell(cell)) => Some(cell),
+            Ok(Location::OtherRegion(why)) => {
+                return Box::pin(refuse_as_read_only(&common, arrival, why)).await;
+            }
+            Ok(Location::Stopping) => return,
             Err(_) => break,
         };
         let returned = match serving_location {
@@ -119,15 +126,61 @@ async fn serve_in_shard(
     Some(())
 }
 
-/// Waits until some cell serves. Returns `Some(None)` if this cell serves, and `Some(Some(cell))` if another cell serves. Returns `None` if
-/// the proxy must stop.
-async fn serving_location(common: &ThreadContext) -> Option<Option<ServingCell>> {
+/// Where a client is served.
+enum Location {
+    Here,
+    Cell(ServingCell),
+    /// No cell of this journal will serve, for this reason.
+    OtherRegion(&'static str),
+    /// The proxy must stop.
+    Stopping,
+}
+
+async fn serving_location(common: &ThreadContext) -> Location {
     let mut serving = common.serving.clone();
     tokio::select! {
         biased;
-        _ = wait_for_session(&mut serving) => Some(None),
-        cell = other_serving_cell(common) => Some(Some(cell)),
-        () = drain_requested(common) => None,
+        _ = wait_for_session(&mut serving) => Location::Here,
+        cell = other_serving_cell(common) => Location::Cell(cell),
+        why = other_region_serves(common) => Location::OtherRegion(why),
+        () = drain_requested(common) => Location::Stopping,
+    }
+}
+
+async fn other_region_serves(common: &ThreadContext) -> &'static str {
+    let mut why = None;
+    wait_until(&mut common.writer_location.clone(), |known| {
+        why = known.why_read_only();
+        why.is_some()
+    })
+    .await;
+    why.unwrap_or_default()
+}
+
+/// Answers the first command as a replica answers a write, and closes. Client libraries then look for the master again.
+async fn refuse_as_read_only(common: &ThreadContext, mut arrival: IncomingClient, why: &str) {
+    let refusal = async {
+        relay::read_first_bytes(common, &mut arrival).await?;
+        arrival
+            .conn
+            .write_all(format!("-READONLY {why}\r\n").as_bytes())
+            .await
+            .ok()?;
+        arrival.conn.shutdown().await.ok()?;
+        // Unread input would reset the connection, and the client could lose the error.
+        common
+            .env
+            .timeout(
+                CLIENT_LINGER,
+                tokio::io::copy(&mut arrival.conn, &mut tokio::io::sink()),
+            )
+            .await
+            .ok()
+    };
+    tokio::select! {
+        biased;
+        _ = common.env.timeout(common.options.release_deadline, refusal) => {}
+        () = drain_requested(common) => {}
     }
 }
 
@@ -156,8 +209,12 @@ async fn send_to_worker(common: &ThreadContext, mut arrival: IncomingClient) -> 
     loop {
         let worker = tokio::select! {
             biased;
-            current = worker_sender.wait_for(Option::is_some) => current.ok()?.clone()?,
+            current = async { worker_sender.wait_for(Option::is_some).await.ok()?.clone() } => current?,
             _ = other_serving_cell(common) => return Some(arrival),
+            why = other_region_serves(common) => {
+                Box::pin(refuse_as_read_only(common, arrival, why)).await;
+                return None;
+            }
             () = drain_requested(common) => return None,
         };
         match worker.send(arrival).await {

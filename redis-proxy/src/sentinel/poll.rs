@@ -50,6 +50,8 @@ pub(super) async fn run(common: Arc<SharedState>, context: Arc<CellContext>) {
                 poll.await
             }
         };
+        let is_paired = outcome.as_ref().is_ok_and(|report| report.region().is_some());
+        let is_switching = outcome.as_ref().is_ok_and(LeaderReport::is_switching);
         match outcome {
             Ok(report) => common.update(|topology, now| topology.apply_report(&report, now)),
             Err(why) => {
@@ -58,8 +60,9 @@ pub(super) async fn run(common: Arc<SharedState>, context: Arc<CellContext>) {
             }
         }
         links.update(&common);
-        env.sleep(PAUSE).await;
-        if common.topology.is_closed() {
+        // No node pushes the other region's new master.
+        env.sleep(if is_switching { PAUSE / 10 } else { PAUSE }).await;
+        if common.topology.is_closed() && !is_paired {
             // The pause ends when a client connects or the timeout expires.
             let _ = env.timeout(IDLE_PAUSE - PAUSE, common.connected.notified()).await;
         }

@@ -19,7 +19,7 @@ use crate::service::is_outage;
 use crate::service::standbys::REPORT_AGE_MAX;
 use peers::{Peer, Peers};
 use redoubt_client::{Cell, Writer};
-use redoubt_types::{BootTime, HolderId, NodeId, Vitals};
+use redoubt_types::{BootTime, HolderId, NodeId, RegionMaster, RegionRole, RegionStatus, Vitals};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -40,11 +40,38 @@ pub(super) struct LeaderReport {
     pub(super) vitals: Option<Vitals>,
 }
 
+impl LeaderReport {
+    pub(super) fn region(&self) -> Option<&RegionStatus> {
+        self.vitals.as_ref()?.region.as_ref()
+    }
+
+    /// Returns the other region's serving cell, unless this journal is the source.
+    fn remote_master(&self) -> Option<&RegionMaster> {
+        let region = self.region()?;
+        let source = region
+            .answering_remote()
+            .filter(|it| it.partner.is_some() && it.rank >= region.own.rank)?;
+        source
+            .master
+            .as_ref()
+            .filter(|_| region.own.role != RegionRole::Source)
+    }
+
+    /// Whether the regions reach each other, and no cell serves in either.
+    pub(super) fn is_switching(&self) -> bool {
+        self.region()
+            .and_then(|it| it.answering_remote())
+            .is_some_and(|it| it.master.is_none())
+            && self.writer.released
+    }
+}
+
 #[derive(Debug)]
 struct Master {
     instance: Instance,
     /// The cell's address, as the cell reports it.
     cell: String,
+    /// `None` for a cell of the other region.
     holder: Option<HolderId>,
     /// The cell's TLS port, once a poll has shown it.
     tls: Option<Address>,
@@ -120,7 +147,11 @@ impl Topology {
             }
             return;
         };
-        let last_epoch = self.master.as_ref().map(|master| master.epoch);
+        // After a forced promotion, the epochs of the two regions can't be compared.
+        let last_epoch = self
+            .master
+            .as_ref()
+            .and_then(|master| master.holder.and(Some(master.epoch)));
         if writer.serves()
             && let (Some(cell), Some(session)) = (&writer.holder_address, &writer.session)
             && let Some(address) = Address::parse(cell)
@@ -152,7 +183,10 @@ impl Topology {
         (self.failing_since, self.no_quorum) = (None, None);
         self.cells.clone_from(&report.cells);
         self.set_writer(Some(&report.writer), now);
-        self.update_master(&report.writer, now);
+        match report.remote_master() {
+            Some(remote) => self.set_remote_master(remote, now),
+            None => self.update_master(&report.writer, now),
+        }
         self.lost_links
             .retain(|_, lost| now.since(*lost) < LOST_LINK_AGE_MAX);
 
@@ -178,11 +212,28 @@ impl Topology {
         }
     }
 
+    /// A mirror's Sentinel names the source's master, so that clients follow a switch from any Sentinel.
+    fn set_remote_master(&mut self, remote: &RegionMaster, now: BootTime) {
+        self.master = Address::parse(&remote.address).map(|address| Master {
+            instance: Instance::new(address, remote.run_id.to_string(), now),
+            cell: remote.address.clone(),
+            holder: None,
+            tls: Address::parse(&remote.tls_address),
+            epoch: remote.epoch.get(),
+            not_serving_since: None,
+            odown_since: None,
+        });
+    }
+
     fn update_master(&mut self, writer: &Writer, now: BootTime) {
         let epoch = writer.epoch.map_or(0, |epoch| epoch.get());
         // The nodes also push each new writer to this cell, so this cell may already know a newer master than the poll shows. Ignore a poll
         // result whose epoch is older than that of the last known master.
-        let Some(master) = self.master.as_mut().filter(|master| master.epoch <= epoch) else {
+        let Some(master) = self
+            .master
+            .as_mut()
+            .filter(|master| master.epoch <= epoch || master.holder.is_none())
+        else {
             return;
         };
         let has_outage = self.cells.iter().any(|(cell, _)| {

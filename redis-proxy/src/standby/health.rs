@@ -189,7 +189,13 @@ impl Health {
         if !self.cell_status.is_read_replica {
             check_replica(&self.recent_observation()?, "take over")?;
         }
-        let ready = self.ready()?;
+        let read_only = self
+            .cell_status
+            .writer_location
+            .borrow()
+            .why_read_only()
+            .filter(|_| !self.cell_status.is_read_replica);
+        let ready = read_only.map_or_else(|| self.ready(), |why| Ok(why.to_owned()))?;
         if self.context.env.now().since(self.started) < after {
             return Err(format!(
                 "this standby has caught up, but its proxy started less than {after:?} ago"
@@ -218,9 +224,16 @@ impl Health {
             return Err("its server has no link to its replay".to_owned());
         }
         // Ask a quorum. A node that is cut off could make a lagging replica look up to date.
-        let described = self.context.client.describe(RPC_DEADLINE).await;
-        let journal = described.map_err(|e| format!("can't read the journal's tail: {e}"))?;
-        match journal.position.tail.get().saturating_sub(seen.offset.get()) {
+        let described = self.context.client.describe_with_region(RPC_DEADLINE).await;
+        let (journal, region) = described.map_err(|e| format!("can't read the journal's tail: {e}"))?;
+        let unmirrored = match region.filter(|region| !region.own.role.leads()) {
+            Some(region) => region
+                .answering_remote()
+                .and(region.lag_bytes())
+                .ok_or("its journal does not copy the source")?,
+            None => 0,
+        };
+        match journal.position.tail.get().saturating_sub(seen.offset.get()) + unmirrored {
             missing if missing <= lag && !seen.has_caught_up => Err("its server is catching up".to_owned()),
             missing if missing <= lag => Ok(format!(
                 "its server is at most {missing} bytes behind the journal"

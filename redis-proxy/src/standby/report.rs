@@ -63,6 +63,8 @@ impl Reporter {
             match &reported {
                 Ok(response) => {
                     reports.succeeded();
+                    self.writer_location
+                        .send_if_modified(|known| known.record_role(response.role));
                     let writer_wall = response
                         .writer_wall
                         .filter(|_| !planted::on("late_clock_is_not_reported"));

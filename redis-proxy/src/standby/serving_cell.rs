@@ -10,7 +10,7 @@ use super::holder;
 use crate::context::CellContext;
 use redoubt_client::{Client, Description, Writer};
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{BootTime, ClusterId, Epoch, HolderId};
+use redoubt_types::{BootTime, ClusterId, Epoch, HolderId, RegionRole};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -45,6 +45,8 @@ pub struct WriterLocation {
     renewed: (Option<Epoch>, BootTime),
     /// Whether the nodes have said that the journal does not exist.
     is_journal_gone: bool,
+    /// The journal's role in the leader's last answer.
+    role: RegionRole,
 }
 
 impl WriterLocation {
@@ -57,6 +59,7 @@ impl WriterLocation {
             writer: None,
             renewed: (None, BootTime::default()),
             is_journal_gone: false,
+            role: RegionRole::Source,
         }
     }
 
@@ -117,6 +120,18 @@ impl WriterLocation {
     /// Whether the journal has existed and is deleted, or has another cluster id by now.
     pub(crate) fn is_journal_gone(&self) -> bool {
         self.is_journal_gone && self.cluster().is_some()
+    }
+
+    /// Returns whether the role is news.
+    pub(crate) fn record_role(&mut self, role: RegionRole) -> bool {
+        std::mem::replace(&mut self.role, role) != role
+    }
+
+    /// Returns why no cell of this journal will serve, unless one holds the lease. The writer is known sooner than the role.
+    pub(crate) fn why_read_only(&self) -> Option<&'static str> {
+        self.role
+            .why_read_only()
+            .filter(|_| self.writer().is_none_or(|writer| writer.released))
     }
 
     /// Records `writer` if it is newer than the known one. Returns whether it was.

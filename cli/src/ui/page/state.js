@@ -31,13 +31,16 @@ const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? htm
 
 export function verdict(name, view) {
   const { level, problems } = view.verdict;
+  const { region } = view;
+  const isMirror = region && region.role !== "source";
   const fact = (label, value) => html("div", {}, html("dt", {}, label), html("dd", {}, value ?? "–"));
   return [
     html("div", { class: "summary" },
       html("div", {},
         html("h1", {}, name, html("span", { class: `badge ${level}`, role: "status" }, mark(level), level)),
-        html("p", { class: "note" }, MEANINGS[level])),
+        html("p", { class: "note" }, isMirror && level === "degraded" ? "This mirror needs your attention." : MEANINGS[level])),
       html("dl", {},
+        ...region ? [fact("Role", region.role), fact("Mirror's lag", region.lag_ms == null ? null : `${(region.lag_ms / 1000).toFixed(1)} s`)] : [],
         fact("Epoch", view.epoch?.toString()),
         fact("Transactions", view.txid == null ? null : count(view.txid)),
         fact(view.confirmed ? "Tail" : "Tail, unconfirmed", view.tail == null ? null : size(view.tail)))),

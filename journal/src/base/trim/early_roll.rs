@@ -12,7 +12,7 @@
 //!
 //! The rule reads the entries' capture times, and no clock. So a node that catches up cuts its log where the other nodes did.
 
-use crate::admission::Command;
+use crate::admission::{Command, LogEntry};
 use crate::base::Retention;
 use crate::base::due::PING;
 use crate::storage::{LogRecord, RecordKind, Storage};
@@ -37,7 +37,7 @@ impl Entry {
         if record.kind != RecordKind::Normal {
             return Entry::Other;
         }
-        match Command::decode(&record.payload) {
+        match LogEntry::decode_as_command(&record.payload) {
             Ok(Command::Append(entry)) if has_only_pings(&entry.payload) => Entry::Ping(entry.captured),
             Ok(Command::Append(entry)) => Entry::Write(entry.captured),
             Ok(Command::Base(_)) => Entry::Base,

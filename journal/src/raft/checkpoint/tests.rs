@@ -349,6 +349,7 @@ proptest! {
         let mut shard = redoubt_shards::SlotRecord::default();
         shard.revision = revision / 2;
         let checkpoint = Checkpoint {
+            region: Default::default(),
             shard: shard.into(),
             settings: redoubt_types::SettingsTable::from(settings).with_edits(revision == 3).into(),
             applied: node.last(),

@@ -109,6 +109,7 @@ impl JournalCopy {
             identity: Mutex::new(directory.recovered.identity.clone()),
             addresses: Addresses::default(),
             peers,
+            link: Mutex::default(),
             raft: watch::Sender::new(None),
         });
         let quota = QuotaMeter {

@@ -210,7 +210,8 @@ impl Catalog for Router {
             }));
         }
         let confirmed = r.confirm && host.env.timeout(CONFIRM_TIMEOUT, copy.confirm()).await == Ok(Ok(()));
-        let (mut list, codes) = listing::list_journals(host, copy).await;
+        let (mut list, codes) =
+            listing::list_journals(host, copy, request.metadata().contains_key(listing::FOR_NODE)).await;
         list.confirmed = confirmed;
         list.journals.retain(|journal| access.covers(&journal.name));
         if copy.leads().is_ok() {

@@ -97,6 +97,7 @@ impl Cluster for Router {
             let mut vitals = self.vitals(&open.copy);
             vitals.is_new_leader = is_new_leader;
             vitals.cells = open.cells.details();
+            vitals.region = crate::mirror::status::if_paired(&open);
             vitals::write(response.metadata_mut(), vitals);
         }
         Ok(response)

@@ -82,8 +82,14 @@ impl Journal for Router {
         let open = self.copy_for(&request, |r| &r.journal).await?;
         let described = open.describe(request.get_ref());
         let described = described.instrument(open.span.clone()).await;
+        let region = described
+            .as_ref()
+            .ok()
+            .and_then(|_| crate::mirror::status::if_used(&open));
         let outcome = Some(described.map_or_else(Outcome::Refused, Outcome::Description));
-        Ok(Response::new(v1::DescribeResponse { outcome }))
+        let mut response = Response::new(v1::DescribeResponse { outcome });
+        redoubt_proto::region::write(response.metadata_mut(), region);
+        Ok(response)
     }
 
     async fn acquire_writer(

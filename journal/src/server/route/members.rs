@@ -17,7 +17,7 @@ impl Router {
         cluster: &str,
         change: Result<Change, InvalidField>,
     ) -> Result<ChangeProgress, Refusal> {
-        let own_cluster = default.consensus.cluster();
+        let own_cluster = default.consensus.public_cluster();
         if own_cluster.is_some_and(|own_cluster| own_cluster.to_string() != cluster) {
             let why = format!("this node does not belong to cluster {cluster}");
             return Err(refusal(Reason::WrongCluster, why));
@@ -34,7 +34,12 @@ impl Router {
         if let Some(new) = new.filter(|_| !catalog.is_unused()) {
             self.check_catalog_support(&new.name, &new.address).await?;
         }
-        for feature in [Feature::Settings, Feature::SettingsEdits, Feature::Shards] {
+        for feature in [
+            Feature::Settings,
+            Feature::SettingsEdits,
+            Feature::Shards,
+            Feature::Regions,
+        ] {
             if let Some(new) = new
                 && self.uses(feature, true).await
             {

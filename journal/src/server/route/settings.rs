@@ -9,7 +9,7 @@ use crate::server::request::{check, check_leader, meant};
 use crate::server::responses::{admission_refusal, proposal_refusal, refusal};
 use crate::value_and_refusal;
 use redoubt_env::planted;
-use redoubt_proto::settings::{edit_to_wire, to_wire};
+use redoubt_proto::settings::{to_wire, update_to_wire};
 use redoubt_proto::v1::{self, Reason, Refusal, settings_edits_server, settings_server};
 use redoubt_security::Role;
 use redoubt_types::Settings;
@@ -174,10 +174,7 @@ impl settings_edits_server::SettingsEdits for Router {
         let update = checked.map(|()| open.copy.state().settings.since(r.revision));
         let mut response = v1::WatchSettingsResponse::default();
         match update {
-            Ok(update) => {
-                response.edit = Some(edit_to_wire(0, update.revision, &update.edit));
-                (response.is_on, response.is_whole) = (update.is_on, update.is_whole);
-            }
+            Ok(update) => response = update_to_wire(&update),
             Err(refused) => response.refused = Some(refused),
         }
         Ok(Response::new(response))

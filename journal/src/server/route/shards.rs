@@ -199,7 +199,7 @@ impl Router {
         validate(copy, &change)
             .map_err(|why| refusal(Reason::Invalid, format!("{}: {why}", copy.journal())))?;
         self.check_first_use(copy, Feature::Shards).await?;
-        let outcome = copy.proposer.propose_shard(&change).await;
+        let outcome = copy.proposer.propose_control(change.encode()).await;
         match outcome.map_err(proposal_refusal)? {
             AdmissionOutcome::Refused(refused) => Err(admission_refusal(&refused)),
             _ => Ok(()),

@@ -4,6 +4,7 @@ use super::{Router, default_is_closed};
 use crate::raft::{JournalCopy, describe_status};
 use crate::server::responses::refusal;
 use futures_util::future::try_join_all;
+use redoubt_proto::v1::regions_client::RegionsClient;
 use redoubt_proto::v1::settings_client::SettingsClient;
 use redoubt_proto::v1::settings_edits_client::SettingsEditsClient;
 use redoubt_proto::v1::shards_client::ShardsClient;
@@ -20,6 +21,7 @@ pub(super) enum Feature {
     Settings,
     SettingsEdits,
     Shards,
+    Regions,
 }
 
 impl Feature {
@@ -29,6 +31,7 @@ impl Feature {
             Feature::Settings => state.settings.revision() > 0,
             Feature::SettingsEdits => state.settings.has_edits(),
             Feature::Shards => state.shard.revision > 0,
+            Feature::Regions => state.admission.region().is_used(),
         }
     }
 }
@@ -65,6 +68,11 @@ impl Router {
                     (request.revision, request.wait_ms) = (u64::MAX, 1);
                     SettingsEditsClient::new(channel).watch_settings(request).await?;
                 }
+                Feature::Regions => drop(
+                    RegionsClient::new(channel)
+                        .get_region(v1::GetRegionRequest::default())
+                        .await?,
+                ),
                 Feature::Shards => {
                     let request = v1::ListShardsRequest::default();
                     ShardsClient::new(channel).list_shards(request).await?;
@@ -76,6 +84,7 @@ impl Router {
             Feature::Settings => "users and parameters",
             Feature::SettingsEdits => "changes to individual users and parameters",
             Feature::Shards => "slot records",
+            Feature::Regions => "the entries of a mirror",
         };
         let response = self.0.env.timeout(SUPPORT_TIMEOUT, call).await;
         match response.unwrap_or_else(|e| Err(Status::unavailable(e.to_string()))) {

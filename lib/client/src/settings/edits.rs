@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::error::WriterError;
 use crate::refusal::Refusal;
-use redoubt_proto::settings::{edit_from_wire, edit_to_wire};
+use redoubt_proto::settings::{edit_to_wire, update_from_wire};
 use redoubt_proto::v1;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{Epoch, Settings, SettingsEdit, SettingsUpdate};
@@ -147,9 +147,6 @@ impl Client {
             }
             return Ok(update);
         };
-        let (edit, mut update) = (response.edit.unwrap_or_default(), SettingsUpdate::default());
-        (update.revision, update.is_on, update.is_whole) = (edit.revision, response.is_on, response.is_whole);
-        update.edit = edit_from_wire(edit);
-        Ok(update)
+        Ok(update_from_wire(response))
     }
 }

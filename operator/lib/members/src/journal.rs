@@ -204,7 +204,7 @@ impl JournalAdapter {
         address: &str,
         node: NodeId,
     ) -> Result<redoubt_client::Member, ClientError> {
-        let description = nodes.describe(RPC_DEADLINE).await?;
+        let description = nodes.describe_for_join(RPC_DEADLINE).await?;
         let first = description.lineage.steps().next().map(|step| step.replid);
         let why = "a new node needs the journal's first replication id, and the members report none yet";
         let first = first.ok_or_else(|| ClientError::Unavailable(why.to_owned()))?;

@@ -106,8 +106,12 @@ impl SharedState {
             );
         }
         let age = self.context.config.stale_reads_max();
-        let reached = tails.recent.iter().rfind(|(_, tail)| *tail <= replication.offset);
-        let is_recent = reached.is_some_and(|(asked_at, _)| self.env.now().since(*asked_at) <= age);
+        let mut reached = tails
+            .recent
+            .iter()
+            .rev()
+            .filter(|(_, tail)| *tail <= replication.offset);
+        let is_recent = reached.any(|(asked_at, _)| self.env.now().since(*asked_at) <= age);
         if !is_recent {
             return Some(format!(
                 "STALE this replica may be more than {age:?} behind the journal"
@@ -125,9 +129,14 @@ pub(super) async fn follow_tails(context: Arc<CellContext>, sender: watch::Sende
     let (env, age_max) = (&context.env, context.config.stale_reads_max());
     loop {
         let asked_at = env.now();
-        if let Ok(journal) = context.client.describe(RPC_DEADLINE).await {
+        if let Ok((journal, region)) = context.client.describe_with_region(RPC_DEADLINE).await {
+            // A mirror's tail is older by its lag (R8).
+            let lag = region.map_or(Some(Duration::ZERO), |region| region.own.lag);
+            let current_at = lag.and_then(|lag| asked_at.since(BootTime::default()).checked_sub(lag));
             sender.send_modify(|tails| {
-                tails.recent.push_back((asked_at, journal.position.tail));
+                tails
+                    .recent
+                    .extend(current_at.map(|at| (BootTime::new(at), journal.position.tail)));
                 tails.recent.retain(|(at, _)| env.now().since(*at) <= age_max);
                 tails.lineage = Some(journal.lineage);
             });

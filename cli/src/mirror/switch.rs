@@ -1,0 +1,98 @@
+//! `redoubt mirror switch`: asks the source to yield, and waits until the other region serves. The nodes take all steps after the request.
+
+use super::region::{POLL_EVERY, Region, failure, silence};
+use crate::failure::Failure;
+use redoubt_client::{RegionAction, RegionReading};
+use redoubt_types::{RegionRole, RegionStatus};
+use std::time::Duration;
+
+/// How long the command repeats a refused request. After a switch or an election, the mirror's cells need a moment to report.
+const REFUSED_FOR: Duration = Duration::from_secs(5);
+/// A new leader does not know the request.
+const REQUEST_EVERY: Duration = Duration::from_secs(2);
+
+pub(super) async fn run(region: &Region, timeout: Duration) -> Result<(), Failure> {
+    let seen = region.read_paired().await?;
+    let (own, nodes) = (&seen.status.own, &seen.status.remote_endpoints);
+    let done = match own.role {
+        RegionRole::Source => {
+            request(region, &seen, timeout).await?;
+            "this region has stopped taking writes"
+        }
+        RegionRole::Yielded => "this region has stopped taking writes",
+        RegionRole::Mirror if own.rank > 0 && own.rank % 2 == 0 => {
+            "nothing was changed, because this region is the mirror already"
+        }
+        RegionRole::Fenced => {
+            return Err(Failure::failed(
+                "this journal is fenced: run `redoubt mirror rejoin`",
+            ));
+        }
+        _ => {
+            return Err(Failure::failed(format!(
+                "this journal is the mirror. Run the command at the source: --endpoints {nodes}"
+            )));
+        }
+    };
+    let (has_cells, began) = (seen.journal.writer.session.is_some(), region.env.now());
+    let check = |status: &RegionStatus| {
+        let is_new = status.silence < region.env.now().since(began);
+        let source = status
+            .remote
+            .as_ref()
+            .filter(|it| is_new && it.role == RegionRole::Source && it.rank == status.own.rank);
+        match (status.own.role, source.map(|source| &source.master)) {
+            (RegionRole::Mirror, Some(Some(master))) => {
+                Ok(Some(format!("the other region serves at {}", master.address)))
+            }
+            (RegionRole::Mirror, Some(None)) if !has_cells => {
+                Ok(Some("the other region is the source".to_owned()))
+            }
+            (RegionRole::Mirror, Some(None)) => Err("no cell of the other region serves yet".to_owned()),
+            (RegionRole::Mirror | RegionRole::Yielded, _) => {
+                Err(silence(status).unwrap_or_else(|| "the other region has not taken over yet".to_owned()))
+            }
+            _ => Ok(None),
+        }
+    };
+    let served = region.wait(done, timeout, check).await?;
+    let served = served.ok_or_else(|| {
+        Failure::failed("another command has changed the roles meanwhile: see `redoubt status`")
+    })?;
+    region.say(&format!("{done}: {served}"));
+    Ok(())
+}
+
+/// Repeats the request until the journal's role has changed.
+async fn request(region: &Region, seen: &RegionReading, timeout: Duration) -> Result<(), Failure> {
+    let (env, revision, began) = (&region.env, seen.status.own.revision, region.env.now());
+    let mut accepted_at = None;
+    while region.read().await?.status.own.revision == revision {
+        if accepted_at.is_some() && env.now().since(began) >= timeout {
+            return Err(Failure::unavailable(
+                "the writer has not released its lease yet. If it is no cell, stop it. Then run this command again",
+            ));
+        }
+        if accepted_at.is_none_or(|at| env.now().since(at) >= REQUEST_EVERY) {
+            // A check leaves no record in the audit log.
+            match region.check(seen, RegionAction::Switch).await {
+                Err(refused) if env.now().since(accepted_at.unwrap_or(began)) > REFUSED_FOR => {
+                    if region.read().await?.status.own.revision == revision {
+                        return Err(refused.with_message(format!("this region stays the source: {refused}")));
+                    }
+                }
+                Err(_) => {}
+                Ok(()) => {
+                    region
+                        .client
+                        .change_region(revision, RegionAction::Switch)
+                        .await
+                        .map_err(failure)?;
+                    accepted_at = Some(env.now());
+                }
+            }
+        }
+        env.sleep(POLL_EVERY).await;
+    }
+    Ok(())
+}

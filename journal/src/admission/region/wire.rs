@@ -1,0 +1,144 @@
+//! Encodes the region record and its entries. The tables are in docs/internals/disk-format.md.
+
+use super::{RegionChange, RegionEntry, RegionRecord, SourceWriter};
+use crate::admission::command::{VERSION, kind};
+use bytes::Bytes;
+use prost::Message;
+use redoubt_proto::region::{role_from, role_to};
+use redoubt_proto::settings::{update_from_wire, update_to_wire};
+use redoubt_proto::v1::region_entry::{self as wire, Change};
+use redoubt_proto::{self as proto, InvalidField, required, v1};
+use redoubt_types::{Chain, Offset, WallTime};
+use std::time::Duration;
+
+const HEAD: [u8; 2] = [kind::REGION, VERSION];
+
+/// Builds a message that is `non_exhaustive`.
+fn message<M: Default>(fill: impl FnOnce(&mut M)) -> M {
+    let mut message = M::default();
+    fill(&mut message);
+    message
+}
+
+fn change_to(change: &RegionChange) -> Change {
+    match change {
+        RegionChange::Pair { partner, source_rank } => Change::Pair(message(|m: &mut wire::Pair| {
+            (m.partner, m.source_rank) = (partner.to_string(), *source_rank);
+        })),
+        RegionChange::Unpair => Change::Unpair(true),
+        RegionChange::Yield { seen_renewals, ended } => Change::Yields(message(|m: &mut wire::Yield| {
+            (m.seen_renewals, m.ended_wall_ms) = (*seen_renewals, ended.ms());
+        })),
+        RegionChange::Follow(rank) => Change::Follow(*rank),
+        RegionChange::Fence(rank) => Change::Fence(*rank),
+        RegionChange::Promote(tail, chain) => Change::Promote(message(|m: &mut wire::Promote| {
+            (m.tail, m.tail_chain) = (tail.get(), chain.get());
+        })),
+        RegionChange::Force(replid) => Change::Force(replid.to_string()),
+        RegionChange::Rejoin => Change::Rejoin(true),
+        RegionChange::Writer(writer) => Change::Writer(message(|m: &mut wire::Writer| {
+            (m.epoch, m.renewed_wall_ms) = (writer.epoch.get(), writer.renewed_wall.ms());
+            m.lease_ms = writer.lease.as_millis() as u64;
+            m.session = writer.session.as_ref().map(proto::session);
+        })),
+        RegionChange::Settings { after, update } => Change::Settings(message(|m: &mut wire::Settings| {
+            (m.after, m.update) = (*after, Some(update_to_wire(update)));
+        })),
+        RegionChange::Step { index, step } => Change::Step(message(|m: &mut wire::Step| {
+            (m.index, m.step) = (*index, Some(proto::lineage_step(step)));
+        })),
+        RegionChange::WantBase(base) => Change::WantBase(proto::base(base)),
+        RegionChange::Reset { lineage, base } => Change::Reset(message(|m: &mut wire::Reset| {
+            (m.lineage, m.base) = (proto::lineage_to(lineage), base.as_ref().map(proto::base));
+        })),
+    }
+}
+
+fn change_from(change: Change) -> Result<RegionChange, InvalidField> {
+    Ok(match change {
+        Change::Pair(m) => RegionChange::Pair {
+            partner: proto::cluster_id("partner", &m.partner)?,
+            source_rank: m.source_rank,
+        },
+        Change::Unpair(_) => RegionChange::Unpair,
+        Change::Yields(m) => RegionChange::Yield {
+            seen_renewals: m.seen_renewals,
+            ended: WallTime::from_ms(m.ended_wall_ms),
+        },
+        Change::Follow(rank) => RegionChange::Follow(rank),
+        Change::Fence(rank) => RegionChange::Fence(rank),
+        Change::Promote(m) => RegionChange::Promote(Offset::new(m.tail), Chain::from_u64(m.tail_chain)),
+        Change::Force(replid) => RegionChange::Force(proto::replid("force", &replid)?),
+        Change::Rejoin(_) => RegionChange::Rejoin,
+        Change::Writer(m) => RegionChange::Writer(SourceWriter {
+            epoch: proto::epoch("epoch", m.epoch)?,
+            renewed_wall: WallTime::from_ms(m.renewed_wall_ms),
+            lease: Duration::from_millis(m.lease_ms),
+            session: m.session.as_ref().map(proto::session_from).transpose()?,
+        }),
+        Change::Settings(m) => RegionChange::Settings {
+            after: m.after,
+            update: update_from_wire(required("update", m.update)?),
+        },
+        Change::Step(m) => RegionChange::Step {
+            index: m.index,
+            step: proto::lineage_step_from(&required("step", m.step)?)?,
+        },
+        Change::WantBase(base) => RegionChange::WantBase(proto::base_from(&base)?),
+        Change::Reset(m) => RegionChange::Reset {
+            lineage: proto::lineage_from(&m.lineage)?,
+            base: m.base.as_ref().map(proto::base_from).transpose()?,
+        },
+        _ => return Err(InvalidField::new("change", "is unknown")),
+    })
+}
+
+impl RegionEntry {
+    pub(crate) fn encode(&self) -> Bytes {
+        let entry = message(|m: &mut v1::RegionEntry| {
+            (m.revision, m.change) = (self.revision, Some(change_to(&self.change)))
+        });
+        [&HEAD[..], &entry.encode_to_vec()].concat().into()
+    }
+
+    /// Returns `None` for an entry of another kind, or with an unknown field.
+    pub(in crate::admission) fn decode(bytes: &[u8]) -> Option<Self> {
+        let m = v1::RegionEntry::decode(bytes.strip_prefix(&HEAD)?).ok()?;
+        let (revision, change) = (m.revision, change_from(m.change?).ok()?);
+        Some(RegionEntry { revision, change }).filter(|entry| entry.encode() == bytes)
+    }
+}
+
+impl RegionRecord {
+    pub(crate) fn to_wire(&self) -> v1::RegionRecord {
+        message(|m: &mut v1::RegionRecord| {
+            (m.revision, m.role, m.rank) = (self.revision, role_to(self.role), self.rank);
+            (m.partner, m.rejoins) = (self.partner.map(|id| id.to_string()), self.rejoins);
+            (m.stream_index, m.copied_settings) = (self.stream_index, self.copied_settings);
+            m.wanted_base = self.wanted_base.as_ref().map(proto::base);
+            m.captured_wall_ms = self.captured.ms();
+            m.forced_transactions = self.forced_at.map(|(transactions, _)| transactions);
+            m.forced_wall_ms = self.forced_at.map_or(0, |(_, at)| at.ms());
+        })
+    }
+
+    pub(crate) fn from_wire(m: v1::RegionRecord) -> Result<Self, InvalidField> {
+        Ok(RegionRecord {
+            revision: m.revision,
+            role: role_from(m.role)?,
+            rank: m.rank,
+            partner: m
+                .partner
+                .map(|id| proto::cluster_id("partner", &id))
+                .transpose()?,
+            rejoins: m.rejoins,
+            stream_index: m.stream_index,
+            copied_settings: m.copied_settings,
+            wanted_base: m.wanted_base.as_ref().map(proto::base_from).transpose()?,
+            captured: WallTime::from_ms(m.captured_wall_ms),
+            forced_at: m
+                .forced_transactions
+                .zip(Some(WallTime::from_ms(m.forced_wall_ms))),
+        })
+    }
+}

@@ -1,0 +1,102 @@
+//! Runs a journal's part in a pair of regions. A journal without a partner runs none of this.
+//!
+//! Every node reads the other journal's state (`poll`), and remembers it (`link`). The leader acts on those readings: it changes the role and
+//! copies the writer and the settings (`steer`), copies the stream (`stream`) and the bases (`bases`), and yields in a switch (`switch`).
+//! `admin` checks an administrator's requests, and `status` reports the pair.
+//!
+//! No node writes across regions. A reading may be of any age, because each entry names the revision at which it was decided.
+
+pub(crate) mod admin;
+mod bases;
+mod copier;
+pub(crate) mod link;
+mod poll;
+pub(crate) mod remote;
+pub(crate) mod status;
+mod steer;
+mod stream;
+mod switch;
+
+use crate::host::OpenCopy;
+use copier::{CHECK_EVERY, Copier, Readings};
+use redoubt_env::blocking::lock;
+use redoubt_types::RegionRole;
+use remote::Remote;
+use std::convert::Infallible;
+use std::future::pending;
+use tokio::sync::watch;
+
+/// Runs for as long as the copy is open.
+pub(crate) async fn run(open: &OpenCopy, remote: &Remote) -> Infallible {
+    let copy = &open.copy;
+    let mut revisions = copy.consensus.machine.region_revision.subscribe();
+    let partner_now = || copy.state().admission.region().partner;
+    loop {
+        let partner = partner_now();
+        lock(&copy.consensus.link).begin(remote.endpoints.join(","), copy.env().now());
+        let paired = async {
+            let Some(partner) = partner else {
+                return pending().await;
+            };
+            let (sender, readings) = watch::channel(None);
+            let tasks = async {
+                tokio::join!(
+                    poll::run(copy, remote, partner, sender),
+                    act(open, remote, readings)
+                )
+            };
+            Box::pin(tasks).await.0
+        };
+        let changed = async { while partner_now() == partner && revisions.changed().await.is_ok() {} };
+        tokio::select! {
+            biased;
+            () = changed => {}
+            never = paired => return never,
+        }
+    }
+}
+
+/// Runs the jobs of this node's role. They begin again whenever the record's revision or this node's leadership changes.
+async fn act(open: &OpenCopy, remote: &Remote, readings: Readings) -> Infallible {
+    let copy = &*open.copy;
+    let mut revisions = copy.consensus.machine.region_revision.subscribe();
+    let term_now = || copy.consensus.leading().ok().map(|(_, term)| term);
+    loop {
+        revisions.mark_unchanged();
+        let (term, record) = (term_now(), copy.state().admission.region().clone());
+        let (role, readings) = (record.role, readings.clone());
+        let copier = Copier {
+            copy,
+            remote,
+            record,
+            readings,
+        };
+        let jobs = async {
+            if term.is_none() {
+                return bases::fetch_wanted(copy).await;
+            }
+            tracing::info!(%role, rank = copier.record.rank, "this node leads one journal of a pair of regions");
+            tokio::select! {
+                biased;
+                never = steer::run(&copier) => never,
+                never = switch::run(open, &copier), if role == RegionRole::Source => never,
+                never = bases::run(&copier), if matches!(role, RegionRole::Joining | RegionRole::Mirror) => never,
+                never = stream::run(&copier), if role == RegionRole::Mirror => never,
+            }
+        };
+        let changed = async {
+            while copy
+                .env()
+                .timeout(CHECK_EVERY, revisions.changed())
+                .await
+                .is_err()
+                && term_now() == term
+            {}
+        };
+        tokio::select! {
+            biased;
+            () = changed => {}
+            never = jobs => return never,
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Checks an administrator's request against this journal, and against a new reading of the other one.
+
+use super::link::Reading;
+use super::remote::{Remote, read};
+use super::switch;
+use crate::admission::{Admission, RegionChange};
+use crate::host::OpenCopy;
+use redoubt_client::RegionAction;
+use redoubt_types::RegionRole::{Fenced, Joining, Mirror, Source};
+use redoubt_types::{ClusterId, Offset, ReplId};
+use std::time::Duration;
+
+/// A switch stops the writes until the mirror has caught up, so it begins only below this lag.
+const SWITCH_LAG_MAX: Duration = Duration::from_secs(1);
+const REACH_REMOTE: &str = "Give every journal node the other region's nodes in `--remote-endpoints`, and with TLS a `--remote-cert` from \
+                            `redoubt certs --mirror`";
+
+/// Returns the change to commit, or else requests a switch. The error says why the request is refused.
+pub(crate) async fn prepare(
+    open: &OpenCopy,
+    remote: &Remote,
+    action: RegionAction,
+    (revision, only_check): (u64, bool),
+) -> Result<Option<RegionChange>, String> {
+    let copy = &open.copy;
+    let (own_id, partner) = (copy.consensus.cluster(), copy.state().admission.region().partner);
+    let (other, settings_after) = match (action, partner) {
+        (RegionAction::BecomeMirrorOf(other) | RegionAction::AddMirror(other), None) => {
+            (other, Some(u64::MAX))
+        }
+        (RegionAction::BecomeMirrorOf(_) | RegionAction::AddMirror(_), Some(partner)) => {
+            return Err(format!("the journal is already paired with cluster {partner}"));
+        }
+        (_, None) => return Err("the journal has no mirror: see `redoubt mirror add`".to_owned()),
+        (RegionAction::RemoveMirror, _) => return remove(&copy.state().admission).map(Some),
+        (_, Some(partner)) => (partner, None),
+    };
+    if own_id.is_some_and(|own| own.is_same_journal(other)) {
+        return Err("a journal can't be its own mirror: name the nodes of another region".to_owned());
+    }
+    let reading = read(&remote.client(copy.journal(), other), own_id, settings_after).await;
+    let own = copy.state().admission.clone();
+    if own.region().revision != revision {
+        return Ok(None);
+    }
+    if action == RegionAction::Promote {
+        return promote(&own, reading.ok(), ReplId::from_random(copy.env().random_bytes())).map(Some);
+    }
+    let reading = reading.map_err(|why| match partner {
+        Some(_) => format!("the other region does not answer: {why}"),
+        None => format!(
+            "node {} can't read the other region: {why}. {REACH_REMOTE}",
+            copy.config().name
+        ),
+    })?;
+    match action {
+        RegionAction::BecomeMirrorOf(source) => become_mirror(&own, source, &reading).map(Some),
+        RegionAction::AddMirror(mirror) => add_mirror(&own, mirror, &reading, only_check).map(Some),
+        RegionAction::RejoinAt(fork) => rejoin(&own, fork, &reading).map(Some),
+        _ => {
+            check_switch(&own, &reading)?;
+            if !only_check {
+                switch::request(open);
+            }
+            Ok(None)
+        }
+    }
+}
+
+fn become_mirror(own: &Admission, partner: ClusterId, source: &Reading) -> Result<RegionChange, String> {
+    if !own.can_become_mirror() {
+        return Err("the journal has data, or a cell has served it. Only a new journal can become a mirror: create it again, and start \
+                    its proxies after this command"
+            .to_owned());
+    }
+    match source.state.role {
+        Source => Ok(RegionChange::Pair {
+            partner,
+            source_rank: Some(source.state.rank),
+        }),
+        role => Err(format!("the other journal is no source: its role is {role}")),
+    }
+}
+
+/// The command checks the source before it changes the mirror.
+fn add_mirror(
+    own: &Admission,
+    partner: ClusterId,
+    mirror: &Reading,
+    only_check: bool,
+) -> Result<RegionChange, String> {
+    let follows = mirror.state.partner.is_some()
+        && !mirror.state.role.leads()
+        && mirror.state.rank <= own.region().rank;
+    match follows || only_check {
+        true => Ok(RegionChange::Pair {
+            partner,
+            source_rank: None,
+        }),
+        false => Err(
+            "the other journal has had writes of its own. Only a new journal can become a mirror".to_owned(),
+        ),
+    }
+}
+
+fn remove(own: &Admission) -> Result<RegionChange, String> {
+    match own.region().role {
+        role if role == Source || own.awaits_first_base() => Ok(RegionChange::Unpair),
+        role => Err(format!(
+            "this journal's role is {role}, and its cells must not begin to serve by accident. Run the command with the source's --endpoints"
+        )),
+    }
+}
+
+fn check_switch(own: &Admission, mirror: &Reading) -> Result<(), String> {
+    let (record, state) = (own.region(), &mirror.state);
+    let why = match state.lag {
+        _ if record.role != Source => "this journal is not the source",
+        _ if state.partner.is_none() => "the other journal has left the pair",
+        _ if state.role == Fenced => "the other region is fenced: run `redoubt mirror rejoin` there",
+        _ if (state.role, state.rank) != (Mirror, record.rank) => {
+            "the other region does not copy this journal yet"
+        }
+        None => "the mirror has not caught up yet",
+        Some(lag) if lag > SWITCH_LAG_MAX => {
+            return Err(format!(
+                "the mirror lags by {lag:.1?}, and writes would stop that long. Wait until it has caught up"
+            ));
+        }
+        Some(_) if own.session().is_some() && state.fit_cells == 0 => {
+            "no cell of the mirror can take over: see `redoubt health` in that region"
+        }
+        Some(_) => return Ok(()),
+    };
+    Err(why.to_owned())
+}
+
+fn promote(own: &Admission, source: Option<Reading>, replid: ReplId) -> Result<RegionChange, String> {
+    let record = own.region();
+    let why = match record.role {
+        Source => "this journal is the source already",
+        _ if own.awaits_first_base() => {
+            "this mirror has not received the source's dataset, so it has nothing to serve"
+        }
+        _ if source.and_then(|it| it.leading_rank()) < Some(record.rank) => {
+            return Ok(RegionChange::Force(replid));
+        }
+        Fenced | Joining => {
+            "the source still answers. Run `redoubt mirror rejoin` here, and then `redoubt mirror switch` there"
+        }
+        _ => {
+            "the source still answers. Run `redoubt mirror switch` with its --endpoints, which loses nothing"
+        }
+    };
+    Err(why.to_owned())
+}
+
+fn rejoin(own: &Admission, fork: Offset, source: &Reading) -> Result<RegionChange, String> {
+    let record = own.region();
+    let why = match record.role {
+        Fenced if source.leading_rank() != Some(record.rank) => {
+            "the other journal is not this journal's source"
+        }
+        Fenced if source.shared_end(own) < Some(fork) => "the source lacks more writes than were saved",
+        Fenced => return Ok(RegionChange::Rejoin),
+        _ => "this journal is not fenced",
+    };
+    Err(why.to_owned())
+}

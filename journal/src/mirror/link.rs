@@ -1,0 +1,216 @@
+//! Keeps one node's knowledge of the other region, and derives the lag from it. This module is pure.
+//!
+//! Say that a node asks the source for its tail at time T, and the answer is 500. Once the mirror has reached 500, it has every write that
+//! was acknowledged before T. The *lag* is the time since the latest such T. It needs no agreement of clocks, and it is never too low (R8).
+
+use crate::admission::{Admission, RegionRecord, SourceWriter};
+use redoubt_env::planted;
+use redoubt_types::warning::fit;
+use redoubt_types::{
+    Base, BootTime, Chain, ClusterId, Lineage, Offset, RegionRole, RegionState, RegionStatus, SettingsUpdate,
+};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a starting node of a source waits for the other region, which may have been promoted meanwhile (R4).
+const FIRST_ANSWER_WAIT: Duration = Duration::from_secs(5);
+/// How many unreached tails a node remembers. It then forgets every second one.
+const TARGETS_MAX: usize = 256;
+
+/// The other journal's state at one log entry, as its quorum has confirmed it.
+#[derive(Clone, Debug)]
+pub(crate) struct Reading {
+    /// Has a partner only if that is this node's journal.
+    pub(crate) state: RegionState,
+    pub(crate) cluster: ClusterId,
+    pub(crate) tail_chain: Chain,
+    pub(crate) lineage: Lineage,
+    pub(crate) beginning: Offset,
+    pub(crate) base: Option<Base>,
+    pub(crate) writer: Option<SourceWriter>,
+    pub(crate) settings_revision: u64,
+    pub(crate) settings: Option<SettingsUpdate>,
+}
+
+impl Reading {
+    /// Returns the rank at which the other journal leads this pair, if it does.
+    pub(crate) fn leading_rank(&self) -> Option<u64> {
+        (self.state.role.leads() && self.state.partner.is_some()).then_some(self.state.rank)
+    }
+
+    /// Whether the other journal was promoted over the source `own`. That stays so if its administrator has ended the pair since.
+    pub(crate) fn has_replaced(&self, own: &Admission) -> bool {
+        let has_same_origin =
+            own.lineage().and_then(|lineage| lineage.steps().next()) == self.lineage.steps().next();
+        let is_related = self.state.partner.is_some() || has_same_origin;
+        own.region().role == RegionRole::Source
+            && is_related
+            && self.state.role.leads()
+            && self.state.rank > own.region().rank
+    }
+
+    /// Returns the offset up to which `own` has the same stream. Every fork shows in the lineages, because Force adds a replid.
+    pub(crate) fn shared_end(&self, own: &Admission) -> Option<Offset> {
+        Some(
+            own.lineage()?
+                .shared_end(own.position().tail, (&self.lineage, self.state.tail)),
+        )
+    }
+}
+
+/// A state of the source that the mirror has not reached yet.
+#[derive(Clone, Copy, Debug)]
+struct Target {
+    asked_at: BootTime,
+    rank: u64,
+    tail: Offset,
+    settings_revision: u64,
+}
+
+/// One node's knowledge of the other journal.
+#[derive(Debug, Default)]
+pub(crate) struct Link {
+    /// When this node opened its copy.
+    opened_at: Option<BootTime>,
+    /// When it learnt of the partner.
+    began_at: BootTime,
+    endpoints: String,
+    last: Option<Arc<Reading>>,
+    answered_at: BootTime,
+    error: Option<String>,
+    targets: VecDeque<Target>,
+    /// The stream that begins at this log index has every write from before this time.
+    current_at: Option<(u64, BootTime)>,
+    /// The revision at which a switch was requested, and when that request expires.
+    pub(super) switch: Option<(u64, BootTime)>,
+}
+
+impl Link {
+    /// Forgets the former partner.
+    pub(super) fn begin(&mut self, endpoints: String, now: BootTime) {
+        *self = Link {
+            opened_at: self.opened_at.or(Some(now)),
+            began_at: now,
+            answered_at: now,
+            endpoints,
+            ..Link::default()
+        };
+    }
+
+    pub(super) fn record_answer(
+        &mut self,
+        own: &Admission,
+        reading: Arc<Reading>,
+        asked_at: BootTime,
+        now: BootTime,
+    ) {
+        let record = own.region();
+        match reading.leading_rank() {
+            Some(rank) => self.targets.push_back(Target {
+                asked_at,
+                rank,
+                tail: reading.state.tail,
+                settings_revision: reading.settings_revision,
+            }),
+            None if record.role.leads() && reading.state.rank <= record.rank => {
+                self.current_at = Some((record.stream_index, asked_at));
+            }
+            None => {}
+        }
+        self.pass_targets(own);
+        if self.targets.len() > TARGETS_MAX {
+            self.targets = self.targets.iter().copied().step_by(2).collect();
+        }
+        (self.last, self.answered_at, self.error) = (Some(reading), now, None);
+    }
+
+    /// Returns whether the request before this one had succeeded.
+    pub(super) fn record_failure(&mut self, why: &str) -> bool {
+        self.error.replace(fit(why)).is_none()
+    }
+
+    fn pass_targets(&mut self, own: &Admission) {
+        let (record, tail) = (own.region(), own.position().tail);
+        let is_reached = |target: &Target| {
+            let has_data = target.tail <= tail || planted::on("r08_lag_ignores_the_tail");
+            (record.role, record.rank) == (RegionRole::Mirror, target.rank)
+                && has_data
+                && record.copied_settings >= Some(target.settings_revision)
+        };
+        if let Some(last) = self.targets.iter().rposition(is_reached) {
+            self.current_at = Some((record.stream_index, self.targets[last].asked_at));
+            self.targets.drain(..=last);
+        }
+    }
+
+    /// Checks that this node may propose a write, or extend a lease.
+    pub(crate) fn check_write(&self, own: &Admission, now: BootTime) -> Result<(), &'static str> {
+        let is_starting = self.opened_at.is_none_or(|at| now.since(at) < FIRST_ANSWER_WAIT);
+        match &self.last {
+            // Admission gives a final refusal.
+            _ if own.region().role != RegionRole::Source || planted::on("r04_serves_before_it_asks") => {
+                Ok(())
+            }
+            None if is_starting => {
+                Err("this node has just started, and asks whether the other region was promoted")
+            }
+            Some(reading) if reading.has_replaced(own) => Err("the other region was promoted"),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the offset after which the other journal may lack this journal's stream, if this journal has a mirror.
+    pub(crate) fn mirror_tail(&self, own: &RegionRecord) -> Option<Offset> {
+        let mirror = self.last.as_ref().map(|reading| &reading.state);
+        let mirror = mirror.filter(|it| it.role == RegionRole::Mirror && it.rank <= own.rank);
+        (own.partner.is_some() && own.role.leads()).then(|| mirror.map_or(Offset::ZERO, |mirror| mirror.tail))
+    }
+
+    pub(super) fn is_switching(&self, own: &RegionRecord, now: BootTime) -> bool {
+        self.switch
+            .is_some_and(|(revision, until)| revision == own.revision && now < until)
+    }
+
+    /// The cells learn of a switch before its writer stops, so that no client waits for a takeover in this region.
+    pub(crate) fn role_for_cells(&self, own: &RegionRecord, now: BootTime) -> RegionRole {
+        if self.is_switching(own, now) {
+            RegionRole::Yielded
+        } else {
+            own.role
+        }
+    }
+
+    /// Returns for how long this node has watched the other journal.
+    pub(crate) fn age(&self, now: BootTime) -> Duration {
+        now.since(self.began_at)
+    }
+
+    /// Describes the pair, without this journal's cells.
+    pub(crate) fn status(&mut self, own: &Admission, now: BootTime) -> RegionStatus {
+        self.pass_targets(own);
+        let (record, position, mut status) = (own.region(), own.position(), RegionStatus::default());
+        let state = &mut status.own;
+        (state.role, state.rank, state.revision) = (record.role, record.rank, record.revision);
+        (state.partner, state.rejoins, state.forced_at) = (record.partner, record.rejoins, record.forced_at);
+        (state.tail, state.transactions) = (position.tail, position.groups);
+        state.lag = match (record.role, self.current_at) {
+            (RegionRole::Source, _) => Some(Duration::ZERO),
+            (RegionRole::Mirror | RegionRole::Yielded, Some((stream, at)))
+                if stream == record.stream_index =>
+            {
+                Some(now.since(at))
+            }
+            _ => None,
+        };
+        status.remote = self.last.as_ref().map(|reading| reading.state.clone());
+        (status.silence, status.error) = (now.since(self.answered_at), self.error.clone());
+        status.remote_endpoints.clone_from(&self.endpoints);
+        let leading = self
+            .last
+            .as_ref()
+            .filter(|it| record.role == RegionRole::Fenced && it.leading_rank() == Some(record.rank));
+        status.fork = leading.and_then(|reading| reading.shared_end(own));
+        status
+    }
+}

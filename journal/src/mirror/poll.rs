@@ -1,0 +1,49 @@
+//! Reads the other journal's state again and again.
+
+use super::link::Reading;
+use super::remote::{Remote, read};
+use crate::raft::JournalCopy;
+use redoubt_env::blocking::lock;
+use redoubt_types::{ClusterId, RegionRole};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const EVERY: Duration = Duration::from_secs(1);
+/// The interval of a mirror's leader. It adds to the lag, and to the pause of a switch.
+const MIRROR_EVERY: Duration = Duration::from_millis(100);
+
+pub(super) async fn run(
+    copy: &JournalCopy,
+    remote: &Remote,
+    partner: ClusterId,
+    readings: watch::Sender<Option<Arc<Reading>>>,
+) -> Infallible {
+    let (env, link, client) = (
+        copy.env(),
+        &copy.consensus.link,
+        remote.client(copy.journal(), partner),
+    );
+    let mut revisions = copy.consensus.machine.region_revision.subscribe();
+    loop {
+        let asked_at = env.now();
+        let is_urgent = match read(&client, copy.consensus.cluster(), None).await.map(Arc::new) {
+            Ok(reading) => {
+                lock(link).record_answer(&copy.state().admission, reading.clone(), asked_at, env.now());
+                readings.send_replace(Some(reading));
+                let role = copy.state().admission.region().role;
+                !matches!(role, RegionRole::Source | RegionRole::Fenced) && copy.consensus.is_leader()
+            }
+            Err(why) => {
+                // The verdict shows this failure as `remote_silent`.
+                if lock(link).record_failure(&why) {
+                    tracing::warn!("the other region does not answer: {why}");
+                }
+                false
+            }
+        };
+        let next = asked_at.plus(if is_urgent { MIRROR_EVERY } else { EVERY });
+        let _either = env.timeout(next.since(env.now()), revisions.changed()).await;
+    }
+}

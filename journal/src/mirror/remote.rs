@@ -1,0 +1,79 @@
+//! Reaches the nodes of the other region.
+
+use super::link::Reading;
+use crate::admission::SourceWriter;
+use redoubt_client::{Client, ClientConfig, Reason, RegionReading, WriterError};
+use redoubt_env::Env;
+use redoubt_types::{ClusterId, JournalName, RegionStatus};
+
+/// The other region's nodes.
+#[derive(Clone)]
+pub(crate) struct Remote {
+    /// Presents the certificate that the other region accepts.
+    pub(crate) env: Env,
+    pub(crate) endpoints: Vec<String>,
+}
+
+impl Remote {
+    /// Returns a client that accepts only the journal with the id `cluster` (R3).
+    pub(super) fn client(&self, journal: &JournalName, cluster: ClusterId) -> Client {
+        let config = ClientConfig {
+            endpoints: self.endpoints.clone(),
+            journal: journal.clone(),
+            cluster: Some(cluster).filter(|_| !redoubt_env::planted::on("r03_reads_any_journal")),
+        };
+        Client::new(self.env.clone(), config).with_large_buffers()
+    }
+}
+
+/// Reads the other journal for the journal `own`. With `settings_after`, the reading has the later changes of the settings.
+pub(super) async fn read(
+    client: &Client,
+    own: Option<ClusterId>,
+    settings_after: Option<u64>,
+) -> Result<Reading, String> {
+    if client.nodes() == 0 {
+        return Err("this node has no `--remote-endpoints`".to_owned());
+    }
+    let deadline = RegionStatus::SILENCE_MAX;
+    let answer = match settings_after {
+        None => client.region(deadline).await,
+        Some(u64::MAX) => client.region_with_settings(u64::MAX, deadline).await,
+        // The settings may have megabytes.
+        Some(revision) => client.region_with_settings(revision, 4 * deadline).await,
+    };
+    let RegionReading {
+        status,
+        journal,
+        settings_revision,
+        settings,
+        ..
+    } = answer.map_err(|error| match error {
+        WriterError::Refused {
+            reason: Reason::WrongCluster,
+            ..
+        } => "another journal answers at `--remote-endpoints`".to_owned(),
+        WriterError::Refused { message, .. } | WriterError::Unavailable(message) => message,
+        error => error.to_string(),
+    })?;
+    let (mut state, writer) = (status.own, journal.writer);
+    state.partner = state
+        .partner
+        .filter(|partner| own.is_some_and(|own| own.is_same_journal(*partner)));
+    Ok(Reading {
+        state,
+        cluster: journal.cluster,
+        tail_chain: journal.position.tail_chain,
+        lineage: journal.lineage,
+        beginning: journal.beginning,
+        base: journal.base,
+        writer: writer.epoch.map(|epoch| SourceWriter {
+            epoch,
+            renewed_wall: writer.renewed_wall,
+            lease: writer.lease,
+            session: writer.session,
+        }),
+        settings_revision,
+        settings,
+    })
+}

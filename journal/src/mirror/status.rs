@@ -1,0 +1,63 @@
+//! Reports a pair of regions, in responses and in the metrics.
+
+use crate::host::OpenCopy;
+use redoubt_env::blocking::lock;
+use redoubt_metrics::Page;
+use redoubt_types::{RegionMaster, RegionRole, RegionStatus};
+
+/// Returns this node's knowledge of both journals.
+pub(crate) fn of(open: &OpenCopy) -> RegionStatus {
+    let (is_leader, now) = (open.copy.consensus.is_leader(), open.copy.env().now());
+    let state = open.copy.state();
+    let mut status = lock(&open.copy.consensus.link).status(&state.admission, now);
+    if !is_leader {
+        return status;
+    }
+    status.own.fit_cells = open.cells.fit_standbys(now) as u32;
+    if let Some(((writer, _), session)) = state.serving_writer(now).zip(state.admission.session())
+        && let Some(cell) = open.cells.serving_report(writer.holder, now)
+    {
+        status.own.master = Some(RegionMaster::new(
+            writer.epoch,
+            session.run_id,
+            cell.address,
+            cell.tls_address,
+        ));
+    }
+    status
+}
+
+/// Like [`of`], but returns `None` for a journal that was never paired.
+pub(crate) fn if_used(open: &OpenCopy) -> Option<RegionStatus> {
+    let is_used = open.copy.state().admission.region().is_used();
+    is_used.then(|| of(open))
+}
+
+/// Like [`of`], but returns `None` for a journal without a partner.
+pub(crate) fn if_paired(open: &OpenCopy) -> Option<RegionStatus> {
+    if_used(open).filter(|status| status.own.partner.is_some())
+}
+
+pub(crate) fn add_metrics(page: &mut Page, open: &OpenCopy) {
+    let Some(status) = if_paired(open) else { return };
+    let roles = Vec::from_iter(RegionRole::ALL.iter().map(|role| role.name()));
+    let help = "The journal's role in its pair of regions: 1 for the current role, 0 for the others";
+    page.state("region_role", help, "role", &roles, status.own.role.name());
+    page.gauge(
+        "remote_silence_seconds",
+        "Time since the other region last answered this node",
+        status.silence,
+    );
+    if open.copy.consensus.is_leader() {
+        // A mirror that has never caught up lags by at least the time for which this node has watched it.
+        let watched = lock(&open.copy.consensus.link).age(open.copy.env().now());
+        let help =
+            "Age of the newest moment up to which the mirror is known to have every write (leader only)";
+        page.gauge("mirror_lag_seconds", help, status.lag().unwrap_or(watched));
+        page.gauge_if(
+            "mirror_lag_bytes",
+            "Bytes that the mirror is not known to have (leader only)",
+            status.lag_bytes(),
+        );
+    }
+}

@@ -1,0 +1,152 @@
+//! Copies the source's stream and lineage into the mirror's log.
+//!
+//! A new leader continues at the pending end. Admission compares each entry's offset and chain, so an entry of a former leader either fits or
+//! has no effect. The copier therefore needs no lease.
+
+use super::copier::{Copier, check_outcome};
+use crate::admission::{AppendEntry, RegionChange};
+use crate::raft::PendingProposal;
+use redoubt_client::{TailEvent, Tailer};
+use redoubt_env::Retry;
+use redoubt_types::limits::APPEND_WINDOW_BYTES;
+use redoubt_types::{LineageStep, Position, payload_crc};
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::task::{Poll, ready};
+
+/// The most entries that await their commit. It is far more than a writer has, so that a mirror catches up with many small entries.
+const PROPOSED_ENTRIES_MAX: usize = 1024;
+
+/// The proposals that await their commit, oldest first, with their sizes.
+#[derive(Default)]
+struct Window {
+    proposals: VecDeque<(PendingProposal, usize)>,
+    bytes: usize,
+}
+
+impl Window {
+    fn has_room(&self) -> bool {
+        self.proposals.len() < PROPOSED_ENTRIES_MAX && self.bytes < APPEND_WINDOW_BYTES
+    }
+
+    /// Waits for the oldest proposal, or for ever if there is none. Cancel-safe.
+    async fn next_commit(&mut self) -> Result<(), String> {
+        poll_fn(|cx| {
+            let Some((proposal, bytes)) = self.proposals.front_mut() else {
+                return Poll::Pending;
+            };
+            let outcome = ready!(proposal.poll_verdict(cx));
+            self.bytes -= *bytes;
+            self.proposals.pop_front();
+            Poll::Ready(check_outcome(&outcome.map_err(|error| error.to_string())?))
+        })
+        .await
+    }
+}
+
+pub(super) async fn run(copier: &Copier<'_>) -> Infallible {
+    let mut retry = copier.copy.env().retry();
+    loop {
+        // If the source has trimmed the next bytes, `bases` resets this journal.
+        let position = || copier.copy.state().admission.position();
+        let source = copier.source(|source| source.beginning <= position().tail).await;
+        let (client, from) = (copier.client_of(&source), position());
+        let mut readings = copier.readings.clone();
+        let removed = async {
+            drop(
+                readings
+                    .wait_for(|it| it.as_ref().is_some_and(|it| it.state.partner.is_none()))
+                    .await,
+            )
+        };
+        let Err(why) = tokio::select! {
+            biased;
+            () = removed => continue,
+            copied = copy(copier, client.tail(from.pending_end, true), from, &mut retry) => copied,
+        };
+        copier
+            .failed(&mut retry, &format!("can't copy the source's stream: {why}"))
+            .await;
+    }
+}
+
+async fn copy(
+    copier: &Copier<'_>,
+    mut tailer: Tailer,
+    from: Position,
+    retry: &mut Retry,
+) -> Result<Infallible, String> {
+    let (mut window, mut chain) = (Window::default(), from.pending_chain);
+    let mut steps = copier
+        .copy
+        .state()
+        .admission
+        .lineage()
+        .map_or(0, |lineage| lineage.len());
+    loop {
+        let has_room = window.has_room();
+        let event = tokio::select! {
+            biased;
+            committed = window.next_commit() => {
+                committed?;
+                retry.succeeded();
+                continue;
+            }
+            event = tailer.next(), if has_room => event.map_err(|error| error.to_string())?,
+        };
+        // A tail has no event for a step at its first offset.
+        while let Some(&step) = tailer
+            .lineage()
+            .filter(|it| it.len() > steps)
+            .and_then(|it| it.steps().nth(steps))
+        {
+            copy_step(copier, steps, step).await?;
+            steps += 1;
+        }
+        match event {
+            TailEvent::Entry(entry) => {
+                if chain.extend(&entry.bytes) != entry.chain_end {
+                    return Err(format!(
+                        "the source has other bytes before offset {}",
+                        entry.start
+                    ));
+                }
+                let bytes = entry.bytes.len();
+                let append = AppendEntry {
+                    epoch: entry.epoch,
+                    replid: entry.replid,
+                    start: entry.start,
+                    chain: std::mem::replace(&mut chain, entry.chain_end),
+                    payload_crc: payload_crc(&entry.bytes),
+                    captured: entry.captured,
+                    payload: entry.bytes,
+                };
+                let proposal = copier
+                    .copy
+                    .proposer
+                    .propose_mirrored(copier.record.revision, append)
+                    .await;
+                window
+                    .proposals
+                    .push_back((proposal.map_err(|error| error.to_string())?, bytes));
+                window.bytes += bytes;
+            }
+            TailEvent::Mark { tail, chain: marked } if marked != chain => {
+                return Err(format!("the source has other bytes before offset {tail}"));
+            }
+            TailEvent::Mark { .. } if window.proposals.is_empty() => retry.succeeded(),
+            _ => {}
+        }
+    }
+}
+
+/// Commits a step of the lineage after the session that made it. No server then gets the step's bytes without the check of its version (H17).
+async fn copy_step(copier: &Copier<'_>, index: usize, step: LineageStep) -> Result<(), String> {
+    let source = copier.source(|source| source.lineage.len() > index).await;
+    if let Some(writer) = source.writer.clone() {
+        copier.commit(RegionChange::Writer(writer)).await?;
+    }
+    let index = index as u64;
+    copier.commit(RegionChange::Step { index, step }).await
+}

@@ -1,0 +1,173 @@
+//! Reads and changes a journal's part in a pair of regions.
+
+use crate::client::Client;
+use crate::convert;
+use crate::error::{ClientError, WriterError};
+use crate::read_ahead::ReadAhead;
+use crate::reason::Reason;
+use crate::refusal::{NodeError, Refusal};
+use crate::types::Description;
+use redoubt_proto::v1::{self, change_region_request::Action};
+use redoubt_proto::{region, required, settings};
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{ClusterId, Offset, RegionStatus, SettingsUpdate};
+use std::time::Duration;
+use tonic::Code;
+
+/// A journal's state at one log entry, as a quorum has confirmed it.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RegionReading {
+    /// The leader's knowledge of both journals.
+    pub status: RegionStatus,
+    /// The leader's description of its journal.
+    pub journal: Description,
+    /// The revision of the users and parameters.
+    pub settings_revision: u64,
+    /// The requested changes of the users and parameters.
+    pub settings: Option<SettingsUpdate>,
+}
+
+/// An administrator's request to one journal of a pair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RegionAction {
+    /// Makes this unused journal the mirror of that source.
+    BecomeMirrorOf(ClusterId),
+    /// Accepts that journal as this source's mirror.
+    AddMirror(ClusterId),
+    /// Makes this source forget its mirror.
+    RemoveMirror,
+    /// Asks this source to yield. Repeat the request until the role changes.
+    Switch,
+    /// Makes this journal the source, although it may lack writes.
+    Promote,
+    /// Lets this fenced journal discard its stream. The caller has saved the writes after this offset.
+    RejoinAt(Offset),
+}
+
+impl RegionAction {
+    fn to_wire(self) -> Action {
+        match self {
+            RegionAction::BecomeMirrorOf(source) => Action::BecomeMirrorOf(source.to_string()),
+            RegionAction::AddMirror(mirror) => Action::AddMirror(mirror.to_string()),
+            RegionAction::RemoveMirror => Action::RemoveMirror(true),
+            RegionAction::Switch => Action::Switch(true),
+            RegionAction::Promote => Action::Promote(true),
+            RegionAction::RejoinAt(fork) => Action::RejoinAt(fork.get()),
+        }
+    }
+}
+
+/// The leader may wait for the other region before it answers a change.
+const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
+
+impl Client {
+    /// Returns a clone whose tail streams and base readers keep enough bytes in flight for a link between regions.
+    pub fn with_large_buffers(&self) -> Client {
+        Client {
+            read_ahead: ReadAhead::DISTANT,
+            ..self.clone()
+        }
+    }
+
+    /// Returns the journal's state. A rejoin since this client was bound to its cluster is no error.
+    ///
+    /// # Errors
+    /// When the leader refuses, or does not respond within `deadline`.
+    pub async fn region(&self, deadline: Duration) -> Result<RegionReading, WriterError> {
+        self.get_region(None, RPC_DEADLINE, deadline).await
+    }
+
+    /// Like [`Client::region`], but also returns the changes of users and parameters after `revision`. With 0, it returns all of them.
+    ///
+    /// # Errors
+    /// The same as for [`Client::region`].
+    pub async fn region_with_settings(
+        &self,
+        revision: u64,
+        deadline: Duration,
+    ) -> Result<RegionReading, WriterError> {
+        self.get_region(Some(revision), deadline / 2, deadline).await
+    }
+
+    async fn get_region(
+        &self,
+        settings_after: Option<u64>,
+        node_timeout: Duration,
+        deadline: Duration,
+    ) -> Result<RegionReading, WriterError> {
+        let nodes = &self.inner.nodes;
+        let send = |node, cluster_id, timeout| async move {
+            let (mut service, mut request) = (nodes.regions(node)?, v1::GetRegionRequest::default());
+            (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
+            request.settings_after = settings_after;
+            let response = nodes.call_unless(&[Code::Unimplemented], timeout, service.get_region(request));
+            let response = response.await?.ok_or_else(|| self.lacks_regions(node))?;
+            Refusal::check(&response.refused)?;
+            Ok(RegionReading {
+                status: region::from_wire(required("status", response.status)?)?,
+                journal: convert::description(&required("description", response.description)?)?,
+                settings_revision: response.settings_revision,
+                settings: response.settings.map(settings::update_from_wire),
+            })
+        };
+        self.call_leader_within(node_timeout, deadline, send).await
+    }
+
+    /// Requests `action`, which has no effect unless the journal still has the `revision` from [`Client::region`]. So the call is safe to
+    /// repeat, and only the next reading shows the result.
+    ///
+    /// # Errors
+    /// When the leader refuses, or does not respond.
+    pub async fn change_region(&self, revision: u64, action: RegionAction) -> Result<(), WriterError> {
+        self.send_region_action(revision, action, false).await
+    }
+
+    /// Checks that [`Client::change_region`] would not be refused, and changes nothing.
+    ///
+    /// # Errors
+    /// The same as for [`Client::change_region`].
+    pub async fn check_region_change(&self, revision: u64, action: RegionAction) -> Result<(), WriterError> {
+        self.send_region_action(revision, action, true).await
+    }
+
+    async fn send_region_action(
+        &self,
+        revision: u64,
+        action: RegionAction,
+        only_check: bool,
+    ) -> Result<(), WriterError> {
+        let nodes = &self.inner.nodes;
+        let send = |node, cluster_id, timeout| async move {
+            let (mut service, mut request) = (nodes.regions(node)?, v1::ChangeRegionRequest::default());
+            (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
+            (request.revision, request.only_check) = (revision, only_check);
+            request.action = Some(action.to_wire());
+            let response = nodes.call_unless(&[Code::Unimplemented], timeout, service.change_region(request));
+            Refusal::check(&response.await?.ok_or_else(|| self.lacks_regions(node))?.refused)
+        };
+        self.call_leader_within(CHANGE_DEADLINE, 2 * CHANGE_DEADLINE, send)
+            .await
+    }
+
+    /// Works like [`Client::describe`], but the description has the cluster id that the nodes use among themselves. [`Client::join`] needs
+    /// that id, which a rejoin does not change.
+    ///
+    /// # Errors
+    /// The same as for [`Client::describe`].
+    pub async fn describe_for_join(&self, deadline: Duration) -> Result<Description, ClientError> {
+        let (journal, region) = self.describe_with_region(deadline).await?;
+        let rejoins = region.map_or(0, |region| region.own.rejoins);
+        Ok(Description {
+            cluster: journal.cluster.after_rejoins(rejoins.wrapping_neg()),
+            ..journal
+        })
+    }
+
+    fn lacks_regions(&self, node: usize) -> NodeError {
+        let endpoint = self.inner.nodes.endpoint(node);
+        let why = format!("{endpoint} runs a version that can't have a mirror: upgrade it first");
+        NodeError::Refused(Refusal::new(Reason::Invalid, why))
+    }
+}

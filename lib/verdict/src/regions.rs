@@ -1,0 +1,141 @@
+//! Checks a journal's pair of regions. Each region's verdict names the problems of the link, and of its own journal.
+
+use crate::{Facts, Kind, Problem};
+use redoubt_client::NodeStatus;
+use redoubt_types::RegionRole::{Fenced, Joining, Source, Yielded};
+use redoubt_types::warning::rough_duration;
+use redoubt_types::{RegionState, RegionStatus};
+use std::time::Duration;
+
+/// An election in either region causes less lag.
+const LAG_MAX: Duration = Duration::from_secs(5);
+const REACH: &str = "Start the other region's journal nodes, and check the network between the regions. Give every node the other \
+                     region's nodes in `--remote-endpoints`, and with TLS a `--remote-cert` from `redoubt certs --mirror`.";
+
+pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus) -> Vec<Problem> {
+    let Some(status) = facts.region_of(leader) else {
+        return Vec::new();
+    };
+    let mut problems = Vec::from_iter(role_problem(facts, status));
+    match status.answering_remote() {
+        Some(remote) => {
+            problems.extend(partner_problem(facts, status, remote));
+            // Each of those nodes may become the leader.
+            let others = facts
+                .statuses()
+                .filter_map(|node| Some((node, facts.region_of(node)?)));
+            let cut_off = others
+                .filter(|(_, status)| status.silence > RegionStatus::SILENCE_MAX && status.error.is_some());
+            problems.extend(
+                cut_off.map(|(node, status)| Problem::new(Kind::RemoteSilent, silence(node, status), REACH)),
+            );
+        }
+        None => {
+            let if_lost = facts.command(if status.own.role == Source {
+                "mirror remove"
+            } else {
+                "mirror promote"
+            });
+            let remedy = format!("{REACH} If that region is lost for good, run {if_lost}.");
+            problems.push(Problem::new(Kind::RemoteSilent, silence(leader, status), remedy));
+        }
+    }
+    problems
+}
+
+fn silence(node: &NodeStatus, status: &RegionStatus) -> String {
+    let (name, time) = (&node.identity.name, rough_duration(status.silence));
+    let cause = status
+        .error
+        .as_ref()
+        .map(|why| format!(": {why}"))
+        .unwrap_or_default();
+    format!("The other region has not answered node {name} for {time}{cause}.")
+}
+
+fn role_problem(facts: &Facts<'_>, status: &RegionStatus) -> Option<Problem> {
+    let remote = status
+        .answering_remote()
+        .filter(|remote| remote.partner.is_some());
+    let is_switching = match status.own.role {
+        Yielded => remote.is_none_or(|remote| remote.role != Source),
+        role => role != Source && remote.is_some_and(|remote| remote.role == Yielded),
+    };
+    if status.own.role == Fenced {
+        let remedy = format!(
+            "Send the clients to the other region, and run {} here.",
+            facts.command("mirror rejoin --save FILE")
+        );
+        let message = "The other region was promoted, so this journal takes no writes. It may have writes that the other region lacks.";
+        return Some(Problem::new(Kind::Fenced, message, remedy));
+    }
+    let remedy = format!(
+        "Fix the problems of the region that takes over, and the switch finishes by itself. If that region is lost, run {} in the other.",
+        facts.command("mirror promote")
+    );
+    is_switching.then(|| {
+        Problem::new(
+            Kind::NoSource,
+            "A switch has begun, and no region is known to take writes yet.",
+            remedy,
+        )
+    })
+}
+
+fn partner_problem(facts: &Facts<'_>, status: &RegionStatus, remote: &RegionState) -> Option<Problem> {
+    let command = |words| facts.command(words);
+    let wait = "Wait while the lag falls. Otherwise fix the other problems of the mirror's region, or give the link more bandwidth.";
+    let (kind, message, remedy) = match (status.own.role, remote.role) {
+        (Source, _) if remote.partner.is_none() => (
+            Kind::MirrorLags,
+            "The other journal has left the pair.".to_owned(),
+            format!(
+                "If it was promoted, stop this region's proxies. Otherwise run {}.",
+                command("mirror remove")
+            ),
+        ),
+        _ if remote.partner.is_none() => (
+            Kind::NoSource,
+            "The source does not have this journal as its mirror.".to_owned(),
+            format!(
+                "Run {} at the source. To let this journal serve by itself, run {}.",
+                command("mirror add"),
+                command("mirror promote")
+            ),
+        ),
+        (Fenced | Yielded, _) | (_, Yielded) => return None,
+        (_, Fenced) => (
+            Kind::MirrorLags,
+            "The other region is fenced, and copies nothing.".to_owned(),
+            format!("Run {} in that region.", command("mirror rejoin --save FILE")),
+        ),
+        (Source, Source) => (
+            Kind::MirrorLags,
+            "Both regions take writes, because the former source has not learnt of the promotion.".to_owned(),
+            "Let the former source's nodes reach the promoted region. Until then, stop its proxies."
+                .to_owned(),
+        ),
+        (Joining, _) | (_, Joining) => (
+            Kind::MirrorLags,
+            "The mirror still gets the source's base.".to_owned(),
+            wait.to_owned(),
+        ),
+        _ => match status.lag() {
+            None => (
+                Kind::MirrorLags,
+                "The mirror has not caught up.".to_owned(),
+                wait.to_owned(),
+            ),
+            Some(lag) if lag > LAG_MAX => (
+                Kind::MirrorLags,
+                format!(
+                    "The mirror may lack the writes of the last {}.",
+                    rough_duration(lag)
+                ),
+                wait.to_owned(),
+            ),
+            Some(_) => return None,
+        },
+    };
+    Some(Problem::new(kind, message, remedy))
+}

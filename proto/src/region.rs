@@ -1,0 +1,114 @@
+//! Converts a [`RegionStatus`] to and from its message, and carries it in gRPC metadata. Earlier releases ignore the metadata.
+
+use crate::{InvalidField, cluster_id, epoch, required, run_id, v1};
+use prost::Message;
+use redoubt_types::{Offset, RegionMaster, RegionRole, RegionState, RegionStatus, WallTime};
+use std::time::Duration;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+const KEY: &str = "redoubt-region-bin";
+
+/// Returns the code of a role.
+pub fn role_to(role: RegionRole) -> i32 {
+    RegionRole::ALL.iter().take_while(|other| **other != role).count() as i32
+}
+
+/// Returns the role with this code.
+///
+/// # Errors
+/// When only a later release knows the role.
+pub fn role_from(code: i32) -> Result<RegionRole, InvalidField> {
+    let role = RegionRole::ALL.get(code as usize).copied();
+    role.ok_or_else(|| InvalidField::new("role", format!("{code} is unknown: upgrade this program")))
+}
+
+fn state_to(state: &RegionState) -> v1::RegionState {
+    v1::RegionState {
+        role: role_to(state.role),
+        rank: state.rank,
+        revision: state.revision,
+        partner: state.partner.map(|id| id.to_string()),
+        rejoins: state.rejoins,
+        tail: state.tail.get(),
+        transactions: state.transactions,
+        lag_ms: state.lag.map(|lag| lag.as_micros().div_ceil(1000) as u64),
+        fit_cells: state.fit_cells,
+        master: state.master.as_ref().map(|master| v1::RegionMaster {
+            epoch: master.epoch.get(),
+            run_id: master.run_id.to_string(),
+            address: master.address.clone(),
+            tls_address: master.tls_address.clone(),
+        }),
+        forced_transactions: state.forced_at.map(|(transactions, _)| transactions),
+        forced_wall_ms: state.forced_at.map_or(0, |(_, at)| at.ms()),
+    }
+}
+
+fn state_from(m: v1::RegionState) -> Result<RegionState, InvalidField> {
+    let mut state = RegionState::default();
+    (state.role, state.rank, state.revision) = (role_from(m.role)?, m.rank, m.revision);
+    state.partner = m.partner.map(|id| cluster_id("partner", &id)).transpose()?;
+    (state.rejoins, state.fit_cells) = (m.rejoins, m.fit_cells);
+    (state.tail, state.transactions) = (Offset::new(m.tail), m.transactions);
+    state.lag = m.lag_ms.map(Duration::from_millis);
+    state.forced_at = m
+        .forced_transactions
+        .zip(Some(WallTime::from_ms(m.forced_wall_ms)));
+    if let Some(m) = m.master {
+        let (epoch, run_id) = (
+            epoch("master.epoch", m.epoch)?,
+            run_id("master.run_id", &m.run_id)?,
+        );
+        state.master = Some(RegionMaster::new(epoch, run_id, m.address, m.tls_address));
+    }
+    Ok(state)
+}
+
+/// Converts a status to its message.
+pub fn to_wire(status: &RegionStatus) -> v1::RegionStatus {
+    v1::RegionStatus {
+        own: Some(state_to(&status.own)),
+        remote: status.remote.as_ref().map(state_to),
+        silence_ms: status.silence.as_millis() as u64,
+        error: status.error.clone(),
+        remote_endpoints: status.remote_endpoints.clone(),
+        fork: status.fork.map(Offset::get),
+    }
+}
+
+/// Converts a message to a status.
+///
+/// # Errors
+/// When a field is missing or malformed.
+pub fn from_wire(m: v1::RegionStatus) -> Result<RegionStatus, InvalidField> {
+    let one_line = |text: String| text.replace(char::is_control, " ");
+    let mut status = RegionStatus::default();
+    status.own = state_from(required("own", m.own)?)?;
+    status.remote = m.remote.map(state_from).transpose()?;
+    status.silence = Duration::from_millis(m.silence_ms);
+    (status.error, status.remote_endpoints) = (m.error.map(one_line), one_line(m.remote_endpoints));
+    status.fork = m.fork.map(Offset::new);
+    Ok(status)
+}
+
+/// Adds the status to a response. A journal that was never paired has none.
+pub fn write(metadata: &mut MetadataMap, status: Option<RegionStatus>) {
+    if let Some(status) = status {
+        metadata.insert_bin(KEY, MetadataValue::from_bytes(&to_wire(&status).encode_to_vec()));
+    }
+}
+
+/// Returns the status in a response.
+///
+/// # Errors
+/// When the status can't be read. The caller must not take that journal for a source.
+pub fn read(metadata: &MetadataMap) -> Result<Option<RegionStatus>, InvalidField> {
+    let Some(value) = metadata.get_bin(KEY) else {
+        return Ok(None);
+    };
+    let message = value
+        .to_bytes()
+        .ok()
+        .and_then(|bytes| Message::decode(bytes).ok());
+    from_wire(required(KEY, message)?).map(Some)
+}

@@ -132,6 +132,7 @@ help:
 	@echo 'make lint   check formatting, clippy, the dependencies, import cycles, and that each planted bug has a test and is in no release build'
 	@echo 'make advisories  check the dependencies against the RustSec advisories; needs the network'
 	@echo 'make outages  how long nothing is written when something dies: $(OUTAGE_ROUNDS) of each kind (OUTAGE_ROUNDS=N)'
+	@echo 'make regions  100 switches under faults, and 20 lost regions (REGIONS_SWITCHES=N, REGIONS_DISASTERS=N, REGIONS_SEED=S)'
 	@echo 'make remedies  cause each kind of problem, and follow its printed remedy'
 	@echo 'make server-faults  make a server useless in many ways, and print the verdict for each (FAULT_SERVER=valkey-9.1.2)'
 	@echo 'make calm   $(CALM_MINUTES) minutes of handovers, compactions and restarts under load, without a false alarm (CALM_MINUTES=N)'
@@ -140,6 +141,7 @@ help:
 	@echo 'make bench-stock  the same with mixed loads, appendfsync always and dedicated connections'
 	@echo 'make bench-append  compare the journal with a bare quorum append'
 	@echo 'make bench-connections  10,000 clients at once: memory and latency (fewer with their own server connections, where ulimit -Hn is below 20,200)'
+	@echo 'make bench-regions  a mirror that is 100 ms away: its delay, the pause of a switch, and its catch-up'
 	@echo 'make bench-open    how long a node takes to open 10 GiB, and how much memory (12 GiB of disk)'
 	@echo 'make bench-bases   a compaction, full syncs, catching up and a killed master, with a gigabyte (8 GiB of disk)'
 	@echo 'make bench-compaction  restarts, the cost and duration of compactions, and retention (ARGS="restart --dataset 1mb --values small" for some rows)'
@@ -234,6 +236,13 @@ examples: servers clients nextest test-build
 # The output says how soon each fault was reported. Creates network namespaces, so it needs root.
 day: servers networks versions prometheus nextest test-build
 	DAY_FAULTS=1 $(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --no-capture -E 'test(/^day::/)'
+
+.PHONY: regions
+REGIONS_SWITCHES ?= 100
+REGIONS_DISASTERS ?= 20
+regions: servers networks release
+	REGIONS_SWITCHES=$(REGIONS_SWITCHES) REGIONS_DISASTERS=$(REGIONS_DISASTERS) \
+		$(LONG_RUN) --test system -- --nocapture --test-threads 1 regions::chaos::
 
 .PHONY: ui-check
 ui-check: servers test-build
@@ -377,7 +386,7 @@ features_of = $(CARGO) tree $(1) $(PLANTED) --prefix none --format '{p} {f}' | s
 
 clippy = $(CARGO) clippy --workspace --all-targets $(PLANTED) --features redoubt-cli/programs $(1) -- -D warnings
 # The checks that are written in Python with type annotations.
-TYPED_CHECKS := tests/import-cycles tests/unused-planted-bugs tests/slowest-tests tests/released/exports.py
+TYPED_CHECKS := tests/import-cycles tests/unused-planted-bugs tests/slowest-tests tests/released/exports.py tests/harness/src/regions/link.py
 
 lint: ruff
 	@$(FETCH) cargo-deny mypy
@@ -432,6 +441,10 @@ bench-shards: servers bench-build
 
 bench-standby-reads: servers networks bench-build
 	$(TARGET)/dist/redoubt-bench standby-reads $(ARGS)
+
+.PHONY: bench-regions
+bench-regions: servers networks bench-build
+	unshare --net --mount --propagation private sh -c 'mount -t tmpfs tmpfs /run && exec $(TARGET)/dist/redoubt-bench regions'
 
 bench-open: bench-build
 	$(TARGET)/dist/redoubt-bench open

@@ -17,6 +17,7 @@ mod journals;
 mod load;
 mod nodes;
 mod open;
+mod regions;
 mod relay;
 mod shards;
 mod standby_reads;
@@ -78,6 +79,8 @@ enum Benchmark {
     Shards(shards::ShardsArgs),
     /// The CPU time and the latency of a current read at a standby, beside a read at the master.
     StandbyReads(standby_reads::StandbyReadsArgs),
+    /// A mirror that is 100 ms away: its delay, the pause of a switch, and its catch-up. Use `make bench-regions`.
+    Regions,
     /// The relay of one zone: used by `targets round-trips`.
     #[command(hide = true)]
     Relay(relay::RelayArgs),
@@ -103,6 +106,7 @@ async fn main() -> ExitCode {
         Benchmark::Journals(args) => until_interrupted(journals::run(args)).await,
         Benchmark::Shards(args) => until_interrupted(shards::run(args)).await,
         Benchmark::StandbyReads(args) => until_interrupted(standby_reads::run(args)).await,
+        Benchmark::Regions => until_interrupted(regions::run()).await,
         Benchmark::Relay(args) => relay::run(&args).map_err(|e| format!("the relay can't listen: {e}")),
         Benchmark::Generator => {
             generator::run().await;

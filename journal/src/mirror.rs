@@ -16,6 +16,8 @@ pub(crate) mod status;
 mod steer;
 mod stream;
 mod switch;
+#[cfg(test)]
+mod tests;
 
 use crate::host::OpenCopy;
 use copier::{CHECK_EVERY, Copier, Readings};

@@ -16,6 +16,7 @@ mod journal;
 mod manual;
 mod privileged;
 mod proxy;
+mod regions;
 mod releases;
 mod security;
 mod shards;

@@ -10,14 +10,14 @@ use redoubt_types::RegionRole::{Fenced, Mirror, Yielded};
 use std::convert::Infallible;
 
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+pub(super) enum Step {
     Commit(Box<RegionChange>),
     /// Copies the source's changes since this revision, or all its settings.
     CopySettings(Option<u64>),
 }
 
 /// Returns the next step. This function is pure.
-fn decide(own: &Admission, remote: &Reading) -> Option<Step> {
+pub(super) fn decide(own: &Admission, remote: &Reading) -> Option<Step> {
     let commit = |change| Some(Step::Commit(Box::new(change)));
     if remote.has_replaced(own) {
         return commit(RegionChange::Fence(remote.state.rank));

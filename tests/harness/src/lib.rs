@@ -30,6 +30,7 @@ mod program;
 mod random;
 mod raw;
 mod recorded_stream;
+pub mod regions;
 mod restore;
 mod scrape;
 mod server;

@@ -224,6 +224,3 @@ impl Admission {
         AdmissionOutcome::Adopted(self.position.tail)
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,0 +1,274 @@
+//! Runs two regions of real processes. Each has a network namespace, and a round trip between them takes [`ROUND_TRIP`].
+//!
+//! The caller reaches both regions without a delay. It must have a network namespace and a `/run` of its own.
+
+use crate::{
+    Program, REDIS_SERVER, binary, eventually, journal_client, on_path, redoubt, succeeded, try_exec,
+    wait_for_log,
+};
+use redis::aio::MultiplexedConnection;
+use redoubt_client::{Client, RegionReading};
+use redoubt_types::RegionStatus;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+/// The time from one region to the other and back.
+pub const ROUND_TRIP: Duration = Duration::from_millis(100);
+/// The ports of a region's first cell. Those of each further cell are 1 higher.
+pub const CLIENTS: u16 = 6380;
+/// See [`CLIENTS`].
+pub const STALE_READS: u16 = 6480;
+/// See [`CLIENTS`].
+pub const SENTINEL: u16 = 26380;
+/// See [`CLIENTS`].
+pub const SERVER: u16 = 7200;
+const SOON: Duration = Duration::from_secs(10);
+
+/// Splits a command line in which some parts may be empty.
+fn words_of(line: &str) -> Vec<&str> {
+    line.split_whitespace().collect()
+}
+
+fn ip(line: &str) {
+    let status = Command::new(on_path("ip")).args(words_of(line)).status();
+    assert!(status.expect("ip runs").success(), "ip {line}");
+}
+
+/// The link between the regions.
+pub struct Link {
+    _program: Program,
+}
+
+impl Link {
+    /// Makes two empty regions with the same number of `nodes`. Their files go to `dir`.
+    pub async fn start(dir: &Path, nodes: u16) -> (Link, [Region; 2]) {
+        let (python, delay) = (on_path("python3"), (ROUND_TRIP / 2).as_secs_f64().to_string());
+        let arguments = ["-c", include_str!("regions/link.py"), &delay];
+        let program = Program::start(&python.to_string_lossy(), &arguments, &dir.join("link.log"));
+        wait_for_log("ready", SOON, || program.log()).await;
+        let regions = [1, 2].map(|n| {
+            ip(&format!("netns add r{n}"));
+            ip(&format!("link add r{n} up type veth peer name eth0 netns r{n}"));
+            ip(&format!("addr add 10.{n}.0.1/24 dev r{n}"));
+            ip(&format!("link set wan{n} netns r{n}"));
+            ip(&format!("-n r{n} addr add 10.{n}.0.2/24 dev eth0"));
+            // Large packets keep the delaying program from limiting the bandwidth.
+            for device in ["lo", "eth0", &format!("wan{n} mtu 60000 txqueuelen 10000")] {
+                ip(&format!("-n r{n} link set {device} up"));
+            }
+            ip(&format!(
+                "-n r{n} route add 10.{}.0.2 dev wan{n} src 10.{n}.0.2",
+                3 - n
+            ));
+            let (dir, journal, flags) = (dir.join(format!("region-{n}")), "default", String::new());
+            Region {
+                number: n,
+                nodes,
+                dir,
+                journal,
+                flags,
+                programs: BTreeMap::new(),
+            }
+        });
+        (Link { _program: program }, regions)
+    }
+
+    /// Loses all packets in both directions, or passes them again.
+    pub fn set_cut(&self, is_cut: bool) {
+        ip(if is_cut {
+            "-n r2 link set wan2 down"
+        } else {
+            "-n r2 link set wan2 up"
+        });
+        if !is_cut {
+            ip("-n r2 route replace 10.1.0.2 dev wan2 src 10.2.0.2");
+        }
+    }
+}
+
+/// One region's programs. They are called `node-0`, `proxy-0`, `replay-0`, `server-0` and so on.
+pub struct Region {
+    number: u16,
+    nodes: u16,
+    /// The folder with a folder for each program.
+    pub dir: PathBuf,
+    /// The journal of its cells and commands.
+    pub journal: &'static str,
+    /// Further flags of its commands.
+    pub flags: String,
+    /// Each program's command line, and its process.
+    programs: BTreeMap<String, (String, Option<Program>)>,
+}
+
+impl Region {
+    /// Returns the address of a port in this region.
+    pub fn address(&self, port: u16) -> String {
+        format!("10.{}.0.2:{port}", self.number)
+    }
+
+    fn endpoints_of(&self, region: u16) -> Vec<String> {
+        (0..self.nodes)
+            .map(|node| format!("10.{region}.0.2:{}", 7100 + node))
+            .collect()
+    }
+
+    /// Returns the value of `--endpoints`.
+    pub fn endpoints(&self) -> String {
+        self.endpoints_of(self.number).join(",")
+    }
+
+    fn add(&mut self, name: String, program: &Path, flags: String) {
+        let dir = self.dir.join(&name);
+        std::fs::create_dir_all(&dir).expect("a folder");
+        let line = format!(
+            "--net=/run/netns/r{} --wd={} {} {flags}",
+            self.number,
+            dir.display(),
+            program.display()
+        );
+        self.programs.insert(name, (line, None));
+        self.start_ended();
+    }
+
+    /// Starts a node, which need not be among the endpoints.
+    pub fn start_node(&mut self, node: u16, flags: &str) {
+        let (listen, remote) = (
+            self.address(7100 + node),
+            self.endpoints_of(3 - self.number).join(","),
+        );
+        let small = if flags.contains("--editlog-bytes") {
+            ""
+        } else {
+            "--editlog-bytes 4MiB"
+        };
+        let flags = format!(
+            "--name node-{node} --dir data --listen {listen} --remote-endpoints {remote} --reserve-bytes 4MiB {small} {flags}"
+        );
+        self.add(format!("node-{node}"), &binary("redoubt-journal"), flags);
+    }
+
+    /// Starts the nodes, and creates the journal.
+    pub async fn start_nodes(&mut self, flags: &str) {
+        (0..self.nodes).for_each(|node| self.start_node(node, flags));
+        succeeded(self.run_at_nodes("bootstrap").await);
+        if self.journal != "default" {
+            succeeded(
+                self.run_at_nodes(&format!("journal create {}", self.journal))
+                    .await,
+            );
+        }
+    }
+
+    /// Starts a cell whose proxy has the further `flags`.
+    pub fn start_cell(&mut self, cell: u16, flags: &str) {
+        let journal = format!(
+            "--endpoints {} --journal {} {}",
+            self.endpoints(),
+            self.journal,
+            self.flags
+        );
+        let (replay, server) = (7300 + cell, SERVER + cell);
+        let [clients, reads, sentinel] =
+            [CLIENTS, STALE_READS, SENTINEL].map(|port| self.address(port + cell));
+        let line = format!("{journal} --name replay-{cell} --listen 127.0.0.1:{replay} --compact-dir .");
+        self.add(format!("replay-{cell}"), &binary("redoubt-replay"), line);
+        let line = format!(
+            "--port {server} --bind 127.0.0.1 --replicaof 127.0.0.1 {replay} --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db"
+        );
+        self.add(format!("server-{cell}"), &on_path(REDIS_SERVER), line);
+        let line = format!(
+            "{journal} --name cell-{cell} --listen {clients} --stale-reads {reads} --sentinel {sentinel} --upstream 127.0.0.1:{server} \
+             --replay 127.0.0.1:{replay} {flags}"
+        );
+        self.add(format!("proxy-{cell}"), &binary("redoubt-proxy"), line);
+    }
+
+    /// Starts each program that was killed or has exited, as a service manager would.
+    pub fn start_ended(&mut self) {
+        for (name, (line, program)) in &mut self.programs {
+            if program.as_mut().is_none_or(Program::has_ended) {
+                let (nsenter, log) = (on_path("nsenter"), self.dir.join(format!("{name}.log")));
+                *program = Some(Program::start(&nsenter.to_string_lossy(), &words_of(line), &log));
+            }
+        }
+    }
+
+    /// Returns the programs' names.
+    pub fn names(&self) -> Vec<String> {
+        self.programs.keys().cloned().collect()
+    }
+
+    /// Returns a program that runs.
+    pub fn program(&self, name: &str) -> &Program {
+        self.programs[name].1.as_ref().expect("the program runs")
+    }
+
+    /// Kills the programs whose names begin with `prefix`.
+    pub async fn kill(&mut self, prefix: &str) {
+        let chosen = self
+            .programs
+            .iter_mut()
+            .filter(|(name, _)| name.starts_with(prefix));
+        let mut running = Vec::from_iter(chosen.filter_map(|(_, (_, program))| program.take()));
+        running.retain_mut(|program| !program.has_ended());
+        futures_util::future::join_all(running.into_iter().map(Program::kill)).await;
+    }
+
+    /// Runs a `redoubt` command that concerns all journals.
+    pub fn run_at_nodes(&self, words: &str) -> impl Future<Output = (i32, String, String)> + use<> {
+        let line = format!("{words} --endpoints {} {}", self.endpoints(), self.flags);
+        async move { redoubt(&words_of(&line)).await }
+    }
+
+    /// Runs a `redoubt` command for the region's journal.
+    pub fn run(&self, words: &str) -> impl Future<Output = (i32, String, String)> + use<> {
+        self.run_at_nodes(&format!("{words} --journal {}", self.journal))
+    }
+
+    /// Makes `mirror` the mirror of this region's journal.
+    pub async fn add_mirror(&self, mirror: &Region) {
+        succeeded(
+            self.run(&format!("mirror add --timeout 1m --to {}", mirror.endpoints()))
+                .await,
+        );
+    }
+
+    /// Returns a new client of the journal, without TLS.
+    pub fn client(&self) -> Client {
+        journal_client(&self.endpoints_of(self.number), self.journal)
+    }
+
+    /// Waits until the leader's knowledge of the pair is `wanted`.
+    pub async fn wait_for(&self, description: &str, wanted: impl Fn(&RegionStatus) -> bool) -> RegionReading {
+        let client = self.client();
+        eventually(description, SOON, || async {
+            let reading = client.region(SOON).await.map_err(|error| error.to_string())?;
+            match wanted(&reading.status) {
+                true => Ok(reading),
+                false => Err(format!("{:?}", reading.status)),
+            }
+        })
+        .await
+    }
+
+    /// Waits until a read succeeds at `port`, and returns the connection.
+    pub async fn connect(&self, port: u16) -> MultiplexedConnection {
+        eventually("a port that answers reads", SOON, || async {
+            let mut conn = connect_to(&self.address(port)).await?;
+            try_exec(&mut conn, &["EXISTS", "any"]).await.map(|()| conn)
+        })
+        .await
+    }
+}
+
+/// Connects to `address`, which may begin with `USER:PASSWORD@`.
+///
+/// # Errors
+/// When the connection or the login fails.
+pub async fn connect_to(address: &str) -> redis::RedisResult<MultiplexedConnection> {
+    redis::Client::open(format!("redis://{address}"))?
+        .get_multiplexed_async_connection()
+        .await
+}

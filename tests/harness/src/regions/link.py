@@ -1,0 +1,34 @@
+"""Connects the new devices wan1 and wan2, and delays each packet by the given seconds. Some kernels lack netem, which would do that."""
+
+import contextlib
+import fcntl
+import os
+import select
+import struct
+import sys
+import time
+from collections import deque
+
+TUNSETIFF = 0x400454CA
+TUN_WITHOUT_HEADER = 0x1001
+
+
+def device(name: bytes) -> int:
+    descriptor = os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(descriptor, TUNSETIFF, struct.pack("16sH22x", name, TUN_WITHOUT_HEADER))
+    return descriptor
+
+
+delay = float(sys.argv[1])
+first, second = device(b"wan1"), device(b"wan2")
+print("ready", flush=True)
+packets: deque[tuple[float, int, bytes]] = deque()
+while True:
+    timeout = max(0.0, packets[0][0] - time.monotonic()) if packets else None
+    for source in select.select([first, second], [], [], timeout)[0]:
+        packets.append((time.monotonic() + delay, first + second - source, os.read(source, 65536)))
+    while packets and packets[0][0] <= time.monotonic():
+        _, target, packet = packets.popleft()
+        # A device that is down loses the packet.
+        with contextlib.suppress(OSError):
+            os.write(target, packet)

@@ -1,0 +1,64 @@
+//! Tests a journal with a mirror in another region, 100 ms away.
+//!
+//! Several tests take more than 10 s, because a promotion first waits 5 s for the source.
+
+mod chaos;
+mod commands;
+mod hazards;
+
+use redoubt_tests::regions::{Link, Region};
+use redoubt_tests::{assert_contains, ensure, eventually, isolated, succeeded};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const SOON: Duration = Duration::from_secs(10);
+
+/// Returns two empty regions, or `None` in the process that has started the test again in its namespaces.
+async fn regions(nodes: u16) -> Option<(Link, [Region; 2])> {
+    Some(Link::start(&isolated()?, nodes).await)
+}
+
+/// Like [`regions`], with a paired journal. The nodes of each region have its `flags`.
+async fn pair(nodes: u16, flags: [&str; 2]) -> Option<(Link, [Region; 2])> {
+    let (link, [mut a, mut b]) = regions(nodes).await?;
+    tokio::join!(a.start_nodes(flags[0]), b.start_nodes(flags[1]));
+    a.add_mirror(&b).await;
+    Some((link, [a, b]))
+}
+
+async fn assert_refused(region: &Region, words: &str, cause: &str) {
+    let (code, out, err) = region.run(words).await;
+    assert_eq!(code, 1, "{words}: {out}{err}");
+    assert_contains(&err, &[cause]);
+}
+
+/// Waits until the verdict has exactly these kinds of problems. The tests have few nodes and cells, and no passwords.
+async fn wait_for_problems(region: &Region, kinds: &[&str]) {
+    eventually("the verdict", SOON, || async {
+        let status: serde_json::Value =
+            serde_json::from_str(&region.run("status --output json").await.1).unwrap();
+        let problems = status["verdict"]["problems"].as_array().unwrap();
+        let found = problems.iter().map(|problem| problem["kind"].as_str().unwrap());
+        let found = BTreeSet::from_iter(
+            found.filter(|kind| !["few_members", "few_standbys", "setting"].contains(kind)),
+        );
+        ensure(found == kinds.iter().copied().collect(), format!("{problems:?}"))
+    })
+    .await;
+}
+
+/// Rejoins, and returns the arguments of the saved commands.
+async fn rejoin(region: &Region, file: &str) -> Vec<Vec<String>> {
+    let path = region.dir.join(file);
+    succeeded(
+        region
+            .run(&format!("mirror rejoin --timeout 1m --save {}", path.display()))
+            .await,
+    );
+    let arguments = |line: &str| {
+        serde_json::from_value(serde_json::from_str::<serde_json::Value>(line).unwrap()["args"].take())
+            .unwrap()
+    };
+    let text = std::fs::read_to_string(path).unwrap();
+    text.lines().map(arguments).collect()
+}

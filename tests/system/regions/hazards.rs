@@ -1,0 +1,250 @@
+//! Tests the hazards of docs/internals/regions.md that need processes. `journal/src/mirror/tests.rs` has the others.
+
+use super::{SOON, assert_refused, pair, rejoin, wait_for_problems};
+use redoubt_client::{Client, ClientError, Reason, TailEvent};
+use redoubt_env::Env;
+use redoubt_resp::stream::encoded;
+use redoubt_tests::regions::{CLIENTS, Region, STALE_READS};
+use redoubt_tests::{
+    append_start, assert_catches, ensure, eventually, exec, read_journal_bytes, succeeded, try_exec,
+    wait_for_value,
+};
+use redoubt_types::{HolderId, Offset, RegionRole};
+use std::time::{Duration, Instant};
+
+const HOLDER: HolderId = HolderId::new(7).unwrap();
+
+/// Appends `count` entries through the gRPC API.
+async fn write(journal: &Client, value: &str, count: usize) {
+    let grant = journal
+        .acquire(HOLDER, "test", Duration::from_secs(1), SOON)
+        .await
+        .unwrap();
+    let mut appender = journal.appender(append_start(&grant));
+    for key in 0..count {
+        appender.push(
+            encoded(&[b"SET", key.to_string().as_bytes(), value.as_bytes()]),
+            Env::real().wall(),
+        );
+        appender.next().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn r02_a_switch_waits_for_the_lease_of_a_writer_that_does_not_stop() {
+    let Some((_link, [a, _b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    let (asked_at, lease) = (Instant::now(), Duration::from_secs(4));
+    a.client().acquire(HOLDER, "test", lease, SOON).await.unwrap();
+    succeeded(a.run("mirror switch").await);
+    assert!(
+        asked_at.elapsed() >= lease,
+        "the old writer may still answer reads"
+    );
+}
+
+#[tokio::test]
+async fn r03_a_node_pairs_only_with_the_journal_that_the_command_names() {
+    let Some((_link, [mut a, mut b])) = super::regions(1).await else {
+        return;
+    };
+    tokio::join!(a.start_nodes(""), b.start_nodes(""));
+    // A third cluster reaches the source. But the source's `--remote-endpoints` lead to the second one.
+    b.start_node(1, "");
+    let third = b.address(7101);
+    succeeded(redoubt_tests::redoubt(&["bootstrap", "--endpoints", &third]).await);
+    assert_refused(&a, &format!("mirror add --to {third}"), "another journal answers").await;
+}
+
+#[tokio::test]
+async fn r05_r06_after_a_rejoin_no_reader_gets_an_abandoned_byte() {
+    let Some((link, [mut a, b])) = pair(1, ["--checkpoint-every-entries 4"; 2]).await else {
+        return;
+    };
+    let old_reader = a.client();
+    write(&old_reader, "kept", 10).await;
+    b.wait_for("the writes", |status| status.own.transactions == 10)
+        .await;
+    link.set_cut(true);
+    write(&old_reader, "lost", 20).await;
+    assert!(succeeded(b.run("mirror promote --accept-loss").await).contains("up to txid 10,"));
+    write(&b.client(), "anew", 40).await;
+    link.set_cut(false);
+    a.wait_for("the fence", |status| status.own.role == RegionRole::Fenced)
+        .await;
+
+    let other = a.dir.join("other");
+    std::fs::write(&other, "precious").unwrap();
+    assert_refused(
+        &a,
+        &format!("mirror rejoin --save {}", other.display()),
+        "other content",
+    )
+    .await;
+    // An interrupted run has begun this file.
+    std::fs::write(a.dir.join("saved"), "{\"txid\":11,").unwrap();
+    let lost = (0..20).map(|key| ["SET", &key.to_string(), "lost"].map(str::to_owned).to_vec());
+    assert_eq!(rejoin(&a, "saved").await, Vec::from_iter(lost));
+    let refused = old_reader.describe(SOON).await;
+    assert!(
+        matches!(
+            refused,
+            Err(ClientError::Refused {
+                reason: Reason::WrongCluster,
+                ..
+            })
+        ),
+        "{refused:?}"
+    );
+
+    let stream = read_journal_bytes(&b.client()).await;
+    assert_serves(&a, &stream).await;
+    a.kill("node").await;
+    let data = a.dir.join("node-0/data");
+    succeeded(redoubt_tests::redoubt(&["verify", data.to_str().unwrap()]).await);
+    // The node must rebuild its index from the log alone.
+    std::fs::remove_dir_all(data.join("metadata")).unwrap();
+    a.start_ended();
+    assert_serves(&a, &stream).await;
+}
+
+async fn assert_serves(region: &Region, stream: &[u8]) {
+    let client = region.client();
+    for from in (0..stream.len()).step_by(97) {
+        let (mut tailer, mut read) = (client.tail(Offset::new(from as u64), false), Vec::new());
+        loop {
+            match tokio::time::timeout(3 * SOON, tailer.next())
+                .await
+                .unwrap()
+                .unwrap()
+            {
+                TailEvent::Entry(entry) => read.extend(entry.bytes),
+                TailEvent::End => break,
+                _ => {}
+            }
+        }
+        assert!(read == stream[from..], "the stream from offset {from} differs");
+    }
+}
+
+/// Writes several editlogs, and compacts them.
+async fn fill(source: &Region) {
+    let mut conn = source.connect(CLIENTS).await;
+    for _ in 0..16 {
+        exec(&mut conn, &["SET", "large", &"x".repeat(256 << 10)]).await;
+    }
+    succeeded(source.run("compact").await);
+    exec(&mut conn, &["SET", "last", "1"]).await;
+}
+
+async fn beginning(region: &Region) -> Offset {
+    region.client().describe(SOON).await.unwrap().beginning
+}
+
+async fn wait_for_trim(region: &Region) {
+    eventually("a trim", SOON, || async {
+        ensure(beginning(region).await > Offset::new(1 << 20), "none yet")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn r07_r08_a_source_keeps_the_unmirrored_stream_and_the_mirror_admits_its_age() {
+    let Some((link, [mut a, mut b])) = pair(1, ["--editlog-bytes 1MiB --retain-seconds 0", ""]).await else {
+        return;
+    };
+    a.start_cell(0, "");
+    b.start_cell(0, "");
+    let reads = b.connect(STALE_READS).await;
+    link.set_cut(true);
+    fill(&a).await;
+    tokio::join!(
+        wait_for_problems(&a, &["remote_silent"]),
+        wait_for_problems(&b, &["remote_silent"])
+    );
+    assert_eq!(
+        try_exec(&mut reads.clone(), &["GET", "last"])
+            .await
+            .unwrap_err()
+            .code(),
+        Some("STALE")
+    );
+    link.set_cut(false);
+    wait_for_value(&b.connect(STALE_READS).await, "last", "1", SOON).await;
+    assert_eq!(beginning(&b).await, Offset::ZERO, "the mirror had to begin again");
+    wait_for_trim(&a).await;
+}
+
+#[tokio::test]
+async fn a_mirror_begins_again_at_a_base_if_the_source_had_to_trim() {
+    let Some((_link, [mut a, mut b])) = pair(3, ["--editlog-bytes 1MiB --retain-bytes 1MiB", ""]).await
+    else {
+        return;
+    };
+    a.start_cell(0, "");
+    b.start_cell(0, "");
+    b.connect(STALE_READS).await;
+    b.kill("node").await;
+    fill(&a).await;
+    wait_for_trim(&a).await;
+    b.start_ended();
+    wait_for_value(&b.connect(STALE_READS).await, "last", "1", SOON).await;
+    assert!(beginning(&b).await > Offset::new(4 << 20));
+    succeeded(b.run("verify").await);
+}
+
+#[tokio::test]
+async fn a_rejoin_exports_the_dataset_if_unmirrored_writes_are_trimmed() {
+    let Some((link, [mut a, b])) = pair(1, ["--editlog-bytes 1MiB --retain-bytes 1MiB", ""]).await else {
+        return;
+    };
+    link.set_cut(true);
+    a.start_cell(0, "");
+    exec(&mut a.connect(CLIENTS).await, &["SET", "trimmed-key", "1"]).await;
+    succeeded(tokio::join!(b.run("mirror promote --accept-loss"), fill(&a), wait_for_trim(&a)).0);
+    link.set_cut(false);
+    assert!(
+        rejoin(&a, "saved")
+            .await
+            .iter()
+            .any(|command| command.get(1).is_some_and(|key| key == "last"))
+    );
+    let mut files = std::fs::read_dir(&a.dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let rdb = files
+        .find(|path| path.extension().is_some_and(|it| it == "rdb"))
+        .unwrap();
+    assert!(redoubt_tests::contains(
+        &std::fs::read(rdb).unwrap(),
+        b"trimmed-key"
+    ));
+}
+
+#[test]
+fn catches_r02_and_r03() {
+    assert_catches(
+        "r02_a_switch_waits_for_the_lease_of_a_writer_that_does_not_stop",
+        "r02_yields_under_a_lease",
+    );
+    assert_catches(
+        "r03_a_node_pairs_only_with_the_journal_that_the_command_names",
+        "r03_reads_any_journal",
+    );
+}
+
+#[test]
+fn catches_r05_and_r06() {
+    for bug in ["r05_rejoin_keeps_the_cluster_id", "r06_index_ignores_resets"] {
+        assert_catches("r05_r06_after_a_rejoin_no_reader_gets_an_abandoned_byte", bug);
+    }
+}
+
+#[test]
+fn catches_r07() {
+    assert_catches(
+        "r07_r08_a_source_keeps_the_unmirrored_stream_and_the_mirror_admits_its_age",
+        "r07_trims_unmirrored_writes",
+    );
+}

@@ -7,6 +7,8 @@ use crate::admission::{Admission, RegionChange, SourceWriter};
 use redoubt_client::Client;
 use redoubt_env::planted;
 use redoubt_types::RegionRole::{Fenced, Mirror, Yielded};
+use redoubt_types::{Setting, SettingsTable};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -109,9 +111,27 @@ pub(super) async fn run(copier: &Copier<'_>) -> Infallible {
 async fn copy_settings(copier: &Copier<'_>, client: &Client, after: Option<u64>) -> Result<(), String> {
     let reading = read(client, copier.copy.consensus.cluster(), Some(after.unwrap_or(0))).await?;
     let is_followed = reading.leading_rank() == Some(copier.record.rank);
-    let update = reading
+    let mut update = reading
         .settings
         .filter(|_| is_followed)
         .ok_or("the source has changed its role")?;
+    if after.is_none() && update.is_on && !planted::on("rejoin_keeps_unmirrored_users") {
+        let own = copier.copy.state().settings.clone();
+        delete_unmirrored_users(&own, &mut update.edit.entries);
+    }
     copier.commit(RegionChange::Settings { after, update }).await
+}
+
+/// Adds a deletion of each user that only this former source has created. A server keeps a user whose entry just disappears.
+fn delete_unmirrored_users(own: &SettingsTable, copied: &mut Vec<Setting>) {
+    let names = BTreeSet::from_iter(copied.iter().map(|entry| entry.name.clone()));
+    let created = own.entries().filter(|it| it.is_created && it.name.is_user());
+    copied.extend(
+        created
+            .filter(|it| !names.contains(&it.name))
+            .map(|user| Setting {
+                value: None,
+                ..user.clone()
+            }),
+    );
 }

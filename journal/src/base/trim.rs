@@ -192,8 +192,8 @@ impl Trimmer {
 
     /// Returns the index of the entry that holds the first byte after `from`. Without such an entry, returns the index of the next entry.
     async fn first_entry_after(&self, from: Offset) -> Result<u64, String> {
-        let cached = *lock(&self.first_kept);
-        if let Some((_, index)) = cached.filter(|(offset, _)| *offset == from) {
+        let (cached, stream_index) = (*lock(&self.first_kept), self.consensus.state().stream_index());
+        if let Some((_, index)) = cached.filter(|(offset, index)| *offset == from && *index >= stream_index) {
             return Ok(index);
         }
         let entries = self.pages.read(Seek::Offset(from), 1).await;
@@ -233,7 +233,12 @@ impl Trimmer {
             let Some(checkpoint) = boundary.map_err(|e| unreadable_log_message(&e))? else {
                 continue;
             };
-            let at = checkpoint.admission_state.tail;
+            // A trim inside a stream that a reset has abandoned removes nothing of the current stream.
+            let is_in_stream = self.consensus.state().is_in_stream(&checkpoint);
+            let at = match is_in_stream {
+                true => checkpoint.admission_state.tail,
+                false => self.consensus.state().beginning(),
+            };
             simulation::observe(|| Fact::Trims { to: at });
             let raft = self.consensus.raft().map_err(|e| e.to_string())?;
             if !self.consensus.machine.prepare_snapshot(checkpoint) {

@@ -23,9 +23,9 @@ use redoubt_env::Env;
 use std::time::Duration;
 
 /// How soon after the last fault every journal must acknowledge a write. The longest wait is TCP keepalive's 25 s.
-const SERVICE_BOUND: Duration = Duration::from_secs(40);
+pub(crate) const SERVICE_BOUND: Duration = Duration::from_secs(40);
 /// How long each of the other checks waits for its property to hold.
-const SETTLE_BOUND: Duration = Duration::from_secs(90);
+pub(crate) const SETTLE_BOUND: Duration = Duration::from_secs(90);
 
 /// The proxy counts this path.
 pub(crate) const LOCAL_READ: &str = "a standby answers a read from its own server";
@@ -38,7 +38,7 @@ pub(crate) async fn in_time<T>(env: &Env, message: &str, done: impl Future<Outpu
 }
 
 /// Calls `check` until it passes, and fails with its error if that takes longer than `bound`.
-async fn eventually<T, F>(env: &Env, bound: Duration, mut check: impl FnMut() -> F) -> T
+pub(crate) async fn eventually<T, F>(env: &Env, bound: Duration, mut check: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, String>>,
 {

@@ -24,6 +24,7 @@ use crate::machine::host::Host;
 use crate::monitor::Monitor;
 use crate::operator::Instance;
 use crate::plan::Setup;
+use crate::regions::Regions;
 use crate::shards::ShardedDataset;
 use bucket::Bucket;
 use redoubt_archive::Archive;
@@ -141,6 +142,8 @@ impl Cell {
 pub(crate) struct Journal {
     pub(crate) name: JournalName,
     pub(crate) id: ClusterId,
+    /// How often the journal has rejoined another region, as the director last heard it.
+    pub(crate) rejoins: Shared<u32>,
     /// The members of the journal's cluster.
     pub(crate) members: &'static Shared<Vec<Node>>,
     pub(crate) cells: Shared<Vec<&'static Cell>>,
@@ -159,11 +162,21 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
+    /// Returns the cluster id that clients use.
+    pub(crate) fn public_id(&self) -> ClusterId {
+        self.id.after_rejoins(self.rejoins.get())
+    }
+
+    /// Returns the values after whose change a client must be replaced.
+    pub(crate) fn location(&self) -> (Vec<String>, ClusterId) {
+        (addresses(self.members), self.public_id())
+    }
+
     pub(crate) fn client_config(&self) -> ClientConfig {
         ClientConfig {
             endpoints: addresses(self.members),
             journal: self.name.clone(),
-            cluster: Some(self.id),
+            cluster: Some(self.public_id()),
         }
     }
 
@@ -178,6 +191,15 @@ impl Journal {
     /// Returns a client that knows the current members.
     pub(crate) fn client(&self, env: &Env) -> Client {
         Client::new(env.clone(), self.client_config())
+    }
+
+    /// Returns a client that asks only `node`.
+    pub(crate) fn client_at(&self, env: &Env, node: Node) -> Client {
+        let config = ClientConfig {
+            endpoints: vec![node.address()],
+            ..self.client_config()
+        };
+        Client::new(env.clone(), config)
     }
 }
 
@@ -226,6 +248,7 @@ pub(crate) struct Cluster {
     /// Whether an administrator has changed a server's role without its proxy.
     pub(crate) has_direct_role_changes: Shared<bool>,
     pub(crate) sharded: Shared<Option<&'static ShardedDataset>>,
+    pub(crate) regions: Regions,
     pub(crate) monitor: Monitor,
     hosts: Shared<u8>,
 }
@@ -251,6 +274,7 @@ impl Cluster {
             lasting_faults: Shared::default(),
             has_direct_role_changes: Shared::default(),
             sharded: Shared::default(),
+            regions: Regions::default(),
             monitor: Monitor::new(),
             hosts: Shared::default(),
         })

@@ -9,6 +9,7 @@ mod hosts;
 mod links;
 mod people;
 mod programs;
+mod regions;
 mod servers;
 mod standbys;
 
@@ -185,6 +186,10 @@ impl Injection {
             Kind::CopyDisk => self.copy_disk().await,
             Kind::ExtraReply => self.add_extra_reply(),
             Kind::PauseLeaders => self.pause_leaders().await,
+            Kind::CutRegions => self.cut_regions().await,
+            Kind::RegionDown => self.cut_power_of_region().await,
+            Kind::Switch => self.switch_regions().await,
+            Kind::Promote => self.promote_region().await,
             Kind::Lag => self.lag().await,
             Kind::Strand => self.strand().await,
             Kind::PauseDuringMove => {

@@ -12,6 +12,7 @@ mod machine;
 mod monitor;
 mod operator;
 mod plan;
+mod regions;
 mod runner;
 mod shards;
 mod simulation;

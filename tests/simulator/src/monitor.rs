@@ -184,7 +184,7 @@ pub(crate) fn describe(problems: &[Problem]) -> String {
         .unwrap_or_else(|| "well".to_owned())
 }
 
-async fn survey(
+pub(crate) async fn survey(
     env: &Env,
     cluster: &Cluster,
     nodes: &Client,

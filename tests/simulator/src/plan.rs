@@ -4,12 +4,14 @@ mod extras;
 mod focus;
 mod one_fault;
 mod operator;
+mod regions;
 mod script;
 mod shards;
 mod standbys;
 mod verdict;
 
 pub(crate) use focus::Focus;
+pub(crate) use regions::RegionSetup;
 pub(crate) use shards::UNFOCUSED_SEED_MIN;
 
 use crate::machine::random::Random;
@@ -73,6 +75,8 @@ pub(crate) struct Setup {
     pub(crate) has_users: bool,
     pub(crate) standbys: Standbys,
     pub(crate) extras: Extras,
+    /// With regions, each of them has `nodes` nodes and one journal with cells.
+    pub(crate) regions: Option<RegionSetup>,
 }
 
 impl Setup {
@@ -125,6 +129,7 @@ impl Setup {
             has_users: false,
             standbys: Standbys::default(),
             extras: Extras::default(),
+            regions: None,
         }
     }
 }
@@ -215,6 +220,10 @@ pub(crate) enum Kind {
     NoRoomForBases,
     ExtraReply,
     CopyDisk,
+    CutRegions,
+    RegionDown,
+    Switch,
+    Promote,
 }
 
 impl Kind {
@@ -402,8 +411,9 @@ fn is_tolerable(fault: &Fault, all: &[Fault], setup: &Setup) -> bool {
 
 /// Returns the configuration and the faults of `seed`.
 pub(crate) fn of(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
-    let (mut setup, mut faults) =
-        one_fault::plan(seed, focus).unwrap_or_else(|| with_many_faults(seed, focus));
+    let (mut setup, mut faults) = regions::plan(seed, focus)
+        .or_else(|| one_fault::plan(seed, focus))
+        .unwrap_or_else(|| with_many_faults(seed, focus));
     extras::adapt(seed, focus, &mut setup, &mut faults);
     (setup, faults)
 }

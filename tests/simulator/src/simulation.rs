@@ -6,7 +6,7 @@ use crate::machine::disk::Disk;
 use crate::machine::host::Host;
 use crate::machine::{self, clock, network, process, scheduler, trace};
 use crate::plan::{Fault, Setup};
-use crate::{check, faults};
+use crate::{check, faults, regions};
 use futures_util::future::join_all;
 use redoubt_env::Env;
 use serde::{Deserialize, Serialize};
@@ -72,8 +72,10 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     let cluster = Cluster::new(env.clone(), setup);
     check::facts::watch(cluster);
     check::in_time(&env, "the cluster can't be created", cluster.create()).await;
-    cluster.monitor.start(cluster);
-    cluster.spawn(check::masters::watch(cluster));
+    if cluster.setup.regions.is_none() {
+        cluster.monitor.start(cluster);
+        cluster.spawn(check::masters::watch(cluster));
+    }
     if let Some((fault, allowed)) = faults.first().zip(cluster.setup.extras.outage_max) {
         cluster.spawn(check::outage::check(cluster, *fault, allowed));
     }
@@ -101,7 +103,11 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
         }
         check::verdict::check_return(cluster).await;
     };
-    tokio::join!(biased; check::all(cluster), verdict);
+    if cluster.setup.regions.is_some() {
+        regions::check::all(cluster).await;
+    } else {
+        tokio::join!(biased; check::all(cluster), verdict);
+    }
     for journal in cluster.journals.get() {
         (0..journal.history.lock().answered()).for_each(|_| machine::count(ANSWERED));
     }

@@ -20,7 +20,7 @@ use std::time::Duration;
 /// How long an archiver waits for an unreachable node before it leaves a gap.
 const GAP_WAIT: Duration = Duration::from_secs(600);
 
-pub(super) async fn check(cluster: &Cluster, journal: &Journal) {
+pub(crate) async fn check(cluster: &Cluster, journal: &Journal) {
     let (env, client) = (&cluster.env, &journal.client(&cluster.env));
     let tail = eventually(env, SETTLE_BOUND, || async {
         let described = client.describe(DEADLINE).await;
@@ -213,11 +213,7 @@ async fn compare_stream(
 
 async fn check_node(cluster: &Cluster, journal: &Journal, node: Node, tail: u64) -> Result<(), String> {
     let (env, name, address) = (&cluster.env, &node.name, node.address());
-    let config = ClientConfig {
-        endpoints: vec![address.clone()],
-        ..journal.client_config()
-    };
-    let client = Client::new(env.clone(), config);
+    let client = journal.client_at(env, node);
     let described = client.describe_node(&address, false).await;
     let described = described.map_err(|error| format!("a node does not come back: {name}: {error}"))?;
     if described.position.tail.get() < tail {

@@ -37,11 +37,8 @@ pub(crate) fn note_sync(host: Host, path: &Path, bytes: &[u8]) {
         BASES.with_borrow_mut(|bases| bases.entry(name).or_default().insert(host));
         return;
     }
-    for start in memchr::memmem::find_iter(bytes, Token::PREFIX) {
-        if let Some(len) = memchr::memchr(b'\r', &bytes[start..]) {
-            let token = Token::parse(&bytes[start..start + len]);
-            SYNCED.with_borrow_mut(|synced| synced.entry(token).or_default().insert(host));
-        }
+    for token in Token::all_in(bytes) {
+        SYNCED.with_borrow_mut(|synced| synced.entry(token).or_default().insert(host));
     }
 }
 

@@ -8,6 +8,7 @@
 mod tests;
 
 use bytes::Bytes;
+use redoubt_server_model::Dataset;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
@@ -35,7 +36,7 @@ impl List {
 pub(crate) struct Token(u64);
 
 impl Token {
-    pub(super) const PREFIX: &str = "token-";
+    const PREFIX: &str = "token-";
 
     /// Parses a token. If `text` is not a token, returns token 0, which no write uses.
     pub(crate) fn parse(text: &[u8]) -> Token {
@@ -43,6 +44,18 @@ impl Token {
             .ok()
             .and_then(|text| text.strip_prefix(Self::PREFIX)?.parse().ok());
         Token(number.unwrap_or(0))
+    }
+
+    /// Returns the tokens in a part of a stream.
+    pub(crate) fn all_in(bytes: &[u8]) -> impl Iterator<Item = Token> {
+        let starts = memchr::memmem::find_iter(bytes, Self::PREFIX).map(|start| &bytes[start..]);
+        starts.filter_map(|rest| Some(Token::parse(&rest[..memchr::memchr(b'\r', rest)?])))
+    }
+
+    /// Returns the tokens in the lists of `dataset`.
+    pub(crate) fn listed_in(dataset: &Dataset) -> impl Iterator<Item = Token> {
+        let elements = List::all().flat_map(|list| dataset.list(list.0, list.key().as_bytes()));
+        elements.map(|text| Token::parse(&text))
     }
 }
 
@@ -52,7 +65,7 @@ impl fmt::Display for Token {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Outcome {
     /// No reply came, so the write may have run.
     Unknown,
@@ -62,12 +75,14 @@ pub(crate) enum Outcome {
     Acknowledged { at: Duration, positions: Vec<usize> },
 }
 
+#[derive(Clone)]
 struct Write {
     lists: Vec<List>,
     began: Duration,
     outcome: Outcome,
 }
 
+#[derive(Clone)]
 struct Read {
     list: List,
     /// `None` if the list was empty.
@@ -78,7 +93,7 @@ struct Read {
 }
 
 /// The requests of one journal's clients.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct History {
     writes: BTreeMap<Token, Write>,
     reads: Vec<Read>,
@@ -154,6 +169,28 @@ impl History {
             true => Ok(()),
             false => Err(format!("a job is delivered twice: {job}")),
         }
+    }
+
+    /// Forgets the `lost` writes of a region that a forced promotion has replaced, and its reads `during` the time with two sources.
+    pub(crate) fn abandon(&mut self, lost: &BTreeSet<Token>, during: &Range<Duration>) {
+        self.writes.retain(|token, _| !lost.contains(token));
+        self.messages.retain(|token| !lost.contains(token));
+        self.reads.retain(|read| {
+            let is_outside = read.during.end < during.start || read.during.start > during.end;
+            is_outside && read.last.is_none_or(|token| !lost.contains(&token))
+        });
+    }
+
+    /// Allows a second delivery of all jobs so far, because a forced promotion may have lost their removal.
+    pub(crate) fn forget_jobs(&mut self) {
+        self.jobs.clear();
+    }
+
+    /// Adds the requests of another region. Its messages went to another subscriber, so they stay apart.
+    pub(crate) fn join(&mut self, other: &History) -> Result<(), String> {
+        self.writes.extend(other.writes.clone());
+        self.reads.extend_from_slice(&other.reads);
+        other.jobs.iter().try_for_each(|job| self.note_job(*job))
     }
 
     /// Checks that none of the `queued` jobs was delivered.

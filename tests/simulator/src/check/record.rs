@@ -1,7 +1,7 @@
 //! Reads a journal while the faults go on, and keeps every byte. All copies of the journal are later compared with this record.
 
+use crate::cluster::Journal;
 use crate::cluster::admin::DEADLINE;
-use crate::cluster::{Journal, addresses};
 use crate::simulation::fail;
 use redoubt_client::{Client, ClientError, TailError, TailEvent};
 use redoubt_env::Env;
@@ -24,6 +24,8 @@ pub(crate) struct Record {
     pub(crate) captured: WallTime,
     /// The journal's tail at its recovery, if the journal was recovered. The former cluster wrote the stream up to this offset.
     pub(crate) inherited: Option<u64>,
+    /// The journal's rejoins before this record began. Each rejoin abandons the stream.
+    pub(crate) rejoins: u32,
 }
 
 impl Record {
@@ -64,8 +66,12 @@ impl Record {
         has_one || scanned.is_err()
     }
 
+    pub(crate) fn agrees_with_record(&self, other: &Record) -> bool {
+        self.agrees_with(other.start, &other.stream)
+    }
+
     /// Whether `bytes`, which begin at `offset`, equal the record wherever the two overlap.
-    pub(super) fn agrees_with(&self, offset: u64, bytes: &[u8]) -> bool {
+    pub(crate) fn agrees_with(&self, offset: u64, bytes: &[u8]) -> bool {
         let own = self
             .stream
             .get(offset.saturating_sub(self.start) as usize..)
@@ -79,7 +85,7 @@ impl Record {
 }
 
 /// Downloads and decodes a base.
-pub(super) async fn read_base(client: &Client, base: &Base) -> Result<(Dataset, u32), ClientError> {
+pub(crate) async fn read_base(client: &Client, base: &Base) -> Result<(Dataset, u32), ClientError> {
     let (mut reader, mut rdb) = (client.read_base(base, 0, DEADLINE), Vec::new());
     while let Some(chunk) = reader.next().await? {
         rdb.extend_from_slice(&chunk);
@@ -92,21 +98,31 @@ pub(super) async fn read_base(client: &Client, base: &Base) -> Result<(Dataset, 
 
 /// Keeps the record of `journal` up to date.
 pub(crate) async fn follow(env: Env, journal: &Journal) {
+    let is_paired = super::facts::cluster().setup.regions.is_some();
     loop {
-        let (client, endpoints) = (journal.client(&env), addresses(journal.members));
-        let members_change = async {
-            while endpoints == addresses(journal.members) {
+        let rejoins = journal.rejoins.get();
+        if journal.record.lock().rejoins != rejoins {
+            journal.record.set(Record {
+                rejoins,
+                ..Record::default()
+            });
+        }
+        let (client, location) = (journal.client(&env), journal.location());
+        let moves = async {
+            while location == journal.location() {
                 env.sleep(Duration::from_secs(1)).await;
             }
         };
         let error = tokio::select! {
             biased;
-            () = members_change => continue,
+            () = moves => continue,
             error = extend(&client, journal) => error,
         };
         tracing::info!("the record of {} is interrupted: {error}", journal.name);
         match error {
             TailError::BeforeBeginning { .. } => restart_at_base(&client, journal).await,
+            // A new mirror takes the first replid of its source.
+            TailError::Forked { .. } if is_paired && journal.record.lock().end() == 0 => {}
             TailError::BeyondEnd { .. } | TailError::Forked { .. } => {
                 fail(&format!("the journal takes back committed bytes: {error}"));
             }

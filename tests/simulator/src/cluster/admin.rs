@@ -12,7 +12,7 @@ use std::time::Duration;
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
-const NAMED_JOURNAL: &str = "orders";
+pub(crate) const NAMED_JOURNAL: &str = "orders";
 
 /// Calls `attempt` until it succeeds, and logs each new error.
 pub(crate) async fn repeat<T, E: Display, F>(env: &Env, doing: &str, mut attempt: impl FnMut() -> F) -> T
@@ -46,10 +46,10 @@ pub(crate) fn client_of(env: &Env, endpoints: Vec<String>, journal: &JournalName
 impl Journal {
     /// Keeps [`Journal::roles`] up to date.
     pub(crate) async fn follow_roles(&self, env: Env) {
-        let (mut client, mut endpoints) = (self.client(&env), addresses(self.members));
+        let (mut client, mut location) = (self.client(&env), self.location());
         loop {
-            if endpoints != addresses(self.members) {
-                (client, endpoints) = (self.client(&env), addresses(self.members));
+            if location != self.location() {
+                (client, location) = (self.client(&env), self.location());
             }
             if let Ok(journal) = client.describe(Duration::from_millis(300)).await {
                 self.roles.set((journal.leader, journal.writer.holder_name));
@@ -63,6 +63,9 @@ impl Cluster {
     /// Starts the nodes, creates the journals, and starts their cells and clients.
     pub(crate) async fn create(&'static self) {
         durable::allow_voters(self.setup.nodes);
+        if let Some(setup) = self.setup.regions {
+            return crate::regions::create(self, setup).await;
+        }
         let nodes = (0..self.setup.nodes).map(|_| self.add_node());
         let members = leak(Shared::new(nodes.collect()));
         let bootstraps = (0..self.setup.bootstraps).map(|_| self.bootstrap(addresses(members)));
@@ -96,11 +99,15 @@ impl Cluster {
     }
 
     pub(crate) async fn create_journal(&self, name: &JournalName) -> ClusterId {
+        self.create_journal_at(self.journal(0).client(&self.env), name)
+            .await
+    }
+
+    pub(crate) async fn create_journal_at(&self, client: Client, name: &JournalName) -> ClusterId {
         let quota = Quota {
             disk_bytes: None,
             bytes_per_second: self.setup.bytes_per_second,
         };
-        let client = self.journal(0).client(&self.env);
         repeat(&self.env, "create a journal", || {
             client.create_journal(name, quota, DEADLINE)
         })

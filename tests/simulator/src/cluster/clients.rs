@@ -117,7 +117,7 @@ pub(crate) async fn connect(env: &Env, cell: &Cell) -> Option<Connection> {
     connect_to(env, cell, PROXY_PORT).await
 }
 
-pub(super) async fn connect_to(env: &Env, cell: &Cell, port: u16) -> Option<Connection> {
+pub(crate) async fn connect_to(env: &Env, cell: &Cell, port: u16) -> Option<Connection> {
     let address = format!("{}:{port}", cell.host.ip());
     let connected = env.timeout(Duration::from_millis(500), env.net().connect(&address));
     let conn = connected.await.ok()?.ok()?;

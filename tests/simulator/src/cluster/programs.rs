@@ -8,6 +8,7 @@ use crate::machine::ChildProgram;
 use crate::machine::host::Host;
 use crate::machine::process::Main;
 use crate::plan::Setup;
+use crate::regions::until_rejoin;
 use clap::Parser;
 use redoubt_archive::ArchiveConfig;
 use redoubt_client::Client;
@@ -155,6 +156,7 @@ impl Cluster {
         };
         let mut arguments = NodeArguments::new(config);
         arguments.placement.zone = self.zone_of(service);
+        arguments.remote_endpoints = self.regions.remote_endpoints(node);
         arguments.threads = setup.threads as usize;
         let node = redoubt_journal::server::start(env, arguments, stop);
         Box::pin(async { node.await.map_err(|error| error.to_string()) })
@@ -178,6 +180,7 @@ impl Cluster {
             unanswered_user_changes: Shared::default(),
             name,
             id,
+            rejoins: Shared::default(),
             members,
             cells: Shared::default(),
             roles: Shared::default(),
@@ -292,7 +295,7 @@ impl Cluster {
             access: Default::default(),
             endpoints: launch.endpoints(journal),
             journal: journal.name.clone(),
-            cluster: self.setup.pins_cluster.then_some(journal.id),
+            cluster: self.setup.pins_cluster.then_some(journal.public_id()),
             name: (launch.service.arguments.get()).map_or(launch.service.name.clone(), |given| given.name),
             metrics: None,
             ports: Default::default(),
@@ -309,11 +312,9 @@ impl Cluster {
         };
         let mut options = redoubt_replay::Options::default();
         options.follow_leader = self.setup.standbys.follow_leader;
-        let replay = redoubt_replay::start(config, launch.env, options);
-        until_stopped(
-            launch.stop,
-            Box::pin(async { replay.await.map_err(|error| error.to_string()) }),
-        )
+        let replay = redoubt_replay::start(config, launch.env.clone(), options);
+        let main = Box::pin(async { replay.await.map_err(|error| error.to_string()) });
+        until_stopped(launch.stop, until_rejoin(launch.env, journal, main))
     }
 
     fn run_proxy(
@@ -354,7 +355,7 @@ impl Cluster {
         );
         let mut arguments = redoubt_proxy::config::Arguments::parse_from(words(&format!("{args}{more}")));
         arguments.config = redoubt_proxy::config::Config {
-            cluster: setup.pins_cluster.then_some(journal.id),
+            cluster: setup.pins_cluster.then_some(journal.public_id()),
             threads: Some(setup.threads),
             stale_reads: (has_current_reads || (setup.has_users && !setup.is_sharded))
                 .then(|| format!("{ip}:{}", super::STALE_READS_PORT)),
@@ -366,8 +367,9 @@ impl Cluster {
         };
         arguments.zone = self.zone_of(launch.service);
         arguments.shard_bus = setup.is_sharded.then(|| (inner, SHARD_BUS_PORT).into());
-        let proxy = redoubt_proxy::run_with(arguments, launch.env, launch.stop, Default::default());
-        Box::pin(async { proxy.await.map_err(|error| error.to_string()) })
+        let proxy = redoubt_proxy::run_with(arguments, launch.env.clone(), launch.stop, Default::default());
+        let main = Box::pin(async { proxy.await.map_err(|error| error.to_string()) });
+        until_rejoin(launch.env, journal, main)
     }
 
     fn run_archiver(&self, launch: Launch, journal: &Journal) -> Main {

@@ -14,7 +14,7 @@ use redoubt_resp::reply::Value;
 use redoubt_resp_client::Connection;
 use std::time::Duration;
 
-const PARAMETER: &str = "slowlog-max-len";
+pub(crate) const PARAMETER: &str = "slowlog-max-len";
 /// A client with a login tries to share a connection after fewer commands.
 const COMMANDS_BEFORE_SHARING: usize = 40;
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -50,7 +50,11 @@ pub(super) struct UserAdmin {
 }
 
 /// Returns the reply, unless it is an error.
-async fn call(env: &Env, connection: &mut Connection, line: &str) -> Option<Result<Value, String>> {
+pub(crate) async fn call(
+    env: &Env,
+    connection: &mut Connection,
+    line: &str,
+) -> Option<Result<Value, String>> {
     let args = Vec::from_iter(line.split(' '));
     let reply = env.timeout(PATIENCE, connection.call(&args)).await.ok()?.ok()?;
     Some(reply.as_error().map(str::to_owned).map_or(Ok(reply), Err))

@@ -136,7 +136,7 @@ impl Injection {
             .for_each(|(from, to)| network::change_link(*from, *to, |link| link.cuts -= 1));
     }
 
-    async fn cut_power_of(&self, hosts: &[Host]) {
+    pub(super) async fn cut_power_of(&self, hosts: &[Host]) {
         hosts.iter().for_each(|host| power_off(self.cluster, *host));
         self.last().await;
         hosts.iter().for_each(|host| host.power_on());

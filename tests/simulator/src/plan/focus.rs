@@ -45,6 +45,7 @@ pub(crate) enum Setting {
     Snapshots,
     MinReplicas,
     OneFault,
+    Regions,
 }
 
 pub(super) fn name_of(value: &impl ValueEnum) -> String {

@@ -197,7 +197,10 @@ pub(super) fn run(args: &Args) -> bool {
     });
     println!("\n{:>10} {:>8}  path", "times", "seeds");
     let mut has_unreached_path = false;
-    for path in RARE_PATHS {
+    let of_regions = crate::regions::PATHS
+        .iter()
+        .filter(|path| totals.counts.contains_key(**path));
+    for path in RARE_PATHS.iter().chain(of_regions) {
         let (sum, seeds) = totals.counts.get(*path).copied().unwrap_or_default();
         println!("{sum:>10} {seeds:>8}  {path}");
         has_unreached_path |= seeds == 0 && totals.seeds >= LONG_RUN_SEEDS && args.focus.is_empty();

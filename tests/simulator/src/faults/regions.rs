@@ -1,0 +1,101 @@
+//! Injects the faults of a pair of regions, and the commands that change its roles.
+
+use super::Injection;
+use super::hosts::power_off;
+use crate::cluster::Stage;
+use crate::machine::host::Host;
+use crate::machine::network;
+use crate::plan::Direction;
+use crate::regions::admin;
+use redoubt_types::RegionRole;
+
+impl Injection {
+    /// Returns the links between the nodes of the two regions, in the fault's direction.
+    fn distant_links(&self) -> Vec<(Host, Host)> {
+        let (mut links, direction) = (Vec::new(), self.fault.direction);
+        for own in self.journal.members.get() {
+            for other in self.cluster.journal(1 - self.fault.journal).members.get() {
+                links.extend((direction != Direction::In).then_some((own.host, other.host)));
+                links.extend((direction != Direction::Out).then_some((other.host, own.host)));
+            }
+        }
+        links
+    }
+
+    /// Cuts all links between the regions, or about half of them.
+    pub(super) async fn cut_regions(&mut self) {
+        let (mut links, is_partial) = (self.distant_links(), self.random.one_in(4));
+        links.retain(|_| !is_partial || self.random.one_in(2));
+        let (region, direction) = (self.fault.journal, self.fault.direction);
+        self.begin(&format!(
+            "region {region} loses {} links to the other one ({direction:?})",
+            links.len()
+        ));
+        self.change(links, |link| link.cuts += 1, |link| link.cuts -= 1)
+            .await;
+    }
+
+    pub(super) async fn cut_power_of_region(&self) {
+        self.begin(&format!("region {} loses its power", self.fault.journal));
+        self.cut_power_of(&self.nodes_and_cells()).await;
+    }
+
+    pub(super) async fn switch_regions(&self) {
+        self.begin("the source is asked to switch");
+        admin::switch(self.cluster).await;
+    }
+
+    /// Cuts the regions apart, sometimes during a switch, and promotes one by force. The other one goes on or loses its power, and rejoins later.
+    pub(super) async fn promote_region(&mut self) {
+        let (cluster, env) = (self.cluster, &self.cluster.env);
+        let _admin = cluster.admin.lock().await;
+        while cluster
+            .regions
+            .states
+            .lock()
+            .iter()
+            .all(|it| it.role != RegionRole::Mirror)
+        {
+            env.sleep(self.random.millis(128..=2047)).await;
+        }
+        if *cluster.stage.borrow() != Stage::Faults {
+            return;
+        }
+        if self.random.one_in(3) {
+            let _is_unfinished = env
+                .timeout(self.random.millis(128..=1023), admin::switch(cluster))
+                .await;
+        }
+        self.begin("the regions are cut apart for a promotion");
+        let links = self.distant_links();
+        links
+            .iter()
+            .for_each(|(from, to)| network::change_link(*from, *to, |link| link.cuts += 1));
+        env.sleep(self.random.millis(256..=1023)).await;
+        let region = match cluster.regions.states.lock()[self.fault.journal].role {
+            RegionRole::Source => 1 - self.fault.journal,
+            _ => self.fault.journal,
+        };
+        self.journal = cluster.journal(1 - region);
+        let down = if self.random.one_in(3) {
+            self.nodes_and_cells()
+        } else {
+            Vec::new()
+        };
+        tracing::info!(
+            "region {region} is promoted, and {} hosts lose their power",
+            down.len()
+        );
+        down.iter().for_each(|host| power_off(cluster, *host));
+        let is_forced = admin::promote(cluster, region).await;
+        self.last().await;
+        down.iter().for_each(|host| host.power_on());
+        links
+            .iter()
+            .for_each(|(from, to)| network::change_link(*from, *to, |link| link.cuts -= 1));
+        if is_forced {
+            env.sleep(self.random.millis(256..=8191)).await;
+            admin::rejoin(cluster, 1 - region).await;
+        }
+    }
+}

@@ -15,6 +15,7 @@
 //! `h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold` fails without the check that the base is held.
 
 mod early_roll;
+mod newer_bases;
 
 pub(crate) use early_roll::roll_by_age;
 
@@ -25,15 +26,13 @@ use crate::raft::consensus::Consensus;
 use crate::raft::index_pages::Pages;
 use crate::space::disk_state::Conditions;
 use crate::storage::Storage;
+use newer_bases::NewerBases;
 use redoubt_env::blocking::lock;
 use redoubt_env::simulation::{self, Fact};
 use redoubt_env::{Env, planted};
 use redoubt_types::{Base, BaseName, Offset, RegionRole};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-
-/// A node keeps at most this many complete bases that are newer than the journal's current base. Such a base may be committed soon.
-const NEWER_BASES_MAX: usize = 2;
 
 fn unreadable_log_message(e: &dyn std::fmt::Display) -> String {
     format!("old editlogs are not trimmed, because the log can't be read: {e}")
@@ -120,14 +119,13 @@ impl Trimmer {
             retention.needless_bases(&bases, position.tail, now, |name| being_read.contains(&name));
         bases.retain(|b| !needless.contains(&b.name));
         let bases_kept: Vec<_> = bases.iter().map(|b| b.name).collect();
-        // A newer base may soon become the journal's current base. But its upload may also have been abandoned, so keep only the newest few
-        // of these bases.
+        let mut limit = self.newer_bases();
         let newer = held
             .iter()
             .rev()
             .filter(|b| b.at() > base.at() && Some(*b) != region.wanted_base.as_ref());
-        let is_stale = |(i, b): &(usize, &Base)| *i >= NEWER_BASES_MAX || abandoned.contains(&b.name);
-        let stale: Vec<_> = newer.enumerate().filter(is_stale).map(|(_, b)| b.name).collect();
+        let is_stale = |b: &&Base| !limit.keeps(b.replid, b.at()) || abandoned.contains(&b.name);
+        let stale: Vec<_> = newer.filter(is_stale).map(|b| b.name).collect();
         let current_base = base.name;
         let should_keep = move |name: BaseName| match name.at > current_base.at {
             true => !stale.contains(&name),
@@ -183,6 +181,12 @@ impl Trimmer {
         }
         simulation::delay_at("a trim is delayed after its checks").await;
         self.trim_to(&starts, first_kept).await
+    }
+
+    fn newer_bases(&self) -> NewerBases {
+        let own = &self.consensus.state().admission;
+        let lineage = own.lineage().filter(|_| own.region().rejoins > 0);
+        NewerBases::new(lineage.map(|lineage| (lineage.clone(), own.position().tail)))
     }
 
     /// Returns the index of the first record that is not trimmed.

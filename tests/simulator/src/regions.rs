@@ -104,6 +104,7 @@ pub(crate) async fn create(cluster: &'static Cluster, setup: RegionSetup) {
     // A journal that a cell has served can't become a mirror.
     let cells = cluster.journal(1).cells.get();
     cells.iter().for_each(|cell| cell.proxy.hold());
+    admin::keep_settings(cluster).await;
     cluster.spawn(async move {
         cluster.env.sleep(setup.pairs_after).await;
         admin::pair(cluster).await;

@@ -83,6 +83,18 @@ fn a_seed_with_operators_passes() {
 }
 
 #[test]
+fn a_switch_of_regions_loses_no_write() {
+    let paths = ["a source yields", "a lag is checked"];
+    assert_reaches(&["1", "--focus", "switch@leader"], &paths);
+}
+
+#[test]
+fn a_rejoin_saves_the_writes_that_a_promotion_has_lost() {
+    let paths = ["a region rejoins", "a rejoin saves unmirrored writes"];
+    assert_reaches(&["0", "--focus", "promote@leader"], &paths);
+}
+
+#[test]
 fn slots_move_under_faults() {
     let paths = [
         "a fault is injected",

@@ -2,7 +2,7 @@
 
 use super::Injection;
 use super::hosts::power_off;
-use crate::cluster::Stage;
+use crate::cluster::{Shared, Stage};
 use crate::machine::host::Host;
 use crate::machine::network;
 use crate::plan::Direction;
@@ -40,9 +40,22 @@ impl Injection {
         self.cut_power_of(&self.nodes_and_cells()).await;
     }
 
-    pub(super) async fn switch_regions(&self) {
+    /// In one case of four, the mirror's nodes restart during the switch, so that they lack the last writes.
+    pub(super) async fn switch_regions(&mut self) {
         self.begin("the source is asked to switch");
-        admin::switch(self.cluster).await;
+        let is_due = Shared::new(self.random.one_in(4));
+        let restart = |mirror| {
+            if std::mem::take(&mut *is_due.lock()) {
+                tracing::info!("the nodes of region {mirror} are killed");
+                self.cluster
+                    .journal(mirror)
+                    .members
+                    .get()
+                    .iter()
+                    .for_each(|node| node.kill());
+            }
+        };
+        admin::switch(self.cluster, restart).await;
     }
 
     /// Cuts the regions apart, sometimes during a switch, and promotes one by force. The other one goes on or loses its power, and rejoins later.
@@ -63,7 +76,7 @@ impl Injection {
         }
         if self.random.one_in(3) {
             let _is_unfinished = env
-                .timeout(self.random.millis(128..=1023), admin::switch(cluster))
+                .timeout(self.random.millis(128..=1023), admin::switch(cluster, drop))
                 .await;
         }
         self.begin("the regions are cut apart for a promotion");

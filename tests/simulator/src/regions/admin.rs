@@ -23,6 +23,13 @@ async fn read(cluster: &Cluster, region: usize) -> (Client, RegionReading) {
     (client, seen)
 }
 
+/// Runs `redoubt settings on`. A new journal needs that remedy if a fault interrupts its first session.
+pub(super) async fn keep_settings(cluster: &Cluster) {
+    let client = cluster.journal(0).client(&cluster.env);
+    let turn_on = || client.change_settings(None, DEADLINE, |it| !std::mem::replace(&mut it.is_on, true));
+    repeat(&cluster.env, "turn the settings on", turn_on).await;
+}
+
 pub(super) async fn pair(cluster: &Cluster) {
     let [source, mirror] = [0, 1].map(|region| cluster.journal(region).id);
     for (region, action) in [
@@ -35,19 +42,21 @@ pub(super) async fn pair(cluster: &Cluster) {
     tracing::info!("the journals are paired");
 }
 
-/// Asks the source to yield. Faults may prevent that.
-pub(crate) async fn switch(cluster: &Cluster) {
+/// Asks the source to yield. Faults may prevent that. Calls `on_accepted` with the mirror's region after each accepted request.
+pub(crate) async fn switch(cluster: &Cluster, on_accepted: impl Fn(usize)) {
     let [one, other] = cluster
         .regions
         .states
         .get()
         .map(|it| (it.role == RegionRole::Source, it.rank));
-    let (client, seen) = read(cluster, usize::from(other > one)).await;
+    let source = usize::from(other > one);
+    let (client, seen) = read(cluster, source).await;
     let before = &seen.status.own;
     let request = || async {
         client
             .change_region(before.revision, RegionAction::Switch)
             .await?;
+        on_accepted(1 - source);
         match client.region(DEADLINE).await?.status.own {
             own if own.revision == before.revision => Err(Failure::from("the source has not yielded")),
             own => Ok(own.role),

@@ -1,7 +1,7 @@
 //! `redoubt setup`: turns host names into a whole deployment, and starts it on each host.
 //!
 //! On the administrator's machine, [`choices`] merges the arguments with those of the last run, [`plan`] turns the choices into files,
-//! [`directory`] stores them, and [`steps`] says what is left to do.
+//! [`directory`] stores them, and [`steps`] says what is left to do. [`regions`] does that for two deployments at once.
 //!
 //! On a host, [`install`] reads a [`folder`], checks the [`machine`], and applies the [`changes`]. Then [`membership`] decides whether the
 //! nodes must form a cluster, and [`wait`] watches the verdict.
@@ -17,6 +17,7 @@ mod install;
 mod machine;
 mod membership;
 mod plan;
+mod regions;
 mod steps;
 mod wait;
 
@@ -48,7 +49,29 @@ pub(crate) fn target_flags(journal: &JournalName) -> String {
 pub(crate) async fn run(env: &Env, args: Setup) -> Result<(), Failure> {
     match (&args.install, &args.dir) {
         (Some(folder), _) => install::run(env, folder, args.replace, args.timeout).await,
-        (None, Some(dir)) => directory::write(env, dir, &args),
+        (None, Some(dir)) => write(env, dir, &args).map(|steps| crate::output::line(&steps)),
         (None, None) => Err(Failure::failed("name a directory, or a folder with --install")),
     }
+}
+
+/// Writes the directory, and returns the remaining steps.
+fn write(env: &Env, path: &Path, args: &Setup) -> Result<String, Failure> {
+    if let Some(source) = args
+        .mirror_of
+        .as_deref()
+        .filter(|source| source.as_os_str() != "none")
+    {
+        return regions::write(env, path, source, args);
+    }
+    let draft = directory::Draft::read(env, path, args, None)?;
+    let (changed, last, choices) = (
+        directory::write(&draft, args.renew)?,
+        draft.last.as_ref(),
+        &draft.choices,
+    );
+    let concerns_other_region = args.renew
+        || last.is_some_and(|last| (&last.hosts, last.cells()) != (&choices.hosts, choices.cells()));
+    let other = choices.other_region.as_ref().filter(|_| concerns_other_region);
+    let further = Vec::from_iter(other.map(|other| steps::pairing_again(path, other)));
+    Ok(steps::after_writing(path, last, choices, &changed, further))
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The deployment to describe, or the folder to install. A choice that is left out stays as in the last run.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct Setup {
     /// The directory for the deployment's files. It remembers the hosts and choices, so a later run names only changes.
     #[arg(value_name = "DIR", required_unless_present = "install")]
@@ -49,6 +49,9 @@ pub(crate) struct Setup {
     /// Prepare the move from this running master. It needs that master's --password-file, or --no-password. `none` ends the move.
     #[arg(long, value_name = "HOST:PORT|none")]
     pub(crate) adopt: Option<String>,
+    /// Prepare this deployment as the mirror of the one in that directory, and update both. `none` forgets the other region.
+    #[arg(long, value_name = "DIR|none", conflicts_with = "adopt")]
+    pub(crate) mirror_of: Option<PathBuf>,
     /// Sign new certificates for all hosts and the administrator.
     #[arg(long)]
     pub(crate) renew: bool,
@@ -58,7 +61,7 @@ pub(crate) struct Setup {
         value_name = "FOLDER",
         conflicts_with_all = [
             "dir", "hosts", "archive", "archive_env", "no_archive", "cells", "server", "sentinel_master", "plain", "no_plain",
-            "password_file", "user", "no_password", "adopt", "renew",
+            "password_file", "user", "no_password", "adopt", "mirror_of", "renew",
         ]
     )]
     pub(crate) install: Option<PathBuf>,

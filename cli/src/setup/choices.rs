@@ -29,18 +29,41 @@ pub(super) struct Choices {
     pub(super) adopt: Option<String>,
     /// Whether the first run had `--adopt`. Applications then keep their logins.
     began_with_adoption: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) other_region: Option<OtherRegion>,
+}
+
+/// The other deployment of a pair, at the time of the last `--mirror-of`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct OtherRegion {
+    /// The absolute path of its directory.
+    pub(super) dir: String,
+    pub(super) endpoints: Vec<String>,
+    pub(super) cells: Vec<Host>,
+    pub(super) is_source: bool,
 }
 
 impl Choices {
-    /// Applies `args` to the choices of the `last` run. The error is a sentence for the user.
-    pub(super) fn merge(last: Option<&Choices>, args: &Setup) -> Result<Choices, String> {
+    /// Applies `args` to the choices of the `last` run. A new mirror begins with the server and the logins of its `source`. The error is a
+    /// sentence for the user.
+    pub(super) fn merge(
+        last: Option<&Choices>,
+        source: Option<&Choices>,
+        args: &Setup,
+    ) -> Result<Choices, String> {
         let adopt = match args.adopt.as_deref() {
             None => last.and_then(|last| last.adopt.clone()),
             Some("none") => None,
             Some(address) => Some(parse_address(address).map_err(|why| format!("--adopt: {why}"))?),
         };
         let user = (!args.no_password).then(|| args.user.clone().unwrap_or(DEFAULT_USER.to_owned()));
-        let mut choices = last.cloned().unwrap_or_else(|| Choices {
+        let inherited = source.map(|source| Choices {
+            hosts: Vec::new(),
+            cells: None,
+            archive: None,
+            ..source.clone()
+        });
+        let mut choices = last.cloned().or(inherited).unwrap_or_else(|| Choices {
             hosts: Vec::new(),
             cells: None,
             archive: None,
@@ -50,7 +73,9 @@ impl Choices {
             user,
             adopt: None,
             began_with_adoption: adopt.is_some(),
+            other_region: None,
         });
+        choices.other_region.take_if(|_| args.mirror_of.is_some());
         if !args.hosts.is_empty() {
             let hosts = args.hosts.iter().map(|host| Host::parse(host));
             choices.hosts = hosts.collect::<Result<_, _>>()?;
@@ -158,6 +183,16 @@ impl Choices {
     pub(super) fn cells(&self) -> &[Host] {
         let first = self.cells.and_then(|cells| self.hosts.get(..cells));
         first.unwrap_or(&self.hosts)
+    }
+
+    /// Returns the source's deployment, if this one gets its dataset as a mirror.
+    pub(super) fn source(&self) -> Option<&OtherRegion> {
+        self.other_region.as_ref().filter(|other| other.is_source)
+    }
+
+    /// Whether no cell may begin an empty dataset.
+    pub(super) fn awaits_dataset(&self) -> bool {
+        self.adopt.is_some() || self.source().is_some()
     }
 
     pub(super) fn standbys(&self) -> usize {

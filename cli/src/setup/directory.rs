@@ -7,11 +7,10 @@ use super::changes::is_outdated;
 use super::choices::Choices;
 use super::folder::{BOOTSTRAP, CERTIFICATES, MANIFEST, Manifest};
 use super::host::Host;
-use super::plan::{self, ARCHIVE_ENV, CA, CONFIG, SERVER_CONFIG, Secrets, Texts};
-use super::steps;
+use super::plan::{self, ARCHIVE_ENV, CA, CONFIG, REMOTE, SERVER_CONFIG, Secrets, Texts};
 use crate::args::Setup;
 use crate::failure::Failure;
-use crate::{archive, certs, output};
+use crate::{archive, certs};
 use redoubt_archive::Archive;
 use redoubt_env::Env;
 use redoubt_env::files::{if_found, read_password, remove_if_present};
@@ -27,7 +26,7 @@ const TOKEN: &str = "admin/metrics-token";
 const VARIABLES: &str = "admin/archive.env";
 const APP_PASSWORD: &str = "clients/password";
 
-const CERTIFICATE_DAYS: u32 = 825;
+pub(super) const CERTIFICATE_DAYS: u32 = 825;
 /// A host's copy of its folder may be left behind, so the `admin` certificate in it soon expires.
 const BOOTSTRAP_DAYS: u32 = 7;
 
@@ -36,46 +35,114 @@ struct Directory<'a> {
     path: &'a Path,
 }
 
-/// Writes the directory, and prints the remaining steps.
-pub(super) fn write(env: &Env, path: &Path, args: &Setup) -> Result<(), Failure> {
-    let dir = Directory { env, path };
-    let last = dir.last_choices(args)?;
-    let choices = Choices::merge(last.as_ref(), args).map_err(Failure::failed)?;
-    let secrets = dir.secrets(&choices, args, last.is_none())?;
-    let admin = std::path::absolute(path.join(ADMIN)).map_err(Failure::at("find", path))?;
-    let not_text = || {
-        Failure::failed(format!(
-            "{} is not UTF-8: choose another directory",
-            admin.display()
-        ))
-    };
-    let admin_text = admin.to_str().ok_or_else(not_text)?;
-    match last {
-        Some(_) => drop(certs::read(env, &path.join(AUTHORITY))?),
-        None => dir.store(&secret_files(&choices, &secrets))?,
-    }
-    let (authority, _) = certs::authority(env, &admin)?;
-    let ca = certs::read(env, &path.join(AUTHORITY))?;
+/// A deployment whose choices are checked, and not written yet.
+pub(super) struct Draft<'a> {
+    dir: Directory<'a>,
+    /// The absolute path of the directory.
+    pub(super) absolute: String,
+    pub(super) last: Option<Choices>,
+    pub(super) choices: Choices,
+    pub(super) secrets: Secrets,
+}
 
-    let mut files = plan::other_files(&choices, admin_text);
+impl<'a> Draft<'a> {
+    /// Reads the directory, and applies `args`. A new mirror gets the passwords of its `source`.
+    pub(super) fn read(
+        env: &'a Env,
+        path: &'a Path,
+        args: &Setup,
+        source: Option<&Draft<'_>>,
+    ) -> Result<Draft<'a>, Failure> {
+        let dir = Directory { env, path };
+        let last = dir.last_choices(args)?;
+        let choices =
+            Choices::merge(last.as_ref(), source.map(|it| &it.choices), args).map_err(Failure::failed)?;
+        let mut secrets = dir.secrets(&choices, args, last.is_none())?;
+        if last.is_some() {
+            certs::read(env, &path.join(AUTHORITY))?;
+        } else if let Some(source) = source {
+            secrets.app_password.clone_from(&source.secrets.app_password);
+            if args.password_file.is_none() {
+                secrets.password.clone_from(&source.secrets.password);
+            }
+        }
+        let absolute = std::path::absolute(path).map_err(Failure::at("find", path))?;
+        let not_text = || {
+            Failure::failed(format!(
+                "{} is not UTF-8: choose another directory",
+                absolute.display()
+            ))
+        };
+        let absolute = absolute
+            .to_str()
+            .ok_or_else(not_text)?
+            .trim_end_matches('/')
+            .to_owned();
+        Ok(Draft {
+            dir,
+            absolute,
+            last,
+            choices,
+            secrets,
+        })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        self.dir.path
+    }
+
+    /// Returns the authority and its certificate. The first run makes them, and stores the passwords.
+    pub(super) fn authority(&self) -> Result<(Authority, String), Failure> {
+        let Directory { env, path } = self.dir;
+        if self.last.is_none() {
+            self.dir.store(&secret_files(&self.choices, &self.secrets))?;
+        }
+        Ok((
+            certs::authority(env, &path.join(ADMIN))?.0,
+            certs::read(env, &path.join(AUTHORITY))?,
+        ))
+    }
+}
+
+/// Writes the directory, and returns the hosts whose installed files have changed.
+pub(super) fn write(draft: &Draft<'_>, should_renew: bool) -> Result<Vec<Host>, Failure> {
+    let Draft {
+        dir,
+        absolute,
+        last,
+        choices,
+        secrets,
+    } = draft;
+    let (env, admin, (authority, ca)) = (dir.env, format!("{absolute}/{ADMIN}"), draft.authority()?);
+
+    let mut files = plan::other_files(choices, &admin);
     // Some clients' libraries can't read the revocation lists that follow the certificate.
-    let without_lists = ca.split("-----BEGIN X509 CRL").next().unwrap_or_default();
-    files.insert("clients/ca.pem".to_owned(), without_lists.to_owned());
+    let without_lists =
+        [&ca, &secrets.remote[0]].map(|ca| ca.split("-----BEGIN X509 CRL").next().unwrap_or_default());
+    files.insert("clients/ca.pem".to_owned(), without_lists.concat());
+    if choices.other_region.is_some() {
+        files.extend(
+            REMOTE
+                .map(|name| format!("{ADMIN}/{name}"))
+                .into_iter()
+                .zip(secrets.remote.clone()),
+        );
+    }
     if choices.has_object_store() {
         files.insert(
             VARIABLES.to_owned(),
             plan::environment_file(&secrets.archive_variables),
         );
     }
-    if args.renew || !dir.has_certificate(ADMIN) {
+    if should_renew || !dir.has_certificate(ADMIN) {
         files.extend(sign(env, &authority, ADMIN, Role::Admin, None)?);
     }
     let mut changed = Vec::new();
     for host in &choices.hosts {
-        let mut own = plan::host_files(&choices, &secrets, host);
+        let mut own = plan::host_files(choices, secrets, host);
         own.insert(CA.to_owned(), ca.clone());
         // A host that returns to the list may have revoked certificates.
-        let may_keep = !args.renew && last.as_ref().is_some_and(|last| last.hosts.contains(host));
+        let may_keep = !should_renew && last.as_ref().is_some_and(|last| last.hosts.contains(host));
         for (folder, role) in CERTIFICATES {
             if !(may_keep && dir.has_certificate(&format!("{host}/{folder}"))) {
                 own.extend(sign(env, &authority, folder, role, Some(host))?);
@@ -89,7 +156,7 @@ pub(super) fn write(env: &Env, path: &Path, args: &Setup) -> Result<(), Failure>
         }
         let manifest = Manifest {
             host: host.clone(),
-            admin_config: format!("{admin_text}/{CONFIG}"),
+            admin_config: format!("{admin}/{CONFIG}"),
             choices: choices.clone(),
         };
         own.insert(MANIFEST.to_owned(), to_json(&manifest)?);
@@ -100,11 +167,10 @@ pub(super) fn write(env: &Env, path: &Path, args: &Setup) -> Result<(), Failure>
         );
     }
     dir.store(&files)?;
-    dir.remove_unused_secrets(&choices, &files)?;
+    dir.remove_unused_secrets(choices, &files)?;
     // The choices come last. If the run is interrupted, the same command then finds the same changes of the hosts.
-    dir.store(&Texts::from([(CHOICES.to_owned(), to_json(&choices)?)]))?;
-    output::line(&steps::after_writing(path, last.as_ref(), &choices, &changed));
-    Ok(())
+    dir.store(&Texts::from([(CHOICES.to_owned(), to_json(choices)?)]))?;
+    Ok(changed)
 }
 
 impl Directory<'_> {
@@ -159,7 +225,12 @@ impl Directory<'_> {
             }
             password = given;
         }
+        let [ca, cert, key] = REMOTE.map(|name| match choices.other_region {
+            Some(_) => certs::read(self.env, &self.path.join(ADMIN).join(name)),
+            None => Ok(String::new()),
+        });
         Ok(Secrets {
+            remote: [ca?, cert?, key?],
             password,
             app_password: keep_or_make(APP_PASSWORD, choices.has_app_user())?,
             metrics_token: keep_or_make(TOKEN, true)?,
@@ -224,7 +295,8 @@ impl Directory<'_> {
     /// Removes the files with secrets that a host needed only for earlier choices.
     fn remove_unused_secrets(&self, choices: &Choices, written: &Texts) -> Result<(), Failure> {
         let hosts = choices.hosts.iter();
-        let names = hosts.flat_map(|host| [ARCHIVE_ENV, SERVER_CONFIG].map(|name| format!("{host}/{name}")));
+        let names = hosts
+            .flat_map(|host| [ARCHIVE_ENV, SERVER_CONFIG, REMOTE[2]].map(|name| format!("{host}/{name}")));
         for name in names.filter(|name| !written.contains_key(name)) {
             let path = self.path.join(name);
             remove_if_present(self.env.files().as_ref(), &path).map_err(Failure::at("remove", &path))?;

@@ -163,6 +163,17 @@ async fn join(
             "The cells wait for the old master's data. Run this on {first}:\n    {command}"
         ));
     }
+    if let Some(source) = choices.source()
+        && !watch.has_been_served().await
+    {
+        let admin = Path::new(&folder.manifest.admin_config)
+            .parent()
+            .unwrap_or(Path::new("."));
+        return Ok(format!(
+            "The cells wait for the source's data. Once the source's hosts have their new folders, run this on the administrator's machine:\n    {}",
+            steps::add_mirror_command(choices, admin, Path::new(&source.dir))
+        ));
+    }
     output::note("  waiting until the deployment is well");
     let reason = match watch.until_well().await? {
         Level::Well => "well".to_owned(),

@@ -13,6 +13,8 @@ pub(super) const CONFIG: &str = "redoubt.toml";
 pub(super) const SERVER_CONFIG: &str = "server.conf";
 pub(super) const ARCHIVE_ENV: &str = "archive.env";
 pub(super) const CA: &str = "tls/ca.pem";
+/// The other region's authority, and the certificate and key with which the nodes read that region.
+pub(super) const REMOTE: [&str; 3] = ["tls/remote/ca.pem", "tls/remote/cert.pem", "tls/remote/key.pem"];
 pub(super) const PASSWORD: &str = "secrets/password";
 pub(super) const TOKEN: &str = "secrets/metrics-token";
 pub(super) const TARGET: &str = "redoubt.target";
@@ -105,6 +107,8 @@ pub(super) struct Secrets {
     pub(super) app_password: String,
     pub(super) metrics_token: String,
     pub(super) archive_variables: Vec<(String, String)>,
+    /// The texts of [`REMOTE`].
+    pub(super) remote: [String; 3],
 }
 
 /// Returns the path of a unit's drop-in in a host's folder. Its name sorts after `common.conf`.
@@ -116,7 +120,7 @@ pub(super) fn endpoints(choices: &Choices) -> Vec<String> {
     Vec::from_iter(choices.hosts.iter().map(|host| host.at(NODE_PORT)))
 }
 
-/// Returns the files that `--install` copies to `host`, except the certificates.
+/// Returns the files that `--install` copies to `host`, except its own authority's certificates.
 pub(super) fn host_files(choices: &Choices, secrets: &Secrets, host: &Host) -> Texts {
     let units = Unit::of(choices, host);
     let names = Vec::from_iter(units.iter().map(|unit| unit.name())).join(" ");
@@ -128,6 +132,9 @@ pub(super) fn host_files(choices: &Choices, secrets: &Secrets, host: &Host) -> T
     ]);
     if choices.user.is_some() {
         files.insert(PASSWORD.to_owned(), format!("{}\n", secrets.password));
+    }
+    if choices.other_region.is_some() {
+        files.extend(REMOTE.map(str::to_owned).into_iter().zip(secrets.remote.clone()));
     }
     if choices.has_object_store() {
         files.insert(
@@ -226,6 +233,14 @@ fn config(choices: &Choices, host: &Host) -> String {
         key("dir", "/var/lib/redoubt/journal"),
         certificate_keys("cluster", &format!("{ETC}/tls/node")),
     ];
+    if let Some(other) = &choices.other_region {
+        parts.push(format!(
+            "remote-endpoints = {}\n",
+            serde_json::Value::from(other.endpoints.clone())
+        ));
+        let files = ["remote-ca", "remote-cert", "remote-key"].into_iter().zip(REMOTE);
+        parts.extend(files.map(|(name, file)| key(name, &format!("{ETC}/{file}"))));
+    }
     if choices.cells().contains(host) {
         parts.extend(replay_table(choices, host));
         parts.extend(proxy_table(choices, host));
@@ -302,7 +317,7 @@ fn proxy_table(choices: &Choices, host: &Host) -> Vec<String> {
         table.push(key("upstream-password-file", &format!("{ETC}/{PASSWORD}")));
     }
     table.extend(choices.own_user().map(|user| key("upstream-user", user)));
-    if choices.adopt.is_some() {
+    if choices.awaits_dataset() {
         table.push("wait-for-adoption = true\n".to_owned());
     }
     table
@@ -375,16 +390,20 @@ pub(super) fn environment_file(variables: &[(String, String)]) -> String {
 }
 
 fn addresses(choices: &Choices) -> String {
-    let line = |name: String, port: u16| {
-        let addresses = Vec::from_iter(choices.cells().iter().map(|host| host.at(port)));
+    let remote_cells = choices
+        .other_region
+        .as_ref()
+        .map_or(&[][..], |other| &other.cells);
+    let line = |name: String, port: u16, others: &[Host]| {
+        let addresses = Vec::from_iter(choices.cells().iter().chain(others).map(|host| host.at(port)));
         format!("{name} {}\n", addresses.join(","))
     };
     let mut text = String::new();
     for (kind, ports, is_open) in [("tls", TLS, true), ("plain", PLAIN, choices.plain)] {
         if is_open {
-            text += &line(format!("{kind}-clients"), ports.clients);
-            text += &line(format!("{kind}-reads"), ports.reads);
-            text += &line(format!("{kind}-sentinels"), ports.sentinel);
+            text += &line(format!("{kind}-clients"), ports.clients, &[]);
+            text += &line(format!("{kind}-reads"), ports.reads, &[]);
+            text += &line(format!("{kind}-sentinels"), ports.sentinel, remote_cells);
         }
     }
     text += &format!("sentinel-master {}\n", choices.sentinel_master);

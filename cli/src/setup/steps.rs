@@ -1,9 +1,9 @@
 //! Words the steps that are left to the administrator. This module is pure.
 
-use super::choices::Choices;
+use super::choices::{Choices, OtherRegion};
 use super::folder::{BOOTSTRAP, CERTIFICATES};
 use super::host::{Host, listed};
-use super::plan::{CA, CONFIG, ETC, NODE_PORT, PAGE_PORT, PASSWORD, PEER_PORT, PLAIN, TLS, TOKEN};
+use super::plan::{self, CA, CONFIG, ETC, NODE_PORT, PAGE_PORT, PASSWORD, PEER_PORT, PLAIN, TLS, TOKEN};
 use crate::quote::shell_word;
 use std::path::Path;
 
@@ -20,6 +20,7 @@ pub(super) fn after_writing(
     last: Option<&Choices>,
     choices: &Choices,
     changed: &[Host],
+    further_steps: Vec<String>,
 ) -> String {
     let dir = path.to_string_lossy();
     let dir = dir.trim_end_matches('/');
@@ -51,6 +52,7 @@ pub(super) fn after_writing(
     };
     let numbered = steps
         .iter()
+        .chain(&further_steps)
         .zip(1..)
         .map(|(step, number): (&String, u32)| format!("\n{number}. {step}\n"));
     (text + &String::from_iter(numbered)).trim_end().to_owned()
@@ -127,7 +129,11 @@ fn later_steps(dir: &str, last: &Choices, choices: &Choices, changed: &[Host]) -
             joins.chain(leaves),
         ));
     }
-    steps.extend(removed.iter().map(|host| removal_step(dir, host)));
+    steps.extend(
+        removed
+            .iter()
+            .map(|host| removal_step(dir, host, choices.other_region.as_ref())),
+    );
     let updated = Vec::from_iter(changed.iter().filter(|host| !added.contains(host)));
     if !updated.is_empty() {
         let sentence =
@@ -147,7 +153,51 @@ fn later_steps(dir: &str, last: &Choices, choices: &Choices, changed: &[Host]) -
     steps
 }
 
-fn removal_step(dir: &str, host: &Host) -> String {
+/// Returns the steps that follow the installation of a mirror's hosts.
+pub(super) fn pairing(path: &Path, mirror: &Choices, source_path: &Path, source: &Choices) -> Vec<String> {
+    let source_dir = source_path.to_string_lossy();
+    let sentence = format!(
+        "Let both regions reach each other's port {NODE_PORT}. Copy each of the source's folders to its host again, and run this as root, \
+         on one host after the other:"
+    );
+    vec![
+        install_step(
+            &sentence,
+            source_dir.trim_end_matches('/'),
+            &source.hosts,
+            " --replace",
+        ),
+        step(
+            "Unless the journals are paired already, run this on this machine:",
+            [add_mirror_command(mirror, &path.join("admin"), source_path)],
+        ),
+    ]
+}
+
+pub(super) fn pairing_again(path: &Path, other: &OtherRegion) -> String {
+    let (own, remote) = (shell_word(&*path.to_string_lossy()), shell_word(&other.dir));
+    let (mirror, source) = if other.is_source {
+        (own, remote)
+    } else {
+        (remote, own)
+    };
+    step(
+        "Give both regions each other's current hosts, and new certificates:",
+        [format!("redoubt setup {mirror} --mirror-of {source}")],
+    )
+}
+
+/// `admin` is the folder of the mirror's administrator, and `source` is the source's directory.
+pub(super) fn add_mirror_command(mirror: &Choices, admin: &Path, source: &Path) -> String {
+    format!(
+        "redoubt --config {} mirror add --to {} --to-admin {}",
+        shell_word(&*source.join("admin").join(CONFIG).to_string_lossy()),
+        shell_word(plan::endpoints(mirror).join(",")),
+        shell_word(&*admin.to_string_lossy())
+    )
+}
+
+fn removal_step(dir: &str, host: &Host, other: Option<&OtherRegion>) -> String {
     let folders = CERTIFICATES.iter().map(|(folder, _)| *folder).chain([BOOTSTRAP]);
     let flags = folders.map(|folder| {
         format!(
@@ -164,7 +214,23 @@ fn removal_step(dir: &str, host: &Host) -> String {
         shell_word(format!("{dir}/admin")),
         String::from_iter(flags)
     );
-    step(&sentence, [revoke, format!("redoubt setup {}", shell_word(dir))])
+    let revoke_remote = other.map(|other| {
+        let (authority, cert) = (
+            format!("{}/admin", other.dir),
+            format!("{dir}/{host}/{}", plan::REMOTE[1]),
+        );
+        format!(
+            "redoubt certs {} --revoke {}",
+            shell_word(authority),
+            shell_word(cert)
+        )
+    });
+    step(
+        &sentence,
+        revoke_remote
+            .into_iter()
+            .chain([revoke, format!("redoubt setup {}", shell_word(dir))]),
+    )
 }
 
 /// Returns the flag that names the user with which Redoubt logs in, unless that is `default`.

@@ -175,12 +175,12 @@ impl<'a> Watch<'a> {
         let name = self.host.as_str();
         let mut standings = leader.standings.iter();
         let follows = standings.any(|it| it.member.name == name && it.follows() == Follows::Level);
-        // During a move, a cell may have to wait for the adoption.
+        // A cell may have to wait for an adoption, or for the source.
         let mut reports = leader
             .cells
             .iter()
             .filter(|(cell, age)| cell.name == name && *age < elapsed);
-        let is_fit = reports.any(|(cell, _)| cell.unfit.is_empty() || self.choices.adopt.is_some());
+        let is_fit = reports.any(|(cell, _)| cell.unfit.is_empty() || self.choices.awaits_dataset());
         follows && (is_fit || !self.choices.cells().contains(self.host))
     }
 

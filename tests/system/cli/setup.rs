@@ -389,3 +389,74 @@ fn install_refuses_a_wrong_folder() {
     std::fs::remove_file(desk.0.path().join("prod/192.0.2.1/server.conf")).unwrap();
     desk.assert_refused(install, "prod/192.0.2.1/server.conf");
 }
+
+#[test]
+fn a_mirror_gets_its_sources_logins_and_both_regions_learn_of_each_other() {
+    let desk = Desk::new();
+    desk.setup("east a b c --no-archive --server valkey-server --sentinel-master orders");
+    desk.setup("other x y z --no-archive");
+    for (arguments, cause) in [
+        (
+            "west d e f --no-archive --mirror-of north",
+            "north holds no deployment",
+        ),
+        (
+            "west d e c --no-archive --mirror-of east",
+            "the host c belongs to east",
+        ),
+        ("east --mirror-of east", "the host a belongs to east"),
+        (
+            "west d e f --no-archive --mirror-of east --plain",
+            "could not follow a switch",
+        ),
+        (
+            "west d e f --no-archive --mirror-of east --password-file password",
+            "the user and password of east",
+        ),
+        ("other --mirror-of east", "the user and password of east"),
+    ] {
+        desk.assert_refused(arguments, cause);
+    }
+    let printed = desk.setup("west d e f --no-archive --mirror-of east");
+    let add = "redoubt --config east/admin/redoubt.toml mirror add --to 'd:7100,e:7100,f:7100' --to-admin west/admin";
+    assert_contains(&printed, &["--install f  ", "--install a --replace", add]);
+    assert_eq!(desk.read("west/d/server.conf"), desk.read("east/a/server.conf"));
+    for (own, other, nodes) in [("east/a", "west", "d"), ("west/d", "east", "a")] {
+        let (config, ca) = (
+            desk.read(&format!("{own}/redoubt.toml")),
+            desk.read(&format!("{other}/admin/ca.pem")),
+        );
+        assert_contains(
+            &config,
+            &[
+                &format!("remote-endpoints = [\"{nodes}:7100\","),
+                "orders",
+                "valkey-server",
+            ],
+        );
+        assert_eq!(config.contains("wait-for-adoption"), other == "east");
+        assert_eq!(desk.read(&format!("{own}/tls/remote/ca.pem")), ca);
+        assert!(
+            !desk.read(&format!("{own}/tls/ca.pem")).contains(&ca)
+                && desk.read("east/clients/ca.pem").contains(&ca)
+        );
+    }
+    assert_contains(
+        &desk.read("east/clients/addresses"),
+        &["c:6380\n", "c:26380,d:26380"],
+    );
+    desk.assert_refused(
+        "north g h i --no-archive --mirror-of east",
+        "east --mirror-of none",
+    );
+
+    assert_contains(&desk.setup("east a b g"), &["/west --mirror-of east"]);
+    assert_eq!(
+        desk.read("east/g/tls/remote/key.pem"),
+        desk.read("east/a/tls/remote/key.pem")
+    );
+    desk.setup("west --mirror-of east");
+    assert_contains(&desk.read("west/d/redoubt.toml"), &["\"g:7100\"]"]);
+    desk.setup("east --mirror-of none");
+    assert!(!desk.read("east/a/redoubt.toml").contains("remote-"));
+}

@@ -185,3 +185,12 @@ async fn the_archive_can_be_a_directory() {
     let results: Vec<_> = HOSTS.iter().map(verify).collect();
     assert!(results.iter().any(|(is_whole, _)| *is_whole), "{results:?}");
 }
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn a_second_region_takes_over_with_every_write() {
+    Deployment::as_in_the_manual(Naming::Names)
+        .await
+        .add_a_region()
+        .await;
+}

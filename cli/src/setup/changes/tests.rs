@@ -13,7 +13,7 @@ fn planned(runs: &[&str], secrets: &Secrets) -> (Texts, &'static [Unit]) {
         let line = ["setup", "dir"].into_iter().chain(run.split_whitespace());
         let matches = Setup::augment_args(clap::Command::new("setup")).try_get_matches_from(line);
         let args = Setup::from_arg_matches(&matches.unwrap()).unwrap();
-        Some(Choices::merge(last.as_ref(), &args).unwrap())
+        Some(Choices::merge(last.as_ref(), None, &args).unwrap())
     };
     let (choices, host) = (runs.iter().fold(None, merge).unwrap(), Host::parse("c").unwrap());
     let mut files = plan::host_files(&choices, secrets, &host);

@@ -51,8 +51,8 @@ impl Takeover {
         }
         Some(with_remedy(
             "it waits for an adoption (--wait-for-adoption), and the journal has no dataset yet",
-            "Run `redoubt adopt HOST:PORT` with the running master's address, or let that command finish. To begin with an empty dataset, \
-             restart the proxies without `wait-for-adoption`.",
+            "Run `redoubt adopt HOST:PORT` with the running master's address, or let that command finish. For a mirror, run \
+             `redoubt mirror add`. To begin with an empty dataset, restart the proxies without `wait-for-adoption`.",
         ))
     }
 

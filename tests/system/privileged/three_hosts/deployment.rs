@@ -13,7 +13,8 @@ const ADMINISTER: &str = "Logging in as the administrator";
 const PASSWORD: &str = "Changing the applications' password";
 const RENEW: &str = "Renewing the certificates";
 const ADD: &str = "Adding hosts";
-pub(super) const HEADINGS: [&str; 6] = [INSTALL, CONNECT, ADMINISTER, PASSWORD, RENEW, ADD];
+const MIRROR: &str = "A second region";
+pub(super) const HEADINGS: [&str; 7] = [INSTALL, CONNECT, ADMINISTER, PASSWORD, RENEW, ADD, MIRROR];
 
 /// The flags of the page's first command.
 pub(super) const ARCHIVE_FLAGS: &str = "--archive s3://backups/redis --archive-env keys.env";
@@ -61,6 +62,34 @@ impl Deployment {
         };
         deployment.assert_whole().await;
         deployment
+    }
+
+    /// Adds a mirror on three new hosts, and switches to it and back.
+    pub(super) async fn add_a_region(&mut self) {
+        let west = ["d.example", "e.example", "f.example"];
+        let ([_, _, install], [_, replace], [plan, pair]) = (blocks(INSTALL), blocks(RENEW), blocks(MIRROR));
+        self.site.power_on(&west);
+        println!("{}", self.site.run_block(&plan));
+        let printed = self
+            .site
+            .run_block_on(&install.replace_example("prod/", "west/"), &west);
+        assert_contains(&printed, &["The cells wait for the source's data"]);
+        self.site.run_block_on(&replace, &HOSTS);
+        self.site.run_block(&pair);
+        let printed = self.site.host(west[0]).run("redoubt setup --install d.example");
+        assert_contains(&printed, &["The verdict is well. The archive works."]);
+
+        self.redoubt("mirror switch");
+        let admin = self.site.admin();
+        self.writer.assert_nothing_lost(admin, west[0]);
+        eventually("the new master at the mirror's Sentinel", SOON, || async {
+            let named = admin.run("redis-cli --tls --cacert prod/clients/ca.pem -h a.example -p 26380 sentinel get-master-addr-by-name mymaster");
+            ensure(west.iter().any(|host| named.trim() == format!("{host}\n6380")), named)
+        })
+        .await;
+        self.site.wait_until_well(2).await;
+        admin.run("redoubt mirror switch --config west/admin/redoubt.toml");
+        self.assert_whole().await;
     }
 
     /// Runs `redoubt` as the administrator.

@@ -1,6 +1,6 @@
 //! Sets up the prerequisites of `redoubt setup`: an administrator's machine, clean Debian hosts, SSH between them and an object store.
 //!
-//! The tests call the hosts as the manual does, from `a.example` (10.0.0.1) to `e.example` (10.0.0.5). Every machine has the package in
+//! The tests call the hosts as the manual does, from `a.example` (10.0.0.1) to `f.example` (10.0.0.6). Every machine has the package in
 //! root's home directory, and runs the distribution's redis-server at 127.0.0.1:6379. The administrator's machine, `admin.example`, also has
 //! the package installed, and the store's credentials in `keys.env`.
 
@@ -13,7 +13,14 @@ use redoubt_tests::eventually;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-const NAMES: [&str; 5] = ["a.example", "b.example", "c.example", "d.example", "e.example"];
+const NAMES: [&str; 6] = [
+    "a.example",
+    "b.example",
+    "c.example",
+    "d.example",
+    "e.example",
+    "f.example",
+];
 /// The hosts of a new site.
 pub(super) const HOSTS: [&str; 3] = [NAMES[0], NAMES[1], NAMES[2]];
 const ADMIN: &str = "admin.example";

@@ -14,6 +14,7 @@ pub(crate) mod incoming;
 pub mod listeners;
 pub(crate) mod port;
 pub(crate) mod proxy_protocol;
+mod read_only;
 mod route;
 pub(crate) mod thread_choice;
 pub(crate) mod thread_state;

@@ -2,6 +2,7 @@
 
 use super::incoming::IncomingClient;
 use super::listeners::PortKind;
+use super::read_only;
 use super::thread_state::{ThreadContext, drain_requested, other_serving_cell, wait_for_session};
 use crate::forward::dedicated::serve_dedicated_only;
 use crate::shard::serve_if_link;
@@ -9,9 +10,7 @@ use crate::standby::relay;
 use crate::standby::replica::{Replica, ReplicaClient};
 use crate::standby::serving_cell::ServingCell;
 use crate::watched::wait_until;
-use redoubt_types::limits::CLIENT_LINGER;
 use std::sync::Arc;
-use tokio::io::AsyncWriteExt;
 
 /// Serves a client here, or forwards it to the serving cell. A shard's standby has a `replica`, which comes with this thread's number.
 pub(crate) async fn serve_client(
@@ -58,7 +57,7 @@ pub(crate) async fn serve_client(
             Ok(Location::Here) => None,
             Ok(Location::Cell(cell)) => Some(cell),
             Ok(Location::OtherRegion(why)) => {
-                return Box::pin(refuse_as_read_only(&common, arrival, why)).await;
+                return Box::pin(read_only::serve(&common, arrival, why)).await;
             }
             Ok(Location::Stopping) => return,
             Err(_) => break,
@@ -108,6 +107,10 @@ async fn serve_in_shard(
         tokio::select! {
             biased;
             _ = wait_for_session(&mut serving) => {}
+            why = other_region_serves(common) => {
+                read_only::serve(common, arrival, why).await;
+                return None;
+            }
             () = replica.cell.wait_until_standby() => break,
             () = drain_requested(common) => return None,
             () = common.env.sleep(common.options.release_deadline) => return None,
@@ -157,33 +160,6 @@ async fn other_region_serves(common: &ThreadContext) -> &'static str {
     why.unwrap_or_default()
 }
 
-/// Answers the first command as a replica answers a write, and closes. Client libraries then look for the master again.
-async fn refuse_as_read_only(common: &ThreadContext, mut arrival: IncomingClient, why: &str) {
-    let refusal = async {
-        relay::read_first_bytes(common, &mut arrival).await?;
-        arrival
-            .conn
-            .write_all(format!("-READONLY {why}\r\n").as_bytes())
-            .await
-            .ok()?;
-        arrival.conn.shutdown().await.ok()?;
-        // Unread input would reset the connection, and the client could lose the error.
-        common
-            .env
-            .timeout(
-                CLIENT_LINGER,
-                tokio::io::copy(&mut arrival.conn, &mut tokio::io::sink()),
-            )
-            .await
-            .ok()
-    };
-    tokio::select! {
-        biased;
-        _ = common.env.timeout(common.options.release_deadline, refusal) => {}
-        () = drain_requested(common) => {}
-    }
-}
-
 /// Serves a client under this cell's session. If another cell has started to serve meanwhile, returns the client to the caller.
 async fn serve_here(common: &ThreadContext, arrival: IncomingClient) -> Option<IncomingClient> {
     if !common.options.shared {
@@ -212,7 +188,7 @@ async fn send_to_worker(common: &ThreadContext, mut arrival: IncomingClient) -> 
             current = async { worker_sender.wait_for(Option::is_some).await.ok()?.clone() } => current?,
             _ = other_serving_cell(common) => return Some(arrival),
             why = other_region_serves(common) => {
-                Box::pin(refuse_as_read_only(common, arrival, why)).await;
+                Box::pin(read_only::serve(common, arrival, why)).await;
                 return None;
             }
             () = drain_requested(common) => return None,

@@ -57,6 +57,12 @@ impl LeaderReport {
             .filter(|_| region.own.role != RegionRole::Source)
     }
 
+    /// Whether the journal is fenced, or a mirror that lags by seconds.
+    fn has_old_data(&self) -> bool {
+        self.region()
+            .is_some_and(|it| it.own.lag.is_none_or(|lag| lag > RegionStatus::SILENCE_MAX))
+    }
+
     /// Whether the regions reach each other, and no cell serves in either.
     pub(super) fn is_switching(&self) -> bool {
         self.region()
@@ -258,7 +264,8 @@ impl Topology {
         // A former master's last report still says that its cell could take over. Such a report must not mark the cell's replica as up.
         let was_master = cell.upstream.as_ref().is_some_and(|server| server.is_master);
         let takes_over = writer.holder == Some(cell.holder) && !writer.released && !is_master;
-        let is_up = details.fault(&cell.unfit).is_none() && !is_master && !was_master;
+        let is_up =
+            details.fault(&cell.unfit).is_none() && !is_master && !was_master && !report.has_old_data();
         // A standby is not listed until it is up for the first time. While a standby takes over, its entry stays unchanged until the
         // standby becomes the master.
         let may_be_new = is_master || (is_up && !takes_over);

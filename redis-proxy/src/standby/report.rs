@@ -64,7 +64,7 @@ impl Reporter {
                 Ok(response) => {
                     reports.succeeded();
                     self.writer_location
-                        .send_if_modified(|known| known.record_role(response.role));
+                        .send_if_modified(|known| known.record_role(response.role, self.env.now()));
                     let writer_wall = response
                         .writer_wall
                         .filter(|_| !planted::on("late_clock_is_not_reported"));

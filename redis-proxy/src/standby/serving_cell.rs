@@ -47,6 +47,8 @@ pub struct WriterLocation {
     is_journal_gone: bool,
     /// The journal's role in the leader's last answer.
     role: RegionRole,
+    /// When the leader last said that the journal is the source.
+    pub(crate) source_at: Option<BootTime>,
 }
 
 impl WriterLocation {
@@ -60,6 +62,7 @@ impl WriterLocation {
             renewed: (None, BootTime::default()),
             is_journal_gone: false,
             role: RegionRole::Source,
+            source_at: None,
         }
     }
 
@@ -123,15 +126,19 @@ impl WriterLocation {
     }
 
     /// Returns whether the role is news.
-    pub(crate) fn record_role(&mut self, role: RegionRole) -> bool {
+    pub(crate) fn record_role(&mut self, role: RegionRole, now: BootTime) -> bool {
+        if role == RegionRole::Source {
+            self.source_at = Some(now);
+        }
         std::mem::replace(&mut self.role, role) != role
     }
 
     /// Returns why no cell of this journal will serve, unless one holds the lease. The writer is known sooner than the role.
     pub(crate) fn why_read_only(&self) -> Option<&'static str> {
-        self.role
-            .why_read_only()
-            .filter(|_| self.writer().is_none_or(|writer| writer.released))
+        self.role.why_read_only().filter(|_| {
+            self.writer()
+                .is_none_or(|writer| writer.released || writer.epoch.is_none())
+        })
     }
 
     /// Records `writer` if it is newer than the known one. Returns whether it was.

@@ -39,6 +39,10 @@ pub(crate) async fn run() -> Result<(), String> {
     link.set_cut(true);
     report("SET while the mirror is cut off", paced_writes(&a).await);
     catch_up(&link, &a, &b).await;
+    println!("with larger TCP buffers:");
+    link.raise_tcp_buffers();
+    link.set_cut(true);
+    catch_up(&link, &a, &b).await;
     Ok(())
 }
 

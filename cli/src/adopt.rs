@@ -29,6 +29,16 @@ pub(crate) async fn run(env: &Env, args: Adopt) -> Result<(), Failure> {
     if args.check {
         return check::run(env, &client, &args.server).await;
     }
+    // The adoption itself reports nodes that don't answer.
+    if let Ok((_, Some(region))) = client
+        .describe_with_region(redoubt_types::limits::RPC_DEADLINE)
+        .await
+        && let Some(why) = region.own.role.why_read_only()
+    {
+        return Err(Failure::failed(format!(
+            "{why}: adopt the server with the source's --endpoints"
+        )));
+    }
     let adoption = Adoption {
         upstream: upstream(env, &args.server, &args.server.server)?,
         dir: args.dir,

@@ -26,7 +26,7 @@ pub(crate) use dev::{DevCommand, Up};
 pub(crate) use health::Health;
 pub(crate) use journal::{Deletion, JournalCommand, Limits};
 pub(crate) use member::MemberCommand;
-pub(crate) use mirror::MirrorCommand;
+pub(crate) use mirror::{MirrorCommand, MirrorNodes};
 pub(crate) use recover::Recover;
 pub(crate) use restore::*;
 pub(crate) use settings::{SettingKind, SettingsCommand};
@@ -173,6 +173,9 @@ pub(crate) enum Command {
     Mirror {
         #[command(subcommand)]
         command: MirrorCommand,
+        /// Act on all shards of this sharded dataset, instead of one journal.
+        #[arg(long, global = true, value_name = "NAME", value_parser = redoubt_types::JournalName::parse)]
+        dataset: Option<redoubt_types::JournalName>,
     },
     /// List or change the members of the cluster.
     Member {

@@ -134,7 +134,7 @@ async fn run(env: &Env, tls: &ClusterTls, mut command: Command) -> Result<(), Fa
         Command::Journal { command } => journal::run(env, command).await,
         Command::Shards { command } => shards::run(env, command).await,
         Command::Settings { command } => settings::run(env, command).await,
-        Command::Mirror { command } => mirror::run(env, command).await,
+        Command::Mirror { command, dataset } => mirror::run(env, command, dataset).await,
         Command::Member { command } => member::run(env, command).await,
         Command::Recover(recover_args) => recover::run(env, recover_args).await,
         Command::Compact { journal, timeout } => compact::run(env, &client(env, journal), timeout).await,

@@ -4,53 +4,72 @@
 //! result.
 
 pub(crate) mod add;
+mod dataset;
 mod promote;
 mod region;
 mod rejoin;
 mod switch;
 
-use crate::args::{Journal, MirrorCommand};
+use crate::args::{Journal, MirrorCommand, MirrorNodes};
 use crate::connect::client;
 use crate::failure::Failure;
+use dataset::Shards;
 use redoubt_env::Env;
+use redoubt_types::JournalName;
 pub(crate) use region::Region;
 
-pub(crate) async fn run(env: &Env, command: MirrorCommand) -> Result<(), Failure> {
-    let region = |journal: Journal| Region::new(env, client(env, journal));
-    match command {
-        MirrorCommand::Add { journal, to, timeout } => {
-            let tls = to
-                .to_admin
-                .as_deref()
-                .map(crate::certs::files_in)
-                .unwrap_or_default();
-            let remote_env = tls
-                .towards_nodes(env)
-                .map_err(|e| Failure::io("use --to-admin", &e))?;
-            let mirror = Journal {
-                endpoints: to.to.into(),
-                cluster: None,
-                ..journal.clone()
-            };
-            add::add(
-                &region(journal),
-                &Region::new(env, client(&remote_env, mirror)),
+pub(crate) async fn run(
+    env: &Env,
+    mut command: MirrorCommand,
+    dataset: Option<JournalName>,
+) -> Result<(), Failure> {
+    let journal = command.journal().clone();
+    let region = Region::new(env, client(env, journal.clone()));
+    let mirror = |to: MirrorNodes| {
+        let tls = to
+            .to_admin
+            .as_deref()
+            .map(crate::certs::files_in)
+            .unwrap_or_default();
+        let remote_env = tls
+            .towards_nodes(env)
+            .map_err(|e| Failure::io("use --to-admin", &e))?;
+        let nodes = Journal {
+            endpoints: to.to.into(),
+            cluster: None,
+            ..journal
+        };
+        Ok::<_, Failure>(Region::new(env, client(&remote_env, nodes)))
+    };
+    let Some(name) = dataset else {
+        return match command {
+            MirrorCommand::Add { to, timeout, .. } => add::add(&region, &mirror(to)?, timeout).await,
+            MirrorCommand::Remove { .. } => add::remove(&region).await,
+            MirrorCommand::Switch { timeout, .. } => switch::run(&region, timeout).await,
+            MirrorCommand::Promote {
+                accept_loss, timeout, ..
+            } => promote::run(&region, accept_loss, timeout).await,
+            MirrorCommand::Rejoin {
+                save,
                 timeout,
-            )
-            .await
-        }
-        MirrorCommand::Remove { journal } => add::remove(&region(journal)).await,
-        MirrorCommand::Switch { journal, timeout } => switch::run(&region(journal), timeout).await,
+                scratch,
+                ..
+            } => rejoin::run(&region, &save, scratch, timeout).await,
+        };
+    };
+    let shards = Shards::find(&region, &name).await?;
+    match command {
+        MirrorCommand::Add { to, timeout, .. } => shards.add(&region, &mirror(to)?, timeout).await,
+        MirrorCommand::Remove { .. } => shards.each(add::remove).await,
+        MirrorCommand::Switch { timeout, .. } => shards.switch(timeout).await,
         MirrorCommand::Promote {
-            journal,
-            accept_loss,
-            timeout,
-        } => promote::run(&region(journal), accept_loss, timeout).await,
+            accept_loss, timeout, ..
+        } => shards.promote(accept_loss, timeout).await,
         MirrorCommand::Rejoin {
-            journal,
             save,
             timeout,
             scratch,
-        } => rejoin::run(&region(journal), &save, scratch, timeout).await,
+            ..
+        } => shards.rejoin(&save, &scratch, timeout).await,
     }
 }

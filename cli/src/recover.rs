@@ -109,10 +109,8 @@ impl DirectoryView {
 /// # Errors
 /// When a directory can't be read, or when a check refuses to make a cluster from the first directory. Nothing is changed in those cases.
 pub(crate) async fn run(env: &Env, args: Recover) -> Result<(), Failure> {
-    let mut survivors = Vec::new();
-    for dir in &args.dirs {
-        survivors.push(read_node_directory(env, dir)?);
-    }
+    let found = args.dirs.iter().map(|dir| read_node_directory(env, dir));
+    let (survivors, public_ids): (Vec<_>, Vec<_>) = found.collect::<Result<_, _>>()?;
     let is_done = args.force_new_cluster && survivors[0].is_alone();
     let best = match furthest(&survivors) {
         Ok(best) => Some(best),
@@ -140,7 +138,7 @@ pub(crate) async fn run(env: &Env, args: Recover) -> Result<(), Failure> {
         print_found(&view, &args.dirs[best]);
     }
     if args.force_new_cluster {
-        force_new_cluster(env, &args, &survivors, best, &mut view).await?;
+        force_new_cluster(env, &args, &survivors, best, public_ids[0], &mut view).await?;
     } else if args.output == Output::Table {
         print_losses(&view, &survivors[best]);
         output::line("nothing was changed: add --force-new-cluster to make a new cluster of this one node");
@@ -157,6 +155,7 @@ async fn force_new_cluster(
     args: &Recover,
     survivors: &[Survivor],
     best: usize,
+    old_id: ClusterId,
     view: &mut RecoveryReport,
 ) -> Result<(), Failure> {
     let (dir, survivor) = (&args.dirs[0], &survivors[0]);
@@ -185,7 +184,7 @@ async fn force_new_cluster(
         .iter_mut()
         .try_for_each(|journal| journal.make_new_cluster(address))
         .and_then(|()| match survivor.is_alone() {
-            true => Ok(survivor.cluster),
+            true => Ok(old_id),
             false => survivor
                 .make_new_cluster(env, dir, address)
                 .map_err(|e| directory_failure(dir, &e)),
@@ -210,12 +209,12 @@ async fn force_new_cluster(
             return Ok(());
         }
         print_losses(view, survivor);
-        print_next_steps(survivor, new_cluster, address);
+        print_next_steps(survivor, old_id, new_cluster, address);
     }
     Ok(())
 }
 
-fn print_next_steps(survivor: &Survivor, cluster: ClusterId, address: &str) {
+fn print_next_steps(survivor: &Survivor, old_id: ClusterId, cluster: ClusterId, address: &str) {
     let name = &survivor.name;
     let steps: [&str; 8] = [
         &format!("{name} is now the only node of cluster {cluster}. Next:"),
@@ -231,8 +230,8 @@ fn print_next_steps(survivor: &Survivor, cluster: ClusterId, address: &str) {
         ),
         &format!(
             "4. If this node was down before the others, their archive has more writes and settings. docs/run/disasters.md brings them back: \
-             OLD-ID is {}, and OFFSET is {}",
-            survivor.cluster, survivor.position.tail
+             OLD-ID is {old_id}, and OFFSET is {}",
+            survivor.position.tail
         ),
         "5. Add new nodes: redoubt member add HOST:PORT",
     ];
@@ -272,7 +271,7 @@ fn print_losses(view: &RecoveryReport, default: &Survivor) {
     }
 }
 
-fn read_node_directory(env: &Env, dir: &Path) -> Result<Survivor, Failure> {
+fn read_node_directory(env: &Env, dir: &Path) -> Result<(Survivor, ClusterId), Failure> {
     if let Some((node_dir, _)) = crate::verify::as_named_copy(dir) {
         return Err(Failure::failed(format!(
             "{} holds only one journal, but a node's journals are recovered together: pass its data directory {}",
@@ -283,17 +282,27 @@ fn read_node_directory(env: &Env, dir: &Path) -> Result<Survivor, Failure> {
     read(env, dir).map_err(|e| directory_failure(dir, &e))
 }
 
-fn read(env: &Env, dir: &Path) -> Result<Survivor, SurvivorError> {
+/// Also returns the cluster id that clients and archives use.
+fn read(env: &Env, dir: &Path) -> Result<(Survivor, ClusterId), SurvivorError> {
     let bar = progress_bar("reading");
-    // If the directory can't be listed, `Survivor::of` below reports the error.
+    // If the directory can't be listed, the next step reports the error.
     let total_bytes = Salvage::bytes_in(env, dir).unwrap_or_default();
     let mut bytes = 0;
-    let found = Survivor::of(env, dir, &mut |more| {
+    let found = Survivor::with_region(env, dir, &mut |more| {
         bytes += more;
         set_progress(&bar, bytes, total_bytes);
     });
     bar.finish_and_clear();
-    found
+    let (survivor, region) = found?;
+    if region.partner.is_some() {
+        output::note(&format!(
+            "warning: the journal in {} is paired with another region, which may have more writes. Compare the txid in `redoubt status` \
+             there first: see docs/run/regions.md",
+            dir.display()
+        ));
+    }
+    let public_id = survivor.cluster.after_rejoins(region.rejoins);
+    Ok((survivor, public_id))
 }
 
 fn directory_failure(dir: &Path, error: &SurvivorError) -> Failure {

@@ -28,5 +28,5 @@ pub use outcome::{AdmissionOutcome, AdmissionState, Frame, Granted, Refused, Wri
 pub use redoubt_types::{Position, Session};
 pub(crate) use region::{RegionChange, RegionEntry, RegionRecord, SourceWriter};
 pub(crate) use settings::{SettingsChange, copy_settings};
-pub(crate) use shard::ShardChange;
+pub(crate) use shard::{ShardChange, await_other_shards, copy_slots};
 pub use state::Admission;

@@ -1,8 +1,8 @@
 //! Runs a journal's part in a pair of regions. A journal without a partner runs none of this.
 //!
 //! Every node reads the other journal's state (`poll`), and remembers it (`link`). The leader acts on those readings: it changes the role and
-//! copies the writer and the settings (`steer`), copies the stream (`stream`) and the bases (`bases`), and yields in a switch (`switch`).
-//! `admin` checks an administrator's requests, and `status` reports the pair.
+//! copies the writer and the settings (`steer`), copies the stream (`stream`), the bases (`bases`) and a shard's `slots`, and yields in a
+//! switch (`switch`). `admin` checks an administrator's requests, and `status` reports the pair.
 //!
 //! No node writes across regions. A reading may be of any age, because each entry names the revision at which it was decided.
 
@@ -12,6 +12,7 @@ mod copier;
 pub(crate) mod link;
 mod poll;
 pub(crate) mod remote;
+pub(crate) mod slots;
 pub(crate) mod status;
 mod steer;
 mod stream;
@@ -19,18 +20,17 @@ mod switch;
 #[cfg(test)]
 mod tests;
 
-use crate::host::OpenCopy;
+use crate::host::{Host, OpenCopy};
 use copier::{CHECK_EVERY, Copier, Readings};
 use redoubt_env::blocking::lock;
 use redoubt_types::RegionRole;
-use remote::Remote;
 use std::convert::Infallible;
 use std::future::pending;
 use tokio::sync::watch;
 
 /// Runs for as long as the copy is open.
-pub(crate) async fn run(open: &OpenCopy, remote: &Remote) -> Infallible {
-    let copy = &open.copy;
+pub(crate) async fn run(open: &OpenCopy, host: &Host) -> Infallible {
+    let (copy, remote) = (&open.copy, &host.remote);
     let mut revisions = copy.consensus.machine.region_revision.subscribe();
     let partner_now = || copy.state().admission.region().partner;
     loop {
@@ -44,7 +44,7 @@ pub(crate) async fn run(open: &OpenCopy, remote: &Remote) -> Infallible {
             let tasks = async {
                 tokio::join!(
                     poll::run(copy, remote, partner, sender),
-                    act(open, remote, readings)
+                    act(open, host, readings)
                 )
             };
             Box::pin(tasks).await.0
@@ -59,8 +59,8 @@ pub(crate) async fn run(open: &OpenCopy, remote: &Remote) -> Infallible {
 }
 
 /// Runs the jobs of this node's role. They begin again whenever the record's revision or this node's leadership changes.
-async fn act(open: &OpenCopy, remote: &Remote, readings: Readings) -> Infallible {
-    let copy = &*open.copy;
+async fn act(open: &OpenCopy, host: &Host, readings: Readings) -> Infallible {
+    let (copy, remote) = (&*open.copy, &host.remote);
     let mut revisions = copy.consensus.machine.region_revision.subscribe();
     let term_now = || copy.consensus.leading().ok().map(|(_, term)| term);
     loop {
@@ -83,6 +83,7 @@ async fn act(open: &OpenCopy, remote: &Remote, readings: Readings) -> Infallible
                 never = steer::run(&copier) => never,
                 never = switch::run(open, &copier), if role == RegionRole::Source => never,
                 never = bases::run(&copier), if matches!(role, RegionRole::Joining | RegionRole::Mirror) => never,
+                never = slots::run(&copier, host), if role == RegionRole::Mirror => never,
                 never = stream::run(&copier), if role == RegionRole::Mirror => never,
             }
         };

@@ -59,7 +59,7 @@ use crate::storage::{
 use crate::verify::NamedCopy;
 use openraft::EntryPayload;
 use redoubt_env::{Env, planted};
-use redoubt_types::{BaseName, ClusterId, NodeId, Quota, WallTime};
+use redoubt_types::{BaseName, ClusterId, NodeId, Quota, RegionState, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
@@ -147,6 +147,18 @@ impl Survivor {
     /// # Errors
     /// When `dir` is not the directory of a cluster's node, is in use, or can't be read.
     pub fn of(env: &Env, dir: &Path, progress: &mut dyn FnMut(u64)) -> Result<Survivor, SurvivorError> {
+        Ok(Survivor::with_region(env, dir, progress)?.0)
+    }
+
+    /// Like [`Survivor::of`], but also returns the journal's role, partner and rejoins in its pair of regions.
+    ///
+    /// # Errors
+    /// The same as for [`Survivor::of`].
+    pub fn with_region(
+        env: &Env,
+        dir: &Path,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<(Survivor, RegionState), SurvivorError> {
         let salvage = Salvage::open(env, dir, &MapMetadata::default(), progress)?;
         let identity = salvage.identity().clone();
         let cluster = identity.cluster.ok_or(SurvivorError::NoCluster)?.cluster;
@@ -158,7 +170,9 @@ impl Survivor {
         let votes = |id: &u64| membership.voter_ids().any(|voter| voter == *id);
         let members = membership.nodes();
         let members = members.filter_map(|(id, peer)| Some((NodeId::new(*id)?, peer.clone(), votes(id))));
-        Ok(Survivor {
+        let (record, mut region) = (replayed.admission.region(), RegionState::default());
+        (region.role, region.partner, region.rejoins) = (record.role, record.partner, record.rejoins);
+        let survivor = Survivor {
             name: identity.name,
             node: identity.node,
             cluster,
@@ -173,7 +187,8 @@ impl Survivor {
             lacks_base: base.filter(|base| !held.contains(base)).map(|base| base.name),
             damage: salvage.gaps().iter().map(|gap| gap.describe()).collect(),
             catalog: replayed.catalog,
-        })
+        };
+        Ok((survivor, region))
     }
 
     /// Whether the node is the only voter.

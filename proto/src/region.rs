@@ -32,6 +32,7 @@ fn state_to(state: &RegionState) -> v1::RegionState {
         tail: state.tail.get(),
         transactions: state.transactions,
         lag_ms: state.lag.map(|lag| lag.as_micros().div_ceil(1000) as u64),
+        copied_slots: state.copied_slots,
         fit_cells: state.fit_cells,
         master: state.master.as_ref().map(|master| v1::RegionMaster {
             epoch: master.epoch.get(),
@@ -48,7 +49,7 @@ fn state_from(m: v1::RegionState) -> Result<RegionState, InvalidField> {
     let mut state = RegionState::default();
     (state.role, state.rank, state.revision) = (role_from(m.role)?, m.rank, m.revision);
     state.partner = m.partner.map(|id| cluster_id("partner", &id)).transpose()?;
-    (state.rejoins, state.fit_cells) = (m.rejoins, m.fit_cells);
+    (state.rejoins, state.fit_cells, state.copied_slots) = (m.rejoins, m.fit_cells, m.copied_slots);
     (state.tail, state.transactions) = (Offset::new(m.tail), m.transactions);
     state.lag = m.lag_ms.map(Duration::from_millis);
     state.forced_at = m

@@ -5,6 +5,7 @@
 mod chaos;
 mod commands;
 mod hazards;
+mod shards;
 
 use redoubt_tests::regions::{Link, Region};
 use redoubt_tests::{assert_contains, ensure, eventually, isolated, succeeded};

@@ -53,7 +53,8 @@ pub(crate) enum MirrorCommand {
     Rejoin {
         #[command(flatten)]
         journal: Journal,
-        /// The new file for those writes, in the format of `redoubt tail --output json`. FILE.settings gets the users and parameters.
+        /// The new file for those writes, in the format of `redoubt tail --output json`. FILE.settings gets the users and parameters. Each
+        /// shard gets a FILE.SHARD.
         #[arg(long, value_name = "FILE")]
         save: PathBuf,
         /// How long to wait for the journal to catch up. With 0s the command does not wait.
@@ -62,6 +63,18 @@ pub(crate) enum MirrorCommand {
         #[command(flatten)]
         scratch: Scratch,
     },
+}
+
+impl MirrorCommand {
+    pub(crate) fn journal(&mut self) -> &mut Journal {
+        match self {
+            MirrorCommand::Add { journal, .. }
+            | MirrorCommand::Remove { journal }
+            | MirrorCommand::Switch { journal, .. }
+            | MirrorCommand::Promote { journal, .. }
+            | MirrorCommand::Rejoin { journal, .. } => journal,
+        }
+    }
 }
 
 /// The mirror's nodes, and an administrator's certificate for them.

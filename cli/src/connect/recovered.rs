@@ -1,8 +1,7 @@
 //! Keeps commands away from nodes that still run the cluster from before a recovery (H26).
 
 use crate::args::{
-    Command, DataCommand, Journal, JournalCommand, MemberCommand, MirrorCommand, SettingsCommand,
-    ShardsCommand, Source,
+    Command, DataCommand, Journal, JournalCommand, MemberCommand, SettingsCommand, ShardsCommand, Source,
 };
 use crate::output;
 use redoubt_client::{Client, ClientError, ClosedCopies, JournalList};
@@ -77,13 +76,7 @@ fn endpoints_of(command: &mut Command) -> Nodes<'_> {
             | SettingsCommand::Forget { journal, .. }
             | SettingsCommand::Import { journal, .. } => of_journal(journal),
         },
-        Command::Mirror { command } => match command {
-            MirrorCommand::Add { journal, .. }
-            | MirrorCommand::Remove { journal }
-            | MirrorCommand::Switch { journal, .. }
-            | MirrorCommand::Promote { journal, .. }
-            | MirrorCommand::Rejoin { journal, .. } => of_journal(journal),
-        },
+        Command::Mirror { command, .. } => of_journal(command.journal()),
         Command::Shards { command } => of_shards(command),
         // These must see every node.
         Command::Status { .. }

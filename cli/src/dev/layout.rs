@@ -264,7 +264,7 @@ impl Layout {
         let [.., span] = cell_ports(self.masters * self.cells_per_master() - 1);
         match regions {
             2 if self.is_sharded => {
-                Err("shards can't have a mirror: leave out --regions or --shards".to_owned())
+                Err("`dev up` runs shards in one region only: leave out --regions or --shards".to_owned())
             }
             2 if span >= REGION_DISTANCE => {
                 Err("--regions 2 allows 19 cells in each region: lower --masters or --cells".to_owned())

@@ -1,6 +1,6 @@
 //! `redoubt mirror add` and `remove`.
 
-use super::region::Region;
+use super::region::{Region, silence};
 use crate::failure::Failure;
 use redoubt_client::RegionAction;
 use redoubt_types::{RegionRole, RegionStatus};
@@ -15,7 +15,13 @@ pub(super) async fn add(source: &Region, mirror: &Region, timeout: Duration) -> 
     }
     mirror
         .wait_until_caught_up("the journals are paired", timeout)
-        .await
+        .await?;
+    // The source's verdict, and a switch, depend on the source's own reading.
+    let is_known = |status: &RegionStatus| match status.lag().is_some() || timeout.is_zero() {
+        true => Ok(()),
+        false => Err(silence(status).unwrap_or_else(|| "the source has not seen that".to_owned())),
+    };
+    source.wait("the mirror has caught up", timeout, is_known).await
 }
 
 /// Works like [`add`], but prints no result, and waits only until the mirror has its first dataset.
@@ -30,7 +36,7 @@ pub(crate) async fn add_for_dev(source: &Region, mirror: &Region, timeout: Durat
 }
 
 /// Pairs two journals, after both have passed all checks. The mirror changes first, so that it can't begin to serve in between.
-async fn pair(source: &Region, mirror: &Region) -> Result<(), Failure> {
+pub(super) async fn pair(source: &Region, mirror: &Region) -> Result<(), Failure> {
     let at = |side: &'static str| {
         move |failure: Failure| failure.with_message(format!("at the {side}: {failure}"))
     };

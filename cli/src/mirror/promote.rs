@@ -4,37 +4,65 @@ use super::region::Region;
 use crate::failure::Failure;
 use crate::{duration, output, timestamp};
 use redoubt_client::RegionAction;
+use redoubt_shards::split_shard_name;
 use redoubt_types::{RegionRole, RegionStatus};
 use std::time::Duration;
 
+pub(super) const CHECKING: &str = "  checking that the source does not answer";
+pub(super) const NEEDS_FLAG: &str =
+    "nothing was changed: a promotion loses every later transaction, so it needs --accept-loss";
+pub(super) const IS_SOURCE: &str =
+    "this region is the source already. To promote its mirror, use the mirror's --endpoints";
+
 pub(super) async fn run(region: &Region, accept_loss: bool, timeout: Duration) -> Result<(), Failure> {
-    let mut seen = region.read_paired().await?;
-    let mut knowledge = None;
+    let seen = region.read_paired().await?;
+    if let Some((dataset, _)) = split_shard_name(region.client.journal()).filter(|_| seen.slots.revision > 0)
+    {
+        return Err(Failure::failed(format!(
+            "a dataset's shards are promoted together: replace --journal by --dataset {dataset}"
+        )));
+    }
     if seen.status.own.role != RegionRole::Source {
-        output::note("  checking that the source does not answer");
+        output::note(CHECKING);
         if !accept_loss {
-            region.check(&seen, RegionAction::Promote).await?;
-            let status = region.read().await?.status;
-            region.say(&format!(
-                "this journal has the transactions up to txid {}",
-                status.own.transactions
-            ));
-            region.say(&about_source(&status));
-            return Err(Failure::failed(
-                "nothing was changed: a promotion loses every later transaction, so it needs --accept-loss",
-            ));
+            check(region, true).await?;
+            return Err(Failure::failed(NEEDS_FLAG));
         }
-        seen = region
-            .change(&seen, RegionAction::Promote, |status| {
-                status.own.role == RegionRole::Source
-            })
-            .await?;
+    }
+    match force(region).await? {
+        true => wait_until_served(region, timeout).await,
+        false => Err(Failure::failed(IS_SOURCE)),
+    }
+}
+
+/// Checks that the journal is the source, or may be promoted.
+pub(super) async fn check(region: &Region, should_describe: bool) -> Result<(), Failure> {
+    let seen = region.read().await?;
+    if seen.status.own.role == RegionRole::Source {
+        return Ok(());
+    }
+    region.check(&seen, RegionAction::Promote).await?;
+    if should_describe {
+        let status = region.read().await?.status;
+        region.say(&format!(
+            "this journal has the transactions up to txid {}",
+            status.own.transactions
+        ));
+        region.say(&about_source(&status));
+    }
+    Ok(())
+}
+
+/// Makes the journal the source. Returns whether this or an earlier promotion has done that.
+pub(super) async fn force(region: &Region) -> Result<bool, Failure> {
+    let is_source = |status: &RegionStatus| status.own.role == RegionRole::Source;
+    let (mut seen, mut knowledge) = (region.read().await?, None);
+    if !is_source(&seen.status) {
+        seen = region.change(&seen, RegionAction::Promote, is_source).await?;
         knowledge = Some(about_source(&seen.status));
     }
     let Some((txid, at)) = seen.status.own.forced_at else {
-        return Err(Failure::failed(
-            "this journal is the source already. To promote its mirror, use the mirror's --endpoints",
-        ));
+        return Ok(false);
     };
     let time = Some(at)
         .filter(|at| at.ms() > 0)
@@ -44,8 +72,15 @@ pub(super) async fn run(region: &Region, accept_loss: bool, timeout: Duration) -
         time.unwrap_or_default()
     ));
     knowledge.iter().for_each(|text| region.say(text));
-    region.say("every later transaction of the former source is missing here. If that region returns, `redoubt mirror rejoin` saves them");
-    if seen.journal.writer.session.is_some() {
+    region.say(match seen.status.remote.is_some_and(|source| source.partner.is_none()) {
+        true => "the former source has left the pair, and keeps taking its own writes. Run `redoubt mirror remove` here too",
+        false => "every later transaction of the former source is missing here. If that region returns, `redoubt mirror rejoin` saves them",
+    });
+    Ok(true)
+}
+
+pub(super) async fn wait_until_served(region: &Region, timeout: Duration) -> Result<(), Failure> {
+    if region.read().await?.journal.writer.session.is_some() {
         let check = |status: &RegionStatus| {
             status
                 .own
@@ -61,13 +96,20 @@ pub(super) async fn run(region: &Region, accept_loss: bool, timeout: Duration) -
 
 fn about_source(status: &RegionStatus) -> String {
     let silence = duration::format(status.silence);
+    let cause = status
+        .error
+        .as_ref()
+        .map(|why| format!(" ({why})"))
+        .unwrap_or_default();
     match &status.remote {
         Some(source) => format!(
-            "the other region last answered {silence} ago. It had reached txid {}, and may have gone on",
-            source.transactions
+            "the other region last answered {silence} ago{cause}. It had reached txid {}, and may have gone on",
+            source
+                .transactions
+                .max(status.own.forced_at.map_or(0, |(kept, _)| kept))
         ),
         None => format!(
-            "the other region has not answered this leader for at least {silence}, so its last txid is unknown"
+            "the other region has not answered this leader for at least {silence}{cause}, so its last txid is unknown"
         ),
     }
 }

@@ -6,7 +6,7 @@ use crate::member::USE_ADMIN;
 use crate::{duration, output};
 use redoubt_client::{Client, Reason, RegionAction, RegionReading, WriterError};
 use redoubt_env::Env;
-use redoubt_types::{RegionRole, RegionStatus};
+use redoubt_types::{JournalName, RegionRole, RegionStatus};
 use std::time::Duration;
 
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -45,6 +45,10 @@ impl Region {
             env: env.clone(),
             client,
         }
+    }
+
+    pub(super) fn of_journal(&self, journal: &JournalName) -> Region {
+        Region::new(&self.env, self.client.of_journal(journal))
     }
 
     pub(crate) async fn read(&self) -> Result<RegionReading, Failure> {

@@ -51,7 +51,7 @@ pub(super) async fn run(
                 .await?;
             output::note(&format!(
                 "note: the journal gets the cluster id {}. Its proxies and replays exit, and must start again. Give that id to each \
-                 program that has --cluster",
+                 program that has --cluster. If CONFIG SET ran in this region after the cut, restart its servers too",
                 seen.journal.cluster.after_rejoins(1)
             ));
         }
@@ -74,6 +74,10 @@ pub(super) async fn run(
         .await
 }
 
+pub(super) fn beside(path: &Path, suffix: &str) -> PathBuf {
+    PathBuf::from(std::ffi::OsString::from_iter([path.as_os_str(), suffix.as_ref()]))
+}
+
 async fn save(
     region: &Region,
     seen: &RegionReading,
@@ -82,14 +86,12 @@ async fn save(
     scratch: Scratch,
 ) -> Result<(), Failure> {
     let (env, client) = (&region.env, &region.client);
-    let beside =
-        |suffix: &str| PathBuf::from(std::ffi::OsString::from_iter([path.as_os_str(), suffix.as_ref()]));
     let beginning = seen.journal.beginning;
     let summary = save_stream(region, seen, fork.max(beginning), path).await?;
     region.say(&format!("{}: {summary}", path.display()));
     if fork < beginning {
         // The name has the time, because an earlier run's file can't be compared.
-        let rdb = beside(&format!(".{}.rdb", env.wall().ms()));
+        let rdb = beside(path, &format!(".{}.rdb", env.wall().ms()));
         region.say(&format!(
             "the earlier unmirrored writes are compacted, so {} gets the whole dataset",
             rdb.display()
@@ -98,7 +100,7 @@ async fn save(
     }
     let settings = client.settings(REQUEST_TIMEOUT).await.map_err(failure)?;
     if !settings.entries.is_empty() {
-        let path = beside(".settings");
+        let path = beside(path, ".settings");
         let written = SavedFile::open(env.files().as_ref(), &path).and_then(|mut file| {
             file.append(&settings_to_file(&settings))?;
             file.finish()

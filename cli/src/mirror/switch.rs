@@ -49,9 +49,8 @@ pub(super) async fn run(region: &Region, timeout: Duration) -> Result<(), Failur
                 Ok(Some("the other region is the source".to_owned()))
             }
             (RegionRole::Mirror, Some(None)) => Err("no cell of the other region serves yet".to_owned()),
-            (RegionRole::Mirror | RegionRole::Yielded, _) => {
-                Err(silence(status).unwrap_or_else(|| "the other region has not taken over yet".to_owned()))
-            }
+            (RegionRole::Mirror | RegionRole::Yielded, _) => Err(silence(status)
+                .unwrap_or_else(|| "the other region has not reported a takeover yet".to_owned())),
             _ => Ok(None),
         }
     };
@@ -63,34 +62,51 @@ pub(super) async fn run(region: &Region, timeout: Duration) -> Result<(), Failur
     Ok(())
 }
 
+/// Checks that the journal may begin a switch, unless it is no longer the source.
+pub(super) async fn check(region: &Region) -> Result<(), Failure> {
+    let seen = region.read_paired().await?;
+    match seen.status.own.role {
+        RegionRole::Source => {
+            repeat_refused(region, async || region.check(&seen, RegionAction::Switch).await).await
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn repeat_refused(region: &Region, send: impl AsyncFn() -> Result<(), Failure>) -> Result<(), Failure> {
+    let until = region.env.now().plus(REFUSED_FOR);
+    while let Err(refused) = send().await {
+        if region.env.now() > until {
+            return Err(refused.with_message(format!("this region stays the source: {refused}")));
+        }
+        region.env.sleep(POLL_EVERY).await;
+    }
+    Ok(())
+}
+
 /// Repeats the request until the journal's role has changed.
 async fn request(region: &Region, seen: &RegionReading, timeout: Duration) -> Result<(), Failure> {
     let (env, revision, began) = (&region.env, seen.status.own.revision, region.env.now());
-    let mut accepted_at = None;
+    let send = async || {
+        // A check leaves no record in the audit log.
+        region.check(seen, RegionAction::Switch).await?;
+        region
+            .client
+            .change_region(revision, RegionAction::Switch)
+            .await
+            .map_err(failure)
+    };
+    let (mut accepted_at, mut result) = (None, Ok(()));
     while region.read().await?.status.own.revision == revision {
+        std::mem::replace(&mut result, Ok(()))?;
         if accepted_at.is_some() && env.now().since(began) >= timeout {
             return Err(Failure::unavailable(
                 "the writer has not released its lease yet. If it is no cell, stop it. Then run this command again",
             ));
         }
         if accepted_at.is_none_or(|at| env.now().since(at) >= REQUEST_EVERY) {
-            // A check leaves no record in the audit log.
-            match region.check(seen, RegionAction::Switch).await {
-                Err(refused) if env.now().since(accepted_at.unwrap_or(began)) > REFUSED_FOR => {
-                    if region.read().await?.status.own.revision == revision {
-                        return Err(refused.with_message(format!("this region stays the source: {refused}")));
-                    }
-                }
-                Err(_) => {}
-                Ok(()) => {
-                    region
-                        .client
-                        .change_region(revision, RegionAction::Switch)
-                        .await
-                        .map_err(failure)?;
-                    accepted_at = Some(env.now());
-                }
-            }
+            result = repeat_refused(region, &send).await;
+            accepted_at = Some(env.now());
         }
         env.sleep(POLL_EVERY).await;
     }

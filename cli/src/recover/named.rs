@@ -68,7 +68,7 @@ const NEVER_JOINED: Unusable = Unusable::Absent("this node's copy never joined t
 
 fn read_copy(copy: Option<NamedCopy>) -> ReadCopy {
     let copy = copy.ok_or(Unusable::Absent("this node has no copy of the journal"))?;
-    match read(&copy.env, &copy.dir) {
+    match read(&copy.env, &copy.dir).map(|(survivor, _)| survivor) {
         Ok(survivor) if survivor.began_as.is_some() || !survivor.damage.is_empty() => Ok((copy, survivor)),
         Ok(_) | Err(SurvivorError::NoCluster) => Err(NEVER_JOINED),
         Err(SurvivorError::Open(OpenError::Io { source, .. })) if source.kind() == ErrorKind::NotFound => {

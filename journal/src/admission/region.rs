@@ -2,6 +2,7 @@
 
 mod wire;
 
+use redoubt_shards::SlotRecord;
 use redoubt_types::{
     Base, Chain, ClusterId, Epoch, Lineage, LineageStep, Offset, RegionRole, ReplId, Session, SettingsUpdate,
     WallTime,
@@ -24,6 +25,8 @@ pub(crate) struct RegionRecord {
     pub(crate) stream_index: u64,
     /// The source's revision of the users and parameters that this journal has. Each journal counts its own revisions.
     pub(crate) copied_settings: Option<u64>,
+    /// The source's revision of the slot record that this journal has, or else 0.
+    pub(crate) copied_slots: u64,
     /// The source's base that this journal's nodes are fetching.
     pub(crate) wanted_base: Option<Base>,
     /// The capture time of the last transaction since the journal was paired.
@@ -74,6 +77,8 @@ pub(crate) enum RegionChange {
         after: Option<u64>,
         update: SettingsUpdate,
     },
+    /// Copies the slots of a shard. With the default record, the mirror's slots become unknown.
+    Slots(Box<SlotRecord>),
     /// Copies the step of the source's lineage that follows `index` earlier steps.
     Step { index: u64, step: LineageStep },
     /// Asks all nodes to fetch this base of the source.

@@ -51,7 +51,10 @@ impl ShardChange {
         if self.revision != current.revision {
             return Ok(None);
         }
-        if admission.region().partner.is_some() {
+        if let Some(why) = admission.region().role.why_read_only() {
+            return Err(why);
+        }
+        if current.revision == 0 && admission.region().partner.is_some() {
             return Err("a journal with a mirror can't become a shard");
         }
         let next = current.changed(self.change.clone(), admission.position().tail)?;
@@ -70,6 +73,20 @@ impl ShardChange {
         };
         *current = Arc::new(next);
         AdmissionOutcome::Done
+    }
+}
+
+/// Gives a mirror the record of its source. Each journal counts its own revisions, because a proxy ignores a revision that goes back.
+pub(crate) fn copy_slots(mut copied: SlotRecord, current: &mut Arc<SlotRecord>) {
+    copied.revision = current.revision + 1;
+    *current = Arc::new(copied);
+}
+
+/// Keeps a shard that is promoted by force from serving, until the dataset's other shards have stopped copying too (R10).
+pub(crate) fn await_other_shards(current: &mut Arc<SlotRecord>) {
+    if current.revision > 0 {
+        let record = Arc::make_mut(current);
+        (record.revision, record.is_loading, record.master) = (record.revision + 1, true, None);
     }
 }
 

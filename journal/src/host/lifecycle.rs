@@ -149,7 +149,7 @@ impl<'a> Lifecycle<'a> {
                 Ok(CloseReason::ForRepair)
             }
             error = self.follow_catalog(&copy) => Err(error),
-            never = mirror::run(&open, &self.host.remote) => match never {},
+            never = mirror::run(&open, self.host) => match never {},
         };
         drop((open, published, alive));
         let is_clean = copy.shutdown().await;

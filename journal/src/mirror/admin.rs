@@ -6,6 +6,7 @@ use super::switch;
 use crate::admission::{Admission, RegionChange};
 use crate::host::OpenCopy;
 use redoubt_client::RegionAction;
+use redoubt_shards::SlotRecord;
 use redoubt_types::RegionRole::{Fenced, Joining, Mirror, Source};
 use redoubt_types::{ClusterId, Offset, ReplId};
 use std::time::Duration;
@@ -29,7 +30,9 @@ pub(crate) async fn prepare(
             (other, Some(u64::MAX))
         }
         (RegionAction::BecomeMirrorOf(_) | RegionAction::AddMirror(_), Some(partner)) => {
-            return Err(format!("the journal is already paired with cluster {partner}"));
+            return Err(format!(
+                "the journal is already paired with cluster {partner}. `redoubt mirror remove` at its source ends that pair"
+            ));
         }
         (_, None) => return Err("the journal has no mirror: see `redoubt mirror add`".to_owned()),
         (RegionAction::RemoveMirror, _) => return remove(&copy.state().admission).map(Some),
@@ -38,7 +41,7 @@ pub(crate) async fn prepare(
     if own_id.is_some_and(|own| own.is_same_journal(other)) {
         return Err("a journal can't be its own mirror: name the nodes of another region".to_owned());
     }
-    let reading = read(&remote.client(copy.journal(), other), own_id, settings_after).await;
+    let reading = read(&remote.client(copy, other), own_id, settings_after).await;
     let own = copy.state().admission.clone();
     if own.region().revision != revision {
         return Ok(None);
@@ -53,6 +56,7 @@ pub(crate) async fn prepare(
             copy.config().name
         ),
     })?;
+    check_shard(&copy.state().shard, action)?;
     match action {
         RegionAction::BecomeMirrorOf(source) => become_mirror(&own, source, &reading).map(Some),
         RegionAction::AddMirror(mirror) => add_mirror(&own, mirror, &reading, only_check).map(Some),
@@ -64,6 +68,21 @@ pub(crate) async fn prepare(
             }
             Ok(None)
         }
+    }
+}
+
+fn check_shard(record: &SlotRecord, action: RegionAction) -> Result<(), &'static str> {
+    match action {
+        RegionAction::BecomeMirrorOf(_) if record.generation > 0 => Err(
+            "the journal is a shard already. Delete that dataset, because `redoubt mirror add --dataset` creates the mirror's shards",
+        ),
+        RegionAction::AddMirror(_) | RegionAction::Switch if record.is_loading => {
+            Err("the shard's restore, adoption or promotion has not finished: repeat that command")
+        }
+        RegionAction::Switch if record.is_moving() => {
+            Err("the shard is moving slots: wait until `redoubt shards list` shows no move")
+        }
+        _ => Ok(()),
     }
 }
 
@@ -127,8 +146,13 @@ fn check_switch(own: &Admission, mirror: &Reading) -> Result<(), String> {
                 "the mirror lags by {lag:.1?}, and writes would stop that long. Wait until it has caught up"
             ));
         }
-        Some(_) if own.session().is_some() && state.fit_cells == 0 => {
-            "no cell of the mirror can take over: see `redoubt health` in that region"
+        // A source without a writer may switch back to the former master, which is unfit until it has a successor.
+        Some(_)
+            if own.session().is_some()
+                && own.writer().is_some_and(|it| !it.released)
+                && state.fit_cells == 0 =>
+        {
+            "no cell of the mirror can take over, or its journal is full: see `redoubt health` in that region"
         }
         Some(_) => return Ok(()),
     };

@@ -4,6 +4,7 @@
 
 use super::copier::{CHECK_EVERY, Copier, check_outcome};
 use super::link::Reading;
+use super::slots;
 use crate::admission::{NewBase, RegionChange};
 use crate::base::PutError;
 use crate::base::commit::BaseCommand;
@@ -131,6 +132,7 @@ async fn reset(copier: &Copier<'_>, source: &Reading) -> Result<(), String> {
     let steps = Vec::from_iter(source.lineage.steps().copied().filter(|step| step.from <= at));
     let lineage =
         Lineage::from_steps(&steps).ok_or("the source's lineage does not reach back to its base")?;
+    slots::prepare_reset(copier, at).await?;
     tracing::info!(%at, "the mirror begins to copy the source's stream at this offset");
     copier.commit(RegionChange::Reset { lineage, base }).await
 }

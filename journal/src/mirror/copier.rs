@@ -60,13 +60,13 @@ impl Copier<'_> {
 
     /// Returns a client that the other journal refuses after a rejoin of its own.
     pub(super) fn client_of(&self, source: &Reading) -> Client {
-        self.remote.client(self.copy.journal(), source.cluster)
+        self.remote.client(self.copy, source.cluster)
     }
 
     /// Records a job's failure, and waits before its next attempt.
     pub(super) async fn failed(&self, retry: &mut Retry, cause: &str) {
-        let remedy = "Start the journal nodes that are down in both regions. Give both journals the same quotas, and their nodes as much \
-                      disk space.";
+        let remedy = "Start the journal nodes that are down in both regions. If this journal is full, give it the quotas and \
+                      the disk space of the other.";
         let env = self.copy.env();
         retry.failed(env.now(), failing_loop(self.copy.journal(), cause, remedy));
         env.sleep(RETRY_PAUSE).await;

@@ -5,6 +5,7 @@
 
 use crate::admission::{Admission, RegionRecord, SourceWriter};
 use redoubt_env::planted;
+use redoubt_shards::SlotRecord;
 use redoubt_types::warning::fit;
 use redoubt_types::{
     Base, BootTime, Chain, ClusterId, Lineage, Offset, RegionRole, RegionState, RegionStatus, SettingsUpdate,
@@ -31,6 +32,8 @@ pub(crate) struct Reading {
     pub(crate) writer: Option<SourceWriter>,
     pub(crate) settings_revision: u64,
     pub(crate) settings: Option<SettingsUpdate>,
+    pub(crate) slots: SlotRecord,
+    pub(crate) leader: Option<String>,
 }
 
 impl Reading {
@@ -66,6 +69,7 @@ struct Target {
     rank: u64,
     tail: Offset,
     settings_revision: u64,
+    slots_revision: u64,
 }
 
 /// One node's knowledge of the other journal.
@@ -76,7 +80,7 @@ pub(crate) struct Link {
     /// When it learnt of the partner.
     began_at: BootTime,
     endpoints: String,
-    last: Option<Arc<Reading>>,
+    pub(super) last: Option<Arc<Reading>>,
     answered_at: BootTime,
     error: Option<String>,
     targets: VecDeque<Target>,
@@ -112,6 +116,7 @@ impl Link {
                 rank,
                 tail: reading.state.tail,
                 settings_revision: reading.settings_revision,
+                slots_revision: reading.slots.revision,
             }),
             None if record.role.leads() && reading.state.rank <= record.rank => {
                 self.current_at = Some((record.stream_index, asked_at));
@@ -137,6 +142,7 @@ impl Link {
             (record.role, record.rank) == (RegionRole::Mirror, target.rank)
                 && has_data
                 && record.copied_settings >= Some(target.settings_revision)
+                && record.copied_slots >= target.slots_revision
         };
         if let Some(last) = self.targets.iter().rposition(is_reached) {
             self.current_at = Some((record.stream_index, self.targets[last].asked_at));
@@ -193,7 +199,8 @@ impl Link {
         let state = &mut status.own;
         (state.role, state.rank, state.revision) = (record.role, record.rank, record.revision);
         (state.partner, state.rejoins, state.forced_at) = (record.partner, record.rejoins, record.forced_at);
-        (state.tail, state.transactions) = (position.tail, position.groups);
+        (state.tail, state.transactions, state.copied_slots) =
+            (position.tail, position.groups, record.copied_slots);
         state.lag = match (record.role, self.current_at) {
             (RegionRole::Source, _) => Some(Duration::ZERO),
             (RegionRole::Mirror | RegionRole::Yielded, Some((stream, at)))

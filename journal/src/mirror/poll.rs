@@ -20,11 +20,7 @@ pub(super) async fn run(
     partner: ClusterId,
     readings: watch::Sender<Option<Arc<Reading>>>,
 ) -> Infallible {
-    let (env, link, client) = (
-        copy.env(),
-        &copy.consensus.link,
-        remote.client(copy.journal(), partner),
-    );
+    let (env, link, client) = (copy.env(), &copy.consensus.link, remote.client(copy, partner));
     let mut revisions = copy.consensus.machine.region_revision.subscribe();
     loop {
         let asked_at = env.now();

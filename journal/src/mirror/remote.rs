@@ -2,9 +2,11 @@
 
 use super::link::Reading;
 use crate::admission::SourceWriter;
+use crate::raft::JournalCopy;
 use redoubt_client::{Client, ClientConfig, Reason, RegionReading, WriterError};
 use redoubt_env::Env;
-use redoubt_types::{ClusterId, JournalName, RegionStatus};
+use redoubt_env::blocking::lock;
+use redoubt_types::{ClusterId, RegionStatus};
 
 /// The other region's nodes.
 #[derive(Clone)]
@@ -15,11 +17,17 @@ pub(crate) struct Remote {
 }
 
 impl Remote {
-    /// Returns a client that accepts only the journal with the id `cluster` (R3).
-    pub(super) fn client(&self, journal: &JournalName, cluster: ClusterId) -> Client {
+    /// Returns a client that accepts only the journal with the id `cluster` (R3). It also knows the leader of the last reading, which may be
+    /// the only node that answers.
+    pub(super) fn client(&self, copy: &JournalCopy, cluster: ClusterId) -> Client {
+        let leader = lock(&copy.consensus.link)
+            .last
+            .as_ref()
+            .and_then(|it| it.leader.clone());
+        let unlisted = leader.filter(|leader| !self.endpoints.contains(leader));
         let config = ClientConfig {
-            endpoints: self.endpoints.clone(),
-            journal: journal.clone(),
+            endpoints: self.endpoints.iter().cloned().chain(unlisted).collect(),
+            journal: copy.journal().clone(),
             cluster: Some(cluster).filter(|_| !redoubt_env::planted::on("r03_reads_any_journal")),
         };
         Client::new(self.env.clone(), config).with_large_buffers()
@@ -47,6 +55,7 @@ pub(super) async fn read(
         journal,
         settings_revision,
         settings,
+        slots,
         ..
     } = answer.map_err(|error| match error {
         WriterError::Refused {
@@ -75,5 +84,7 @@ pub(super) async fn read(
         }),
         settings_revision,
         settings,
+        slots,
+        leader: journal.leader,
     })
 }

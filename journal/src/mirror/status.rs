@@ -1,6 +1,7 @@
 //! Reports a pair of regions, in responses and in the metrics.
 
 use crate::host::OpenCopy;
+use crate::space::disk_state::Condition;
 use redoubt_env::blocking::lock;
 use redoubt_metrics::Page;
 use redoubt_types::{RegionMaster, RegionRole, RegionStatus};
@@ -8,12 +9,15 @@ use redoubt_types::{RegionMaster, RegionRole, RegionStatus};
 /// Returns this node's knowledge of both journals.
 pub(crate) fn of(open: &OpenCopy) -> RegionStatus {
     let (is_leader, now) = (open.copy.consensus.is_leader(), open.copy.env().now());
+    let has_space = open.copy.usage().admits_data().is_ok() && open.copy.condition() != Condition::Full;
     let state = open.copy.state();
     let mut status = lock(&open.copy.consensus.link).status(&state.admission, now);
     if !is_leader {
         return status;
     }
-    status.own.fit_cells = open.cells.fit_standbys(now) as u32;
+    if has_space {
+        status.own.fit_cells = open.cells.fit_standbys(now) as u32;
+    }
     if let Some(((writer, _), session)) = state.serving_writer(now).zip(state.admission.session())
         && let Some(cell) = open.cells.serving_report(writer.holder, now)
     {

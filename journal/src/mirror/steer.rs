@@ -53,7 +53,9 @@ pub(super) fn decide(own: &Admission, remote: &Reading) -> Option<Step> {
         true => (own.position().tail, own.position().tail_chain),
         false => (remote.state.tail, remote.tail_chain),
     };
-    let has_all = own.position().tail == tail && *lineage == remote.lineage;
+    let has_all = own.position().tail == tail
+        && *lineage == remote.lineage
+        && record.copied_slots >= remote.slots.revision;
     commit(RegionChange::Promote(tail, chain)).filter(|_| record.role == Mirror && has_yielded && has_all)
 }
 

@@ -4,6 +4,7 @@
 //! has no effect. The copier therefore needs no lease.
 
 use super::copier::{Copier, check_outcome};
+use super::slots;
 use crate::admission::{AppendEntry, RegionChange};
 use crate::raft::PendingProposal;
 use redoubt_client::{TailEvent, Tailer};
@@ -63,7 +64,7 @@ pub(super) async fn run(copier: &Copier<'_>) -> Infallible {
         let Err(why) = tokio::select! {
             biased;
             () = removed => continue,
-            copied = copy(copier, client.tail(from.pending_end, true), from, &mut retry) => copied,
+            copied = copy(copier, client.tail(from.pending_end, true), from, source.slots.revision > 0, &mut retry) => copied,
         };
         copier
             .failed(&mut retry, &format!("can't copy the source's stream: {why}"))
@@ -75,6 +76,7 @@ async fn copy(
     copier: &Copier<'_>,
     mut tailer: Tailer,
     from: Position,
+    is_shard: bool,
     retry: &mut Retry,
 ) -> Result<Infallible, String> {
     let (mut window, mut chain) = (Window::default(), from.pending_chain);
@@ -111,6 +113,9 @@ async fn copy(
                         "the source has other bytes before offset {}",
                         entry.start
                     ));
+                }
+                if is_shard {
+                    slots::wait_until_known(copier, entry.start).await;
                 }
                 let bytes = entry.bytes.len();
                 let append = AppendEntry {

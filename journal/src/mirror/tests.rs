@@ -124,6 +124,8 @@ impl Journal {
             }),
             settings_revision: 0,
             settings: None,
+            slots: Default::default(),
+            leader: None,
         })
     }
 

@@ -6,7 +6,7 @@ use super::snapshots::Snapshots;
 use super::types::{Entry, LogId, StoredMembership, TypeConfig, log_id_to_disk};
 use crate::admission::{
     Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper, LogEntry, RegionChange,
-    RegionEntry, WriterState, copy_settings,
+    RegionEntry, WriterState, await_other_shards, copy_settings, copy_slots,
 };
 use crate::host::catalog::Catalog;
 use crate::storage::Storage;
@@ -174,11 +174,20 @@ impl JournalState {
     }
 
     fn admit_region(&mut self, entry: RegionEntry) -> AdmissionOutcome {
+        // The mirror knows no move, so it could not finish one.
+        if matches!(entry.change, RegionChange::Yield { .. }) && self.shard.is_moving() {
+            return AdmissionOutcome::Blank;
+        }
         let outcome = self.admission.apply_region(&entry, self.next_index());
         let position = self.admission.position();
         match (&outcome, entry.change) {
             (AdmissionOutcome::Done, RegionChange::Settings { update, .. }) => {
                 copy_settings(update, &mut self.settings)
+            }
+            (AdmissionOutcome::Done, RegionChange::Slots(record)) => copy_slots(*record, &mut self.shard),
+            (AdmissionOutcome::Done, RegionChange::Force(_)) => {
+                await_other_shards(&mut self.shard);
+                self.index.discard_pending();
             }
             (AdmissionOutcome::Adopted(at), _) => {
                 self.index = EntryIndex::beginning_at(self.stream_index(), *at);

@@ -113,6 +113,13 @@ impl OpenCopy {
         if let Some(why) = state.admission.region().role.why_read_only() {
             return Err(lease_held(why.to_owned(), LEASE_MIN));
         }
+        if state.shard.is_loading
+            && state.admission.region().forced_at.is_some()
+            && !redoubt_env::planted::on("r10_shard_serves_at_once")
+        {
+            let why = "the dataset's promotion has not finished: run `redoubt mirror promote` again";
+            return Err(lease_held(why.to_owned(), LEASE_MIN));
+        }
         let decision = state.lease.decide(writer, requester, now);
         if matches!(decision, LeaseDecision::Free { .. })
             && let Some(remaining) = writer.and_then(|w| self.cells.must_wait_for(requester, w, now))

@@ -9,6 +9,7 @@ use crate::refusal::{NodeError, Refusal};
 use crate::types::Description;
 use redoubt_proto::v1::{self, change_region_request::Action};
 use redoubt_proto::{region, required, settings};
+use redoubt_shards::{SlotRecord, wire};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{ClusterId, Offset, RegionStatus, SettingsUpdate};
 use std::time::Duration;
@@ -26,6 +27,8 @@ pub struct RegionReading {
     pub settings_revision: u64,
     /// The requested changes of the users and parameters.
     pub settings: Option<SettingsUpdate>,
+    /// A shard's record, without its moves and cells. Any other journal has the default record.
+    pub slots: SlotRecord,
 }
 
 /// An administrator's request to one journal of a pair.
@@ -110,6 +113,12 @@ impl Client {
                 journal: convert::description(&required("description", response.description)?)?,
                 settings_revision: response.settings_revision,
                 settings: response.settings.map(settings::update_from_wire),
+                slots: required(
+                    "slots",
+                    response
+                        .slots
+                        .map_or(Some(SlotRecord::default()), wire::record_from),
+                )?,
             })
         };
         self.call_leader_within(node_timeout, deadline, send).await

@@ -3,6 +3,7 @@
 //! All state is in the slot records. So a caller may drop any future of this crate at any point, and repeat the call later.
 
 mod check;
+mod mirrors;
 mod moves;
 pub mod plan;
 mod questions;

@@ -147,6 +147,7 @@ impl Dataset {
                 report(Progress::Waiting(why));
                 continue;
             }
+            self.wait_for_mirrors(&[from, to], report).await?;
             self.wait_until_served(&map, &[source, target], report).await?;
             let open = Change::Open {
                 target: target.clone(),

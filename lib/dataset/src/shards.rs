@@ -76,6 +76,9 @@ impl Dataset {
             .iter()
             .find(|shard| !shard.record.is_retired)
             .ok_or_else(|| self.unknown())?;
+        if self.is_mirror(&map).await? {
+            return Err(self.mirror_refusal());
+        }
         self.check_unused(std::slice::from_ref(&journal)).await?;
         let quota = self
             .journals()
@@ -112,7 +115,7 @@ impl Dataset {
                 )
                 .await?;
             } else if shard.record.is_retired {
-                return Ok(());
+                return self.wait_for_mirrors(&[shard], &|_| ()).await;
             } else {
                 self.change(shard, &Change::Retire).await?;
             }

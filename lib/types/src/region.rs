@@ -109,6 +109,8 @@ pub struct RegionState {
     pub transactions: u64,
     /// The journal has every write that the pair had acknowledged this long ago. `None` if the node knows no such moment.
     pub lag: Option<Duration>,
+    /// The source's revision of the slot record that a shard's mirror has, or else 0.
+    pub copied_slots: u64,
     /// How many of its cells could take over. Only its leader knows them.
     pub fit_cells: u32,
     /// The cell that serves. Only the leader knows it.

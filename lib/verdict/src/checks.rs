@@ -14,7 +14,11 @@ impl Verdict {
                 problems.extend(regions::problems(facts, leader));
                 problems.extend(cells::problems(facts, leader, &journal.writer));
                 problems.extend(data::problems(facts, leader, &journal.writer));
-                problems.extend(shards::problems(facts, journal.writer.renewed_wall));
+                problems.extend(shards::problems(
+                    facts,
+                    facts.region_of(leader),
+                    journal.writer.renewed_wall,
+                ));
             }
             None => problems.push(nodes::why_no_quorum(facts)),
         }

@@ -90,7 +90,7 @@ fn partner_problem(facts: &Facts<'_>, status: &RegionStatus, remote: &RegionStat
             Kind::MirrorLags,
             "The other journal has left the pair.".to_owned(),
             format!(
-                "If it was promoted, stop this region's proxies. Otherwise run {}.",
+                "Send all clients to one region, because both may take writes. Then run {} here.",
                 command("mirror remove")
             ),
         ),

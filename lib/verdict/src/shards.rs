@@ -3,7 +3,7 @@
 use crate::{Facts, Kind, Problem};
 use redoubt_client::ListedJournal;
 use redoubt_shards::{SlotMap, SlotRecord, Slots};
-use redoubt_types::{JournalName, WallTime};
+use redoubt_types::{JournalName, RegionRole, RegionStatus, WallTime};
 use std::time::Duration;
 
 /// How long a source may take to end a move after it has given the slots away.
@@ -85,7 +85,7 @@ impl DatasetFacts {
 }
 
 /// `now` is the wall clock of the journal's writer.
-pub(crate) fn problems(facts: &Facts<'_>, now: WallTime) -> Vec<Problem> {
+pub(crate) fn problems(facts: &Facts<'_>, region: Option<&RegionStatus>, now: WallTime) -> Vec<Problem> {
     let own = facts
         .datasets
         .iter()
@@ -93,7 +93,23 @@ pub(crate) fn problems(facts: &Facts<'_>, now: WallTime) -> Vec<Problem> {
     let Some((dataset, record)) = own else {
         return Vec::new();
     };
+    let (name, unowned) = (&dataset.name, &dataset.unowned);
+    if region.is_some_and(|region| region.own.role != RegionRole::Source) {
+        let message = format!("No shard in this region has the slots {unowned} of dataset {name}.");
+        let remedy = format!("Run `redoubt mirror add --dataset {name}` at the source, and let it finish.");
+        return Vec::from_iter(
+            (!unowned.is_empty()).then(|| Problem::new(Kind::MirrorLags, message, remedy)),
+        );
+    }
     let mut problems = dataset.slot_problems();
+    if record.is_loading && region.is_some_and(|region| region.own.forced_at.is_some()) {
+        let remedy = format!("Run `redoubt mirror promote --dataset {name} --accept-loss` again.");
+        problems.push(Problem::new(
+            Kind::NoSource,
+            "The dataset's promotion has not finished.",
+            remedy,
+        ));
+    }
     for other in dataset.down.iter().filter(|other| *other != facts.journal) {
         let count = dataset.map.served_by(other).len();
         if count > 0 {
@@ -179,7 +195,7 @@ mod tests {
         let mut facts = Facts::new(&journal, &[], &[]);
         facts.datasets = std::slice::from_ref(dataset);
         Vec::from_iter(
-            problems(&facts, WallTime::from_ms(now_ms))
+            problems(&facts, None, WallTime::from_ms(now_ms))
                 .iter()
                 .map(|problem| problem.kind),
         )

@@ -79,15 +79,19 @@ impl ShardCell {
 
     /// Records this cell as the master, and returns the secret of its links.
     pub(super) async fn begin(&self, epoch: Epoch) -> Result<String, Failure> {
-        let last_master = self.read_own_record().await?.master;
+        let record = self.read_own_record().await?;
         let cluster = self.client.cluster().ok_or_else(|| {
             Failure::Interrupted("no journal node has told the proxy its cluster id yet".to_owned())
         })?;
-        if last_master.is_some_and(|master| master.cluster != cluster) {
-            // A recovery may have taken this record back to a time when it had slots that another shard has now (S16).
+        if record
+            .master
+            .map_or(record.revision > 1, |master| master.cluster != cluster)
+        {
+            // A recovery may have taken this record back to a time when it had slots that another shard has now (S16). A former mirror
+            // may have such slots too (R9).
             if let Some(journal) = self.fetch(Freshness::AllConfirmed).await?.unavailable.first() {
                 return Err(Failure::Interrupted(format!(
-                    "after a recovery, every shard must confirm its slots, but no quorum answers for journal {journal}"
+                    "after a recovery, a restore or a change of regions, every shard must confirm its slots, but no quorum answers for journal {journal}"
                 )));
             }
         }

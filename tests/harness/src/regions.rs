@@ -24,6 +24,7 @@ pub const STALE_READS: u16 = 6480;
 pub const SENTINEL: u16 = 26380;
 /// See [`CLIENTS`].
 pub const SERVER: u16 = 7200;
+const REPLAY: u16 = 7300;
 const SOON: Duration = Duration::from_secs(10);
 
 /// Splits a command line in which some parts may be empty.
@@ -73,6 +74,18 @@ impl Link {
             }
         });
         (Link { _program: program }, regions)
+    }
+
+    /// Lets TCP keep up to 32 MiB in flight. Linux's default allows less than 4 MiB.
+    pub fn raise_tcp_buffers(&self) {
+        for region in ["--net=/run/netns/r1", "--net=/run/netns/r2"] {
+            let script =
+                "for file in /proc/sys/net/ipv4/tcp_[rw]mem; do echo 4096 131072 67108864 > $file; done";
+            let status = Command::new(on_path("nsenter"))
+                .args([region, "sh", "-ec", script])
+                .status();
+            assert!(status.expect("nsenter runs").success(), "{script}");
+        }
     }
 
     /// Loses all packets in both directions, or passes them again.
@@ -163,24 +176,46 @@ impl Region {
 
     /// Starts a cell whose proxy has the further `flags`.
     pub fn start_cell(&mut self, cell: u16, flags: &str) {
-        let journal = format!(
-            "--endpoints {} --journal {} {}",
-            self.endpoints(),
+        let [reads, sentinel] = [STALE_READS, SENTINEL].map(|port| self.address(port + cell));
+        let server = format!("--replicaof 127.0.0.1 {}", REPLAY + cell);
+        self.add_cell(
+            cell,
             self.journal,
+            &server,
+            &format!("--stale-reads {reads} --sentinel {sentinel} {flags}"),
+        );
+    }
+
+    /// Starts a cell of the shard with this `number`, which is also the cell's number.
+    pub fn start_shard(&mut self, dataset: &str, number: u16) {
+        let server = format!(
+            "--cluster-enabled yes --cluster-port {} --cluster-node-timeout 315360000000 --cluster-replica-no-failover yes \
+             --cluster-require-full-coverage no",
+            7600 + number
+        );
+        self.add_cell(
+            number,
+            &format!("{dataset}-{number}"),
+            &server,
+            &format!("--shard-bus 127.0.0.1:{}", 7500 + number),
+        );
+    }
+
+    fn add_cell(&mut self, cell: u16, journal: &str, server_flags: &str, proxy_flags: &str) {
+        let journal = format!(
+            "--endpoints {} --journal {journal} {}",
+            self.endpoints(),
             self.flags
         );
-        let (replay, server) = (7300 + cell, SERVER + cell);
-        let [clients, reads, sentinel] =
-            [CLIENTS, STALE_READS, SENTINEL].map(|port| self.address(port + cell));
+        let (replay, server, clients) = (REPLAY + cell, SERVER + cell, self.address(CLIENTS + cell));
         let line = format!("{journal} --name replay-{cell} --listen 127.0.0.1:{replay} --compact-dir .");
         self.add(format!("replay-{cell}"), &binary("redoubt-replay"), line);
         let line = format!(
-            "--port {server} --bind 127.0.0.1 --replicaof 127.0.0.1 {replay} --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db"
+            "--port {server} --bind 127.0.0.1 --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db {server_flags}"
         );
         self.add(format!("server-{cell}"), &on_path(REDIS_SERVER), line);
         let line = format!(
-            "{journal} --name cell-{cell} --listen {clients} --stale-reads {reads} --sentinel {sentinel} --upstream 127.0.0.1:{server} \
-             --replay 127.0.0.1:{replay} {flags}"
+            "{journal} --name cell-{cell} --listen {clients} --upstream 127.0.0.1:{server} --replay 127.0.0.1:{replay} {proxy_flags}"
         );
         self.add(format!("proxy-{cell}"), &binary("redoubt-proxy"), line);
     }

@@ -7,6 +7,7 @@ use redoubt_tests::{
     assert_contains, ensure, eventually, exec, query, read_journal_bytes, redoubt, succeeded,
     take_over_and_write, try_exec, wait_for_value, words_of,
 };
+use rustix::process::Signal;
 
 #[tokio::test]
 async fn a_mirror_gets_data_and_users_and_sentinel_clients_follow_a_switch() {
@@ -210,4 +211,69 @@ async fn a_region_is_fenced_after_its_removal_and_takes_a_new_member_after_its_r
     succeeded(a.run_at_nodes(&add_member).await);
     assert_contains(&succeeded(a.run_at_nodes("journal list").await), &["carts"]);
     wait_for_problems(&a, &[]).await;
+}
+
+#[tokio::test]
+async fn a_mirrors_client_port_completes_a_handshake_and_refuses_a_write() {
+    let Some((_link, [_a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    b.start_cell(0, "");
+    assert_refused(
+        &b,
+        &format!("adopt {}", b.address(CLIENTS)),
+        "this journal is a mirror",
+    )
+    .await;
+    for protocol in [2, 3] {
+        let address = format!("app:secret@{}/1?protocol={protocol}", b.address(CLIENTS));
+        let mut conn = eventually("a handshake", SOON, || connect_to(&address)).await;
+        let info: redis::InfoDict = redoubt_tests::query(&mut conn, &["INFO"]).await;
+        assert_eq!(info.get::<String>("role").unwrap(), "slave");
+        let refused = try_exec(&mut conn, ("SET", "key", 1)).await.unwrap_err();
+        assert_eq!(refused.code(), Some("READONLY"));
+    }
+}
+
+#[tokio::test]
+async fn a_switch_to_a_region_whose_cell_has_died_can_be_undone() {
+    let Some((_link, [mut a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    a.start_cell(0, "");
+    b.start_cell(0, "");
+    exec(&mut a.connect(CLIENTS).await, ("SET", "key", "kept")).await;
+    b.wait_for("a fit cell", |status| status.own.fit_cells == 1).await;
+    // Without a proxy, the source may switch whether or not the mirror's last report is still fresh.
+    a.program("proxy-0").signal(Signal::TERM);
+    b.kill("proxy").await;
+    assert_contains(
+        &a.run("mirror switch --timeout 2s").await.2,
+        &["this region has stopped taking writes, but"],
+    );
+    a.kill("proxy").await;
+    a.start_ended();
+    succeeded(b.run("mirror switch").await);
+    wait_for_value(&a.connect(CLIENTS).await, "key", "kept", SOON).await;
+}
+
+#[tokio::test]
+async fn dev_up_runs_two_regions_and_keeps_their_roles_across_a_restart() {
+    let Some(dir) = redoubt_tests::isolated() else {
+        return;
+    };
+    let up = format!(
+        "dev up --dir {} --journals 1 --replicas 0",
+        dir.join("dev").display()
+    );
+    for (count, flags, nodes, port) in [(1, " --regions 2", 7101, 7500), (2, "", 7601, 7000)] {
+        let log = dir.join(format!("up-{count}.log"));
+        let supervisor = redoubt_tests::Program::start("redoubt", &words_of(&format!("{up}{flags}")), &log);
+        redoubt_tests::wait_for_log("the second region", SOON, || supervisor.log()).await;
+        succeeded(redoubt(&words_of(&format!("mirror switch --endpoints 127.0.0.1:{nodes}"))).await);
+        let mut conn = connect_to(&format!("127.0.0.1:{port}")).await.unwrap();
+        let counted: u32 = query(&mut conn, ("INCR", "count")).await;
+        assert_eq!(counted, count);
+        assert!(supervisor.stop().await.success());
+    }
 }

@@ -103,6 +103,16 @@ async fn r05_r06_after_a_rejoin_no_reader_gets_an_abandoned_byte() {
     a.kill("node").await;
     let data = a.dir.join("node-0/data");
     succeeded(redoubt_tests::redoubt(&["verify", data.to_str().unwrap()]).await);
+    let recover = [
+        "recover",
+        data.to_str().unwrap(),
+        "--force-new-cluster",
+        "--output",
+        "json",
+    ];
+    let (_, report, notes) = redoubt_tests::redoubt(&recover).await;
+    let public_id = old_reader.cluster().unwrap().after_rejoins(1).to_string();
+    redoubt_tests::assert_contains(&(report + &notes), &[&public_id, "is paired with another region"]);
     // The node must rebuild its index from the log alone.
     std::fs::remove_dir_all(data.join("metadata")).unwrap();
     a.start_ended();

@@ -8,6 +8,7 @@ use redoubt_proto::region::{role_from, role_to};
 use redoubt_proto::settings::{update_from_wire, update_to_wire};
 use redoubt_proto::v1::region_entry::{self as wire, Change};
 use redoubt_proto::{self as proto, InvalidField, required, v1};
+use redoubt_shards::wire::{record_from, record_to};
 use redoubt_types::{Chain, Offset, WallTime};
 use std::time::Duration;
 
@@ -47,6 +48,7 @@ fn change_to(change: &RegionChange) -> Change {
         RegionChange::Step { index, step } => Change::Step(message(|m: &mut wire::Step| {
             (m.index, m.step) = (*index, Some(proto::lineage_step(step)));
         })),
+        RegionChange::Slots(record) => Change::Slots(record_to(record)),
         RegionChange::WantBase(base) => Change::WantBase(proto::base(base)),
         RegionChange::Reset { lineage, base } => Change::Reset(message(|m: &mut wire::Reset| {
             (m.lineage, m.base) = (proto::lineage_to(lineage), base.as_ref().map(proto::base));
@@ -84,6 +86,7 @@ fn change_from(change: Change) -> Result<RegionChange, InvalidField> {
             index: m.index,
             step: proto::lineage_step_from(&required("step", m.step)?)?,
         },
+        Change::Slots(record) => RegionChange::Slots(required("slots", record_from(record))?.into()),
         Change::WantBase(base) => RegionChange::WantBase(proto::base_from(&base)?),
         Change::Reset(m) => RegionChange::Reset {
             lineage: proto::lineage_from(&m.lineage)?,
@@ -116,7 +119,7 @@ impl RegionRecord {
             (m.partner, m.rejoins) = (self.partner.map(|id| id.to_string()), self.rejoins);
             (m.stream_index, m.copied_settings) = (self.stream_index, self.copied_settings);
             m.wanted_base = self.wanted_base.as_ref().map(proto::base);
-            m.captured_wall_ms = self.captured.ms();
+            (m.copied_slots, m.captured_wall_ms) = (self.copied_slots, self.captured.ms());
             m.forced_transactions = self.forced_at.map(|(transactions, _)| transactions);
             m.forced_wall_ms = self.forced_at.map_or(0, |(_, at)| at.ms());
         })
@@ -134,6 +137,7 @@ impl RegionRecord {
             rejoins: m.rejoins,
             stream_index: m.stream_index,
             copied_settings: m.copied_settings,
+            copied_slots: m.copied_slots,
             wanted_base: m.wanted_base.as_ref().map(proto::base_from).transpose()?,
             captured: WallTime::from_ms(m.captured_wall_ms),
             forced_at: m

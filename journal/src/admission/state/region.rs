@@ -76,6 +76,7 @@ impl Admission {
             RegionChange::Rejoin => self.change_role(Joining, rank),
             RegionChange::Writer(writer) => self.copy_writer(writer),
             RegionChange::Settings { update, .. } => self.region.copied_settings = Some(update.revision),
+            RegionChange::Slots(record) => self.region.copied_slots = record.revision,
             RegionChange::Step { step, .. } => return self.push_step(*step),
             RegionChange::WantBase(base) => self.region.wanted_base = Some(base.clone()),
             RegionChange::Reset { lineage, base } => return self.reset(lineage, base.as_ref(), log_index),
@@ -114,6 +115,9 @@ impl Admission {
                         .lineage()
                         .is_some_and(|lineage| lineage.len() as u64 == *index)
             }
+            RegionChange::Slots(slots) => {
+                copies && (slots.revision == 0 || slots.revision > record.copied_slots)
+            }
             RegionChange::WantBase(_) => copies,
             // Only a rejoin may discard bytes that the new base does not cover (R7).
             RegionChange::Reset { base, .. } => {
@@ -142,7 +146,7 @@ impl Admission {
         (record.revision, record.role, record.rank) = (record.revision + 1, role, rank);
         (record.wanted_base, record.forced_at) = (None, None);
         if role == Source {
-            record.copied_settings = None;
+            (record.copied_settings, record.copied_slots) = (None, 0);
         }
         self.drop_fragments();
         if let Some(writer) = self

@@ -4,7 +4,7 @@ use super::support::Feature;
 use super::{Router, RpcResult};
 use crate::admission::{RegionChange, RegionEntry};
 use crate::host::OpenCopy;
-use crate::mirror::{admin, status};
+use crate::mirror::{admin, slots, status};
 use crate::raft::JournalCopy;
 use crate::server::authorize::{Access, OPERATOR_JOURNAL};
 use crate::server::journal::describe;
@@ -39,6 +39,9 @@ async fn get(
         Some(region::to_wire(&status::of(open))),
         describe(&open.copy, true),
     );
+    let record = open.copy.state().shard.clone();
+    response.slots =
+        (record.revision > 0).then(|| redoubt_shards::wire::record_to(&slots::mirrored_part(&record)));
     let table = open.copy.state().settings.clone();
     response.settings_revision = table.revision();
     response.settings = r.settings_after.map(|revision| match revision {
@@ -85,10 +88,10 @@ impl Router {
         if copy.state().admission.region().revision != revision {
             return Ok(());
         }
-        if copy.state().shard.revision > 0 || copy.journal().as_str() == OPERATOR_JOURNAL {
+        if copy.journal().as_str() == OPERATOR_JOURNAL {
             return Err(refusal(
                 Reason::Invalid,
-                "a shard or the operator's own journal can't have a mirror",
+                "the operator's own journal can't have a mirror",
             ));
         }
         let prepared = admin::prepare(open, &self.0.remote, action, (revision, r.only_check)).await;

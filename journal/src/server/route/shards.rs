@@ -56,7 +56,7 @@ fn read(
     }
     Some(v1::Shard {
         journal: copy.journal().to_string(),
-        cluster_id: copy.consensus.cluster()?.to_string(),
+        cluster_id: copy.consensus.public_cluster()?.to_string(),
         record: Some(record),
         tail: tail.get(),
     })

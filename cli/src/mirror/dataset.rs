@@ -1,0 +1,155 @@
+//! Runs a command of `redoubt mirror` for all shards of a dataset. A switch and a promotion check every shard before they change one.
+
+use super::region::Region;
+use super::{add, promote, rejoin, switch};
+use crate::args::Scratch;
+use crate::connect::REQUEST_TIMEOUT;
+use crate::failure::Failure;
+use crate::{journal, output};
+use futures_util::future::join_all;
+use redoubt_dataset::Dataset;
+use redoubt_types::JournalName;
+use std::path::Path;
+use std::time::Duration;
+
+/// The shards of a dataset in one region, except the retired ones.
+pub(super) struct Shards {
+    dataset: Dataset,
+    journals: Vec<Region>,
+}
+
+impl Shards {
+    pub(super) async fn find(nodes: &Region, name: &JournalName) -> Result<Shards, Failure> {
+        if !nodes.client.journal().is_default() {
+            return Err(Failure::failed(
+                "--dataset names all its shards: leave out --journal",
+            ));
+        }
+        let dataset = Dataset::new(&nodes.env, &nodes.client, name.as_str());
+        let active = dataset
+            .map()
+            .await?
+            .shards
+            .into_iter()
+            .filter(|shard| !shard.record.is_retired);
+        let journals = Vec::from_iter(active.map(|shard| nodes.of_journal(&shard.journal)));
+        match journals.is_empty() {
+            true => Err(Failure::failed(format!(
+                "there is no dataset {name}: see `redoubt shards list`"
+            ))),
+            false => Ok(Shards { dataset, journals }),
+        }
+    }
+
+    /// Runs `work` for all shards at once, and names each shard for which it fails.
+    pub(super) async fn each(
+        &self,
+        work: impl AsyncFn(&Region) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let results = join_all(self.journals.iter().map(|shard| work(shard))).await;
+        let failures = results
+            .into_iter()
+            .zip(&self.journals)
+            .filter_map(|(result, shard)| {
+                result
+                    .err()
+                    .map(|it| it.with_message(format!("journal {}: {it}", shard.client.journal())))
+            });
+        failures
+            .reduce(|first, next| first.with_message(format!("{first}\n{next}")))
+            .map_or(Ok(()), Err)
+    }
+
+    /// Creates each missing journal at the `mirror`'s nodes, with the quota that it has at the `source`'s.
+    pub(super) async fn add(
+        &self,
+        source: &Region,
+        mirror: &Region,
+        timeout: Duration,
+    ) -> Result<(), Failure> {
+        let (env, listed) = (
+            &source.env,
+            journal::confirmed_list(&source.client, REQUEST_TIMEOUT).await?,
+        );
+        for shard in &self.journals {
+            let name = shard.client.journal();
+            let quota = listed.get(name).map(|it| it.quota).unwrap_or_default();
+            journal::create(
+                env,
+                &mirror.client,
+                name,
+                quota,
+                env.now().plus(3 * REQUEST_TIMEOUT),
+            )
+            .await?;
+            add::pair(shard, &mirror.of_journal(name))
+                .await
+                .map_err(|it| it.with_message(format!("journal {name}: {it}")))?;
+        }
+        self.each(async |shard| add::add(shard, &mirror.of_journal(shard.client.journal()), timeout).await)
+            .await
+    }
+
+    pub(super) async fn switch(&self, timeout: Duration) -> Result<(), Failure> {
+        self.each(switch::check).await?;
+        let unfinished = |it: Failure| {
+            it.with_message(format!(
+                "{it}\nThe shards may now serve in different regions: run this command again"
+            ))
+        };
+        self.each(async |shard| switch::run(shard, timeout).await)
+            .await
+            .map_err(unfinished)
+    }
+
+    pub(super) async fn promote(&self, accept_loss: bool, timeout: Duration) -> Result<(), Failure> {
+        let map = self.dataset.map().await?;
+        if self.dataset.is_mirror(&map).await? {
+            output::note(promote::CHECKING);
+            self.each(async |shard| promote::check(shard, !accept_loss).await)
+                .await?;
+            if !accept_loss {
+                self.check_owners("nothing was changed, and after a promotion")
+                    .await?;
+                return Err(Failure::failed(promote::NEEDS_FLAG));
+            }
+        }
+        let is_forced = std::cell::Cell::new(false);
+        self.each(async |shard| {
+            promote::force(shard)
+                .await
+                .map(|it| is_forced.set(is_forced.get() || it))
+        })
+        .await?;
+        if !is_forced.get() {
+            return Err(Failure::failed(promote::IS_SOURCE));
+        }
+        // No shard copies a further change of its slots now (R10).
+        self.dataset.finish_loading().await?;
+        self.each(async |shard| promote::wait_until_served(shard, timeout).await)
+            .await?;
+        self.check_owners("the dataset is promoted, but").await
+    }
+
+    async fn check_owners(&self, outcome: &str) -> Result<(), Failure> {
+        let map = self.dataset.snapshot().await?;
+        match &map.unowned() | &map.contested() {
+            closed if closed.is_empty() => Ok(()),
+            closed => Err(Failure::failed(format!(
+                "{outcome} the slots {closed} are not served, because their mirror had not caught up. `redoubt shards assign` gives them \
+                 to a promoted shard"
+            ))),
+        }
+    }
+
+    pub(super) async fn rejoin(
+        &self,
+        path: &Path,
+        scratch: &Scratch,
+        timeout: Duration,
+    ) -> Result<(), Failure> {
+        let file = |shard: &Region| rejoin::beside(path, &format!(".{}", shard.client.journal()));
+        self.each(async |shard| rejoin::run(shard, &file(shard), scratch.clone(), timeout).await)
+            .await
+    }
+}

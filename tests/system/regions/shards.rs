@@ -1,0 +1,170 @@
+//! Tests the mirror of a sharded dataset. `journal/src/mirror/slots/tests.rs` tries the orders of moves and copies.
+
+use super::{SOON, assert_refused, regions, wait_for_problems};
+use redoubt_client::RegionAction;
+use redoubt_tests::regions::{CLIENTS, Link, Region, connect_to};
+use redoubt_tests::{assert_catches, assert_contains, eventually, succeeded, try_query};
+use redoubt_types::HolderId;
+
+/// The keys are in the slots 3300, 7365 and 15495.
+const KEYS: [&str; 3] = ["b", "c", "a"];
+
+async fn run(region: &Region, words: &str) -> String {
+    succeeded(region.run_at_nodes(words).await)
+}
+
+async fn add_mirror(source: &Region, mirror: &Region) {
+    run(
+        source,
+        &format!("mirror add --dataset d --timeout 1m --to {}", mirror.endpoints()),
+    )
+    .await;
+}
+
+/// Returns two regions with the paired shards `d-1` and `d-2`, and without cells.
+async fn pair() -> Option<(Link, [Region; 2])> {
+    let (link, [mut a, mut b]) = regions(1).await?;
+    tokio::join!(a.start_nodes(""), b.start_nodes(""));
+    run(&a, "shards create d --shards 2").await;
+    add_mirror(&a, &b).await;
+    (a.journal, b.journal) = ("d-1", "d-1");
+    Some((link, [a, b]))
+}
+
+/// Increments each key at its shard in `owners`, and returns the counts.
+async fn count(region: &Region, owners: [u16; 3]) -> Vec<u32> {
+    let mut counts = Vec::new();
+    for (key, shard) in KEYS.into_iter().zip(owners) {
+        let mut conn = eventually("the key's shard", SOON, || async {
+            let mut conn = connect_to(&region.address(CLIENTS + shard)).await?;
+            try_query(&mut conn, ("EXISTS", key)).await.map(|_: bool| conn)
+        })
+        .await;
+        counts.push(try_query(&mut conn, ("INCR", key)).await.unwrap());
+    }
+    counts
+}
+
+#[tokio::test]
+async fn a_mirrored_dataset_grows_switches_and_shrinks() {
+    let Some((_link, [mut a, mut b])) = pair().await else {
+        return;
+    };
+    (1..=2).for_each(|number| a.start_shard("d", number));
+    assert_eq!(count(&a, [1, 1, 2]).await, [1; 3]);
+    run(&a, "shards add d --shards 3 --no-rebalance --yes").await;
+    a.start_shard("d", 3);
+    let move_b = "shards move d --slots 3300 --to d-3 --yes";
+    assert_contains(
+        &a.run_at_nodes(&format!("{move_b} --timeout 1s")).await.2,
+        &["d-3 has no mirror yet"],
+    );
+    add_mirror(&a, &b).await;
+    (1..=3).for_each(|number| b.start_shard("d", number));
+    assert_contains(&b.run_at_nodes(move_b).await.2, &["dataset d is a mirror"]);
+    run(&a, move_b).await;
+    assert_eq!(count(&a, [3, 1, 2]).await, [2; 3]);
+    wait_for_problems(&b, &[]).await;
+
+    run(&a, "mirror switch --dataset d").await;
+    assert_eq!(count(&b, [3, 1, 2]).await, [3; 3]);
+    run(&b, "shards remove d-3 --yes").await;
+    run(&b, "mirror switch --dataset d").await;
+    assert_eq!(count(&a, [1, 1, 2]).await, [4; 3]);
+    run(&a, "journal delete d-3 --confirm d-3").await;
+    tokio::join!(wait_for_problems(&a, &[]), wait_for_problems(&b, &[]));
+}
+
+#[tokio::test]
+async fn a_promotion_keeps_the_keys_of_a_move_that_only_one_mirror_has_seen() {
+    let Some((link, [mut a, mut b])) = pair().await else {
+        return;
+    };
+    for region in [&mut a, &mut b] {
+        (1..=2).for_each(|number| region.start_shard("d", number));
+    }
+    assert_eq!(count(&a, [1, 1, 2]).await, [1; 3]);
+    add_mirror(&a, &b).await;
+    // Only the mirror of the move's source copies again.
+    run(&a, "mirror remove --dataset d").await;
+    b.journal = "d-2";
+    wait_for_problems(&b, &["no_source"]).await;
+    run(&a, "shards move d --slots 3300 --to d-2 --yes").await;
+    assert_eq!(count(&a, [2, 1, 2]).await, [2; 3]);
+    succeeded(
+        a.run(&format!("mirror add --timeout 0s --to {}", b.endpoints()))
+            .await,
+    );
+    eventually("the wait for the other shard", SOON, || async {
+        let health = b.run_at_nodes("health").await.1;
+        redoubt_tests::ensure(health.contains("has the slots 3300"), health)
+    })
+    .await;
+
+    link.set_cut(true);
+    run(&b, "mirror promote --dataset d --accept-loss").await;
+    assert_eq!(count(&b, [1, 1, 2]).await, [2; 3]);
+}
+
+#[tokio::test]
+async fn a_lost_dataset_rejoins_with_the_new_sources_slots() {
+    let Some((link, [mut a, mut b])) = pair().await else {
+        return;
+    };
+    for region in [&mut a, &mut b] {
+        (1..=2).for_each(|number| region.start_shard("d", number));
+    }
+    assert_eq!(count(&a, [1, 1, 2]).await, [1; 3]);
+    add_mirror(&a, &b).await;
+    link.set_cut(true);
+    let promotion = run(&b, "mirror promote --dataset d --accept-loss");
+    tokio::join!(run(&a, "shards move d --slots 3300 --to d-2 --yes"), promotion);
+    assert_eq!(count(&a, [2, 1, 2]).await, [2; 3]);
+    link.set_cut(false);
+    let file = a.dir.join("saved").display().to_string();
+    run(
+        &a,
+        &format!("mirror rejoin --dataset d --timeout 1m --save {file}"),
+    )
+    .await;
+    let saved = |shard| std::fs::read_to_string(format!("{file}.d-{shard}")).unwrap();
+    assert_eq!([1, 2].map(|shard| saved(shard).matches("INCR").count()), [1, 2]);
+    a.kill("proxy").await;
+    a.kill("replay").await;
+    a.start_ended();
+    run(&b, "shards move d --slots 7365 --to d-2 --yes").await;
+    wait_for_problems(&a, &[]).await;
+    run(&b, "mirror switch --dataset d").await;
+    assert_eq!(count(&a, [1, 2, 2]).await, [2; 3]);
+}
+
+#[tokio::test]
+async fn r10_no_shard_serves_until_all_are_promoted() {
+    let Some((_link, [a, b])) = pair().await else {
+        return;
+    };
+    run(&a, "mirror remove --dataset d").await;
+    assert_refused(&b, "mirror promote --accept-loss", "--dataset d").await;
+    let first = b.client().as_shard_writer();
+    let revision = first.region(SOON).await.unwrap().status.own.revision;
+    first
+        .change_region(revision, RegionAction::Promote)
+        .await
+        .unwrap();
+    let acquire = || first.acquire(HolderId::new(7).unwrap(), "test", SOON, SOON / 10);
+    assert!(
+        acquire().await.is_err(),
+        "a shard serves while another one copies"
+    );
+    assert_contains(&b.run("health").await.1, &["promotion has not finished"]);
+    run(&b, "mirror promote --dataset d --accept-loss").await;
+    acquire().await.unwrap();
+}
+
+#[test]
+fn catches_r10() {
+    assert_catches(
+        "r10_no_shard_serves_until_all_are_promoted",
+        "r10_shard_serves_at_once",
+    );
+}

@@ -58,6 +58,16 @@ impl Lab {
         })
     }
 
+    /// Returns the same hosts with a directory for another operator's files.
+    pub(crate) fn region(&self, name: &str) -> Lab {
+        let dir = self.dir.join(name);
+        fs::create_dir(&dir).unwrap();
+        Lab {
+            dir,
+            operator_flags: Mutex::default(),
+        }
+    }
+
     /// The test's scratch directory, which all hosts see.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir

@@ -16,6 +16,7 @@ mod kubernetes;
 mod lab;
 mod members;
 mod read_replicas;
+mod regions;
 mod shards;
 mod store;
 mod vip;

@@ -83,6 +83,9 @@ pub(crate) struct Instance {
     /// Whether the operator leaves the instance alone.
     #[serde(default)]
     pub(crate) pause: bool,
+    /// Whether a new instance gets no container until its journal is paired with another region's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) mirror: bool,
     /// The version from which the user allows an upgrade.
     #[serde(default)]
     pub(crate) upgrade_from: Option<String>,

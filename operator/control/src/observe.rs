@@ -4,7 +4,7 @@ mod journal;
 mod observer;
 mod restore;
 
-pub(crate) use journal::serving_cell;
+pub(crate) use journal::{is_mirror, serving_cell};
 pub(crate) use observer::Observer;
 pub(crate) use restore::{RESTORE_WRITER, has_had_a_master, restore_state};
 
@@ -95,6 +95,10 @@ pub(crate) struct FoundJournal {
     pub(crate) end: JournalEnd,
     /// The cells whose proxy has just reported to this journal.
     pub(crate) reporting_cells: BTreeSet<String>,
+    /// Whether the journal belongs to a pair of regions that neither journal has left.
+    pub(crate) is_paired: bool,
+    /// Whether the journal has any role but the source's. No cell serves then.
+    pub(crate) is_mirror: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -160,6 +164,11 @@ impl ServerState {
 impl ObservedInstance {
     pub(crate) fn container(&self, name: &str) -> Option<&ObservedContainer> {
         self.containers.iter().find(|container| container.name() == name)
+    }
+
+    /// Whether the master belongs in another region.
+    pub(crate) fn is_mirror(&self) -> bool {
+        matches!(&self.journal, JournalState::Found(journal) if journal.is_mirror)
     }
 
     /// Whether the site is declared, and answers.

@@ -4,12 +4,13 @@
 //! running task ([`Task::waits_for`]). Then the caller observes the instance and plans again.
 //!
 //! Invariants:
-//! - A copy of the data is removed in only two cases. Either the master serves and all remaining containers are healthy, or all data is
-//!   kept elsewhere. A read replica is no such copy: it is never promoted, and no task for another container waits until it is healthy.
+//! - A copy of the data is removed in only two cases. Either all remaining containers are healthy and the master serves, unless the instance
+//!   is a mirror, or all data is kept elsewhere. A read replica is no such copy: it is never promoted, and no task for another container
+//!   waits until it is healthy.
 //! - An instance that may hold data never gets a new journal, because a new journal would empty the instance's servers.
 //! - After a recovery of the journal, no server is stopped until every cell has joined the recovered journal.
 //! - A journal is deleted only when a final base (an exported RDB file) holds all data up to the journal's tail.
-//! - A new instance gets no container until its restore is complete.
+//! - A new instance gets no container until its restore is complete, or until it is the mirror that it is declared to be.
 //! - A plain server (one without a journal) that has lost its data is never promoted while another server may have that data.
 
 mod changes;
@@ -91,6 +92,15 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
         plan_restore(&inputs, &mut plan);
         return plan;
     }
+    if awaits_pairing(record, observed) {
+        plan_quota(&inputs, &mut plan);
+        plan.add_wait_reason(format!(
+            "it gets its cells once it is a mirror: run `redoubt mirror add --journal {} --to {}` with the source's --endpoints",
+            record.instance.name,
+            observed.endpoints.join(",")
+        ));
+        return plan;
+    }
     if let Some(fault) = &observed.fault {
         plan.add_wait_reason(format!("the master {} reports that {}", fault.cell, fault.text));
     }
@@ -102,6 +112,12 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
         read_replicas::plan(&inputs, &mut plan);
     }
     plan
+}
+
+/// Whether a cell would begin an empty dataset in a journal that should become a mirror.
+fn awaits_pairing(record: &Record, observed: &ObservedInstance) -> bool {
+    let is_unused = matches!(&observed.journal, JournalState::Found(journal) if !journal.is_mirror && journal.end.offset == 0);
+    record.instance.mirror && record.sites.is_empty() && is_unused
 }
 
 fn plan_restore(inputs: &PlanInputs<'_>, plan: &mut Plan) {

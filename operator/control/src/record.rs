@@ -135,6 +135,8 @@ impl Record {
             self.cluster.get_or_insert_with(|| "unknown".to_owned());
             self.base
                 .take_if(|base| !self.instance.delete || base.end.as_ref() != Some(end));
+            // The first master after a switch is no failover.
+            self.master.take_if(|_| journal.is_mirror);
             if self.master.is_none()
                 && let Some(writer) = &journal.writer
             {

@@ -106,15 +106,17 @@ pub(crate) async fn run(
 /// that has just been deleted never looks like a new shard.
 pub(crate) async fn observe(context: &Context, declared: &Instance, records: &[Record]) -> Plan {
     let read = async {
-        connect(context, declared)?
-            .with_patience(READ_PATIENCE)
-            .map()
-            .await
+        let dataset = connect(context, declared)?.with_patience(READ_PATIENCE);
+        let map = dataset.map().await?;
+        Ok::<_, Error>(match plan::plan(declared, records, &map, false) {
+            plan if plan != Plan::Settled && dataset.is_mirror(&map).await? => {
+                plan::plan(declared, records, &map, true)
+            }
+            plan => plan,
+        })
     };
-    match read.await {
-        Ok(map) => plan::plan(declared, records, &map),
-        Err(error) => Plan::Wait(format!("can't read which shard owns which slots: {error}")),
-    }
+    read.await
+        .unwrap_or_else(|error| Plan::Wait(format!("can't read which shard owns which slots: {error}")))
 }
 
 fn connect(context: &Context, declared: &Instance) -> Result<Dataset, Error> {

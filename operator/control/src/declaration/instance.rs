@@ -62,6 +62,7 @@ pub(super) struct InstanceTable {
     replay: toml::Table,
     #[serde(deserialize_with = "text_or_date")]
     restart: Option<String>,
+    mirror: bool,
     pause: bool,
     delete: bool,
 }
@@ -130,6 +131,9 @@ pub(super) fn instance(
     if let Some(key) = key_that_needs_a_journal(&table).filter(|_| !journal) {
         return Err(format!("{key} needs a journal"));
     }
+    if table.mirror && table.restore.is_some() {
+        return Err("a mirror gets its data from its source: remove `restore`".to_owned());
+    }
     if let Some(source) = &table.restore {
         check_restore(name, source).map_err(|why| format!("restore: {why}"))?;
     }
@@ -182,6 +186,7 @@ pub(super) fn instance(
         proxy,
         replay,
         pause: table.pause,
+        mirror: table.mirror,
         upgrade_from: upgrade_from.map(|version| version.to_string()),
         disk_quota: limit("disk-quota", table.disk_quota.as_deref(), Quota::DISK_BYTES_MIN)?,
         rate_quota: limit(
@@ -276,6 +281,7 @@ fn key_that_needs_a_journal(table: &InstanceTable) -> Option<&'static str> {
         ("sentinel-port", table.sentinel_port.is_some()),
         ("archive", table.archive.is_some()),
         ("restore", table.restore.is_some()),
+        ("mirror", table.mirror),
         ("disk-quota", table.disk_quota.is_some()),
         ("rate-quota", table.rate_quota.is_some()),
     ];

@@ -32,6 +32,8 @@ impl Instance {
     pub(crate) fn shard(&self, number: u32) -> Instance {
         let mut shard = self.clone();
         (shard.name, shard.shards) = (format!("{}-{number}", self.name), None);
+        // A shard's journal is paired before it gets a record.
+        shard.mirror = false;
         // A shard that was not declared may have any number. Every site refuses a cell on the last port.
         shard.server.port = self.port_after(number - 1).unwrap_or(u16::MAX);
         shard

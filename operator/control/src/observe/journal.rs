@@ -9,7 +9,7 @@ use redoubt_client::{Cell, Client, ClientError, Description, EventKind, NodeStat
 use redoubt_executor::Failure;
 use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_types::warning::Topic;
-use redoubt_types::{Epoch, ServerCondition, Vitals};
+use redoubt_types::{Epoch, RegionRole, RegionStatus, ServerCondition, Vitals};
 use redoubt_verdict::product_and_version;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -89,8 +89,8 @@ impl CachedClient {
 impl JournalReader {
     pub(super) async fn read(&mut self, context: &Context, name: &str) -> Result<JournalView, Failure> {
         let nodes = self.nodes.get(context, name, context.endpoints())?;
-        let description = match nodes.describe(DESCRIBE_DEADLINE).await {
-            Ok(description) => description,
+        let (description, region) = match nodes.describe_with_region(DESCRIBE_DEADLINE).await {
+            Ok(described) => described,
             Err(ClientError::Refused { reason, message }) => {
                 // Drop the cached clients. A client stays bound to the first journal that it has seen, even if a new journal gets the same
                 // name.
@@ -150,11 +150,26 @@ impl JournalReader {
                 released_by,
                 end,
                 reporting_cells,
+                is_paired: region.as_ref().is_some_and(is_paired),
+                is_mirror: is_mirror(region.as_ref()),
             }),
             roles,
             read_replicas,
         })
     }
+}
+
+fn is_paired(region: &RegionStatus) -> bool {
+    let was_removed = region
+        .remote
+        .as_ref()
+        .is_some_and(|source| source.partner.is_none());
+    region.own.partner.is_some() && !(is_mirror(Some(region)) && was_removed)
+}
+
+/// Whether the journal has any role but the source's.
+pub(crate) fn is_mirror(region: Option<&RegionStatus>) -> bool {
+    region.is_some_and(|region| region.own.role != RegionRole::Source)
 }
 
 /// Returns the newer of two servers: the last master, and the server that made the newest base.

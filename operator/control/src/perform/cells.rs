@@ -1,7 +1,7 @@
 //! Carries out the operator's tasks that work through requests to the journal, such as a handover or the deletion of a journal.
 
 use super::job::{TaskContext, TaskOutcome, done};
-use crate::observe::{RESTORE_WRITER, serving_cell};
+use crate::observe::{RESTORE_WRITER, is_mirror, serving_cell};
 use crate::record::JournalEnd;
 use crate::task::{RecordChange, Target};
 use redoubt_client::{Client, Description, WriterError};
@@ -16,6 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const HANDOVER_MAX: Duration = Duration::from_secs(15);
 /// The length of the lease that the operator takes to exclude other writers while it deletes a journal.
 const DELETION_LEASE: Duration = Duration::from_secs(60);
+const OTHER_REGION: &str = "no cell takes over, because the other region has become the source";
 
 pub(super) async fn create_journal(job: &TaskContext) -> Result<TaskOutcome, Failure> {
     let client = &job.context.client(&job.instance.name)?;
@@ -53,7 +54,9 @@ pub(super) async fn set_quota(job: &TaskContext, quota: Quota) -> Result<TaskOut
 pub(super) async fn await_takeover(job: &TaskContext, expected: Target) -> Result<TaskOutcome, Failure> {
     let client = &job.context.client(&job.instance.name)?;
     let command = command(job, Weight::Critical, "wait for a cell to take over");
-    let (name, text) = job.run(command, || await_writer(job, client)).await?;
+    let Some((name, text)) = job.run(command, || await_writer(job, client)).await? else {
+        return done(OTHER_REGION, RecordChange::None);
+    };
     if name == expected.container {
         return done(text, RecordChange::Promoted(expected));
     }
@@ -97,18 +100,22 @@ pub(super) async fn hand_over(job: &TaskContext, to: Target) -> Result<TaskOutco
     };
     let command = command(job, Weight::High, &format!("hand over to {name}"));
     match job.run(command.lasting(HANDOVER_MAX).once(), hand_over).await? {
-        (winner, text) if winner == name => done(text, RecordChange::Promoted(to)),
-        (_, text) => Err(Failure::Refused(format!("{name} did not take over; {text}"))),
+        Some((winner, text)) if winner == name => done(text, RecordChange::Promoted(to)),
+        Some((_, text)) => Err(Failure::Refused(format!("{name} did not take over; {text}"))),
+        None => done(OTHER_REGION, RecordChange::None),
     }
 }
 
-/// Waits until a cell serves. Returns its name and a text for the event.
-async fn await_writer(job: &TaskContext, client: &Client) -> Result<(String, String), Failure> {
+/// Waits until a cell serves. Returns its name and a text for the event, or `None` if the journal has become a mirror.
+async fn await_writer(job: &TaskContext, client: &Client) -> Result<Option<(String, String)>, Failure> {
     loop {
         let writer = describe_with_lease(client).await?.writer;
         if let (Some(name), Some(epoch)) = (serving_cell(&writer), writer.epoch) {
             let text = format!("{name} serves in epoch {epoch}, and earlier masters are fenced");
-            return Ok((name, text));
+            return Ok(Some((name, text)));
+        }
+        if writer.released && is_now_mirror(client).await? {
+            return Ok(None);
         }
         job.context.env.sleep(POLL_INTERVAL).await;
     }
@@ -172,15 +179,29 @@ pub(super) async fn delete_journal(job: &TaskContext, end: &JournalEnd) -> Resul
             &job.context.flags.name
         };
         job.check_lease()?;
-        let grant = client
-            .acquire(holder, name, DELETION_LEASE, REQUEST_TIMEOUT)
-            .await
-            .map_err(to_failure)?;
-        if grant.position.tail.get() != end.offset {
-            client
-                .release(grant.epoch, holder, REQUEST_TIMEOUT)
-                .await
-                .map_err(to_failure)?;
+        // A removed mirror grants no lease, and gets no writes.
+        let grant = match is_now_mirror(client).await? {
+            true => None,
+            false => Some(
+                client
+                    .acquire(holder, name, DELETION_LEASE, REQUEST_TIMEOUT)
+                    .await
+                    .map_err(to_failure)?,
+            ),
+        };
+        if grant
+            .as_ref()
+            .map_or(journal.position, |grant| grant.position)
+            .tail
+            .get()
+            != end.offset
+        {
+            if let Some(grant) = grant {
+                client
+                    .release(grant.epoch, holder, REQUEST_TIMEOUT)
+                    .await
+                    .map_err(to_failure)?;
+            }
             return Err(changed_error());
         }
         job.check_lease()?;
@@ -195,6 +216,11 @@ pub(super) async fn delete_journal(job: &TaskContext, end: &JournalEnd) -> Resul
 
 pub(super) async fn describe(client: &Client) -> Result<Description, Failure> {
     client.describe(REQUEST_TIMEOUT).await.map_err(Failure::transient)
+}
+
+async fn is_now_mirror(client: &Client) -> Result<bool, Failure> {
+    let described = client.describe_with_region(REQUEST_TIMEOUT).await;
+    Ok(is_mirror(described.map_err(Failure::transient)?.1.as_ref()))
 }
 
 async fn describe_with_lease(client: &Client) -> Result<Description, Failure> {

@@ -25,6 +25,14 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
         JournalState::Unavailable(why) => {
             return plan.add_wait_reason(format!("can't read the state of its journal: {why}"));
         }
+        JournalState::Found(journal) if journal.is_paired => {
+            failover::plan(inputs, plan);
+            repair::plan(inputs, plan);
+            return plan.add_wait_reason(format!(
+                "it is not deleted while it is paired with another region: run `redoubt mirror remove --journal {}` at the source",
+                record.instance.name
+            ));
+        }
         JournalState::Missing if is_only_copy => return plan.add_wait_reason(JOURNAL_GONE),
         JournalState::Unused if is_only_copy && record.base.is_none() => return export_server(inputs, plan),
         _ => {}

@@ -11,7 +11,7 @@ type SuccessorChoice<'a> = Result<(&'a ObservedContainer, String), String>;
 pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
     let from = inputs.record.master.as_ref();
     let choice = match (&inputs.observed.journal, from) {
-        _ if inputs.master.is_some() => return,
+        _ if inputs.has_needed_master() => return,
         (JournalState::Missing | JournalState::Unavailable(_), _) => return,
         (JournalState::Found(journal), _) => choose_among_cells(inputs, journal),
         (JournalState::Unused, Some(from)) => choose_among_servers(inputs, from),

@@ -98,6 +98,11 @@ impl<'a> PlanInputs<'a> {
             && wanted.is_some_and(|wanted| wanted.has_only_read_replicas() != has_read_replica)
     }
 
+    /// Whether the master serves, or the instance is a mirror and needs none.
+    pub(super) fn has_needed_master(&self) -> bool {
+        self.master.is_some() || self.observed.is_mirror()
+    }
+
     /// Whether the serving cell reports that it serves no client.
     pub(super) fn has_outage(&self) -> bool {
         self.observed.fault.as_ref().is_some_and(|fault| fault.is_outage)

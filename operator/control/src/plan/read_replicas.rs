@@ -23,7 +23,7 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
             remove_from_site(inputs, name, site, why, plan);
         }
     }
-    if inputs.master.is_some() && !inputs.has_outage() {
+    if inputs.has_needed_master() && !inputs.has_outage() {
         roll_out(inputs, plan);
     }
 }

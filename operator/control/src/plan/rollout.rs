@@ -17,7 +17,9 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
             plan.add_wait_reason(format!("{name} can't hold the virtual IP {problem}"));
         }
     }
-    let Some(master) = inputs.master else { return };
+    if !inputs.has_needed_master() {
+        return;
+    }
     // The new settings may have caused an outage, and the cells hand over by themselves if that helps. A lone container has no other way to
     // get corrected settings. Writes that fail stop nothing, because a setting such as `maxmemory` mends them.
     if inputs.has_outage() && inputs.containers().count() > 1 {
@@ -52,16 +54,19 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
     // reports have expired.
     let mut replicas = standbys.iter().chain(&unready);
     let is_steady = replicas.all(|container| container.unchanged_for >= ANSWER_LIFE);
-    let should_update_master = is_complete && is_steady && outdated.is_none() && master.report.outdated;
+    let outdated_master = inputs.master.filter(|master| master.report.outdated);
+    let master_to_update = outdated_master.filter(|_| is_complete && is_steady && outdated.is_none());
 
-    move_master(inputs, master, &standbys, should_update_master, plan);
+    if let Some(master) = inputs.master {
+        move_master(inputs, master, &standbys, master_to_update.is_some(), plan);
+    }
     if !is_complete {
         if are_all_working && is_steady {
             restart_unready(inputs, &unready, plan);
         }
         return;
     }
-    let next = outdated.or(Some(&master).filter(|master| master.report.outdated));
+    let next = outdated.copied().or(outdated_master);
     if let Some(container) = next.filter(|_| !is_steady) {
         plan.add_wait_reason(format!(
             "{} has outdated settings, and is restarted once the replicas have been healthy for a few seconds",
@@ -69,10 +74,10 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
         ));
     } else if let Some(container) = outdated {
         plan.restart_outdated(container, "it has outdated settings");
-    } else if should_update_master && standbys.is_empty() {
+    } else if let Some(master) = master_to_update.filter(|_| standbys.is_empty()) {
         plan.restart_outdated(master, "it has outdated settings, and no replica could take over");
     }
-    if inputs.is_wanted(master) {
+    if inputs.master.is_none_or(|master| inputs.is_wanted(master)) {
         remove_surplus(inputs, plan);
     }
 }

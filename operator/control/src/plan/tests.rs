@@ -2,6 +2,7 @@
 
 mod day_two;
 mod effects;
+mod mirror;
 mod read_replicas;
 mod shards;
 mod world;

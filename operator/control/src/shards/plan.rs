@@ -47,12 +47,13 @@ struct Inputs<'a> {
     is_moving: bool,
 }
 
-/// `records` may include those of other instances.
-pub(super) fn plan(declared: &Instance, records: &[Record], map: &SlotMap) -> Plan {
-    next_step(declared, records, map).map_or_else(Plan::Wait, |step| step.map_or(Plan::Settled, Plan::Take))
+/// `records` may include those of other instances. A mirror gets its shards and slots from its source.
+pub(super) fn plan(declared: &Instance, records: &[Record], map: &SlotMap, is_mirror: bool) -> Plan {
+    next_step(declared, records, map, is_mirror)
+        .map_or_else(Plan::Wait, |step| step.map_or(Plan::Settled, Plan::Take))
 }
 
-fn next_step(declared: &Instance, records: &[Record], map: &SlotMap) -> NextStep {
+fn next_step(declared: &Instance, records: &[Record], map: &SlotMap, is_mirror: bool) -> NextStep {
     let shards = map
         .shards
         .iter()
@@ -78,6 +79,15 @@ fn next_step(declared: &Instance, records: &[Record], map: &SlotMap) -> NextStep
     }
     if declared.delete {
         return Ok(None);
+    }
+    if declared.mirror && map.shards.is_empty() && inputs.records.is_empty() {
+        return Err(format!(
+            "it gets its shards once it is a mirror: run `redoubt mirror add --dataset {}` at the source",
+            declared.name
+        ));
+    }
+    if is_mirror {
+        return Ok(inputs.manage_shards());
     }
     if map.shards.iter().any(|shard| shard.record.is_loading) {
         return Err(
@@ -157,11 +167,19 @@ impl Inputs<'_> {
             };
         }
         let lacks_record = |number: &u32| !self.records.contains_key(number);
-        let unmanaged = Vec::from_iter(self.shards.keys().copied().filter(lacks_record));
-        Ok(match unmanaged.is_empty() {
-            true => (1..=count).find(lacks_record).map(Step::Add),
-            false => Some(Step::Manage(unmanaged)),
-        })
+        Ok(self
+            .manage_shards()
+            .or_else(|| (1..=count).find(lacks_record).map(Step::Add)))
+    }
+
+    fn manage_shards(&self) -> Option<Step> {
+        let unmanaged = Vec::from_iter(
+            self.shards
+                .keys()
+                .copied()
+                .filter(|number| !self.records.contains_key(number)),
+        );
+        (!unmanaged.is_empty()).then_some(Step::Manage(unmanaged))
     }
 
     fn move_slots(&self, count: u32) -> NextStep {

@@ -23,6 +23,7 @@ fn journal(number: u32) -> JournalName {
 struct World {
     map: SlotMap,
     records: Vec<Record>,
+    is_mirror: bool,
 }
 
 impl World {
@@ -46,7 +47,7 @@ impl World {
     fn run(&mut self, keys: &str, steps: usize) -> String {
         let (declared, mut texts) = (declared("d", keys), Vec::new());
         for _ in 0..steps {
-            let step = match plan(&declared, &self.records, &self.map) {
+            let step = match plan(&declared, &self.records, &self.map, self.is_mirror) {
                 Plan::Take(step) => step,
                 Plan::Settled => break,
                 Plan::Wait(why) => {
@@ -221,5 +222,16 @@ proptest! {
         }
         let sizes = Vec::from_iter(world.map.shards.iter().map(|shard| shard.record.slots.len()));
         prop_assert_eq!((sizes, world.records.len()), (vec![4096; 4], 4));
+    }
+}
+
+#[test]
+fn a_mirror_only_runs_the_cells_of_the_shards_that_it_gets() {
+    let (mut world, keys) = (World::default(), "shards = 3, mirror = true");
+    assert!(world.run(keys, 9).contains("redoubt mirror add --dataset d"));
+    world.is_mirror = true;
+    for (number, slots) in (1..).zip(even_split(2)) {
+        world.change(&journal(number), Change::Create(slots));
+        assert_eq!(world.run(keys, 9), format!("manage the cells of shard {number}"));
     }
 }

@@ -59,6 +59,8 @@ pub(super) struct World {
     /// The journal's cluster id. A recovery changes it.
     pub(super) cluster: u32,
     pub(super) has_quorum: bool,
+    pub(super) is_paired: bool,
+    pub(super) is_mirror: bool,
     pub(super) writer: Option<String>,
     pub(super) released_by: Option<String>,
     /// The fault that a cell reports while it is the writer.
@@ -122,6 +124,8 @@ impl World {
             journal: None,
             cluster: 0,
             has_quorum: true,
+            is_paired: false,
+            is_mirror: false,
             writer: None,
             released_by: None,
             fault: None,
@@ -206,7 +210,10 @@ impl World {
     /// Advances the simulation by one second, and returns the new plan.
     pub(super) fn step(&mut self) -> Plan {
         self.now += 1;
-        let (now, can_write) = (self.now, self.has_quorum && self.journal.is_some());
+        let (now, can_write) = (
+            self.now,
+            self.has_quorum && self.journal.is_some() && !self.is_mirror,
+        );
         let mut cells = self.writer.iter().chain(self.units.keys());
         let can_serve = |name: &&String| self.is_connected(name) && !self.units[*name].is_read_replica;
         self.writer = cells.find(|name| can_write && can_serve(name)).cloned();
@@ -296,6 +303,8 @@ impl World {
                 released_by: self.released_by.clone(),
                 end,
                 reporting_cells: connected.cloned().collect(),
+                is_paired: self.is_paired,
+                is_mirror: self.is_mirror,
             }),
             None => JournalState::Missing,
         };

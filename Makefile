@@ -72,7 +72,7 @@ P ?=
 # compiled once. Release builds never have them (see `lint`).
 PLANTED := --features redoubt-features/planted-bugs
 # Tests use fixed seeds. The value `new` in a seed's variable draws a new one, and the long runs set that value by default.
-SEED_VARIABLES := CLIENT_MODE_SEED COMPARE_SEED HOSTS_SEED HUNT_SEED JOURNALS_SEED MEMBER_SEED OPERATOR_SEED REDOUBT_TEST_SEED SHARD_SEED
+SEED_VARIABLES := REGIONS_SEED CLIENT_MODE_SEED COMPARE_SEED HOSTS_SEED HUNT_SEED JOURNALS_SEED MEMBER_SEED OPERATOR_SEED REDOUBT_TEST_SEED SHARD_SEED
 NEW_SEEDS = $(foreach variable,$(SEED_VARIABLES),$(variable)=$(or $($(variable)),new))
 # Proptest takes only a number, and draws a new seed without one.
 PROPTEST_SEED = $(if $(filter new,$(PROPTEST_RNG_SEED)),$$(od -An -N4 -tu4 /dev/urandom | tr -d ' '),$(or $(PROPTEST_RNG_SEED),1))

@@ -39,6 +39,7 @@ scripts! {
     the_listed_metrics_are_the_served_ones: "docs/reference/metrics.md",
     routine_operations_work: "docs/run/operations.md",
     a_lost_cluster_is_recovered: "docs/run/recovery.md",
+    a_mirror_is_added_switched_promoted_and_rejoined: "docs/run/regions.md",
     an_earlier_moment_is_restored: "docs/run/restore.md",
     a_cluster_is_secured: "docs/setup/security.md",
     users_and_parameters_are_kept_and_copied: "docs/run/settings.md",

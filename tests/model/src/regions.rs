@@ -1,6 +1,6 @@
 //! Models a journal and its mirror in another region, with switches, forced promotions and rejoins.
 //!
-//! README.md describes the rules. The programs have no mirror yet. This model relies on the results of the first model: only the current
+//! README.md describes the rules. This model relies on the results of the first model: only the current
 //! epoch commits, and only a cell with a lease answers.
 
 mod config;

@@ -1,12 +1,15 @@
 # The page has no commands. Its tables must list exactly the metrics that the services serve.
-for number in 1 2 3; do start_node $number --metrics "127.0.0.1:910$number"; done
+for number in 1 2 3; do start_node $number --metrics "127.0.0.1:910$number" --remote-endpoints 10.0.0.6:7100; done
 bootstrap
 start_replay a --metrics 127.0.0.1:9104
 start_server a
 start_proxy a --metrics 127.0.0.1:9105
 eventually is OK client set key value
 
-# Some metrics appear only with a replica, after a compaction, with a quota, or in client mode.
+# Some metrics appear only with a replica, after a compaction, with a quota, with a mirror, or in client mode.
+start_node 4 --remote-endpoints "$REDOUBT_ENDPOINTS"
+redoubt bootstrap --endpoints 10.0.0.6:7100 --timeout "${PATIENCE}s"
+redoubt mirror add --to 10.0.0.6:7100
 redoubt journal quota default --disk-quota 1GiB --rate-quota 1GiB
 start_redis replica 127.0.0.1 7202 --replicaof 127.0.0.1 7301
 await_replica

@@ -171,14 +171,18 @@ impl History {
         }
     }
 
-    /// Forgets the `lost` writes of a region that a forced promotion has replaced, and its reads `during` the time with two sources.
-    pub(crate) fn abandon(&mut self, lost: &BTreeSet<Token>, during: &Range<Duration>) {
+    /// Forgets the writes that a forced promotion has `lost`, and the replies that have shown them.
+    pub(crate) fn forget_writes(&mut self, lost: &BTreeSet<Token>) {
         self.writes.retain(|token, _| !lost.contains(token));
         self.messages.retain(|token| !lost.contains(token));
-        self.reads.retain(|read| {
-            let is_outside = read.during.end < during.start || read.during.start > during.end;
-            is_outside && read.last.is_none_or(|token| !lost.contains(&token))
-        });
+        self.reads
+            .retain(|read| read.last.is_none_or(|token| !lost.contains(&token)));
+    }
+
+    /// Forgets the reads that overlap `during`.
+    pub(crate) fn forget_reads(&mut self, during: &Range<Duration>) {
+        self.reads
+            .retain(|read| read.during.end < during.start || read.during.start > during.end);
     }
 
     /// Allows a second delivery of all jobs so far, because a forced promotion may have lost their removal.

@@ -71,7 +71,10 @@ fn join_histories(cluster: &Cluster, last: &Dataset) -> Result<(), String> {
     let kept = BTreeSet::from_iter(Token::listed_in(last));
     let mut histories = [0, 1].map(|region| cluster.journal(region).history.lock());
     for fork in cluster.regions.forks.lock().iter() {
-        histories[fork.loser].abandon(&(&fork.saved - &kept), &fork.during);
+        // The promoted region may lack its own writes too, if a rejoin has just taken it back to a base.
+        let lost = &fork.saved - &kept;
+        histories.iter_mut().for_each(|it| it.forget_writes(&lost));
+        histories[fork.loser].forget_reads(&fork.during);
     }
     let [one, other] = &mut histories;
     let first = one.clone();

@@ -190,6 +190,7 @@ spec:
                           description: The number of read replicas in each cluster that has any.
                           type: object
                           additionalProperties: {type: integer}
+                    mirror: {type: boolean}
                     pause: {type: boolean}
                     delete: {type: boolean}
                     upgradeFrom: {type: string}

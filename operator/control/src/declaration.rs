@@ -186,6 +186,7 @@ impl Instance {
         }
         without_nulls(json!({
             "rule": rule,
+            "mirror": self.mirror.then_some(true),
             "pause": self.pause,
             "delete": self.delete,
             "upgradeFrom": self.upgrade_from,

@@ -100,7 +100,7 @@ async fn change(env: &Env, journal: Journal, mut edit: impl FnMut(&mut Settings)
     changed.await.map(drop).map_err(failure)
 }
 
-fn failure(error: WriterError) -> Failure {
+pub(crate) fn failure(error: WriterError) -> Failure {
     match error {
         WriterError::Refused {
             reason: Reason::Forbidden,

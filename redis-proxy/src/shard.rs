@@ -19,6 +19,7 @@ mod incoming_link;
 mod link;
 mod moves;
 mod nodes;
+mod other_region;
 mod publish;
 mod records;
 mod redirect;
@@ -68,6 +69,7 @@ pub(crate) struct ShardCell {
     forwards: bool,
     routes: watch::Sender<Routes>,
     refreshes: watch::Sender<view::Refreshes>,
+    other_region: tokio::sync::Mutex<other_region::Masters>,
 }
 
 /// Why a step failed.
@@ -163,6 +165,7 @@ impl ShardCell {
             forwards,
             routes: watch::Sender::new(Routes::new(config.journal.clone(), addresses)),
             refreshes: watch::Sender::default(),
+            other_region: Default::default(),
         }))
     }
 

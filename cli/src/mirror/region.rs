@@ -2,9 +2,9 @@
 
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
-use crate::member::USE_ADMIN;
+use crate::settings::failure;
 use crate::{duration, output};
-use redoubt_client::{Client, Reason, RegionAction, RegionReading, WriterError};
+use redoubt_client::{Client, RegionAction, RegionReading};
 use redoubt_env::Env;
 use redoubt_types::{JournalName, RegionRole, RegionStatus};
 use std::time::Duration;
@@ -17,18 +17,6 @@ const CAUGHT_UP: Duration = Duration::from_secs(2);
 pub(crate) struct Region {
     pub(super) env: Env,
     pub(super) client: Client,
-}
-
-pub(super) fn failure(error: WriterError) -> Failure {
-    match error {
-        WriterError::Refused {
-            reason: Reason::Forbidden,
-            message,
-            ..
-        } => Failure::failed(format!("{message}: {USE_ADMIN}")),
-        WriterError::Refused { message, .. } => Failure::failed(message),
-        error => Failure::unavailable(error.to_string()),
-    }
 }
 
 /// Says why the other region does not answer, if that is so.

@@ -1,9 +1,10 @@
 //! `redoubt mirror rejoin`: saves the writes that only a fenced journal has, and then lets that journal become the mirror (R7).
 
-use super::region::{Region, failure, silence};
+use super::region::{Region, silence};
 use crate::args::Scratch;
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
+use crate::settings::failure;
 use crate::tail::printer::Printer;
 use crate::tail::read::{next_event, read_from};
 use crate::{output, restore, timestamp};

@@ -1,7 +1,8 @@
 //! `redoubt mirror switch`: asks the source to yield, and waits until the other region serves. The nodes take all steps after the request.
 
-use super::region::{POLL_EVERY, Region, failure, silence};
+use super::region::{POLL_EVERY, Region, silence};
 use crate::failure::Failure;
+use crate::settings::failure;
 use redoubt_client::{RegionAction, RegionReading};
 use redoubt_types::{RegionRole, RegionStatus};
 use std::time::Duration;

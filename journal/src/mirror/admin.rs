@@ -31,7 +31,7 @@ pub(crate) async fn prepare(
         }
         (RegionAction::BecomeMirrorOf(_) | RegionAction::AddMirror(_), Some(partner)) => {
             return Err(format!(
-                "the journal is already paired with cluster {partner}. `redoubt mirror remove` at its source ends that pair"
+                "the journal is already paired with cluster {partner}. `redoubt mirror remove` at its source ends that pair. If that source is deleted, delete its mirror too"
             ));
         }
         (_, None) => return Err("the journal has no mirror: see `redoubt mirror add`".to_owned()),

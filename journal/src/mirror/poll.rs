@@ -20,14 +20,21 @@ pub(super) async fn run(
     partner: ClusterId,
     readings: watch::Sender<Option<Arc<Reading>>>,
 ) -> Infallible {
-    let (env, link, client) = (copy.env(), &copy.consensus.link, remote.client(copy, partner));
+    let (env, link, mut client) = (copy.env(), &copy.consensus.link, remote.client(copy, partner));
     let mut revisions = copy.consensus.machine.region_revision.subscribe();
     loop {
         let asked_at = env.now();
         let is_urgent = match read(&client, copy.consensus.cluster(), None).await.map(Arc::new) {
             Ok(reading) => {
                 lock(link).record_answer(&copy.state().admission, reading.clone(), asked_at, env.now());
-                readings.send_replace(Some(reading));
+                let leader = reading.leader.clone();
+                let is_new = readings
+                    .send_replace(Some(reading))
+                    .is_none_or(|last| last.leader != leader);
+                // The verdict must not call a region silent that the other clients reach.
+                if is_new && leader.is_some_and(|leader| !remote.endpoints.contains(&leader)) {
+                    client = remote.client(copy, partner);
+                }
                 let role = copy.state().admission.region().role;
                 !matches!(role, RegionRole::Source | RegionRole::Fenced) && copy.consensus.is_leader()
             }

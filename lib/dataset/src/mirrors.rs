@@ -12,7 +12,7 @@ impl Dataset {
     /// When a shard's journal has no quorum.
     pub async fn is_mirror(&self, map: &SlotMap) -> Result<bool, Error> {
         for shard in &map.shards {
-            if !shard.record.is_retired && self.region(shard).await?.own.role != RegionRole::Source {
+            if !shard.record.is_retired && !self.is_source(shard).await? {
                 return Ok(true);
             }
         }
@@ -54,6 +54,10 @@ impl Dataset {
             "dataset {} is a mirror: change its shards with the source's --endpoints",
             self.name
         ))
+    }
+
+    pub(crate) async fn is_source(&self, shard: &Shard) -> Result<bool, Error> {
+        Ok(self.region(shard).await?.own.role == RegionRole::Source)
     }
 
     async fn region(&self, shard: &Shard) -> Result<RegionStatus, Error> {

@@ -114,6 +114,9 @@ impl Dataset {
                     format!("{journal} is still sending or receiving slots: see `redoubt shards list`"),
                 )
                 .await?;
+            } else if shard.record.slots.is_empty() && !self.is_source(shard).await? {
+                // Only its source can change a mirror's record.
+                return Ok(());
             } else if shard.record.is_retired {
                 return self.wait_for_mirrors(&[shard], &|_| ()).await;
             } else {

@@ -1,10 +1,11 @@
-//! Sends the clients of a mirror's client port back to their Sentinels. No command reaches the server.
+//! Sends the clients of a mirror's client port back to their Sentinels, or to the source's shards. No command reaches the server.
 //!
 //! A library looks for the master again when it finds a replica, or gets `READONLY`. Some libraries repeat a failed handshake for ever
-//! instead. So every handshake succeeds, although nothing checks the password. The first other command ends the connection.
+//! instead. So every handshake succeeds, although nothing checks the password. A refused command ends the connection.
 
 use super::incoming::IncomingClient;
 use super::thread_state::{ThreadContext, drain_requested};
+use crate::shard::ShardCell;
 use crate::watched::wait_until;
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
 use redoubt_security::limits::close_with;
@@ -46,7 +47,12 @@ fn handshake_reply(head: &RequestHead) -> Option<&'static str> {
     })
 }
 
-pub(super) async fn serve(common: &ThreadContext, mut client: IncomingClient, why: &str) {
+pub(super) async fn serve(
+    common: &ThreadContext,
+    mut client: IncomingClient,
+    why: &str,
+    shard: Option<&ShardCell>,
+) {
     // A library forgets a subscription that is refused, but renews one whose connection closes.
     let source_at = common.writer_location.borrow().source_at;
     let is_named = source_at.is_some_and(|at| common.env.now().since(at) < NAMED_FOR);
@@ -64,9 +70,13 @@ pub(super) async fn serve(common: &ThreadContext, mut client: IncomingClient, wh
                         kind = '>';
                     }
                     let confirmed = || confirmations(&scanner.whole_head()?, kind).filter(|_| is_named);
-                    let Some(reply) = handshake_reply(&head).map(Vec::from).or_else(confirmed) else {
-                        break;
+                    let reply = match (handshake_reply(&head).map(Vec::from).or_else(confirmed), shard) {
+                        (None, Some(shard)) => {
+                            shard.redirect_to_source(&head, client.port).await.map(Vec::from)
+                        }
+                        (reply, _) => reply,
                     };
+                    let Some(reply) = reply else { break };
                     client.conn.write_all(&reply).await.ok()?;
                 }
                 Some(RequestEvent::Body { .. }) => {}

@@ -38,6 +38,10 @@ pub(crate) async fn serve_client(
             },
             () = drain_requested(&common) => return,
         }
+        let why_read_only = common.writer_location.borrow().why_read_only();
+        if let Some(why) = why_read_only {
+            return Box::pin(read_only::serve(&common, arrival, why, Some(shard))).await;
+        }
         arrival.conn = shard.redirecting(arrival.conn, arrival.port);
         if let Some((replica, thread)) = replica {
             Box::pin(serve_in_shard(&common, &replica, thread, arrival)).await;
@@ -57,7 +61,7 @@ pub(crate) async fn serve_client(
             Ok(Location::Here) => None,
             Ok(Location::Cell(cell)) => Some(cell),
             Ok(Location::OtherRegion(why)) => {
-                return Box::pin(read_only::serve(&common, arrival, why)).await;
+                return Box::pin(read_only::serve(&common, arrival, why, None)).await;
             }
             Ok(Location::Stopping) => return,
             Err(_) => break,
@@ -107,10 +111,8 @@ async fn serve_in_shard(
         tokio::select! {
             biased;
             _ = wait_for_session(&mut serving) => {}
-            why = other_region_serves(common) => {
-                read_only::serve(common, arrival, why).await;
-                return None;
-            }
+            // The client's next connection is redirected. On this one, each `MOVED` would get an address of this region.
+            _ = other_region_serves(common) => return None,
             () = replica.cell.wait_until_standby() => break,
             () = drain_requested(common) => return None,
             () = common.env.sleep(common.options.release_deadline) => return None,
@@ -125,7 +127,14 @@ async fn serve_in_shard(
         port: arrival.port,
         thread,
     };
-    replica.serve(client, drain_requested(common)).await;
+    let drains = async {
+        tokio::select! {
+            biased;
+            () = drain_requested(common) => {}
+            _ = other_region_serves(common) => {}
+        }
+    };
+    replica.serve(client, drains).await;
     Some(())
 }
 
@@ -188,7 +197,7 @@ async fn send_to_worker(common: &ThreadContext, mut arrival: IncomingClient) -> 
             current = async { worker_sender.wait_for(Option::is_some).await.ok()?.clone() } => current?,
             _ = other_serving_cell(common) => return Some(arrival),
             why = other_region_serves(common) => {
-                Box::pin(read_only::serve(common, arrival, why)).await;
+                Box::pin(read_only::serve(common, arrival, why, None)).await;
                 return None;
             }
             () = drain_requested(common) => return None,

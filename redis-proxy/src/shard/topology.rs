@@ -137,7 +137,7 @@ pub(super) fn endpoint(address: &str) -> String {
     format!("{}:{}", host_of(address), port_of(address))
 }
 
-fn port_of(address: &str) -> u16 {
+pub(super) fn port_of(address: &str) -> u16 {
     let port = address.rsplit(':').next();
     port.and_then(|port| port.parse().ok()).unwrap_or(0)
 }

@@ -68,6 +68,20 @@ async fn a_mirrored_dataset_grows_switches_and_shrinks() {
 
     run(&a, "mirror switch --dataset d").await;
     assert_eq!(count(&b, [3, 1, 2]).await, [3; 3]);
+    let mut old = connect_to(&a.address(CLIENTS + 1)).await.unwrap();
+    let moved = redoubt_tests::try_exec(&mut old, ("GET", "b")).await.unwrap_err();
+    assert_eq!(moved.redirect_node(), Some((&*b.address(CLIENTS + 3), 3300)));
+    let mut old = connect_to(&a.address(CLIENTS + 2)).await.unwrap();
+    let ranges: Vec<(u16, u16, (String, u16, String))> =
+        try_query(&mut old, ("CLUSTER", "SLOTS")).await.unwrap();
+    let ranges = ranges
+        .iter()
+        .map(|(first, last, (host, port, _))| (*first, *last, format!("{host}:{port}")));
+    let expected = [(0, 3299, 1), (3301, 8191, 1), (8192, 16383, 2), (3300, 3300, 3)];
+    assert_eq!(
+        Vec::from_iter(ranges),
+        expected.map(|(first, last, shard)| (first, last, b.address(CLIENTS + shard)))
+    );
     run(&b, "shards remove d-3 --yes").await;
     run(&b, "mirror switch --dataset d").await;
     assert_eq!(count(&a, [1, 1, 2]).await, [4; 3]);

@@ -11,6 +11,7 @@ start_server b
 start_proxy b --endpoints $WEST --upstream 127.0.0.1:7202 --replay 127.0.0.1:7302
 eventually says READONLY redis-cli -h 10.0.0.2 get started
 REDOUBT_ENDPOINTS=$WEST eventually status_has '.region.role == "mirror" and .region.lag_ms < 1000 and any(.cells[]; .unfit == null)'
+REDOUBT_ENDPOINTS=$WEST status_has '.region | keys == ["lag_bytes", "lag_ms", "remote_endpoints", "remote_role", "remote_silence_ms", "role", "summary"]'
 
 run 'mirror switch'
 is yes redis-cli -h 10.0.0.2 get started

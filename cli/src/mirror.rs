@@ -45,7 +45,10 @@ pub(crate) async fn run(
         return match command {
             MirrorCommand::Add { to, timeout, .. } => add::add(&region, &mirror(to)?, timeout).await,
             MirrorCommand::Remove { .. } => add::remove(&region).await,
-            MirrorCommand::Switch { timeout, .. } => switch::run(&region, timeout).await,
+            MirrorCommand::Switch { timeout, .. } => {
+                dataset::refuse_split(&region).await?;
+                switch::run(&region, timeout).await
+            }
             MirrorCommand::Promote {
                 accept_loss, timeout, ..
             } => promote::run(&region, accept_loss, timeout).await,

@@ -8,6 +8,7 @@ use crate::failure::Failure;
 use crate::{journal, output};
 use futures_util::future::join_all;
 use redoubt_dataset::Dataset;
+use redoubt_shards::split_shard_name;
 use redoubt_types::JournalName;
 use std::path::Path;
 use std::time::Duration;
@@ -16,6 +17,24 @@ use std::time::Duration;
 pub(super) struct Shards {
     dataset: Dataset,
     journals: Vec<Region>,
+}
+
+/// Refuses the switch of a single shard, unless another shard has lost its quorum. That shard can then be promoted after the others.
+pub(super) async fn refuse_split(region: &Region) -> Result<(), Failure> {
+    let journal = region.client.journal();
+    let Some((name, _)) = split_shard_name(journal) else {
+        return Ok(());
+    };
+    match Dataset::new(&region.env, &region.client, name)
+        .with_patience(REQUEST_TIMEOUT)
+        .map()
+        .await
+    {
+        Ok(map) if map.record(journal).is_some() => Err(Failure::failed(format!(
+            "a dataset's shards switch together: replace --journal by --dataset {name}"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 impl Shards {
@@ -148,6 +167,9 @@ impl Shards {
         scratch: &Scratch,
         timeout: Duration,
     ) -> Result<(), Failure> {
+        output::note(
+            "warning: if slots were moving, the files also get the move's own RESTORE and UNLINK commands. Don't repeat those",
+        );
         let file = |shard: &Region| rejoin::beside(path, &format!(".{}", shard.client.journal()));
         self.each(async |shard| rejoin::run(shard, &file(shard), scratch.clone(), timeout).await)
             .await

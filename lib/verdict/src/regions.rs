@@ -31,16 +31,34 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus) -> Vec<Problem> {
             );
         }
         None => {
-            let if_lost = facts.command(if status.own.role == Source {
-                "mirror remove"
-            } else {
-                "mirror promote"
-            });
-            let remedy = format!("{REACH} If that region is lost for good, run {if_lost}.");
+            let if_lost = mirror_command(
+                facts,
+                if status.own.role == Source {
+                    "mirror remove"
+                } else {
+                    "mirror promote"
+                },
+            );
+            let is_retired = facts.shard().is_some_and(|(_, record)| record.is_retired);
+            let remedy = match is_retired && status.own.role != Source {
+                true => format!(
+                    "The source has removed this shard. Run `redoubt journal delete {}`.",
+                    facts.journal
+                ),
+                false => format!("{REACH} If that region is lost for good, run {if_lost}."),
+            };
             problems.push(Problem::new(Kind::RemoteSilent, silence(leader, status), remedy));
         }
     }
     problems
+}
+
+/// A shard's command names its whole dataset.
+fn mirror_command(facts: &Facts<'_>, words: &str) -> String {
+    match facts.shard() {
+        Some((dataset, _)) => format!("`redoubt {words} --dataset {}`", dataset.name),
+        None => facts.command(words),
+    }
 }
 
 fn silence(node: &NodeStatus, status: &RegionStatus) -> String {
@@ -64,14 +82,14 @@ fn role_problem(facts: &Facts<'_>, status: &RegionStatus) -> Option<Problem> {
     if status.own.role == Fenced {
         let remedy = format!(
             "Send the clients to the other region, and run {} here.",
-            facts.command("mirror rejoin --save FILE")
+            mirror_command(facts, "mirror rejoin --save FILE")
         );
         let message = "The other region was promoted, so this journal takes no writes. It may have writes that the other region lacks.";
         return Some(Problem::new(Kind::Fenced, message, remedy));
     }
     let remedy = format!(
         "Fix the problems of the region that takes over, and the switch finishes by itself. If that region is lost, run {} in the other.",
-        facts.command("mirror promote")
+        mirror_command(facts, "mirror promote")
     );
     is_switching.then(|| {
         Problem::new(
@@ -83,7 +101,7 @@ fn role_problem(facts: &Facts<'_>, status: &RegionStatus) -> Option<Problem> {
 }
 
 fn partner_problem(facts: &Facts<'_>, status: &RegionStatus, remote: &RegionState) -> Option<Problem> {
-    let command = |words| facts.command(words);
+    let command = |words| mirror_command(facts, words);
     let wait = "Wait while the lag falls. Otherwise fix the other problems of the mirror's region, or give the link more bandwidth.";
     let (kind, message, remedy) = match (status.own.role, remote.role) {
         (Source, _) if remote.partner.is_none() => (

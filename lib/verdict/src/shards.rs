@@ -84,13 +84,18 @@ impl DatasetFacts {
     }
 }
 
+impl Facts<'_> {
+    /// Returns the journal's dataset and record, if it is a shard.
+    pub(crate) fn shard(&self) -> Option<(&DatasetFacts, &SlotRecord)> {
+        self.datasets
+            .iter()
+            .find_map(|dataset| Some((dataset, dataset.map.record(self.journal)?)))
+    }
+}
+
 /// `now` is the wall clock of the journal's writer.
 pub(crate) fn problems(facts: &Facts<'_>, region: Option<&RegionStatus>, now: WallTime) -> Vec<Problem> {
-    let own = facts
-        .datasets
-        .iter()
-        .find_map(|dataset| Some((dataset, dataset.map.record(facts.journal)?)));
-    let Some((dataset, record)) = own else {
+    let Some((dataset, record)) = facts.shard() else {
         return Vec::new();
     };
     let (name, unowned) = (&dataset.name, &dataset.unowned);
@@ -114,7 +119,14 @@ pub(crate) fn problems(facts: &Facts<'_>, region: Option<&RegionStatus>, now: Wa
         let count = dataset.map.served_by(other).len();
         if count > 0 {
             let message = format!("Shard {other} is down, so {count} slots of the dataset are not served.");
-            problems.push(Problem::new(Kind::ShardDown, message, start_cell(other)));
+            let if_split = region.map(|_| {
+                format!(" If it serves in the other region, run `redoubt mirror switch --dataset {name}`.")
+            });
+            problems.push(Problem::new(
+                Kind::ShardDown,
+                message,
+                start_cell(other) + &if_split.unwrap_or_default(),
+            ));
         }
     }
     problems.extend(move_problem(dataset, facts.journal, record, now));

@@ -157,7 +157,10 @@ async fn r10_no_shard_serves_until_all_are_promoted() {
     let Some((_link, [a, b])) = pair().await else {
         return;
     };
+    assert_refused(&a, "mirror switch", "--dataset d").await;
     run(&a, "mirror remove --dataset d").await;
+    wait_for_problems(&b, &["no_source"]).await;
+    assert_contains(&b.run("health").await.1, &["mirror promote --dataset d"]);
     assert_refused(&b, "mirror promote --accept-loss", "--dataset d").await;
     let first = b.client().as_shard_writer();
     let revision = first.region(SOON).await.unwrap().status.own.revision;

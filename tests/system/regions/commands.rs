@@ -247,12 +247,15 @@ async fn a_switch_to_a_region_whose_cell_has_died_can_be_undone() {
     // Without a proxy, the source may switch whether or not the mirror's last report is still fresh.
     a.program("proxy-0").signal(Signal::TERM);
     b.kill("proxy").await;
+    a.wait_for("the end of the service", |status| status.own.master.is_none())
+        .await;
     assert_contains(
         &a.run("mirror switch --timeout 2s").await.2,
         &["this region has stopped taking writes, but"],
     );
     a.kill("proxy").await;
     a.start_ended();
+    a.wait_for("the new role", |status| status.own.rank == 2).await;
     succeeded(b.run("mirror switch").await);
     wait_for_value(&a.connect(CLIENTS).await, "key", "kept", SOON).await;
 }

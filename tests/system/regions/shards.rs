@@ -130,6 +130,18 @@ async fn a_lost_dataset_rejoins_with_the_new_sources_slots() {
     }
     assert_eq!(count(&a, [1, 1, 2]).await, [1; 3]);
     add_mirror(&a, &b).await;
+    // The move below begins only if the source has read this before the cut.
+    for journal in ["d-2", "d-1"] {
+        a.journal = journal;
+        let revision = a.client().region(SOON).await.unwrap().slots.revision;
+        a.wait_for("the mirror's record", |status| {
+            status
+                .remote
+                .as_ref()
+                .is_some_and(|it| it.copied_slots == revision)
+        })
+        .await;
+    }
     link.set_cut(true);
     let promotion = run(&b, "mirror promote --dataset d --accept-loss");
     tokio::join!(run(&a, "shards move d --slots 3300 --to d-2 --yes"), promotion);

@@ -45,6 +45,15 @@ async fn count(region: &Region, owners: [u16; 3]) -> Vec<u32> {
     counts
 }
 
+/// Starts both regions' cells, counts once, and waits until the mirror has those writes.
+async fn mirror_first_counts(source: &mut Region, mirror: &mut Region) {
+    for region in [&mut *source, &mut *mirror] {
+        (1..=2).for_each(|number| region.start_shard("d", number));
+    }
+    assert_eq!(count(source, [1, 1, 2]).await, [1; 3]);
+    add_mirror(source, mirror).await;
+}
+
 #[tokio::test]
 async fn a_mirrored_dataset_grows_switches_and_shrinks() {
     let Some((_link, [mut a, mut b])) = pair().await else {
@@ -94,11 +103,7 @@ async fn a_promotion_keeps_the_keys_of_a_move_that_only_one_mirror_has_seen() {
     let Some((link, [mut a, mut b])) = pair().await else {
         return;
     };
-    for region in [&mut a, &mut b] {
-        (1..=2).for_each(|number| region.start_shard("d", number));
-    }
-    assert_eq!(count(&a, [1, 1, 2]).await, [1; 3]);
-    add_mirror(&a, &b).await;
+    mirror_first_counts(&mut a, &mut b).await;
     // Only the mirror of the move's source copies again.
     run(&a, "mirror remove --dataset d").await;
     b.journal = "d-2";
@@ -125,11 +130,7 @@ async fn a_lost_dataset_rejoins_with_the_new_sources_slots() {
     let Some((link, [mut a, mut b])) = pair().await else {
         return;
     };
-    for region in [&mut a, &mut b] {
-        (1..=2).for_each(|number| region.start_shard("d", number));
-    }
-    assert_eq!(count(&a, [1, 1, 2]).await, [1; 3]);
-    add_mirror(&a, &b).await;
+    mirror_first_counts(&mut a, &mut b).await;
     // The move below begins only if the source has read this before the cut.
     for journal in ["d-2", "d-1"] {
         a.journal = journal;

@@ -14,6 +14,7 @@ mod invariants;
 mod journal;
 mod list;
 mod message;
+pub mod mirrored_shards;
 mod recovery;
 pub mod regions;
 mod search;

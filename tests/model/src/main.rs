@@ -1,6 +1,6 @@
 //! Searches the states of the model that the command line describes. README.md explains the arguments.
 
-use redoubt_model::{Bug, Config, Fault, regions, search, shards};
+use redoubt_model::{Bug, Config, Fault, mirrored_shards, regions, search, shards};
 use std::process::ExitCode;
 
 /// The default limit on states. A search of this size takes at most half a minute and a gigabyte of memory.
@@ -29,6 +29,11 @@ fn usage() {
     for (_, name, description) in regions::Bug::ALL {
         println!("  {name:32}{description}");
     }
+    println!("\nWith mirrors=2 or mirrors=3, the world has that many shards, each with a mirror.");
+    println!("settings: slots moves writes switches forces resets elections stalls\n\nbugs:");
+    for (_, name, description) in mirrored_shards::Bug::ALL {
+        println!("  {name:32}{description}");
+    }
 }
 
 fn main() -> ExitCode {
@@ -46,7 +51,9 @@ fn main() -> ExitCode {
     }
     let world = words.join(" ");
     let has = |setting| words.iter().any(|word| word.starts_with(setting));
-    let outcome = if has("shards=") {
+    let outcome = if has("mirrors=") {
+        mirrored_shards::Config::parse(&world).map(|config| mirrored_shards::search(&config, states_max))
+    } else if has("shards=") {
         shards::Config::parse(&world).map(|config| shards::search(&config, states_max))
     } else if has("regions=") {
         regions::Config::parse(&world).map(|config| regions::search(&config, states_max))

@@ -24,26 +24,35 @@ pub(crate) async fn run() -> Result<(), String> {
     tokio::join!(a.start_nodes(flags), b.start_nodes(flags));
     a.start_cell(0, "");
     println!("round trip between the regions: {ROUND_TRIP:?}");
-    report("SET without a mirror", paced_writes(&a).await);
+    report("SET without a mirror", paced_writes(&a, CLIENTS).await);
     a.add_mirror(&b).await;
     b.start_cell(0, "");
     b.connect(STALE_READS).await;
-    let (latencies, delays) = tokio::join!(paced_writes(&a), mirror_delays(&b));
+    let (latencies, delays) = tokio::join!(paced_writes(&a, CLIENTS), mirror_delays(&b));
     report("SET with a mirror", latencies);
     report("from the capture to the mirror's commit", delays);
+    beside_unpaired(&mut a).await;
     let mut pauses = Vec::new();
     for [from, to] in [[&a, &b], [&b, &a]].into_iter().cycle().take(SWITCHES) {
         pauses.push(switch_pause(from, to).await);
     }
     report("pause of a switch", pauses);
     link.set_cut(true);
-    report("SET while the mirror is cut off", paced_writes(&a).await);
-    catch_up(&link, &a, &b).await;
-    println!("with larger TCP buffers:");
-    link.raise_tcp_buffers();
-    link.set_cut(true);
+    report("SET while the mirror is cut off", paced_writes(&a, CLIENTS).await);
     catch_up(&link, &a, &b).await;
     Ok(())
+}
+
+/// The mirror shares this machine's cores and disk. A journal without a mirror loses as much by that, so it gets the same load at the same time.
+async fn beside_unpaired(source: &mut Region) {
+    succeeded(source.run_at_nodes("journal create unpaired").await);
+    let paired = std::mem::replace(&mut source.journal, "unpaired");
+    source.start_cell(1, "");
+    source.journal = paired;
+    source.connect(CLIENTS + 1).await;
+    let (with, without) = tokio::join!(paced_writes(source, CLIENTS), paced_writes(source, CLIENTS + 1));
+    report("SET to two journals at once, the one with a mirror", with);
+    report("SET to two journals at once, the one without", without);
 }
 
 fn report(name: &str, mut times: Vec<Duration>) {
@@ -59,12 +68,12 @@ fn report(name: &str, mut times: Vec<Duration>) {
 }
 
 /// Writes at the fixed pace for ever, and passes the start of each acknowledged write to `on_reply`.
-async fn write_paced(region: &Region, on_reply: &impl Fn(Instant)) {
+async fn write_paced(region: &Region, port: u16, on_reply: &impl Fn(Instant)) {
     let writer = async |key: u32| {
         let mut ticks = interval_at(Instant::now() + PACE * key / WRITERS, PACE);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
-            if let Ok(mut conn) = connect_to(&region.address(CLIENTS)).await {
+            if let Ok(mut conn) = connect_to(&region.address(port)).await {
                 loop {
                     ticks.tick().await;
                     let sent = Instant::now();
@@ -81,12 +90,12 @@ async fn write_paced(region: &Region, on_reply: &impl Fn(Instant)) {
     join_all((0..WRITERS).map(writer)).await;
 }
 
-async fn paced_writes(source: &Region) -> Vec<Duration> {
-    source.connect(CLIENTS).await;
+async fn paced_writes(source: &Region, port: u16) -> Vec<Duration> {
+    source.connect(port).await;
     let latencies = RefCell::new(Vec::new());
     let _ended = timeout(
         PHASE,
-        write_paced(source, &|sent| latencies.borrow_mut().push(sent.elapsed())),
+        write_paced(source, port, &|sent| latencies.borrow_mut().push(sent.elapsed())),
     )
     .await;
     latencies.take()
@@ -119,8 +128,8 @@ async fn switch_pause(from: &Region, to: &Region) -> Duration {
     tokio::select! {
         biased;
         () = switch => {}
-        () = write_paced(from, &on_reply) => {}
-        () = write_paced(to, &on_reply) => {}
+        () = write_paced(from, CLIENTS, &on_reply) => {}
+        () = write_paced(to, CLIENTS, &on_reply) => {}
     }
     longest.get().max(last.get().elapsed())
 }

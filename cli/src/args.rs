@@ -26,7 +26,7 @@ pub(crate) use dev::{DevCommand, Up};
 pub(crate) use health::Health;
 pub(crate) use journal::{Deletion, JournalCommand, Limits};
 pub(crate) use member::MemberCommand;
-pub(crate) use mirror::{MirrorCommand, MirrorNodes};
+pub(crate) use mirror::{Loss, MirrorCommand, MirrorNodes};
 pub(crate) use recover::Recover;
 pub(crate) use restore::*;
 pub(crate) use settings::{SettingKind, SettingsCommand};

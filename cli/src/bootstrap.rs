@@ -2,6 +2,7 @@
 
 use crate::failure::Failure;
 use redoubt_client::{Client, ClientError};
+use redoubt_types::limits::RPC_DEADLINE;
 use std::time::Duration;
 
 /// Forms one cluster from all of the client's endpoints, and prints its id. It is safe to call this function again, even after a crash
@@ -11,6 +12,11 @@ use std::time::Duration;
 /// When a node does not answer, or the nodes belong to different clusters.
 pub(crate) async fn run(client: &Client, deadline: Duration) -> Result<(), Failure> {
     let cluster = client.bootstrap(deadline).await.map_err(failure)?;
+    // A rejoin changes the id that clients use.
+    let cluster = client
+        .region(RPC_DEADLINE)
+        .await
+        .map_or(cluster, |it| it.journal.cluster);
     crate::output::line(&format!("the journal nodes form cluster {cluster}"));
     if let Some(warning) = even_voters_warning(client.nodes()) {
         crate::output::note(&format!("warning: {warning}"));

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use redoubt_client::{Client, ClientError, JournalList, ListedJournal, Reason, WriterError};
 use redoubt_env::Env;
 use redoubt_types::limits::{ROUND_PAUSE_MAX, RPC_DEADLINE};
-use redoubt_types::{BootTime, ClusterId, JournalName, Quota};
+use redoubt_types::{BootTime, ClusterId, JournalName, Quota, RegionRole};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -186,10 +186,25 @@ pub(crate) async fn confirmed_list(nodes: &Client, deadline: Duration) -> Result
     }
 }
 
-async fn find(nodes: &Client, name: &JournalName) -> Result<ListedJournal, Failure> {
+pub(crate) async fn find(nodes: &Client, name: &JournalName) -> Result<ListedJournal, Failure> {
     let list = confirmed_list(nodes, REQUEST_TIMEOUT).await?;
     let unknown = || Failure::failed(format!("there is no journal {name}: see `redoubt journal list`"));
     list.get(name).cloned().ok_or_else(unknown)
+}
+
+/// Says how the deletion of `journal` affects the other region.
+pub(crate) fn warn_about_pair(journal: &ListedJournal) {
+    let effect = match journal.region_role() {
+        None => return,
+        Some(RegionRole::Source) => {
+            "has a mirror, which stays. Delete or promote that journal in the other region afterwards"
+        }
+        Some(RegionRole::Mirror | RegionRole::Joining) => {
+            "is a mirror. If its source still exists, run `redoubt mirror remove` there"
+        }
+        Some(_) => "may have writes that the other region lacks: see `redoubt health` first",
+    };
+    output::note(&format!("warning: journal {} {effect}.", journal.name));
 }
 
 pub(crate) async fn delete_journal(nodes: &Client, journal: &ListedJournal) -> Result<(), Failure> {

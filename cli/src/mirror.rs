@@ -49,9 +49,7 @@ pub(crate) async fn run(
                 dataset::refuse_split(&region).await?;
                 switch::run(&region, timeout).await
             }
-            MirrorCommand::Promote {
-                accept_loss, timeout, ..
-            } => promote::run(&region, accept_loss, timeout).await,
+            MirrorCommand::Promote { loss, timeout, .. } => promote::run(&region, loss, timeout).await,
             MirrorCommand::Rejoin {
                 save,
                 timeout,
@@ -65,9 +63,7 @@ pub(crate) async fn run(
         MirrorCommand::Add { to, timeout, .. } => shards.add(&region, &mirror(to)?, timeout).await,
         MirrorCommand::Remove { .. } => shards.each(add::remove).await,
         MirrorCommand::Switch { timeout, .. } => shards.switch(timeout).await,
-        MirrorCommand::Promote {
-            accept_loss, timeout, ..
-        } => shards.promote(accept_loss, timeout).await,
+        MirrorCommand::Promote { loss, timeout, .. } => shards.promote(loss, timeout).await,
         MirrorCommand::Rejoin {
             save,
             timeout,

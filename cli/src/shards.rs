@@ -7,7 +7,7 @@ mod moves;
 use crate::args::{Consent, DatasetNodes, Placement, ShardsCommand};
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
-use crate::journal::{confirmed_list, default_client, delete_journal};
+use crate::journal::{confirmed_list, default_client, delete_journal, warn_about_pair};
 use crate::output::{self, Output, prompt};
 use moves::Mover;
 use redoubt_client::Client;
@@ -205,6 +205,7 @@ async fn delete(env: &Env, nodes: &Client, name: &str, confirm: Option<String>) 
     output::note(&format!(
         "This deletes the journals {names} with all their data. Their cells stop serving. Archives are kept."
     ));
+    journals.iter().for_each(warn_about_pair);
     let question = "This can't be undone. Type the dataset's name to delete it: ";
     let repeated = match confirm {
         Some(repeated) => repeated,

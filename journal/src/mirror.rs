@@ -1,4 +1,4 @@
-//! Runs a journal's part in a pair of regions. A journal without a partner runs none of this.
+//! Runs a journal's part in a pair of regions. A journal without a partner runs only `twin`, and only before its first use.
 //!
 //! Every node reads the other journal's state (`poll`), and remembers it (`link`). The leader acts on those readings: it changes the role and
 //! copies the writer and the settings (`steer`), copies the stream (`stream`), the bases (`bases`) and a shard's `slots`, and yields in a
@@ -19,6 +19,7 @@ mod stream;
 mod switch;
 #[cfg(test)]
 mod tests;
+pub(crate) mod twin;
 
 use crate::host::{Host, OpenCopy};
 use copier::{CHECK_EVERY, Copier, Readings};
@@ -38,6 +39,7 @@ pub(crate) async fn run(open: &OpenCopy, host: &Host) -> Infallible {
         lock(&copy.consensus.link).begin(remote.endpoints.join(","), copy.env().now());
         let paired = async {
             let Some(partner) = partner else {
+                Box::pin(twin::watch(copy, remote)).await;
                 return pending().await;
             };
             let (sender, readings) = watch::channel(None);

@@ -7,6 +7,8 @@
 //!
 //! This module does no network I/O. It only yields events.
 
+pub(crate) mod lanes;
+
 use crate::admission::{AppendEntry, Command, IndexEntry, LogEntry, Seek};
 use crate::budget::{Account, BufferCharge};
 use crate::raft::{JournalCopy, ProposeError};

@@ -30,6 +30,7 @@ pub mod checksum;
 pub mod closed;
 mod codec;
 mod convert;
+pub mod lanes;
 pub mod region;
 pub mod resting;
 pub mod service;

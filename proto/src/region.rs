@@ -7,6 +7,7 @@ use std::time::Duration;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 const KEY: &str = "redoubt-region-bin";
+const ROLES_KEY: &str = "redoubt-roles-bin";
 
 /// Returns the code of a role.
 pub fn role_to(role: RegionRole) -> i32 {
@@ -112,4 +113,29 @@ pub fn read(metadata: &MetadataMap) -> Result<Option<RegionStatus>, InvalidField
         .ok()
         .and_then(|bytes| Message::decode(bytes).ok());
     from_wire(required(KEY, message)?).map(Some)
+}
+
+/// Adds the role of each journal to a list of journals, in one byte each. A journal without a partner has none.
+pub fn write_roles(metadata: &mut MetadataMap, roles: &[Option<RegionRole>]) {
+    if roles.iter().any(Option::is_some) {
+        let bytes = Vec::from_iter(
+            roles
+                .iter()
+                .map(|role| role.map_or(u8::MAX, |role| role_to(role) as u8)),
+        );
+        metadata.insert_bin(ROLES_KEY, MetadataValue::from_bytes(&bytes));
+    }
+}
+
+/// Returns the roles of [`write_roles`]. The result is empty if no journal has a partner.
+pub fn read_roles(metadata: &MetadataMap) -> Vec<Option<RegionRole>> {
+    let bytes = metadata
+        .get_bin(ROLES_KEY)
+        .and_then(|value| value.to_bytes().ok());
+    Vec::from_iter(
+        bytes
+            .into_iter()
+            .flatten()
+            .map(|code| role_from(code.into()).ok()),
+    )
 }

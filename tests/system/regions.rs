@@ -4,6 +4,7 @@
 
 mod chaos;
 mod commands;
+mod disasters;
 mod hazards;
 mod shards;
 

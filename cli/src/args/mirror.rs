@@ -42,9 +42,8 @@ pub(crate) enum MirrorCommand {
     Promote {
         #[command(flatten)]
         journal: Journal,
-        /// Accept that loss. Without this flag, the command only shows which writes the mirror has.
-        #[arg(long)]
-        accept_loss: bool,
+        #[command(flatten)]
+        loss: Loss,
         /// How long to wait until a cell serves.
         #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration::parse)]
         timeout: Duration,
@@ -75,6 +74,17 @@ impl MirrorCommand {
             | MirrorCommand::Rejoin { journal, .. } => journal,
         }
     }
+}
+
+/// The losses that a promotion may cause.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub(crate) struct Loss {
+    /// Accept that loss. Without this flag, the command only shows which writes the mirror has.
+    #[arg(long)]
+    pub(crate) accept_loss: bool,
+    /// Also promote a mirror that is still catching up, for example after `mirror add` or `mirror rejoin`.
+    #[arg(long, requires = "accept_loss")]
+    pub(crate) accept_old_data: bool,
 }
 
 /// The mirror's nodes, and an administrator's certificate for them.

@@ -1,7 +1,7 @@
 //! `redoubt journal delete`: describes the journal, asks for confirmation, exports it, and only then deletes it.
 
 use super::list::{disk_bytes, may_be_live};
-use super::{REQUEST_TIMEOUT, delete_journal, find};
+use super::{REQUEST_TIMEOUT, delete_journal, find, warn_about_pair};
 use crate::args::{Deletion, Scratch};
 use crate::failure::Failure;
 use crate::output::{self, prompt};
@@ -25,6 +25,7 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: Deletion) -> Result<(),
     let journal = find(nodes, name).await?;
     let dataset = check_deletion(env, nodes, name).await?;
     let has_writer = describe_journal(&journal);
+    warn_about_pair(&journal);
     let mut export = args.export;
     let repeated = match args.confirm {
         Some(repeated) => repeated,

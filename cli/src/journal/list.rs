@@ -5,6 +5,7 @@ use crate::failure::Failure;
 use crate::output::{self, Output, size};
 use redoubt_client::{Client, JournalList, ListedJournal, Writer};
 use redoubt_env::Env;
+use redoubt_types::RegionRole;
 use serde::Serialize;
 
 pub(super) const UNCONFIRMED: &str = "no quorum confirms the list of journals: the nodes must be bootstrapped, and a majority must run and reach each other";
@@ -29,6 +30,8 @@ struct JournalView<'a> {
     disk_quota: Option<u64>,
     rate_quota: Option<u64>,
     members_done: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    region_role: Option<&'static str>,
     troubles: Vec<String>,
     copies: Vec<CopyView<'a>>,
 }
@@ -64,6 +67,7 @@ impl<'a> JournalView<'a> {
             disk_quota: journal.quota.disk_bytes,
             rate_quota: journal.quota.bytes_per_second,
             members_done: journal.members_done,
+            region_role: journal.region_role().map(RegionRole::name),
             troubles: troubles(journal),
             copies: copies.collect(),
         }
@@ -78,6 +82,17 @@ pub(super) fn may_be_live(writer: &Writer) -> bool {
 /// Returns the size of the largest copy.
 pub(super) fn disk_bytes(journal: &ListedJournal) -> Option<u64> {
     journal.copies.iter().filter_map(|copy| copy.disk_bytes).max()
+}
+
+fn is_at_quota(journal: &ListedJournal) -> bool {
+    let used = journal.leader().and_then(|copy| copy.disk_bytes);
+    used.zip(journal.quota.disk_bytes)
+        .is_some_and(|(used, quota)| used >= quota)
+}
+
+/// Whether the journal's quota or its leader's disk leaves no space for a write.
+pub(crate) fn is_full(journal: &ListedJournal) -> bool {
+    is_at_quota(journal) || journal.leader().is_some_and(|copy| copy.condition == "full")
 }
 
 /// Returns a sentence for each problem of a journal.
@@ -95,13 +110,11 @@ fn troubles(journal: &ListedJournal) -> Vec<String> {
         };
         Some(format!("{}: {why}", copy.node))
     });
-    let used = journal.leader().and_then(|copy| copy.disk_bytes);
-    let is_full = used
-        .zip(journal.quota.disk_bytes)
-        .is_some_and(|(used, quota)| used >= quota);
+    let fenced = journal.region_role().filter(|role| *role == RegionRole::Fenced);
     leaderless
         .into_iter()
-        .chain(is_full.then(|| "it has reached its disk quota".to_owned()))
+        .chain(is_at_quota(journal).then(|| "it has reached its disk quota".to_owned()))
+        .chain(fenced.and_then(RegionRole::why_read_only).map(str::to_owned))
         .chain(closed)
         .chain(unwell)
         .collect()
@@ -144,7 +157,10 @@ fn print(view: &ListView<'_>) {
         let row = [
             Some(journal.name.to_owned()),
             journal.leader.map(str::to_owned),
-            journal.writer.map(str::to_owned),
+            journal
+                .writer
+                .map(str::to_owned)
+                .or(journal.region_role.map(|role| format!("({role})"))),
             journal.tail.map(|tail| tail.to_string()),
             journal.disk_bytes.map(size),
             journal.disk_quota.map(size),

@@ -42,7 +42,11 @@ pub(super) async fn pair(source: &Region, mirror: &Region) -> Result<(), Failure
     };
     let (of_source, of_mirror) = (
         source.read().await.map_err(at("source"))?,
-        mirror.read().await.map_err(at("mirror"))?,
+        mirror
+            .read()
+            .await
+            .map_err(suggest_certificate)
+            .map_err(at("mirror"))?,
     );
     let (source_id, mirror_id) = (of_source.journal.cluster, of_mirror.journal.cluster);
     if of_source.status.own.role != RegionRole::Source {
@@ -85,6 +89,14 @@ pub(super) async fn pair(source: &Region, mirror: &Region) -> Result<(), Failure
     Ok(())
 }
 
+/// Adds a remedy to a failure of TLS at the mirror's nodes.
+pub(super) fn suggest_certificate(failure: Failure) -> Failure {
+    match failure.to_string().contains("certificate") {
+        true => failure.with_message(format!("{failure}. If the mirror's region has its own authority, name its administrator's folder in --to-admin")),
+        false => failure,
+    }
+}
+
 pub(super) async fn remove(region: &Region) -> Result<(), Failure> {
     let seen = region.read().await?;
     if seen.status.own.partner.is_some() {
@@ -94,6 +106,6 @@ pub(super) async fn remove(region: &Region) -> Result<(), Failure> {
             })
             .await?;
     }
-    region.say("the journal has no mirror");
+    region.say("the journal is now without a mirror");
     Ok(())
 }

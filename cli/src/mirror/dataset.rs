@@ -2,11 +2,12 @@
 
 use super::region::Region;
 use super::{add, promote, rejoin, switch};
-use crate::args::Scratch;
+use crate::args::{Loss, Scratch};
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::{journal, output};
 use futures_util::future::join_all;
+use redoubt_client::RegionReading;
 use redoubt_dataset::Dataset;
 use redoubt_shards::split_shard_name;
 use redoubt_types::JournalName;
@@ -93,17 +94,27 @@ impl Shards {
         for shard in &self.journals {
             let name = shard.client.journal();
             let quota = listed.get(name).map(|it| it.quota).unwrap_or_default();
-            journal::create(
+            let created = journal::create(
                 env,
                 &mirror.client,
                 name,
                 quota,
                 env.now().plus(3 * REQUEST_TIMEOUT),
-            )
-            .await?;
-            add::pair(shard, &mirror.of_journal(name))
-                .await
-                .map_err(|it| it.with_message(format!("journal {name}: {it}")))?;
+            );
+            let ((existed, _), copy) = (
+                created.await.map_err(add::suggest_certificate)?,
+                mirror.of_journal(name),
+            );
+            if let Err(failure) = add::pair(shard, &copy).await {
+                // A refused command changes nothing.
+                let is_unused =
+                    |it: RegionReading| it.status.own.revision == 0 && it.journal.writer.epoch.is_none();
+                if !existed && copy.read().await.is_ok_and(is_unused) {
+                    journal::delete_journal(&mirror.client, &journal::find(&mirror.client, name).await?)
+                        .await?;
+                }
+                return Err(failure.with_message(format!("journal {name}: {failure}")));
+            }
         }
         self.each(async |shard| add::add(shard, &mirror.of_journal(shard.client.journal()), timeout).await)
             .await
@@ -121,13 +132,12 @@ impl Shards {
             .map_err(unfinished)
     }
 
-    pub(super) async fn promote(&self, accept_loss: bool, timeout: Duration) -> Result<(), Failure> {
+    pub(super) async fn promote(&self, loss: Loss, timeout: Duration) -> Result<(), Failure> {
         let map = self.dataset.map().await?;
         if self.dataset.is_mirror(&map).await? {
             output::note(promote::CHECKING);
-            self.each(async |shard| promote::check(shard, !accept_loss).await)
-                .await?;
-            if !accept_loss {
+            self.each(async |shard| promote::check(shard, loss).await).await?;
+            if !loss.accept_loss {
                 self.check_owners("nothing was changed, and after a promotion")
                     .await?;
                 return Err(Failure::failed(promote::NEEDS_FLAG));
@@ -167,11 +177,18 @@ impl Shards {
         scratch: &Scratch,
         timeout: Duration,
     ) -> Result<(), Failure> {
-        output::note(
-            "warning: if slots were moving, the files also get the move's own RESTORE and UNLINK commands. Don't repeat those",
-        );
         let file = |shard: &Region| rejoin::beside(path, &format!(".{}", shard.client.journal()));
-        self.each(async |shard| rejoin::run(shard, &file(shard), scratch.clone(), timeout).await)
-            .await
+        self.each(async |shard| {
+            let seen = shard.read().await?;
+            if seen.status.own.partner.is_none() && seen.slots.slots.is_empty() {
+                shard.say(&format!(
+                    "the other region lacks this empty shard: run `redoubt journal delete {}`",
+                    shard.client.journal()
+                ));
+                return Ok(());
+            }
+            rejoin::run(shard, &file(shard), scratch.clone(), timeout).await
+        })
+        .await
     }
 }

@@ -1,20 +1,23 @@
 //! `redoubt mirror promote`: makes a mirror the source, and says which writes it has kept.
 
 use super::region::Region;
+use crate::args::Loss;
 use crate::failure::Failure;
-use crate::{duration, output, timestamp};
-use redoubt_client::RegionAction;
+use crate::{duration, journal, output, timestamp};
+use redoubt_client::{RegionAction, RegionReading};
 use redoubt_shards::split_shard_name;
-use redoubt_types::{RegionRole, RegionStatus};
+use redoubt_types::{JournalName, RegionRole, RegionStatus};
 use std::time::Duration;
 
 pub(super) const CHECKING: &str = "  checking that the source does not answer";
 pub(super) const NEEDS_FLAG: &str =
     "nothing was changed: a promotion loses every later transaction, so it needs --accept-loss";
+const IS_CATCHING_UP: &str = "nothing was changed: the mirror was still catching up, so its data may be as old as the source's last base, or empty. \
+                              An archive may have more. To promote it anyway, use --accept-loss --accept-old-data";
 pub(super) const IS_SOURCE: &str =
     "this region is the source already. To promote its mirror, use the mirror's --endpoints";
 
-pub(super) async fn run(region: &Region, accept_loss: bool, timeout: Duration) -> Result<(), Failure> {
+pub(super) async fn run(region: &Region, loss: Loss, timeout: Duration) -> Result<(), Failure> {
     let seen = region.read_paired().await?;
     if let Some((dataset, _)) = split_shard_name(region.client.journal()).filter(|_| seen.slots.revision > 0)
     {
@@ -24,8 +27,11 @@ pub(super) async fn run(region: &Region, accept_loss: bool, timeout: Duration) -
     }
     if seen.status.own.role != RegionRole::Source {
         output::note(CHECKING);
-        if !accept_loss {
-            check(region, true).await?;
+        // The check of the source takes seconds, and the promotion repeats it.
+        if !loss.accept_loss || (is_catching_up(&seen) && !loss.accept_old_data) {
+            check(region, loss).await?;
+        }
+        if !loss.accept_loss {
             return Err(Failure::failed(NEEDS_FLAG));
         }
     }
@@ -36,13 +42,14 @@ pub(super) async fn run(region: &Region, accept_loss: bool, timeout: Duration) -
 }
 
 /// Checks that the journal is the source, or may be promoted.
-pub(super) async fn check(region: &Region, should_describe: bool) -> Result<(), Failure> {
+pub(super) async fn check(region: &Region, loss: Loss) -> Result<(), Failure> {
     let seen = region.read().await?;
     if seen.status.own.role == RegionRole::Source {
         return Ok(());
     }
     region.check(&seen, RegionAction::Promote).await?;
-    if should_describe {
+    let is_refused = is_catching_up(&seen) && !loss.accept_old_data;
+    if !loss.accept_loss || is_refused {
         let status = region.read().await?.status;
         region.say(&format!(
             "this journal has the transactions up to txid {}",
@@ -50,7 +57,23 @@ pub(super) async fn check(region: &Region, should_describe: bool) -> Result<(), 
         ));
         region.say(&about_source(&status));
     }
-    Ok(())
+    match is_refused {
+        true => Err(Failure::failed(IS_CATCHING_UP)),
+        false => Ok(()),
+    }
+}
+
+/// Whether the mirror is known to lack writes, and its leader has never seen it catch up. A mirror gets the source's session before its
+/// stream, so that sign survives a restart.
+fn is_catching_up(RegionReading { status, journal, .. }: &RegionReading) -> bool {
+    let lacks_session = journal
+        .writer
+        .session
+        .as_ref()
+        .is_some_and(|it| it.at > status.own.tail);
+    status.own.role == RegionRole::Mirror
+        && status.own.lag.is_none()
+        && (lacks_session || status.lag_bytes() > Some(0))
 }
 
 /// Makes the journal the source. Returns whether this or an earlier promotion has done that.
@@ -91,7 +114,17 @@ pub(super) async fn wait_until_served(region: &Region, timeout: Duration) -> Res
         let master = region.wait("this journal is the source", timeout, check).await?;
         region.say(&format!("this region serves at {}", master.address));
     }
-    Ok(())
+    let listed = journal::find(
+        &region.client.of_journal(&JournalName::default()),
+        region.client.journal(),
+    )
+    .await;
+    match listed.is_ok_and(|it| journal::list::is_full(&it)) {
+        true => Err(Failure::unavailable(
+            "the journal is the source, but it is full, so writes wait: see `redoubt health`",
+        )),
+        false => Ok(()),
+    }
 }
 
 fn about_source(status: &RegionStatus) -> String {

@@ -11,7 +11,9 @@ use crate::{output, restore, timestamp};
 use redoubt_client::{RegionAction, RegionReading, TailEvent, settings_to_file};
 use redoubt_env::files::{File, Files, Mode, if_found};
 use redoubt_replay::Moment;
-use redoubt_types::{Offset, RegionRole, RegionStatus};
+use redoubt_resp::stream::Command;
+use redoubt_shards::{SlotRecord, slot_of};
+use redoubt_types::{Offset, RegionRole, RegionStatus, Settings};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,7 +42,7 @@ pub(super) async fn run(
     region
         .wait("a rejoin needs the source", FENCED_WITHIN, has_new_answer)
         .await?;
-    let seen = region.read().await?;
+    let (seen, former) = (region.read().await?, settings_of(region).await?);
     match (seen.status.own.role, seen.status.fork) {
         (RegionRole::Fenced, Some(fork)) => {
             region.check(&seen, RegionAction::RejoinAt(fork)).await?;
@@ -52,7 +54,7 @@ pub(super) async fn run(
                 .await?;
             output::note(&format!(
                 "note: the journal gets the cluster id {}. Its proxies and replays exit, and must start again. Give that id to each \
-                 program that has --cluster. If CONFIG SET ran in this region after the cut, restart its servers too",
+                 program that has --cluster",
                 seen.journal.cluster.after_rejoins(1)
             ));
         }
@@ -72,7 +74,24 @@ pub(super) async fn run(
     }
     region
         .wait_until_caught_up("the journal has rejoined its source", timeout)
-        .await
+        .await?;
+    // The first client knows only the former cluster id.
+    let copied = settings_of(&region.of_journal(region.client.journal()))
+        .await?
+        .entries;
+    for entry in former.entries.iter().filter(|it| !it.name.is_user()) {
+        if copied.iter().all(|it| it.name != entry.name) {
+            output::note(&format!(
+                "warning: this region's servers keep its unmirrored {}. Restart them, or send a CONFIG SET for it to the source",
+                entry.name
+            ));
+        }
+    }
+    Ok(())
+}
+
+async fn settings_of(region: &Region) -> Result<Settings, Failure> {
+    region.client.settings(REQUEST_TIMEOUT).await.map_err(failure)
 }
 
 pub(super) fn beside(path: &Path, suffix: &str) -> PathBuf {
@@ -88,8 +107,36 @@ async fn save(
 ) -> Result<(), Failure> {
     let (env, client) = (&region.env, &region.client);
     let beginning = seen.journal.beginning;
-    let summary = save_stream(region, seen, fork.max(beginning), path).await?;
-    region.say(&format!("{}: {summary}", path.display()));
+    let (from, mut has_moves) = (fork.max(beginning), false);
+    let of_clients = |at, command: &Command<'_>| {
+        let is_moved = is_of_move(&seen.slots, at, command);
+        has_moves |= is_moved;
+        !is_moved && !command.is("PING") && !command.is("REPLCONF")
+    };
+    region.say(&match save_stream(region, seen, from, path, of_clients).await? {
+        Some(span) => format!("{}: the writes that the source lacks, {span}", path.display()),
+        None => format!(
+            "{}: the journal's log has no write that the source lacks",
+            path.display()
+        ),
+    });
+    if has_moves {
+        let path = beside(path, ".moves");
+        save_stream(region, seen, from, &path, |at, command| {
+            is_of_move(&seen.slots, at, command)
+        })
+        .await?;
+        region.say(&format!(
+            "{}: the commands that have moved keys between shards. Don't repeat them",
+            path.display()
+        ));
+    }
+    if from < seen.slots.transfers_from {
+        region.say(&format!(
+            "warning: before offset {}, a RESTORE or UNLINK may belong to a move",
+            seen.slots.transfers_from
+        ));
+    }
     if fork < beginning {
         // The name has the time, because an earlier run's file can't be compared.
         let rdb = beside(path, &format!(".{}.rdb", env.wall().ms()));
@@ -99,7 +146,7 @@ async fn save(
         ));
         restore::to_file(env, client, Moment::Tail, &rdb, scratch).await?;
     }
-    let settings = client.settings(REQUEST_TIMEOUT).await.map_err(failure)?;
+    let settings = settings_of(region).await?;
     if !settings.entries.is_empty() {
         let path = beside(path, ".settings");
         let written = SavedFile::open(env.files().as_ref(), &path).and_then(|mut file| {
@@ -115,13 +162,29 @@ async fn save(
     Ok(())
 }
 
-/// Writes every command after `from`, and returns a summary.
+/// Whether a move has written the command at the offset `at`. No client writes to a slot that the shard does not own at that time.
+fn is_of_move(record: &SlotRecord, at: Offset, command: &Command<'_>) -> bool {
+    let is_foreign = |slot| {
+        let later = record
+            .transfers
+            .iter()
+            .filter(|it| it.offset > at && it.slots.contains(slot));
+        record.slots.contains(slot) == (later.count() % 2 == 1)
+    };
+    let is_known = record.generation > 0 && at >= record.transfers_from;
+    is_known
+        && ["RESTORE", "UNLINK", "DEL"].iter().any(|name| command.is(name))
+        && command.args.get(1).is_some_and(|key| is_foreign(slot_of(key)))
+}
+
+/// Writes the commands after `from` that `is_wanted` accepts, and describes their span.
 async fn save_stream(
     region: &Region,
     seen: &RegionReading,
     from: Offset,
     path: &Path,
-) -> Result<String, Failure> {
+    mut is_wanted: impl FnMut(Offset, &Command<'_>) -> bool,
+) -> Result<Option<String>, Failure> {
     let (env, client, failed) = (&region.env, &region.client, &Failure::at("write", path));
     let mut file = SavedFile::open(env.files().as_ref(), path).map_err(failed)?;
     let mut events = client.tail_at_leader(read_from(from, seen.journal.beginning));
@@ -133,7 +196,13 @@ async fn save_stream(
             _ => continue,
         };
         let lines = printer
-            .format_entry(&entry)
+            .format_where(&entry, |txid, at, command| {
+                let (is_saved, last) = (is_wanted(at, command), (txid, entry.captured));
+                if is_saved {
+                    span.get_or_insert((last, last)).1 = last;
+                }
+                is_saved
+            })
             .map_err(|e| Failure::failed(e.to_string()))?;
         if let Some(skipped) = printer.take_note() {
             return Err(Failure::failed(format!(
@@ -141,20 +210,14 @@ async fn save_stream(
             )));
         }
         if !lines.is_empty() {
-            span.get_or_insert((entry.captured, entry.captured)).1 = entry.captured;
             file.append(lines.as_bytes()).map_err(failed)?;
         }
     }
     file.finish().map_err(failed)?;
-    Ok(match printer.first_txid().zip(span) {
-        None => "the journal's log has no transaction that the source lacks".to_owned(),
-        Some((first, (since, until))) => format!(
-            "the transactions that the source lacks, txid {first} to {}, written from {} to {}",
-            seen.status.own.transactions,
-            timestamp::format(since),
-            timestamp::format(until)
-        ),
-    })
+    Ok(span.map(|((first, since), (last, until))| {
+        let [since, until] = [since, until].map(timestamp::format);
+        format!("txid {first} to {last}, written from {since} to {until}")
+    }))
 }
 
 /// A file that an interrupted run may have begun. Its bytes are compared, and never overwritten.

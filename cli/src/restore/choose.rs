@@ -66,7 +66,10 @@ pub(super) fn among(all: &[Overview], wish: &Wish) -> Choice {
     let is_earlier = |period: &Period| !period.is_own && Some(period.since) < since;
     let (mut chosen, mut ignored) = (Vec::new(), Vec::new());
     for (index, found) in all.iter().enumerate() {
-        match indexes.contains(&index) {
+        // A rejoin abandons the stream of the earlier id.
+        let has_rejoined = |later: &usize| all[*later].last.cluster.is_rejoin_of(found.last.cluster);
+        let is_abandoned = matches!(wish, Wish::Latest(_) | Wish::Own(_)) && indexes.iter().any(has_rejoined);
+        match indexes.contains(&index) && !is_abandoned {
             true => chosen.push(found.clone()),
             false => ignored.push(found.clone()),
         }

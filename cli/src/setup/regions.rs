@@ -61,6 +61,11 @@ fn check(mirror: &Draft<'_>, source: &Draft<'_>) -> Result<(), String> {
             "a mirror needs the user and password of {shown}: choose a new directory, and leave out --password-file"
         ));
     }
+    if mirror.secrets.app_password != source.secrets.app_password {
+        return Err(format!(
+            "{shown} has another password for applications: copy the current clients/password to the other directory"
+        ));
+    }
     match (&own.sentinel_master, own.plain) == (&other.sentinel_master, other.plain) {
         true => Ok(()),
         false => Err(format!(

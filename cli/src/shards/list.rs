@@ -7,7 +7,7 @@ use redoubt_client::Client;
 use redoubt_dataset::{Dataset, all_shards};
 use redoubt_env::Env;
 use redoubt_shards::{Shard, Slots};
-use redoubt_types::JournalName;
+use redoubt_types::{JournalName, RegionRole};
 use redoubt_verdict::{DatasetFacts, Problem};
 use serde::Serialize;
 
@@ -26,7 +26,7 @@ struct ShardView {
     journal: String,
     slots: String,
     slot_count: usize,
-    /// `serving`, `down` or `retired`.
+    /// `serving`, `down`, `loading`, `retired`, or the role of a shard whose source is in another region.
     state: &'static str,
     /// The serving cell's address for clients.
     master: Option<String>,
@@ -67,6 +67,10 @@ impl ShardView {
     fn new(Shard { journal, record, .. }: &Shard, dataset: &DatasetFacts) -> ShardView {
         let master = record.master.as_ref().filter(|_| !dataset.down.contains(journal));
         let standbys = record.standbys.iter().filter(|_| master.is_some());
+        let role = dataset
+            .roles
+            .get(journal)
+            .filter(|role| **role != RegionRole::Source);
         let view = |source: &JournalName, target: &JournalName, slots: &Slots| MoveView {
             source: source.to_string(),
             target: target.to_string(),
@@ -85,7 +89,7 @@ impl ShardView {
                 _ if record.is_retired => "retired",
                 _ if record.is_loading => "loading",
                 Some(_) => "serving",
-                None => "down",
+                None => role.map_or("down", |role| role.name()),
             },
             master: master.map(|master| master.cell.address.clone()),
             standbys: standbys.map(|cell| cell.address.clone()).collect(),

@@ -92,7 +92,7 @@ pub(crate) struct Printer {
     db: u32,
     in_multi: bool,
     join_bytes_max: usize,
-    first_txid: Option<Txid>,
+    has_printed: bool,
     note: Option<String>,
 }
 
@@ -109,7 +109,7 @@ impl Printer {
             db: 0,
             in_multi: false,
             join_bytes_max: JOIN_BYTES_MAX,
-            first_txid: None,
+            has_printed: false,
             note: None,
         }
     }
@@ -122,11 +122,6 @@ impl Printer {
         }
     }
 
-    /// Returns the txid of the first printed command.
-    pub(crate) const fn first_txid(&self) -> Option<Txid> {
-        self.first_txid
-    }
-
     /// Takes the pending message for the user, if there is one.
     pub(crate) fn take_note(&mut self) -> Option<String> {
         self.note.take()
@@ -137,6 +132,15 @@ impl Printer {
     /// # Errors
     /// When the bytes are not a replication stream.
     pub(crate) fn format_entry(&mut self, entry: &TailedEntry) -> Result<String, Malformed> {
+        self.format_where(entry, |_, _, _| true)
+    }
+
+    /// Works like [`Printer::format_entry`], for the whole commands that `is_wanted` accepts.
+    pub(crate) fn format_where(
+        &mut self,
+        entry: &TailedEntry,
+        is_wanted: impl FnMut(Txid, Offset, &Command<'_>) -> bool,
+    ) -> Result<String, Malformed> {
         if self.state == StreamState::CutOff {
             // Skip every fragment of the truncated transaction. An entry that completes a transaction (`groups > 0`) is the last fragment.
             // That fragment contains no other transaction, so all of it is skipped too.
@@ -152,7 +156,7 @@ impl Printer {
             self.begin(entry);
         }
         self.joined.extend_from_slice(&entry.bytes);
-        self.take_commands(entry)
+        self.take_commands(entry, is_wanted)
     }
 
     fn begin(&mut self, entry: &TailedEntry) {
@@ -161,7 +165,7 @@ impl Printer {
         self.txid = entry.first_txid;
         self.db = entry.db.get();
         self.in_multi = false;
-        if entry.start > self.from && self.first_txid.is_none() {
+        if entry.start > self.from && !self.has_printed {
             self.note = Some(format!(
                 "# offset {} lies within a large transaction; the next transaction begins at {}",
                 self.from, entry.start
@@ -169,15 +173,19 @@ impl Printer {
         }
     }
 
-    fn take_commands(&mut self, entry: &TailedEntry) -> Result<String, Malformed> {
+    fn take_commands(
+        &mut self,
+        entry: &TailedEntry,
+        mut is_wanted: impl FnMut(Txid, Offset, &Command<'_>) -> bool,
+    ) -> Result<String, Malformed> {
         let mut lines = String::new();
         let joined = std::mem::take(&mut self.joined);
         let mut whole = commands(&joined);
         let mut at = self.joined_at;
         for command in whole.by_ref() {
             let command = command.map_err(|why| Malformed { at, why })?;
-            if at >= self.from {
-                self.first_txid.get_or_insert(self.txid);
+            if at >= self.from && is_wanted(self.txid, at, &command) {
+                self.has_printed = true;
                 let args = command.args.iter().map(|arg| (*arg, arg.len()));
                 self.write_line(at, entry, args, false, &mut lines);
             }
@@ -246,7 +254,7 @@ impl Printer {
 
     fn cut_off(&mut self, entry: &TailedEntry, lines: &mut String) {
         if self.joined_at >= self.from {
-            self.first_txid.get_or_insert(self.txid);
+            self.has_printed = true;
             self.write_line(self.joined_at, entry, leading_args(&self.joined), true, lines);
         }
         self.joined = BytesMut::new();

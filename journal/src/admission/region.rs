@@ -36,6 +36,10 @@ pub(crate) struct RegionRecord {
 }
 
 impl RegionRecord {
+    pub(crate) fn paired_role(&self) -> Option<RegionRole> {
+        self.partner.map(|_| self.role)
+    }
+
     /// Whether the journal's log has had an entry of a pair. A node of an earlier release can't read that log.
     pub(crate) const fn is_used(&self) -> bool {
         self.revision > 0

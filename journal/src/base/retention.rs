@@ -158,6 +158,33 @@ mod tests {
     }
 
     #[test]
+    fn the_unmirrored_stream_outlasts_the_age_but_not_the_byte_limit() {
+        let (bases, log) = (
+            [base(100, 1), base(400, 1), base(900, 1)],
+            (Offset::ZERO, Offset::new(1000)),
+        );
+        for (bytes, mirror_tail, from) in [
+            (2000, 99, 0),
+            (2000, 399, 100),
+            (2000, 400, 400),
+            (2000, 1000, 900),
+            (700, 99, 400),
+        ] {
+            let kept = retention_of(0, bytes).history_with_mirror(
+                log,
+                &bases,
+                WallTime::from_ms(5000),
+                Offset::new(mirror_tail),
+            );
+            assert_eq!(
+                kept.from.get(),
+                from,
+                "{bytes} bytes, and a mirror at {mirror_tail}"
+            );
+        }
+    }
+
+    #[test]
     fn only_the_newest_base_may_exceed_the_byte_limit() {
         let bases = [base(100, 50), base(400, 60), base(900, 70)];
         let keeps = |bytes| keeps(retention_of(u64::MAX / 2, bytes), 0, &bases, 1000);

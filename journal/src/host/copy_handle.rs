@@ -6,6 +6,7 @@ use crate::repair::RepairService;
 use crate::server::cells::Cells;
 use crate::server::replicas::ReplicaReports;
 use crate::storage::{ClusterMembershipSeed, DiskTally};
+use crate::tail::lanes::Lanes;
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
 use redoubt_env::Env;
@@ -161,6 +162,7 @@ pub(crate) struct OpenCopy {
     pub(crate) copy: Arc<JournalCopy>,
     pub(crate) replica_reports: ReplicaReports,
     pub(crate) cells: Cells,
+    pub(crate) lanes: Lanes,
     /// The counts of disk damage and repairs that had accumulated before this copy was last opened.
     earlier_counters: DiskTally,
     /// A lock that allows one check of the files at a time.
@@ -183,6 +185,7 @@ impl OpenCopy {
         OpenCopy {
             replica_reports: ReplicaReports::default(),
             cells: Cells::default(),
+            lanes: Lanes::default(),
             earlier_counters,
             checking: Arc::default(),
             raft: RaftService::new(copy.clone()),

@@ -15,6 +15,8 @@ use std::time::Duration;
 const SWITCH_LAG_MAX: Duration = Duration::from_secs(1);
 const REACH_REMOTE: &str = "Give every journal node the other region's nodes in `--remote-endpoints`, and with TLS a `--remote-cert` from \
                             `redoubt certs --mirror`";
+const RECOVERED: &str = "the source was recovered, and still answers. Run `redoubt mirror remove` there. Then add a new mirror, or repeat this \
+                         command to replace that source";
 
 /// Returns the change to commit, or else requests a switch. The error says why the request is refused.
 pub(crate) async fn prepare(
@@ -41,12 +43,17 @@ pub(crate) async fn prepare(
     if own_id.is_some_and(|own| own.is_same_journal(other)) {
         return Err("a journal can't be its own mirror: name the nodes of another region".to_owned());
     }
-    let reading = read(&remote.client(copy, other), own_id, settings_after).await;
+    let client = remote.client(copy, other);
+    let is_recovered = async { action == RegionAction::Promote && remote.is_recovered(copy, other).await };
+    let (reading, is_recovered) = tokio::join!(biased; read(&client, own_id, settings_after), is_recovered);
     let own = copy.state().admission.clone();
     if own.region().revision != revision {
         return Ok(None);
     }
     if action == RegionAction::Promote {
+        if is_recovered && own.region().role != Source {
+            return Err(RECOVERED.to_owned());
+        }
         return promote(&own, reading.ok(), ReplId::from_random(copy.env().random_bytes())).map(Some);
     }
     let reading = reading.map_err(|why| match partner {
@@ -74,7 +81,7 @@ pub(crate) async fn prepare(
 fn check_shard(record: &SlotRecord, action: RegionAction) -> Result<(), &'static str> {
     match action {
         RegionAction::BecomeMirrorOf(_) if record.generation > 0 => Err(
-            "the journal is a shard already. Delete that dataset, because `redoubt mirror add --dataset` creates the mirror's shards",
+            "the journal is a shard already. Delete it, because `redoubt mirror add --dataset` creates the mirror's shards",
         ),
         RegionAction::AddMirror(_) | RegionAction::Switch if record.is_loading => {
             Err("the shard's restore, adoption or promotion has not finished: repeat that command")

@@ -88,6 +88,8 @@ pub(crate) struct Link {
     current_at: Option<(u64, BootTime)>,
     /// The revision at which a switch was requested, and when that request expires.
     pub(super) switch: Option<(u64, BootTime)>,
+    /// Whether the other region has the data of this unused journal. `None` until the first request has ended.
+    pub(crate) has_twin: Option<bool>,
 }
 
 impl Link {

@@ -20,6 +20,19 @@ impl Remote {
     /// Returns a client that accepts only the journal with the id `cluster` (R3). It also knows the leader of the last reading, which may be
     /// the only node that answers.
     pub(super) fn client(&self, copy: &JournalCopy, cluster: ClusterId) -> Client {
+        self.client_of(
+            copy,
+            Some(cluster).filter(|_| !redoubt_env::planted::on("r03_reads_any_journal")),
+        )
+    }
+
+    /// Whether a source has `copy` as its mirror, but no longer the id `partner`.
+    pub(super) async fn is_recovered(&self, copy: &JournalCopy, partner: ClusterId) -> bool {
+        let reading = read(&self.client_of(copy, None), copy.consensus.cluster(), None).await;
+        reading.is_ok_and(|it| it.leading_rank().is_some() && !it.cluster.is_same_journal(partner))
+    }
+
+    pub(super) fn client_of(&self, copy: &JournalCopy, cluster: Option<ClusterId>) -> Client {
         let leader = lock(&copy.consensus.link)
             .last
             .as_ref()
@@ -28,7 +41,7 @@ impl Remote {
         let config = ClientConfig {
             endpoints: self.endpoints.iter().cloned().chain(unlisted).collect(),
             journal: copy.journal().clone(),
-            cluster: Some(cluster).filter(|_| !redoubt_env::planted::on("r03_reads_any_journal")),
+            cluster,
         };
         Client::new(self.env.clone(), config).with_large_buffers()
     }
@@ -61,7 +74,8 @@ pub(super) async fn read(
         WriterError::Refused {
             reason: Reason::WrongCluster,
             ..
-        } => "another journal answers at `--remote-endpoints`".to_owned(),
+        } => "another journal answers at `--remote-endpoints`, or a recovery has changed its cluster id"
+            .to_owned(),
         WriterError::Refused { message, .. } | WriterError::Unavailable(message) => message,
         error => error.to_string(),
     })?;

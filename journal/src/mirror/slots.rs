@@ -51,10 +51,12 @@ pub(super) async fn run(copier: &Copier<'_>, host: &Host) -> Infallible {
     let (copy, env) = (copier.copy, copier.copy.env());
     let (mut retry, mut readings) = (env.retry(), copier.readings.clone());
     loop {
-        let source = copier
+        copier
             .source(|source| compare(copy, source, |it| it.next_step(&[])).is_some())
             .await;
         let others = other_shards(host, copy.journal()).await;
+        // An older reading could undo `prepare_reset`, and leave the mirror with slots whose keys its new base lacks.
+        let source = copier.source(|_| true).await;
         match compare(copy, &source, |it| it.next_step(&others)) {
             Some(Step::Commit(record)) => match copier.commit(RegionChange::Slots(record)).await {
                 Ok(()) => retry.succeeded(),

@@ -7,10 +7,10 @@ use super::copier::{Copier, check_outcome};
 use super::slots;
 use crate::admission::{AppendEntry, RegionChange};
 use crate::raft::PendingProposal;
-use redoubt_client::{TailEvent, Tailer};
-use redoubt_env::Retry;
+use redoubt_client::{Client, TailEvent};
+use redoubt_env::{Retry, simulation};
 use redoubt_types::limits::APPEND_WINDOW_BYTES;
-use redoubt_types::{LineageStep, Position, payload_crc};
+use redoubt_types::{LineageStep, Offset, Position, payload_crc};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -18,6 +18,8 @@ use std::task::{Poll, ready};
 
 /// The most entries that await their commit. It is far more than a writer has, so that a mirror catches up with many small entries.
 const PROPOSED_ENTRIES_MAX: usize = 1024;
+/// A mirror that lacks more bytes reads on several connections from then on.
+const LANES_FROM_BYTES: u64 = 4 << 20;
 
 /// The proposals that await their commit, oldest first, with their sizes.
 #[derive(Default)]
@@ -64,7 +66,7 @@ pub(super) async fn run(copier: &Copier<'_>) -> Infallible {
         let Err(why) = tokio::select! {
             biased;
             () = removed => continue,
-            copied = copy(copier, client.tail(from.pending_end, true), from, source.slots.revision > 0, &mut retry) => copied,
+            copied = copy(copier, &client, from, source.slots.revision > 0, &mut retry) => copied,
         };
         copier
             .failed(&mut retry, &format!("can't copy the source's stream: {why}"))
@@ -74,12 +76,13 @@ pub(super) async fn run(copier: &Copier<'_>) -> Infallible {
 
 async fn copy(
     copier: &Copier<'_>,
-    mut tailer: Tailer,
+    client: &Client,
     from: Position,
     is_shard: bool,
     retry: &mut Retry,
 ) -> Result<Infallible, String> {
     let (mut window, mut chain) = (Window::default(), from.pending_chain);
+    let (mut tailer, mut has_lanes) = (client.tail(from.pending_end, true), false);
     let mut steps = copier
         .copy
         .state()
@@ -127,6 +130,9 @@ async fn copy(
                     captured: entry.captured,
                     payload: entry.bytes,
                 };
+                if !has_lanes && is_far_behind(copier, append.end()) {
+                    (tailer, has_lanes) = (client.with_lanes().tail(append.end(), true), true);
+                }
                 let proposal = copier
                     .copy
                     .proposer
@@ -144,6 +150,15 @@ async fn copy(
             _ => {}
         }
     }
+}
+
+fn is_far_behind(copier: &Copier<'_>, end: Offset) -> bool {
+    let lacks = copier
+        .readings
+        .borrow()
+        .as_ref()
+        .and_then(|source| source.state.tail.since(end));
+    lacks > Some(LANES_FROM_BYTES) || simulation::injects("a mirror reads on several connections")
 }
 
 /// Commits a step of the lineage after the session that made it. No server then gets the step's bytes without the check of its version (H17).

@@ -5,6 +5,7 @@ use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, check_count, check_leade
 use super::responses::{invalid, invalid_field, proposal_refusal, refusal, unexpected_outcome};
 use crate::admission::{Acquire, AdmissionOutcome, Command, LeaseDecision, WriterState};
 use crate::host::OpenCopy;
+use crate::mirror::twin;
 use crate::raft::JournalState;
 use redoubt_env::blocking::lock;
 use redoubt_proto::service::ServiceState;
@@ -112,6 +113,18 @@ impl OpenCopy {
         // A cell of any release keeps asking after this refusal, so it takes over once the journal is the source.
         if let Some(why) = state.admission.region().role.why_read_only() {
             return Err(lease_held(why.to_owned(), LEASE_MIN));
+        }
+        if state.admission.region().partner.is_none() && state.admission.can_become_mirror() {
+            match lock(&self.copy.consensus.link).has_twin {
+                None => {
+                    return Err(refusal(
+                        Reason::NotReady,
+                        "this node asks whether the other region has the journal's data",
+                    ));
+                }
+                Some(true) => return Err(lease_held(twin::CAUSE.to_owned(), LEASE_MIN)),
+                Some(false) => {}
+            }
         }
         if state.shard.is_loading
             && state.admission.region().forced_at.is_some()

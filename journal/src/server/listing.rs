@@ -5,19 +5,23 @@ use crate::host::catalog::DEFAULT_NUMBER;
 use crate::host::{CopyState, Host};
 use crate::raft::{JournalCopy, Peer};
 use redoubt_proto::v1;
-use redoubt_types::{JournalName, Unavailable};
+use redoubt_types::{JournalName, RegionRole, Unavailable};
 use std::collections::BTreeMap;
 
 /// The metadata of a node's request. Such a list has the cluster ids of the Raft groups, which a rejoin does not change.
 pub(crate) const FOR_NODE: &str = "redoubt-for-node";
 
 /// Lists the journal `default` and all journals in its catalog, and describes this node's copy of each. Also returns the code of each
-/// closed copy, by its journal's number. The caller must run on the thread of `default`.
+/// closed copy and the role of each paired one, by its journal's number. The caller must run on the thread of `default`.
 pub(crate) async fn list_journals(
     host: &Host,
     default: &JournalCopy,
     is_for_node: bool,
-) -> (v1::ListJournalsResponse, BTreeMap<u64, Unavailable>) {
+) -> (
+    v1::ListJournalsResponse,
+    BTreeMap<u64, Unavailable>,
+    BTreeMap<u64, RegionRole>,
+) {
     let catalog = default.state().catalog.clone();
     let mut listed = vec![(DEFAULT_NUMBER, JournalName::DEFAULT.to_owned())];
     listed.extend(
@@ -28,12 +32,18 @@ pub(crate) async fn list_journals(
     );
     let mut jobs = Vec::new();
     for (number, _) in &listed {
-        jobs.push(host.job(*number, move |open| describe_copy(&open.copy, is_for_node)));
+        jobs.push(host.job(*number, move |open| {
+            (
+                describe_copy(&open.copy, is_for_node),
+                open.copy.state().admission.region().paired_role(),
+            )
+        }));
     }
     let copies = host.run_jobs(jobs).await;
-    let (mut journals, mut codes) = (Vec::new(), BTreeMap::new());
+    let (mut journals, mut codes, mut roles) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
     for ((number, name), copy) in listed.into_iter().zip(copies) {
-        let mut trouble = String::new();
+        let ((copy, role), mut trouble) = (copy.unzip(), String::new());
+        roles.extend(Some(number).zip(role.flatten()));
         if copy.is_none() {
             let (code, reason) = why_closed(host, number);
             codes.insert(number, code);
@@ -54,7 +64,7 @@ pub(crate) async fn list_journals(
         journals,
         ..Default::default()
     };
-    (list, codes)
+    (list, codes, roles)
 }
 
 /// Returns the code and the reason of a copy that was not open a moment ago, or whose thread is stalled.

@@ -210,15 +210,18 @@ impl Client {
             confirm: true,
         };
         let mut catalog = self.inner.nodes.catalog(node)?;
-        let mut codes = Vec::new();
+        let (mut codes, mut roles) = (Vec::new(), Vec::new());
         let rpc = async {
             let response = catalog.list_journals(request).await;
-            response.inspect(|response| codes = redoubt_proto::closed::read(response.metadata()))
+            response.inspect(|response| {
+                codes = redoubt_proto::closed::read(response.metadata());
+                roles = redoubt_proto::region::read_roles(response.metadata());
+            })
         };
         let mut list = match self.inner.nodes.call_unless(NO_CATALOG, timeout, rpc).await? {
             Some(response) => {
                 Refusal::check(&response.refused)?;
-                NodeList::from_wire(&response, &codes)?
+                NodeList::from_wire(&response, &codes)?.with_roles(roles)
             }
             None => NodeList::from_older_node(self.ask_node(node, &self.inner.name, false).await?.0),
         };

@@ -9,12 +9,15 @@ pub(crate) struct ReadAhead {
     pub(crate) window_bytes: u32,
     /// The maximum number of verified bytes that a tail queues.
     pub(crate) prefetch_bytes: usize,
+    /// Whether a tail uses several connections. They share twice the window.
+    pub(crate) has_lanes: bool,
 }
 
 impl ReadAhead {
     pub(crate) const LARGE: ReadAhead = ReadAhead {
         window_bytes: TAIL_WINDOW_BYTES,
         prefetch_bytes: TAIL_PREFETCH_BYTES,
+        has_lanes: false,
     };
     /// Allows 160 MiB a second at a round trip of 100 ms.
     pub(crate) const DISTANT: ReadAhead = ReadAhead {
@@ -24,5 +27,6 @@ impl ReadAhead {
     pub(crate) const SMALL: ReadAhead = ReadAhead {
         window_bytes: ENTRY_PAYLOAD_BYTES_MAX as u32,
         prefetch_bytes: ENTRY_PAYLOAD_BYTES_MAX / 2,
+        has_lanes: false,
     };
 }

@@ -74,6 +74,13 @@ impl Client {
         }
     }
 
+    /// Like [`Client::with_large_buffers`], and each tail stream uses several connections. The nodes must be able to have a mirror.
+    pub fn with_lanes(&self) -> Client {
+        let mut client = self.with_large_buffers();
+        client.read_ahead.has_lanes = true;
+        client
+    }
+
     /// Returns the journal's state. A rejoin since this client was bound to its cluster is no error.
     ///
     /// # Errors

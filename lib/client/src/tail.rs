@@ -4,6 +4,7 @@
 //! I/O.
 
 mod leader_watch;
+mod messages;
 mod problems;
 mod reader;
 mod stall_check;

@@ -146,13 +146,19 @@ impl RegionStatus {
         self.remote.as_ref().filter(|_| self.silence <= Self::SILENCE_MAX)
     }
 
+    /// Returns the other journal's state if it answers as this pair's source. That needs no quorum in this region.
+    pub fn remote_source(&self) -> Option<&RegionState> {
+        self.answering_remote()
+            .filter(|it| it.role == RegionRole::Source && it.partner.is_some() && it.rank >= self.own.rank)
+    }
+
     /// Returns the mirror's lag, in whichever region the mirror is.
     pub fn lag(&self) -> Option<Duration> {
         if !self.own.role.leads() {
             return self.own.lag;
         }
         let lag = self.remote.as_ref().filter(|remote| !remote.role.leads())?.lag?;
-        Some(self.answering_remote().map_or(lag + self.silence, |_| lag))
+        Some(lag + self.silence)
     }
 
     /// Returns how many bytes of the source's stream the mirror is not known to have.

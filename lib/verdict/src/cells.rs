@@ -89,6 +89,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             fit += 1;
             // An older server is unfit, and has its own problem.
             problems.extend(serving.and_then(|serving| version_problem(facts, cell, serving)));
+            problems.extend(newer_than_source(cell, writer).filter(|_| !is_source));
         } else {
             unfit += 1;
             problems.push(unfit_cell(facts, cell, "can't take over"));
@@ -121,8 +122,12 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
         problems.push(Problem::new(Kind::CellSilent, message, START_PROXY));
     }
     // The leader forgets a dead cell after a minute.
-    if fit + unfit < facts.standbys_min {
-        let mut problem = few_standbys(facts, fit, unfit);
+    let master = usize::from(!is_source);
+    if fit + unfit < facts.standbys_min + master {
+        let mut problem = match is_source {
+            true => few_standbys(facts, fit, unfit),
+            false => few_cells_in_mirror(facts, fit + unfit),
+        };
         mention_read_replicas(&mut problem, &read_replicas);
         problems.push(problem);
     }
@@ -142,6 +147,19 @@ fn few_standbys(facts: &Facts<'_>, fit: usize, unfit: usize) -> Problem {
         cell_programs(facts),
         fit + unfit
     );
+    Problem::new(Kind::FewStandbys, message, remedy)
+}
+
+/// A mirror needs a cell for the master too.
+fn few_cells_in_mirror(facts: &Facts<'_>, cells: usize) -> Problem {
+    let message = format!(
+        "The mirror has {cells} of the {} cells that it needs as the source.",
+        facts.standbys_min + 1
+    );
+    let mut remedy = format!("Start another cell: {}.", cell_programs(facts));
+    if let Some(standbys) = cells.checked_sub(1) {
+        remedy += &format!(" If you run fewer standbys on purpose, pass `--standbys {standbys}`.");
+    }
     Problem::new(Kind::FewStandbys, message, remedy)
 }
 
@@ -234,6 +252,15 @@ fn version_problem(facts: &Facts<'_>, standby: &Cell, serving: &Cell) -> Option<
         );
         let remedy = format!("Run {}, and restart the server of cell {} as {new}.", facts.command("failover"), serving.name);
         Problem::new(Kind::VersionsDiffer, message, remedy)
+    })
+}
+
+fn newer_than_source(cell: &Cell, source: &Writer) -> Option<Problem> {
+    let [new, old] =
+        [&cell.server, &source.session.as_ref()?.server].map(|server| product_and_version(server));
+    (new != old && !new.is_empty() && !old.is_empty()).then(|| {
+        let message = format!("Cell {} runs {new}, and the source runs {old}. After a switch, an older server can't take over again.", cell.name);
+        Problem::new(Kind::VersionsDiffer, message, format!("Upgrade the source's servers, or restart this cell's server as {old}."))
     })
 }
 

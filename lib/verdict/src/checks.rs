@@ -20,7 +20,7 @@ impl Verdict {
                     journal.writer.renewed_wall,
                 ));
             }
-            None => problems.push(nodes::why_no_quorum(facts)),
+            None => problems.extend(regions::without_quorum(facts, nodes::why_no_quorum(facts))),
         }
         problems.extend(nodes::own_problems(facts));
         // The probe only sees the effect of these problems.

@@ -2,7 +2,7 @@
 
 use crate::{Facts, Kind, Problem};
 use redoubt_client::NodeStatus;
-use redoubt_types::RegionRole::{Fenced, Joining, Source, Yielded};
+use redoubt_types::RegionRole::{Fenced, Joining, Mirror, Source, Yielded};
 use redoubt_types::warning::rough_duration;
 use redoubt_types::{RegionState, RegionStatus};
 use std::time::Duration;
@@ -53,6 +53,32 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus) -> Vec<Problem> {
     problems
 }
 
+/// Adds a surviving node's knowledge of the other region.
+pub(crate) fn without_quorum(facts: &Facts<'_>, mut no_quorum: Problem) -> Vec<Problem> {
+    let mut known = facts.statuses().filter_map(|node| facts.region_of(node));
+    let Some((own, remote)) = known.find_map(|it| Some((&it.own, it.answering_remote()?))) else {
+        return vec![no_quorum];
+    };
+    if own.role == Fenced || (remote.forced_at.is_some() && remote.rank > own.rank) {
+        return vec![fenced(facts), no_quorum];
+    } else if own.role.leads() && remote.role == Mirror {
+        let promote = mirror_command(facts, "mirror promote");
+        no_quorum.remedy +=
+            &format!(" The mirror may have more writes than a recovery keeps: see {promote} in its region.");
+    }
+    vec![no_quorum]
+}
+
+fn fenced(facts: &Facts<'_>) -> Problem {
+    let rejoin = mirror_command(facts, "mirror rejoin --save FILE");
+    let message = "The other region was promoted, so this journal takes no writes. It may have writes that the other region lacks.";
+    Problem::new(
+        Kind::Fenced,
+        message,
+        format!("Send the clients to the other region, and run {rejoin} here."),
+    )
+}
+
 /// A shard's command names its whole dataset.
 fn mirror_command(facts: &Facts<'_>, words: &str) -> String {
     match facts.shard() {
@@ -80,12 +106,7 @@ fn role_problem(facts: &Facts<'_>, status: &RegionStatus) -> Option<Problem> {
         role => role != Source && remote.is_some_and(|remote| remote.role == Yielded),
     };
     if status.own.role == Fenced {
-        let remedy = format!(
-            "Send the clients to the other region, and run {} here.",
-            mirror_command(facts, "mirror rejoin --save FILE")
-        );
-        let message = "The other region was promoted, so this journal takes no writes. It may have writes that the other region lacks.";
-        return Some(Problem::new(Kind::Fenced, message, remedy));
+        return Some(fenced(facts));
     }
     let remedy = format!(
         "Fix the problems of the region that takes over, and the switch finishes by itself. If that region is lost, run {} in the other.",

@@ -4,6 +4,7 @@ use crate::{Facts, Kind, Problem};
 use redoubt_client::ListedJournal;
 use redoubt_shards::{SlotMap, SlotRecord, Slots};
 use redoubt_types::{JournalName, RegionRole, RegionStatus, WallTime};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a source may take to end a move after it has given the slots away.
@@ -23,6 +24,8 @@ pub struct DatasetFacts {
     pub contested: Slots,
     /// The shards that no cell serves.
     pub down: Vec<JournalName>,
+    /// The role of each shard that is paired with another region.
+    pub roles: BTreeMap<JournalName, RegionRole>,
 }
 
 impl DatasetFacts {
@@ -33,9 +36,15 @@ impl DatasetFacts {
             let writer = journal.leader().and_then(|copy| copy.writer.as_ref());
             writer.is_some_and(|writer| writer.serves() && writer.lease_remaining != Some(Duration::ZERO))
         };
-        let down = listed
-            .iter()
-            .filter(|journal| map.record(&journal.name).is_some() && !is_served(journal));
+        let shards = || {
+            listed
+                .iter()
+                .filter(|journal| map.record(&journal.name).is_some())
+        };
+        let roles = shards()
+            .filter_map(|it| Some((it.name.clone(), it.region_role()?)))
+            .collect();
+        let down = shards().filter(|journal| !is_served(journal));
         let down = down.map(|journal| journal.name.clone()).collect();
         let (unowned, contested) = match is_snapshot {
             true => (map.unowned(), map.contested()),
@@ -47,6 +56,7 @@ impl DatasetFacts {
             unowned,
             contested,
             down,
+            roles,
         }
     }
 
@@ -107,6 +117,17 @@ pub(crate) fn problems(facts: &Facts<'_>, region: Option<&RegionStatus>, now: Wa
         );
     }
     let mut problems = dataset.slot_problems();
+    if region.is_none()
+        && !record.is_retired
+        && dataset.roles.values().any(|role| *role == RegionRole::Source)
+    {
+        let message = format!("This shard has no mirror, unlike other shards of dataset {name}.");
+        problems.push(Problem::new(
+            Kind::MirrorLags,
+            message,
+            format!("Run `redoubt mirror add --dataset {name}`."),
+        ));
+    }
     if record.is_loading && region.is_some_and(|region| region.own.forced_at.is_some()) {
         let remedy = format!("Run `redoubt mirror promote --dataset {name} --accept-loss` again.");
         problems.push(Problem::new(
@@ -118,15 +139,21 @@ pub(crate) fn problems(facts: &Facts<'_>, region: Option<&RegionStatus>, now: Wa
     for other in dataset.down.iter().filter(|other| *other != facts.journal) {
         let count = dataset.map.served_by(other).len();
         if count > 0 {
-            let message = format!("Shard {other} is down, so {count} slots of the dataset are not served.");
-            let if_split = region.map(|_| {
-                format!(" If it serves in the other region, run `redoubt mirror switch --dataset {name}`.")
-            });
-            problems.push(Problem::new(
-                Kind::ShardDown,
-                message,
-                start_cell(other) + &if_split.unwrap_or_default(),
-            ));
+            let (message, remedy) = match dataset.roles.get(other) {
+                Some(RegionRole::Mirror) => (
+                    format!(
+                        "The other region has the source of shard {other}, with {count} slots of the dataset."
+                    ),
+                    format!(
+                        "Run `redoubt mirror switch --dataset {name}` in the region that should stop serving."
+                    ),
+                ),
+                _ => (
+                    format!("Shard {other} is down, so {count} slots of the dataset are not served."),
+                    start_cell(other),
+                ),
+            };
+            problems.push(Problem::new(Kind::ShardDown, message, remedy));
         }
     }
     problems.extend(move_problem(dataset, facts.journal, record, now));

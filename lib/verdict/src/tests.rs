@@ -1,4 +1,5 @@
 mod read_replicas;
+mod regions;
 
 use super::*;
 use redoubt_client::{

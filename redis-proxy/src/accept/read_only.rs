@@ -5,8 +5,11 @@
 
 use super::incoming::IncomingClient;
 use super::thread_state::{ThreadContext, drain_requested};
+use crate::forward::resp_version::Protocol;
+use crate::reply::{Reply, bulk};
 use crate::shard::ShardCell;
 use crate::watched::wait_until;
+use bytes::BytesMut;
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
 use redoubt_security::limits::close_with;
 use redoubt_types::limits::CLIENT_READ_BYTES_MIN;
@@ -16,16 +19,19 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// For this long after a switch has begun, a Sentinel may still name this cell.
 const NAMED_FOR: Duration = Duration::from_secs(3);
 
-/// Confirms each channel of a `SUBSCRIBE` or `PSUBSCRIBE`. `kind` is the first byte of a message in the client's protocol.
-fn confirmations(head: &RequestHead, kind: char) -> Option<Vec<u8>> {
+/// Confirms each channel of a `SUBSCRIBE` or `PSUBSCRIBE`.
+fn confirmations(head: &RequestHead) -> Option<Vec<Reply>> {
     let name = ["subscribe", "psubscribe"]
         .into_iter()
         .find(|name| head.is(0, name))?;
-    let confirm = |(count, channel): (usize, &bytes::Bytes)| {
-        let start = format!("{kind}3\r\n${}\r\n{name}\r\n${}\r\n", name.len(), channel.len());
-        [start.as_bytes(), channel, format!("\r\n:{count}\r\n").as_bytes()].concat()
-    };
-    Some(head.args.iter().enumerate().skip(1).flat_map(confirm).collect())
+    let confirm = |(count, channel)| Reply::Push(vec![bulk(name), Reply::Bulk(channel), Reply::Int(count)]);
+    Some(
+        (0..)
+            .zip(head.args.iter().cloned())
+            .skip(1)
+            .map(confirm)
+            .collect(),
+    )
 }
 
 /// Returns a replica's reply to a command of a handshake.
@@ -62,22 +68,29 @@ pub(super) async fn serve(
         common.options.release_deadline
     };
     let answer = async {
-        let (mut scanner, mut kind) = (RequestScanner::new(), '*');
+        let (mut scanner, mut protocol) = (RequestScanner::new(), Protocol::Resp2);
         loop {
             match scanner.next(&mut client.input).ok()? {
                 Some(RequestEvent::Head(head)) => {
                     if head.is(0, "HELLO") && head.is(1, "3") {
-                        kind = '>';
+                        protocol = Protocol::Resp3;
                     }
-                    let confirmed = || confirmations(&scanner.whole_head()?, kind).filter(|_| is_named);
-                    let reply = match (handshake_reply(&head).map(Vec::from).or_else(confirmed), shard) {
-                        (None, Some(shard)) => {
-                            shard.redirect_to_source(&head, client.port).await.map(Vec::from)
-                        }
-                        (reply, _) => reply,
-                    };
-                    let Some(reply) = reply else { break };
-                    client.conn.write_all(&reply).await.ok()?;
+                    let confirmed = || confirmations(&scanner.whole_head()?).filter(|_| is_named);
+                    let mut output = BytesMut::new();
+                    if let Some(reply) = handshake_reply(&head) {
+                        output.extend(reply.as_bytes());
+                    } else if let Some(replies) = confirmed() {
+                        replies
+                            .iter()
+                            .for_each(|reply| reply.write(protocol, &mut output));
+                    } else if let Some(shard) = shard
+                        && let Some(reply) = shard.redirect_to_source(&head, client.port).await
+                    {
+                        reply.write(protocol, &mut output);
+                    } else {
+                        break;
+                    }
+                    client.conn.write_all(&output).await.ok()?;
                 }
                 Some(RequestEvent::Body { .. }) => {}
                 None => {
@@ -115,8 +128,9 @@ mod tests {
 
     #[test]
     fn each_channel_gets_its_confirmation() {
-        let confirm = |line: &'static str| confirmations(&RequestHead::whole(&line.into()).unwrap(), '>');
-        let both = b">3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n>3\r\n$9\r\nsubscribe\r\n$2\r\nbc\r\n:2\r\n";
+        let confirm = |line: &'static str| confirmations(&RequestHead::whole(&line.into()).unwrap());
+        let both = [("a", 1), ("bc", 2)]
+            .map(|(name, count)| Reply::Push(vec![bulk("subscribe"), bulk(name), Reply::Int(count)]));
         assert_eq!(confirm("SUBSCRIBE a bc\n"), Some(both.to_vec()));
         assert_eq!(confirm("GET a\n"), None);
     }

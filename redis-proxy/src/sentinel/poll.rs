@@ -6,7 +6,7 @@
 
 use super::SharedState;
 use super::links::Links;
-use super::topology::{DOWN_AFTER, LeaderReport};
+use super::topology::{DOWN_AFTER, LeaderReport, remote_master};
 use crate::context::CellContext;
 use redoubt_client::{Client, ClientConfig, NodeStatus};
 use redoubt_types::limits::RPC_DEADLINE;
@@ -25,12 +25,13 @@ const NO_LEADER: &str = "no journal leader with a quorum can be reached";
 pub(super) async fn run(common: Arc<SharedState>, context: Arc<CellContext>) {
     let env = &common.env;
     let mut poller = Poller {
+        common: Arc::clone(&common),
         context,
         cluster: None,
         leader: None,
         endpoint_index: 0,
     };
-    let mut links = Links::default();
+    let (mut links, mut served_at) = (Links::default(), env.now());
     // While polls keep failing, this holds the start time of the first failed poll and the error of the latest one.
     let mut failure = None;
     loop {
@@ -51,7 +52,10 @@ pub(super) async fn run(common: Arc<SharedState>, context: Arc<CellContext>) {
             }
         };
         let is_paired = outcome.as_ref().is_ok_and(|report| report.region().is_some());
-        let is_switching = outcome.as_ref().is_ok_and(LeaderReport::is_switching);
+        if !outcome.as_ref().is_ok_and(LeaderReport::is_switching) {
+            served_at = started_at;
+        }
+        let is_switching = served_at < started_at && started_at.since(served_at) < DOWN_AFTER;
         match outcome {
             Ok(report) => common.update(|topology, now| topology.apply_report(&report, now)),
             Err(why) => {
@@ -70,6 +74,7 @@ pub(super) async fn run(common: Arc<SharedState>, context: Arc<CellContext>) {
 }
 
 struct Poller {
+    common: Arc<SharedState>,
     /// The poller learns the cluster's ID through the cell's client, and accepts reports only from that cluster (H26).
     context: Arc<CellContext>,
     cluster: Option<ClusterId>,
@@ -119,6 +124,22 @@ impl Poller {
         cluster: ClusterId,
     ) -> Option<LeaderReport> {
         let mut survey = client.survey(client.journal()).await;
+        // A node without a quorum still reads the other region, which may have been promoted.
+        let statuses = survey
+            .responses
+            .iter()
+            .filter_map(|(_, status)| status.as_ref().ok());
+        let mut own = statuses.filter(|status| {
+            status
+                .description
+                .as_ref()
+                .is_some_and(|it| it.cluster == cluster)
+        });
+        if let Some(master) = own.find_map(|status| remote_master(survey.vitals.get(&status.identity.node)?))
+        {
+            self.common
+                .update(|topology, now| topology.record_unconfirmed_master(master, now));
+        }
         let mut responses = survey.responses.into_iter();
         let (responder, status) = responses.find_map(|(responder, status)| {
             Some((responder, status.ok().filter(|status| status.role == "leader")?))

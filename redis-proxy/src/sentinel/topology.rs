@@ -19,7 +19,7 @@ use crate::service::is_outage;
 use crate::service::standbys::REPORT_AGE_MAX;
 use peers::{Peer, Peers};
 use redoubt_client::{Cell, Writer};
-use redoubt_types::{BootTime, HolderId, NodeId, RegionMaster, RegionRole, RegionStatus, Vitals};
+use redoubt_types::{BootTime, HolderId, NodeId, RegionMaster, RegionStatus, Vitals};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ pub(super) const DOWN_AFTER: Duration = Duration::from_secs(3);
 /// When this Sentinel loses its connection to another cell's Sentinel, it shows that cell as down for this long. After that time, the
 /// journal shows whether the cell is dead.
 const LOST_LINK_AGE_MAX: Duration = DOWN_AFTER.saturating_mul(2);
+/// How long the other region's master counts as up after a node without a quorum has named it. A poll may wait for several silent nodes.
+const REMOTE_MASTER_AGE_MAX: Duration = Duration::from_secs(15);
 
 /// One response of the journal's leader, confirmed by a quorum.
 #[derive(Clone, Debug)]
@@ -45,18 +47,6 @@ impl LeaderReport {
         self.vitals.as_ref()?.region.as_ref()
     }
 
-    /// Returns the other region's serving cell, unless this journal is the source.
-    fn remote_master(&self) -> Option<&RegionMaster> {
-        let region = self.region()?;
-        let source = region
-            .answering_remote()
-            .filter(|it| it.partner.is_some() && it.rank >= region.own.rank)?;
-        source
-            .master
-            .as_ref()
-            .filter(|_| region.own.role != RegionRole::Source)
-    }
-
     /// Whether the journal is fenced, or a mirror that lags by seconds.
     fn has_old_data(&self) -> bool {
         self.region()
@@ -70,6 +60,11 @@ impl LeaderReport {
             .is_some_and(|it| it.master.is_none())
             && self.writer.released
     }
+}
+
+/// Returns the other region's serving cell, if that region is the source.
+pub(super) fn remote_master(vitals: &Vitals) -> Option<&RegionMaster> {
+    vitals.region.as_ref()?.remote_source()?.master.as_ref()
 }
 
 #[derive(Debug)]
@@ -189,7 +184,7 @@ impl Topology {
         (self.failing_since, self.no_quorum) = (None, None);
         self.cells.clone_from(&report.cells);
         self.set_writer(Some(&report.writer), now);
-        match report.remote_master() {
+        match report.vitals.as_ref().and_then(remote_master) {
             Some(remote) => self.set_remote_master(remote, now),
             None => self.update_master(&report.writer, now),
         }
@@ -229,6 +224,13 @@ impl Topology {
             not_serving_since: None,
             odown_since: None,
         });
+    }
+
+    /// Records the other region's master as any node has named it. The leader's word counts while this region has a quorum.
+    pub(super) fn record_unconfirmed_master(&mut self, remote: &RegionMaster, now: BootTime) {
+        if self.no_quorum.is_some() {
+            self.set_remote_master(remote, now);
+        }
     }
 
     fn update_master(&mut self, writer: &Writer, now: BootTime) {
@@ -293,7 +295,9 @@ impl Topology {
         if has_lasted {
             // Without a quorum the master holds its replies, and the standbys refuse reads. The other Sentinels stay up, because they may
             // still reach a quorum.
-            if let Some(master) = &mut self.master {
+            if let Some(master) = &mut self.master
+                && (master.holder.is_some() || now.since(master.instance.last_up) > REMOTE_MASTER_AGE_MAX)
+            {
                 master.instance.mark_down(now);
             }
             let replicas = self.replicas.iter_mut().flat_map(|peers| peers.0.values_mut());

@@ -1,14 +1,15 @@
 //! Sends the cluster clients of a mirror to the source's masters. Most libraries forget their seeds, and ask only the nodes that they know.
 
-use super::topology::{endpoint, port_of};
+use super::topology::{array, endpoint, integer, port_of};
 use super::{PortKind, ShardCell};
+use crate::reply::{Reply, bulk};
 use futures_util::future::join_all;
 use redoubt_client::Client;
 use redoubt_env::net::host_of;
 use redoubt_resp::request::RequestHead;
 use redoubt_shards::{Slots, slot_of};
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{BootTime, JournalName, RegionMaster};
+use redoubt_types::{BootTime, ClusterId, RegionMaster};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -19,14 +20,14 @@ const WAIT_MAX: Duration = Duration::from_millis(1500);
 /// The last answers of this region's leaders. All clients share them.
 #[derive(Default)]
 pub(super) struct Masters {
-    journals: BTreeMap<JournalName, Client>,
+    journals: BTreeMap<ClusterId, Client>,
     valid_until: BootTime,
     shards: Vec<(Slots, Option<RegionMaster>)>,
 }
 
 impl ShardCell {
     /// Answers `CLUSTER SLOTS`, and redirects a command by its first argument. If that is not its key, the master redirects it again.
-    pub(crate) async fn redirect_to_source(&self, head: &RequestHead, port: PortKind) -> Option<String> {
+    pub(crate) async fn redirect_to_source(&self, head: &RequestHead, port: PortKind) -> Option<Reply> {
         let wants_slots = head.is(0, "CLUSTER") && head.is(1, "SLOTS");
         if head.arg_count == 1 || (head.is(0, "CLUSTER") && !wants_slots) {
             return None;
@@ -52,16 +53,15 @@ impl ShardCell {
         if !wants_slots {
             let slot = slot_of(head.arg(1));
             let (_, address, _) = served.find(|(slots, ..)| slots.contains(slot))?;
-            return Some(format!("-MOVED {slot} {}\r\n", endpoint(address)));
+            return Some(Reply::Error(format!("MOVED {slot} {}", endpoint(address))));
         }
         let ranges = Vec::from_iter(served.flat_map(|(slots, address, id)| {
-            let (host, port) = (host_of(address), port_of(address));
-            let node = format!("*3\r\n${}\r\n{host}\r\n:{port}\r\n$40\r\n{id}\r\n", host.len());
+            let node = array([bulk(host_of(address)), integer(port_of(address)), bulk(id)]);
             slots
                 .ranges()
-                .map(move |range| format!("*3\r\n:{}\r\n:{}\r\n{node}", range.start, range.end - 1))
+                .map(move |range| array([integer(range.start), integer(range.end - 1), node.clone()]))
         }));
-        (!ranges.is_empty()).then(|| format!("*{}\r\n{}", ranges.len(), ranges.concat()))
+        (!ranges.is_empty()).then(|| array(ranges))
     }
 
     /// Returns each shard's slots, and its master in the other region. During a switch, this region's masters are about to stop.
@@ -71,21 +71,15 @@ impl ShardCell {
             let (map, mut requests) = (self.routes.borrow().map().clone(), Vec::new());
             for shard in map.shards.iter().filter(|shard| !shard.record.slots.is_empty()) {
                 let connect = || self.client.of_journal(&shard.journal);
-                let client = known
-                    .journals
-                    .entry(shard.journal.clone())
-                    .or_insert_with(connect);
+                let client = known.journals.entry(shard.cluster).or_insert_with(connect);
                 let (client, slots) = (client.clone(), map.served_by(&shard.journal));
                 requests.push(async move {
-                    let source = client
+                    let master = client
                         .region(RPC_DEADLINE)
                         .await
                         .ok()
-                        .and_then(|it| it.status.answering_remote().cloned());
-                    (
-                        slots,
-                        source.filter(|it| it.partner.is_some()).and_then(|it| it.master),
-                    )
+                        .and_then(|it| it.status.remote_source()?.master.clone());
+                    (slots, master)
                 });
             }
             known.shards = join_all(requests).await;

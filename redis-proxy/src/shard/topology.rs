@@ -142,11 +142,11 @@ pub(super) fn port_of(address: &str) -> u16 {
     port.and_then(|port| port.parse().ok()).unwrap_or(0)
 }
 
-fn integer(number: u16) -> Reply {
+pub(super) fn integer(number: u16) -> Reply {
     Reply::Int(number.into())
 }
 
-fn array(items: impl IntoIterator<Item = Reply>) -> Reply {
+pub(super) fn array(items: impl IntoIterator<Item = Reply>) -> Reply {
     Reply::Array(items.into_iter().collect())
 }
 

@@ -19,6 +19,7 @@ use redoubt_client::{Client, ClientConfig, TailError, TailEvent, Tailer};
 use redoubt_env::net::{BoxFuture, Net};
 use redoubt_env::{Env, Retry, ServiceState};
 use redoubt_security::Reloads;
+use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{Db, Offset};
 use std::collections::BTreeSet;
@@ -145,6 +146,9 @@ async fn follow_for_ever(
     // Report readiness now. The replay next waits for the journal and the target, and those waits have no time limit.
     env.notify_service_manager(ServiceState::Ready);
     let journal = confirmed(&env, &client, &config.endpoints).await;
+    if config.until_tail {
+        wait_for_mirror(&env, &client).await;
+    }
     let own_position = Position {
         cluster: journal.cluster,
         journal: config.journal.clone(),
@@ -182,6 +186,23 @@ async fn follow_for_ever(
         uncertain_batch: None,
     };
     follower.run().await
+}
+
+/// Waits until a mirror has every write that its source has acknowledged before this call.
+async fn wait_for_mirror(env: &Env, client: &Client) {
+    let (began, mut retry) = (env.now(), env.retry());
+    loop {
+        let waited = env.now().since(began);
+        if let Ok((_, region)) = client.describe_with_region(RPC_DEADLINE).await {
+            if region.is_none_or(|it| it.own.lag.is_some_and(|lag| lag <= waited)) {
+                return;
+            }
+            let cause = "--until-tail waits, because this journal may lack writes of the other region";
+            let remedy = "Use the source's --endpoints. If the source is lost, run `redoubt mirror promote`.";
+            retry.failed(env.now(), Warning::new(Topic::Retry, cause, remedy));
+        }
+        env.sleep(RETRY_PAUSE).await;
+    }
 }
 
 impl Follower {

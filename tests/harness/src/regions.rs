@@ -76,18 +76,6 @@ impl Link {
         (Link { _program: program }, regions)
     }
 
-    /// Lets TCP keep up to 32 MiB in flight. Linux's default allows less than 4 MiB.
-    pub fn raise_tcp_buffers(&self) {
-        for region in ["--net=/run/netns/r1", "--net=/run/netns/r2"] {
-            let script =
-                "for file in /proc/sys/net/ipv4/tcp_[rw]mem; do echo 4096 131072 67108864 > $file; done";
-            let status = Command::new(on_path("nsenter"))
-                .args([region, "sh", "-ec", script])
-                .status();
-            assert!(status.expect("nsenter runs").success(), "{script}");
-        }
-    }
-
     /// Loses all packets in both directions, or passes them again.
     pub fn set_cut(&self, is_cut: bool) {
         ip(if is_cut {

@@ -167,6 +167,9 @@ async fn regions_with_two_authorities_need_the_certificate_of_a_mirror() {
     // The source will need the users after a switch.
     assert_refused(a, &add, "redoubt certs --mirror").await;
     assert_refused(b, "mirror switch", "has no mirror").await;
+    succeeded(a.run_at_nodes("shards create d --shards 1").await);
+    assert_refused(a, &format!("{add} --dataset d"), "redoubt certs --mirror").await;
+    assert!(!succeeded(b.run_at_nodes("journal list").await).contains("d-1"));
     a.kill("node").await;
     a.start_node(0, &node_flags(0, "other"));
     succeeded(a.run(&add).await);
@@ -200,11 +203,18 @@ async fn a_region_is_fenced_after_its_removal_and_takes_a_new_member_after_its_r
     succeeded(b.run("mirror remove").await);
     link.set_cut(false);
     wait_for_problems(&a, &["fenced", "no_source"]).await;
+    assert_contains(
+        &a.run_at_nodes("journal list").await.1,
+        &["carts: this journal is fenced"],
+    );
     assert_refused(&b, &add, "mirror rejoin").await;
     for journal in journals {
         a.journal = journal;
         assert_eq!(rejoin(&a, journal).await.last().unwrap()[1..], ["key", "lost"]);
     }
+    let nodes = redoubt_tests::journal_client(&[a.endpoints()], "default");
+    let id = nodes.describe(SOON).await.unwrap().cluster.to_string();
+    assert_contains(&succeeded(a.run_at_nodes("bootstrap").await), &[&id]);
     a.start_node(1, "");
     let add_member = format!("member add {}", a.address(7101));
     redoubt_tests::wait_for_log("listening", SOON, || a.program("node-1").log()).await;

@@ -1,7 +1,7 @@
 //! Tests the hazards of docs/internals/regions.md that need processes. `journal/src/mirror/tests.rs` has the others.
 
 use super::{SOON, assert_refused, pair, rejoin, wait_for_problems};
-use redoubt_client::{Client, ClientError, Reason, TailEvent};
+use redoubt_client::{Client, ClientError, Reason, TailEvent, WriterError};
 use redoubt_env::Env;
 use redoubt_resp::stream::encoded;
 use redoubt_tests::regions::{CLIENTS, Region, STALE_READS};
@@ -230,6 +230,31 @@ async fn a_rejoin_exports_the_dataset_if_unmirrored_writes_are_trimmed() {
         &std::fs::read(rdb).unwrap(),
         b"trimmed-key"
     ));
+}
+
+#[tokio::test]
+async fn r11_a_rebuilt_region_takes_no_writer_until_it_has_the_survivors_data() {
+    let Some((_link, [a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    write(&a.client(), "kept", 1).await;
+    succeeded(a.run("mirror remove").await);
+    b.kill("node").await;
+    std::fs::remove_dir_all(b.dir.join("node-0")).unwrap();
+    b.start_nodes("").await;
+    let refused = b.client().acquire(HOLDER, "test", SOON, SOON).await.unwrap_err();
+    assert!(matches!(refused, WriterError::LeaseHeld { .. }), "{refused}");
+    a.add_mirror(&b).await;
+    succeeded(a.run("mirror switch").await);
+    write(&b.client(), "later", 1).await;
+}
+
+#[test]
+fn catches_r11() {
+    assert_catches(
+        "r11_a_rebuilt_region_takes_no_writer_until_it_has_the_survivors_data",
+        "r11_rebuilt_region_serves",
+    );
 }
 
 #[test]

@@ -68,7 +68,9 @@ async fn a_mirrored_dataset_grows_switches_and_shrinks() {
         &a.run_at_nodes(&format!("{move_b} --timeout 1s")).await.2,
         &["d-3 has no mirror yet"],
     );
+    assert_contains(&a.run_at_nodes("health").await.1, &["This shard has no mirror"]);
     add_mirror(&a, &b).await;
+    assert_eq!(run(&b, "shards list").await.matches(" mirror ").count(), 3);
     (1..=3).for_each(|number| b.start_shard("d", number));
     assert_contains(&b.run_at_nodes(move_b).await.2, &["dataset d is a mirror"]);
     run(&a, move_b).await;
@@ -94,7 +96,9 @@ async fn a_mirrored_dataset_grows_switches_and_shrinks() {
     run(&b, "shards remove d-3 --yes").await;
     run(&b, "mirror switch --dataset d").await;
     assert_eq!(count(&a, [1, 1, 2]).await, [4; 3]);
-    run(&a, "journal delete d-3 --confirm d-3").await;
+    let deleted = a.run_at_nodes("journal delete d-3 --confirm d-3").await;
+    assert_contains(&deleted.2, &["journal d-3 is a mirror"]);
+    succeeded(deleted);
     tokio::join!(wait_for_problems(&a, &[]), wait_for_problems(&b, &[]));
 }
 
@@ -156,6 +160,13 @@ async fn a_lost_dataset_rejoins_with_the_new_sources_slots() {
     .await;
     let saved = |shard| std::fs::read_to_string(format!("{file}.d-{shard}")).unwrap();
     assert_eq!([1, 2].map(|shard| saved(shard).matches("INCR").count()), [1, 2]);
+    for (shard, command) in [(1, "UNLINK"), (2, "RESTORE")] {
+        assert!(!saved(shard).contains(command), "{}", saved(shard));
+        assert_contains(
+            &std::fs::read_to_string(format!("{file}.d-{shard}.moves")).unwrap(),
+            &[command],
+        );
+    }
     a.kill("proxy").await;
     a.kill("replay").await;
     a.start_ended();

@@ -447,6 +447,25 @@ fn h08_a_checkpoint_beyond_what_is_committed_is_not_believed() {
 }
 
 #[test]
+fn version_6_appends_the_region_record() {
+    let node = node_with_checkpoints();
+    let mut checkpoint = Checkpoint::newest(&node.storage, Some(node.last()), CLUSTER).unwrap();
+    let (unpaired, region) = (checkpoint.encode(), &mut checkpoint.region);
+    (region.revision, region.role, region.rank) = (7, redoubt_types::RegionRole::Mirror, 2);
+    (region.partner, region.rejoins, region.stream_index) = (Some(ClusterId::new([0x11; 16])), 1, 9);
+    (region.copied_settings, region.copied_slots) = (Some(4), 5);
+    let record: [&[u8]; 3] = [
+        b"\xb2\x01\x30\x08\x07\x10\x03\x18\x02\x22\x20",
+        &[b'1'; 32],
+        b"\x28\x01\x30\x09\x38\x04\x60\x05",
+    ];
+    let mut bytes = [&[6], &unpaired[1..unpaired.len() - 4], &record.concat()].concat();
+    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    assert_eq!(checkpoint.encode(), bytes);
+    assert_eq!(Checkpoint::decode(&bytes), Some(checkpoint));
+}
+
+#[test]
 fn a_checkpoint_of_another_cluster_or_version_is_not_believed() {
     let node = node_with_checkpoints();
     let cluster = ClusterId::new([9; 16]);

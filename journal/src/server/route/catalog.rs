@@ -210,7 +210,7 @@ impl Catalog for Router {
             }));
         }
         let confirmed = r.confirm && host.env.timeout(CONFIRM_TIMEOUT, copy.confirm()).await == Ok(Ok(()));
-        let (mut list, codes) =
+        let (mut list, codes, roles) =
             listing::list_journals(host, copy, request.metadata().contains_key(listing::FOR_NODE)).await;
         list.confirmed = confirmed;
         list.journals.retain(|journal| access.covers(&journal.name));
@@ -234,7 +234,9 @@ impl Catalog for Router {
         }
         let listed = list.journals.iter();
         let codes = Vec::from_iter(listed.filter_map(|it| codes.get(&it.number).copied()));
+        let roles = Vec::from_iter(list.journals.iter().map(|it| roles.get(&it.number).copied()));
         let mut response = Response::new(list);
+        redoubt_proto::region::write_roles(response.metadata_mut(), &roles);
         redoubt_proto::closed::write(response.metadata_mut(), codes);
         Ok(response)
     }

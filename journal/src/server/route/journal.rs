@@ -160,7 +160,13 @@ impl Journal for Router {
                 .record_read(&request, &r.journal, "read the stream")?;
         }
         let account = Access::from_request(&request)?.account();
-        let responses = open.tail(account, request.into_inner()).await;
+        let responses = match redoubt_proto::lanes::read(request.metadata()) {
+            None => open.tail(account, request.into_inner()).await,
+            Some((id, 0)) => open
+                .lanes
+                .open(id, open.tail(account, request.into_inner()).await),
+            Some((id, lane)) => open.lanes.join(id, lane)?,
+        };
         Ok(Response::new(open.while_open(responses)))
     }
 

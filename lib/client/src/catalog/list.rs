@@ -7,7 +7,7 @@ use crate::convert;
 use crate::printable::printable;
 use crate::types::{Member, NodeStatus, Writer};
 use redoubt_proto::{InvalidField, v1};
-use redoubt_types::{ClusterId, JournalName, Offset, Quota, Unavailable};
+use redoubt_types::{ClusterId, JournalName, Offset, Quota, RegionRole, Unavailable};
 use std::collections::BTreeMap;
 
 /// The code of each closed copy, by the names of its journal and its node.
@@ -57,6 +57,11 @@ impl ListedJournal {
         leaders.max_by_key(|copy| copy.term)
     }
 
+    /// Returns the journal's role, if it is paired with another region.
+    pub fn region_role(&self) -> Option<RegionRole> {
+        self.described()?.region_role
+    }
+
     /// Returns the copy that describes the journal best: the leader's, or else the most advanced.
     pub fn described(&self) -> Option<&JournalCopy> {
         let joined = self.copies.iter().filter(|copy| copy.cluster.is_some());
@@ -84,6 +89,7 @@ pub struct JournalCopy {
     pub disk_bytes: Option<u64>,
     /// The state of the disk, as in [`crate::DiskStatus::condition`].
     pub condition: String,
+    region_role: Option<RegionRole>,
     /// The Raft term. If two copies claim to lead, the copy with the higher term is right.
     term: u64,
 }
@@ -122,6 +128,14 @@ impl NodeList {
         })
     }
 
+    /// Adds the role of each journal.
+    pub(super) fn with_roles(mut self, roles: Vec<Option<RegionRole>>) -> Self {
+        for (journal, role) in self.journals.iter_mut().zip(roles) {
+            journal.copies.iter_mut().for_each(|copy| copy.region_role = role);
+        }
+        self
+    }
+
     /// Builds the list of a node without the Catalog service. Such a node has only `default`.
     pub(super) fn from_older_node(status: NodeStatus) -> Self {
         let described = status.description.as_ref();
@@ -134,6 +148,7 @@ impl NodeList {
             writer: described.map(|d| d.writer.clone()),
             disk_bytes: None,
             condition: status.disk.condition,
+            region_role: None,
             term: 0,
         };
         NodeList {
@@ -193,6 +208,7 @@ fn copy(node: &str, copy: &v1::JournalCopy) -> Result<JournalCopy, InvalidField>
         writer: copy.writer.as_ref().map(convert::writer).transpose()?,
         disk_bytes: Some(copy.disk_bytes),
         condition: printable(&copy.condition),
+        region_role: None,
         term: copy.term,
     })
 }

@@ -2,6 +2,7 @@
 //! trusted or does not respond.
 
 use super::leader_watch::LeaderWatch;
+use super::messages::Messages;
 use super::problems::{NodeProblem, Problems};
 use super::stall_check::{Progress, StallAction, StallCheck};
 use super::verify::{MarkOutcome, ReceivedEntry, Rejected, TailEvent, Verified, Verifier};
@@ -341,9 +342,7 @@ impl TailTask {
             from: self.verifier.position().get(),
             follow: self.follow,
         };
-        let window_bytes = client.read_ahead.window_bytes;
-        let mut journal = inner.nodes.journal_for_tail(node, window_bytes)?;
-        let mut messages = inner.nodes.call(RPC_DEADLINE, journal.tail(request)).await?;
+        let mut messages = Messages::open(&client, node, &request).await?;
         self.verifier.on_stream_opened();
         let mut last_useful_at = inner.env.now();
         let mut stall_check = StallCheck::new(self.progress(), last_useful_at);
@@ -362,7 +361,7 @@ impl TailTask {
             loop {
                 tokio::select! {
                     biased;
-                    message = messages.message() => {
+                    message = messages.next() => {
                         let is_useful = self.verify_message(node, message).await?;
                         self.deliver_events().await?;
                         // Read the clock after `deliver_events`, so that a slow consumer does not count as a silent node.

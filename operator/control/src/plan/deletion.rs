@@ -29,7 +29,8 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
             failover::plan(inputs, plan);
             repair::plan(inputs, plan);
             return plan.add_wait_reason(format!(
-                "it is not deleted while it is paired with another region: run `redoubt mirror remove --journal {}` at the source",
+                "it is not deleted while it is paired with another region: run `redoubt mirror remove --journal {}` at the source. If that \
+                 source is gone, first make this journal the source with `redoubt mirror promote`",
                 record.instance.name
             ));
         }

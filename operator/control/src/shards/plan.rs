@@ -86,8 +86,16 @@ fn next_step(declared: &Instance, records: &[Record], map: &SlotMap, is_mirror: 
             declared.name
         ));
     }
+    let count = declared.shards.unwrap_or(1);
     if is_mirror {
-        return Ok(inputs.manage_shards());
+        let copied = map.shards.iter().filter(|shard| !shard.record.is_retired).count();
+        return match inputs.manage_shards() {
+            None if copied != count as usize => Err(format!(
+                "it mirrors {copied} shards, and would change that to {count} as the source: declare the same `shards` in both regions, and run `redoubt mirror add --dataset {}`",
+                declared.name
+            )),
+            step => Ok(step),
+        };
     }
     if map.shards.iter().any(|shard| shard.record.is_loading) {
         return Err(
@@ -96,7 +104,6 @@ fn next_step(declared: &Instance, records: &[Record], map: &SlotMap, is_mirror: 
         );
     }
     inputs.check_records()?;
-    let count = declared.shards.unwrap_or(1);
     match inputs.add_shards(count)? {
         None => inputs.move_slots(count),
         step => Ok(step),

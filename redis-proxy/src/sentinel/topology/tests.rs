@@ -331,3 +331,44 @@ fn the_addresses_of_a_deleted_journal_are_forgotten() {
     history.topology.set_writer(None, history.now);
     assert_eq!(history.topology.view(PortKind::Plain), View::default());
 }
+
+#[test]
+fn a_region_without_a_quorum_names_the_promoted_master_while_a_node_reports_it() {
+    let mut history = History::new();
+    let remote = RegionMaster::new(
+        Epoch::FIRST,
+        "2".repeat(40).parse().unwrap(),
+        "z:1".to_owned(),
+        String::new(),
+    );
+    let since = history.now;
+    let mut after = |seconds, is_reported| {
+        history.events_after(seconds, |topology, _, now| match is_reported {
+            true => topology.record_unconfirmed_master(&remote, now),
+            false => topology.record_failed_poll(String::new(), since, now),
+        })
+    };
+    assert_eq!(after(0, true), NOTHING);
+    assert!(after(4, false).contains(&"+sdown master m a 1".to_owned()));
+    assert!(after(0, true).contains(&"+switch-master m a 1 z 1".to_owned()));
+    assert_eq!(after(10, false), NOTHING);
+    assert_eq!(after(10, false), ["+sdown master m z 1"]);
+}
+
+#[test]
+fn the_replicas_of_a_lagging_mirror_are_down() {
+    let mut history = History::new();
+    for (seconds, event) in [
+        (6, "+sdown slave b:2 b 2 @ m a 1"),
+        (1, "-sdown slave b:2 b 2 @ m a 1"),
+    ] {
+        let region = history
+            .report
+            .vitals
+            .get_or_insert_default()
+            .region
+            .get_or_insert_default();
+        region.own.lag = Some(Duration::from_secs(seconds));
+        assert_eq!(history.poll(1), [event]);
+    }
+}

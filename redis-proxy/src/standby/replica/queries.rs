@@ -52,11 +52,13 @@ impl<'a> Queries<'a> {
     }
 
     pub(super) fn deadline(&self) -> BootTime {
-        self.cell
-            .context
-            .env
-            .now()
-            .plus(self.cell.options.release_deadline)
+        let now = self.cell.context.env.now();
+        self.why_no_master()
+            .map_or(now.plus(self.cell.options.release_deadline), |_| now)
+    }
+
+    fn why_no_master(&self) -> Option<&'static str> {
+        self.cell.status.writer_location.borrow().why_read_only()
     }
 
     /// Returns the error for a command that neither this cell nor a master can answer.
@@ -66,7 +68,8 @@ impl<'a> Queries<'a> {
         } else {
             "STALE"
         };
-        format!("-{code} this replica can't prove that it is current, and no master answers: try again")
+        let advice = self.why_no_master().unwrap_or("try again");
+        format!("-{code} this replica can't prove that it is current, and no master answers: {advice}")
     }
 
     /// Answers all pending queries.

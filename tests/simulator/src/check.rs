@@ -12,7 +12,7 @@ mod instance;
 pub(crate) mod masters;
 pub(crate) mod outage;
 pub(crate) mod record;
-mod shards;
+pub(crate) mod shards;
 pub(crate) mod verdict;
 
 use crate::cluster::{Cluster, Journal, Stage};

@@ -1,29 +1,34 @@
 //! Runs a journal and its mirror in two regions.
 //!
-//! Each region is one [`Journal`] of the cluster, with its own nodes, cells, clients, history and record. [`admin`] changes the roles, and
-//! [`settings`] changes users and a parameter. [`watch`] checks while the faults go on, and [`check`] checks afterwards.
+//! Each region has its own nodes, cells, clients, histories and records. The cluster's journals 0 and 1 are a pair, and with [`shards`] also 2
+//! and 3, and so on. The even ones are in region 0. [`admin`] changes the roles, and [`settings`] changes users and a parameter.
+//! [`watch`] checks while the faults go on, and [`check`] checks afterwards.
 
 pub(crate) mod admin;
 pub(crate) mod check;
 mod settings;
+mod shards;
 mod watch;
 
 use crate::check::facts;
 use crate::check::history::Token;
-use crate::cluster::admin::{NAMED_JOURNAL, client_of};
+use crate::cluster::admin::{DEADLINE, NAMED_JOURNAL, client_of, repeat};
 use crate::cluster::{Cluster, Journal, Node, Shared, addresses, leak};
 use crate::machine::network;
 use crate::machine::process::Main;
 use crate::plan::RegionSetup;
+use crate::shards::{DATASET, ShardedDataset, first_slots};
 use redoubt_client::RecoveryWatch;
 use redoubt_env::Env;
-use redoubt_types::{JournalName, RegionState};
+use redoubt_shards::{Change, Slots, shard_name};
+use redoubt_types::{JournalName, RegionRole, RegionState};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
+use tokio::sync::{Notify, RwLock};
 
 /// The paths that a search with regions counts.
-pub(crate) const PATHS: [&str; 7] = [
+pub(crate) const PATHS: [&str; 10] = [
     SWITCHES,
     FORCES,
     REJOINS,
@@ -31,6 +36,9 @@ pub(crate) const PATHS: [&str; 7] = [
     SAVES_DATASET,
     RESETS,
     LAG_CHECKS,
+    MOVES,
+    HALF_MOVES,
+    CLOSES_SLOTS,
 ];
 const SWITCHES: &str = "a source yields";
 const FORCES: &str = "a region is promoted by force";
@@ -39,13 +47,25 @@ const SAVES_WRITES: &str = "a rejoin saves unmirrored writes";
 const SAVES_DATASET: &str = "a rejoin saves the whole dataset";
 const RESETS: &str = "a trim overtakes a mirror";
 const LAG_CHECKS: &str = "a lag is checked";
+const MOVES: &str = "a slot moves in a region";
+const HALF_MOVES: &str = "a promotion finds a slot in two mirrors";
+const CLOSES_SLOTS: &str = "a promotion leaves slots closed";
 
 /// The director's knowledge of both regions. It stays empty in a seed without regions.
 #[derive(Default)]
 pub(crate) struct Regions {
     members: Shared<Vec<&'static Shared<Vec<Node>>>>,
     /// Each journal's last answer.
-    pub(crate) states: Shared<[RegionState; 2]>,
+    pub(crate) states: Shared<Vec<RegionState>>,
+    /// Each region's shards and clients, if the seed has shards.
+    datasets: Shared<Vec<&'static ShardedDataset>>,
+    pub(crate) moved: Notify,
+    /// Each task that moves slots has a read lock.
+    movers: RwLock<()>,
+    /// When all mirrors had caught up after the pairing, or after the last rejoin.
+    whole_since: Shared<Option<Duration>>,
+    /// The slots that the last promotion has left without an owner.
+    closed: Shared<Slots>,
     forks: Shared<Vec<Fork>>,
     /// The users whose creation was acknowledged, with the time of the request. `None` until their client has finished.
     users: Shared<Option<Vec<(Duration, String)>>>,
@@ -70,8 +90,19 @@ impl Regions {
             .unwrap_or_default()
     }
 
+    /// Returns the numbers of a region's journals.
+    pub(crate) fn of(&self, region: usize) -> impl Iterator<Item = usize> + use<> {
+        (region..self.states.lock().len()).step_by(2)
+    }
+
+    pub(crate) fn roles(&self, region: usize) -> Vec<RegionRole> {
+        self.of(region)
+            .map(|number| self.states.lock()[number].role)
+            .collect()
+    }
+
     /// Whether both journals have had one stream from `time` on.
-    fn agree_since(&self, time: Duration) -> bool {
+    pub(crate) fn agree_since(&self, time: Duration) -> bool {
         self.forks.lock().iter().all(|fork| fork.during.end < time)
     }
 }
@@ -88,29 +119,58 @@ pub(crate) async fn create(cluster: &'static Cluster, setup: RegionSetup) {
             network::change_link(other.host, one.host, |link| link.extra_delay += setup.distance);
         }
     }
-    for members in regions {
-        let (mut name, mut id) = (
-            JournalName::default(),
-            cluster.bootstrap(addresses(members)).await,
-        );
-        if setup.is_named {
-            let client = client_of(&cluster.env, addresses(members), &name);
-            name = JournalName::parse(NAMED_JOURNAL).expect("the name is valid");
-            id = cluster.create_journal_at(client, &name).await;
+    let ids = [
+        cluster.bootstrap(addresses(regions[0])).await,
+        cluster.bootstrap(addresses(regions[1])).await,
+    ];
+    for (number, cells) in cluster.setup.cells.iter().enumerate() {
+        let (members, mut name, mut id) = (regions[number % 2], JournalName::default(), ids[number % 2]);
+        let client = client_of(&cluster.env, addresses(members), &name);
+        if setup.is_named || cluster.setup.is_sharded {
+            let named = match cluster.setup.is_sharded {
+                true => shard_name(DATASET, number as u32 / 2 + 1),
+                false => JournalName::parse(NAMED_JOURNAL),
+            };
+            name = named.expect("the name is valid");
+            id = cluster.create_journal_at(client.clone(), &name).await;
         }
-        let journal = cluster.add_journal((name, id), members, cluster.setup.cells[0]);
+        if cluster.setup.is_sharded && number % 2 == 0 {
+            let (client, create) = (
+                client.of_journal(&name),
+                Change::Create(first_slots(number / 2, cluster.setup.cells.len() / 2).collect()),
+            );
+            repeat(&cluster.env, "create a shard", || {
+                client.change_shard(None, 0, &create, DEADLINE)
+            })
+            .await;
+        }
+        let journal = cluster.add_journal((name, id), members, *cells);
+        // A journal that a cell has served can't become a mirror.
+        if number % 2 == 1 {
+            journal.cells.get().iter().for_each(|cell| cell.proxy.hold());
+        }
         cluster.journals.lock().push(journal);
+        cluster.regions.states.lock().push(RegionState::default());
     }
-    // A journal that a cell has served can't become a mirror.
-    let cells = cluster.journal(1).cells.get();
-    cells.iter().for_each(|cell| cell.proxy.hold());
-    admin::keep_settings(cluster).await;
+    let cells = Vec::from_iter(
+        cluster
+            .regions
+            .of(1)
+            .flat_map(|number| cluster.journal(number).cells.get()),
+    );
+    if !setup.pairs_after.is_zero() {
+        admin::keep_settings(cluster).await;
+    }
     cluster.spawn(async move {
         cluster.env.sleep(setup.pairs_after).await;
         admin::pair(cluster).await;
         cells.iter().for_each(|cell| cell.proxy.release());
+        admin::wait_until_whole(cluster).await;
     });
-    cluster.spawn(settings::change(cluster));
+    match cluster.setup.is_sharded {
+        true => shards::start(cluster),
+        false => cluster.spawn(settings::change(cluster)),
+    }
     watch::start(cluster);
 }
 

@@ -16,6 +16,7 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::sync::watch;
 
+pub(crate) const DATASET: &str = "data";
 /// The hash tags of the clients' keys. Their slots are spread over all shards.
 const TAGS: [&str; 4] = ["a", "b", "c", "d"];
 /// The most slots that a move takes along with a slot of the clients, including that slot.
@@ -32,12 +33,25 @@ pub(crate) struct ShardedDataset {
 }
 
 /// Returns the slots with which a shard is created. `index` counts from 0.
-fn first_slots(index: usize, shards: usize) -> Range<u16> {
+pub(crate) fn first_slots(index: usize, shards: usize) -> Range<u16> {
     let bound = |index| (usize::from(SLOT_COUNT) * index / shards) as u16;
     bound(index)..bound(index + 1)
 }
 
 impl ShardedDataset {
+    /// Starts the clients of these shards.
+    pub(crate) fn start(cluster: &'static Cluster, shards: Vec<&'static Journal>) -> &'static ShardedDataset {
+        let dataset = leak(ShardedDataset {
+            cluster,
+            shards,
+            slots: TAGS.map(UsedSlot::new).into(),
+            opened: watch::Sender::default(),
+            received: Shared::default(),
+        });
+        clients::add(dataset);
+        dataset
+    }
+
     /// Returns a key whose slot never leaves `shard`.
     pub(crate) fn fixed_key(&self, shard: &Journal) -> String {
         let index = self.shards.iter().position(|it| it.id == shard.id);
@@ -83,7 +97,7 @@ impl Cluster {
     pub(crate) async fn add_shards(&'static self) {
         let (count, mut shards) = (self.setup.cells.len() - 1, Vec::new());
         for number in 1..=count {
-            let name = shard_name("data", number as u32).expect("the name is valid");
+            let name = shard_name(DATASET, number as u32).expect("the name is valid");
             let id = self.create_journal(&name).await;
             let create = if self.setup.extras.is_loading {
                 Change::CreateLoading
@@ -102,15 +116,8 @@ impl Cluster {
         if self.setup.extras.is_loading {
             self.finish_loading(&shards).await;
         }
-        let dataset = leak(ShardedDataset {
-            cluster: self,
-            shards,
-            slots: TAGS.map(UsedSlot::new).into(),
-            opened: watch::Sender::default(),
-            received: Shared::default(),
-        });
+        let dataset = ShardedDataset::start(self, shards);
         self.sharded.set(Some(dataset));
-        clients::add(dataset);
         self.spawn(dataset.move_slots());
     }
 }

@@ -98,8 +98,11 @@ pub(super) fn had_epoch_at(journal: ClusterId, time: Duration) -> bool {
 ///
 /// A connection belongs to one epoch. Once a later epoch is granted, the next writer may acknowledge writes at any moment.
 pub(crate) fn check_read(journal: ClusterId, connected: Duration, began: Duration) {
+    // Without a forced promotion, the other region's epochs count too (R2).
+    let is_pair = cluster().setup.regions.is_some() && cluster().regions.agree_since(connected);
     let later_epoch = FACTS.with_borrow(|facts| {
-        let mut grants = facts.grants.get(&journal)?.iter();
+        let journals = facts.grants.iter().filter(|(id, _)| is_pair || **id == journal);
+        let mut grants = journals.flat_map(|(_, grants)| grants);
         let found = grants.find(|(_, (at, _))| (connected..began).contains(at));
         found.map(|(epoch, (at, _))| (*epoch, *at))
     });

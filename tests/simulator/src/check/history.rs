@@ -9,6 +9,7 @@ mod tests;
 
 use bytes::Bytes;
 use redoubt_server_model::Dataset;
+use redoubt_shards::{Slots, slot_of};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
@@ -52,9 +53,16 @@ impl Token {
         starts.filter_map(|rest| Some(Token::parse(&rest[..memchr::memchr(b'\r', rest)?])))
     }
 
-    /// Returns the tokens in the lists of `dataset`.
-    pub(crate) fn listed_in(dataset: &Dataset) -> impl Iterator<Item = Token> {
-        let elements = List::all().flat_map(|list| dataset.list(list.0, list.key().as_bytes()));
+    /// Returns the tokens in those lists of `dataset` that lie in `slots`.
+    pub(crate) fn listed_in(dataset: &Dataset, slots: Slots) -> impl Iterator<Item = Token> {
+        let is_list = move |key: &[u8]| {
+            slots.contains(slot_of(key)) && List::all().any(|list| key.ends_with(list.key().as_bytes()))
+        };
+        let elements = dataset
+            .keys()
+            .into_iter()
+            .filter(move |(_, key)| is_list(key))
+            .flat_map(|(db, key)| dataset.list(db, &key));
         elements.map(|text| Token::parse(&text))
     }
 }

@@ -28,7 +28,7 @@ pub(super) async fn check(dataset: &ShardedDataset) {
         dataset
             .shards
             .iter()
-            .try_for_each(|shard| check_data(dataset, shard, &map.served_by(&shard.name)))
+            .try_for_each(|shard| check_data(dataset, shard, &map.served_by(&shard.name), false))
     })
     .await;
     bounds::check(cluster).await;
@@ -70,7 +70,12 @@ async fn settled_map(dataset: &ShardedDataset) -> Result<SlotMap, String> {
 }
 
 /// Checks that the shard's journal has only keys of its own slots, and that these keys agree with the clients' history.
-fn check_data(dataset: &ShardedDataset, shard: &Journal, owned: &Slots) -> Result<(), String> {
+pub(crate) fn check_data(
+    dataset: &ShardedDataset,
+    shard: &Journal,
+    owned: &Slots,
+    may_have_leftovers: bool,
+) -> Result<(), String> {
     let record = shard.record.lock();
     let data = record.dataset_at(record.end())?;
     for slot in dataset.slots.iter().filter(|slot| owned.contains(slot.number)) {
@@ -82,7 +87,11 @@ fn check_data(dataset: &ShardedDataset, shard: &Journal, owned: &Slots) -> Resul
         let flag = data.list(0, slot.key("flag").as_bytes()).pop();
         slot.check_flag(contents(FLAGGED_LIST).pop().as_deref(), flag.as_deref());
     }
-    match data.keys().iter().find(|(_, key)| !owned.contains(slot_of(key))) {
+    match data
+        .keys()
+        .iter()
+        .find(|(_, key)| !may_have_leftovers && !owned.contains(slot_of(key)))
+    {
         Some((_, key)) => Err(format!("a key is not on its owner: {} has {key:?}", shard.name)),
         None => Ok(()),
     }

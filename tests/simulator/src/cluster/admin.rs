@@ -143,11 +143,18 @@ impl Cluster {
         repeat(&self.env, "delete a journal", delete).await;
     }
 
+    /// Returns a client of the journal `default`. With regions, it is that of the first region.
+    fn nodes(&self) -> Client {
+        match self.setup.regions {
+            None => self.journal(0).client(&self.env),
+            Some(_) => client_of(&self.env, addresses(self.members()), &JournalName::default()),
+        }
+    }
+
     /// Tells the empty node which cluster it will join.
     async fn join(&self, node: Node) -> Member {
-        let journal = self.journal(0);
-        let client = journal.client(&self.env);
-        let described = repeat(&self.env, "describe", || client.describe(DEADLINE)).await;
+        let client = self.nodes();
+        let described = repeat(&self.env, "describe", || client.describe_for_join(DEADLINE)).await;
         let first = described
             .lineage
             .steps()
@@ -156,11 +163,11 @@ impl Cluster {
             .replid;
         let (address, new) = (
             node.address(),
-            client_of(&self.env, vec![node.address()], &journal.name),
+            client_of(&self.env, vec![node.address()], client.journal()),
         );
         let identity = repeat(&self.env, "reach the new node", || new.identify(&address)).await;
         repeat(&self.env, "join", || {
-            new.join(&address, journal.id, first, identity.node)
+            new.join(&address, described.cluster, first, identity.node)
         })
         .await;
         Member {
@@ -175,7 +182,7 @@ impl Cluster {
         F: Future<Output = Result<Replacing, E>>,
     {
         let until_done = || async {
-            match step(self.journal(0).client(&self.env)).await {
+            match step(self.nodes()).await {
                 Ok(Replacing::Done) => Ok(()),
                 Ok(Replacing::GoesOn(progress)) => Err(progress),
                 Err(error) => Err(error.to_string()),

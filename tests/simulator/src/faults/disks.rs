@@ -10,12 +10,14 @@ use redoubt_env::sim_files::{Call, Fault, SimFiles};
 use std::time::Duration;
 
 async fn restart_after_failures(cluster: &Cluster, node: Node, files: SimFiles) {
-    let earlier = files.failed_calls().len();
-    while files.failed_calls().len() == earlier {
-        cluster.env.sleep(Duration::from_millis(500)).await;
+    loop {
+        let earlier = files.failed_calls().len();
+        while files.failed_calls().len() == earlier {
+            cluster.env.sleep(Duration::from_millis(500)).await;
+        }
+        cluster.env.sleep(Duration::from_secs(3)).await;
+        node.kill();
     }
-    cluster.env.sleep(Duration::from_secs(3)).await;
-    node.kill();
 }
 
 async fn wipe_and_replace(cluster: &Cluster, node: Node, meanwhile: impl Future<Output = ()>) {

@@ -60,11 +60,11 @@ impl Injection {
 
     /// Returns the hosts of the journal's cells, and of the cells of the other shards.
     fn cells(&self) -> Vec<Host> {
-        let journals = self
-            .cluster
-            .sharded
-            .get()
-            .map_or(vec![self.journal], |dataset| dataset.shards.clone());
+        let mut journals = vec![self.journal];
+        if self.cluster.setup.is_sharded {
+            journals = self.cluster.journals.get();
+            journals.retain(|it| std::ptr::eq(it.members, self.journal.members));
+        }
         journals
             .iter()
             .flat_map(|journal| journal.cells.get())

@@ -2,6 +2,7 @@
 
 use super::Injection;
 use super::hosts::power_off;
+use crate::cluster::admin::DEADLINE;
 use crate::cluster::{Shared, Stage};
 use crate::machine::host::Host;
 use crate::machine::network;
@@ -14,7 +15,7 @@ impl Injection {
     fn distant_links(&self) -> Vec<(Host, Host)> {
         let (mut links, direction) = (Vec::new(), self.fault.direction);
         for own in self.journal.members.get() {
-            for other in self.cluster.journal(1 - self.fault.journal).members.get() {
+            for other in self.cluster.journal(self.fault.journal ^ 1).members.get() {
                 links.extend((direction != Direction::In).then_some((own.host, other.host)));
                 links.extend((direction != Direction::Out).then_some((other.host, own.host)));
             }
@@ -26,7 +27,7 @@ impl Injection {
     pub(super) async fn cut_regions(&mut self) {
         let (mut links, is_partial) = (self.distant_links(), self.random.one_in(4));
         links.retain(|_| !is_partial || self.random.one_in(2));
-        let (region, direction) = (self.fault.journal, self.fault.direction);
+        let (region, direction) = (self.fault.journal % 2, self.fault.direction);
         self.begin(&format!(
             "region {region} loses {} links to the other one ({direction:?})",
             links.len()
@@ -36,7 +37,7 @@ impl Injection {
     }
 
     pub(super) async fn cut_power_of_region(&self) {
-        self.begin(&format!("region {} loses its power", self.fault.journal));
+        self.begin(&format!("region {} loses its power", self.fault.journal % 2));
         self.cut_power_of(&self.nodes_and_cells()).await;
     }
 
@@ -44,7 +45,8 @@ impl Injection {
     pub(super) async fn switch_regions(&mut self) {
         self.begin("the source is asked to switch");
         let is_due = Shared::new(self.random.one_in(4));
-        let restart = |mirror| {
+        let mirror = 1 - admin::source(self.cluster);
+        let restart = || {
             if std::mem::take(&mut *is_due.lock()) {
                 tracing::info!("the nodes of region {mirror} are killed");
                 self.cluster
@@ -55,7 +57,7 @@ impl Injection {
                     .for_each(|node| node.kill());
             }
         };
-        admin::switch(self.cluster, restart).await;
+        admin::switch(self.cluster, 1 - mirror, restart).await;
     }
 
     /// Cuts the regions apart, sometimes during a switch, and promotes one by force. The other one goes on or loses its power, and rejoins later.
@@ -66,8 +68,8 @@ impl Injection {
             .regions
             .states
             .lock()
-            .iter()
-            .all(|it| it.role != RegionRole::Mirror)
+            .chunks(2)
+            .any(|pair| pair.iter().all(|it| it.role != RegionRole::Mirror))
         {
             env.sleep(self.random.millis(128..=2047)).await;
         }
@@ -76,8 +78,15 @@ impl Injection {
         }
         if self.random.one_in(3) {
             let _is_unfinished = env
-                .timeout(self.random.millis(128..=1023), admin::switch(cluster, drop))
+                .timeout(
+                    self.random.millis(128..=1023),
+                    admin::switch(cluster, admin::source(cluster), || ()),
+                )
                 .await;
+        } else if cluster.setup.is_sharded {
+            // The mirrors then have different parts of a move.
+            let _may_not_move = env.timeout(DEADLINE, cluster.regions.moved.notified()).await;
+            env.sleep(self.random.millis(8..=255)).await;
         }
         self.begin("the regions are cut apart for a promotion");
         let links = self.distant_links();
@@ -86,8 +95,8 @@ impl Injection {
             .for_each(|(from, to)| network::change_link(*from, *to, |link| link.cuts += 1));
         env.sleep(self.random.millis(256..=1023)).await;
         let region = match cluster.regions.states.lock()[self.fault.journal].role {
-            RegionRole::Source => 1 - self.fault.journal,
-            _ => self.fault.journal,
+            RegionRole::Source => 1 - self.fault.journal % 2,
+            _ => self.fault.journal % 2,
         };
         self.journal = cluster.journal(1 - region);
         let down = if self.random.one_in(3) {

@@ -16,7 +16,7 @@ pub(crate) struct RegionSetup {
     pub(crate) pairs_after: Duration,
 }
 
-/// Returns `None` unless `focus` asks for regions. A fault's `journal` is its region.
+/// Returns `None` unless `focus` asks for regions. One seed in five has shards.
 pub(super) fn plan(seed: u64, focus: &[Focus]) -> Option<(Setup, Vec<Fault>)> {
     use Kind::*;
     let (mut random, (mut kinds, aims, script)) = (Random(seed), focus::split(focus));
@@ -27,8 +27,16 @@ pub(super) fn plan(seed: u64, focus: &[Focus]) -> Option<(Setup, Vec<Fault>)> {
     }
     let mut setup = draw_setup(&mut random);
     focus.iter().for_each(|focus| focus.adapt(&mut setup));
+    setup.is_sharded |= seed % 5 == 4;
+    if setup.is_sharded {
+        // Each move copies the values again.
+        setup.value_bytes_max = 16 * KIB;
+        setup.cells = vec![setup.cells[0]; 2 * random.pick(&[2, 2, 3])];
+    }
     if !script.is_empty() {
+        let journals = setup.cells.len();
         let faults = script::faults(&mut random, &mut setup, &script);
+        setup.cells.resize(journals, setup.cells[0]);
         return Some((setup, faults));
     }
     if kinds.is_empty() {
@@ -36,6 +44,7 @@ pub(super) fn plan(seed: u64, focus: &[Focus]) -> Option<(Setup, Vec<Fault>)> {
         let freeze = if setup.quorum_reads { Pause } else { PauseHost };
         kinds = vec![Kill, Stop, Pause, freeze, PowerCut, RegionDown, SlowDisk, Points];
         kinds.extend([Isolate, CutFromNodes, Partition, CutLink, Delay, Reset, HandOver]);
+        kinds.extend([FullDisk, DiskError, Rot, WipeDisk]);
         kinds.retain(|_| random.one_in(2));
         kinds.extend([Kill, Compact, CutRegions, Switch, Switch, Switch]);
         if random.one_in(2) {

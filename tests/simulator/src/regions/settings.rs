@@ -5,7 +5,8 @@ use crate::cluster::clients::connect_to;
 use crate::cluster::programs::SERVER_PORT;
 use crate::cluster::users::{PARAMETER, call};
 use crate::cluster::{Cell, Cluster, PROXY_PORT, Stage};
-use crate::machine::{clock, random};
+use crate::machine::clock;
+use crate::machine::random::{self, Random};
 use redoubt_env::Env;
 use redoubt_resp::reply::Value;
 
@@ -19,10 +20,24 @@ async fn send(env: &Env, cell: &Cell, port: u16, line: &str) -> Option<Value> {
         .ok()
 }
 
-/// Runs until the faults end. Repeats each command until it is acknowledged, as the manual says.
+/// Repeats a command until it is acknowledged, as the manual says. Returns whether any attempt has got no answer.
+async fn acknowledged(cluster: &Cluster, line: &str, random: &mut Random) -> bool {
+    let (env, mut is_in_doubt) = (&cluster.env, false);
+    loop {
+        if let Some(mut connection) = connect_to(env, random.pick(&all_cells(cluster)), PROXY_PORT).await {
+            match call(env, &mut connection, line).await {
+                Some(Ok(_)) => return is_in_doubt,
+                reply => is_in_doubt |= reply.is_none(),
+            }
+        }
+        env.sleep(random.millis(16..=255)).await;
+    }
+}
+
+/// Runs until the faults end.
 pub(super) async fn change(cluster: &Cluster) {
-    let (env, cells, mut random) = (&cluster.env, all_cells(cluster), random::sequence("settings"));
-    let mut users = Vec::new();
+    let (env, mut random) = (&cluster.env, random::sequence("settings"));
+    let (mut users, mut in_doubt) = (Vec::new(), Vec::new());
     while *cluster.stage.borrow() == Stage::Faults {
         let number = clock::now().as_millis();
         let line = match random.below(4) {
@@ -34,10 +49,17 @@ pub(super) async fn change(cluster: &Cluster) {
                 format!("ACL SETUSER user-{number} on >secret")
             }
         };
-        while send(env, random.pick(&cells), PROXY_PORT, &line).await.is_none() {
-            env.sleep(random.millis(16..=255)).await;
+        if acknowledged(cluster, &line, &mut random).await {
+            in_doubt.push(line);
         }
         env.sleep(random.millis(64..=2047)).await;
+    }
+    // A promotion may have lost the repetition.
+    drop(cluster.admin.lock().await);
+    if !cluster.regions.forks.lock().is_empty() {
+        for line in in_doubt {
+            acknowledged(cluster, &line, &mut random).await;
+        }
     }
     cluster.regions.users.set(Some(users));
 }

@@ -17,35 +17,41 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(20);
 const ASK_EVERY: Duration = Duration::from_millis(200);
 const READ_EVERY: Duration = Duration::from_millis(500);
 
-/// The committed tails of both journals at many times, oldest first.
-type Tails = Shared<Vec<(Duration, [u64; 2])>>;
+/// The committed tails of all journals at many times, oldest first.
+type Tails = Shared<Vec<(Duration, Vec<u64>)>>;
 
 pub(super) fn start(cluster: &'static Cluster) {
     let (env, tails) = (&cluster.env, leak(Tails::default()));
     cluster.spawn(async move {
         loop {
-            let both = [0, 1].map(|region| facts::committed_tail(cluster.journal(region).id));
-            tails.lock().push((clock::now(), both));
+            let all = Vec::from_iter(
+                cluster
+                    .journals
+                    .get()
+                    .iter()
+                    .map(|it| facts::committed_tail(it.id)),
+            );
+            tails.lock().push((clock::now(), all));
             env.sleep(SAMPLE_EVERY).await;
         }
     });
-    for region in [0, 1] {
-        cluster.spawn(follow_state(cluster, region, tails));
+    for number in 0..cluster.setup.cells.len() {
+        cluster.spawn(follow_state(cluster, number, tails));
         cluster.spawn(async move {
             let mut random = random::sequence("node reads");
             while *cluster.stage.borrow() < Stage::Checks {
                 let _may_fail = env
-                    .timeout(DEADLINE, read_node(env, cluster.journal(region), &mut random))
+                    .timeout(DEADLINE, read_node(env, cluster.journal(number), &mut random))
                     .await;
-                compare_records(cluster);
+                compare_records(cluster, number);
                 env.sleep(READ_EVERY).await;
             }
         });
     }
 }
 
-async fn follow_state(cluster: &Cluster, region: usize, tails: &Tails) {
-    let journal = cluster.journal(region);
+async fn follow_state(cluster: &Cluster, number: usize, tails: &Tails) {
+    let journal = cluster.journal(number);
     let client = journal.client(&cluster.env);
     loop {
         cluster.env.sleep(ASK_EVERY).await;
@@ -53,10 +59,10 @@ async fn follow_state(cluster: &Cluster, region: usize, tails: &Tails) {
         let Ok(own) = client.region(DEADLINE).await.map(|seen| seen.status.own) else {
             continue;
         };
-        let before = std::mem::replace(&mut cluster.regions.states.lock()[region], own.clone());
+        let before = std::mem::replace(&mut cluster.regions.states.lock()[number], own.clone());
         let RegionState { role, rank, tail, .. } = own;
         if own.revision != before.revision {
-            tracing::info!("REGION {region}: {role} at rank {rank} and offset {tail}");
+            tracing::info!("JOURNAL {number}: {role} at rank {rank} and offset {tail}");
             if (before.role, role, before.rank) == (Mirror, Mirror, rank) {
                 machine::count(RESETS);
             }
@@ -68,10 +74,10 @@ async fn follow_state(cluster: &Cluster, region: usize, tails: &Tails) {
         }
         if role == Fenced && cluster.regions.agree_since(asked_at) {
             fail(&format!(
-                "a journal is fenced without a forced promotion: region {region} at {tail}"
+                "a journal is fenced without a forced promotion: journal {number} at {tail}"
             ));
         }
-        check_lag(cluster, region, &own, asked_at, tails);
+        check_lag(cluster, number, &own, asked_at, tails);
         journal.rejoins.set(own.rejoins);
         // The administrator gives the new id to the programs that have `--cluster`.
         if own.rejoins != before.rejoins && cluster.setup.pins_cluster {
@@ -84,14 +90,14 @@ async fn follow_state(cluster: &Cluster, region: usize, tails: &Tails) {
 }
 
 /// Checks that a journal has every byte that the other one had committed one lag before the request (R8).
-fn check_lag(cluster: &Cluster, region: usize, own: &RegionState, asked_at: Duration, tails: &Tails) {
+fn check_lag(cluster: &Cluster, number: usize, own: &RegionState, asked_at: Duration, tails: &Tails) {
     let Some(lag) = own.lag.filter(|_| own.role != Source) else {
         return;
     };
-    let sample = tails.lock().iter().copied().rfind(|(at, _)| *at + lag < asked_at);
-    if let Some((at, both)) = sample.filter(|(at, _)| cluster.regions.agree_since(*at)) {
+    let sample = tails.lock().iter().rfind(|(at, _)| *at + lag < asked_at).cloned();
+    if let Some((at, all)) = sample.filter(|(at, _)| cluster.regions.agree_since(*at)) {
         machine::count(LAG_CHECKS);
-        let (tail, committed) = (own.tail.get(), both[1 - region]);
+        let (tail, committed) = (own.tail.get(), all[number ^ 1]);
         if tail < committed {
             fail(&format!(
                 "the lag is too low: {lag:?} at offset {tail}, but the source had {committed} at {at:.6?}"
@@ -101,8 +107,8 @@ fn check_lag(cluster: &Cluster, region: usize, own: &RegionState, asked_at: Dura
 }
 
 /// Checks that one journal's stream is a prefix of the other's.
-pub(super) fn compare_records(cluster: &Cluster) {
-    let [one, other] = [0, 1].map(|region| cluster.journal(region).record.lock());
+pub(super) fn compare_records(cluster: &Cluster, number: usize) {
+    let [one, other] = [number, number ^ 1].map(|number| cluster.journal(number).record.lock());
     if cluster.regions.agree_since(clock::now()) && !one.agrees_with_record(&other) {
         fail(&format!(
             "a mirror differs from its source: in {:?} and {:?}",

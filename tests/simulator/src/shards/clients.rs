@@ -21,9 +21,14 @@ use std::time::Duration;
 const LATE: &str = "4102444800000";
 
 /// Starts two clients for each slot. One of them may still use the old owner when the other has found the new one. Other clients read
-/// each slot at standbys.
+/// each slot at standbys. A pair of regions has only one client for each slot in each region.
 pub(super) fn add(dataset: &'static ShardedDataset) {
-    for slot in dataset.slots.iter().flat_map(|slot| [slot; 2]) {
+    let has_regions = dataset.cluster.setup.regions.is_some();
+    for slot in dataset
+        .slots
+        .iter()
+        .flat_map(|slot| vec![slot; if has_regions { 1 } else { 2 }])
+    {
         let random = random::sequence(("client", slot.number));
         start(dataset.cluster, "client", |env| {
             Client {
@@ -36,6 +41,9 @@ pub(super) fn add(dataset: &'static ShardedDataset) {
             }
             .run()
         });
+    }
+    if has_regions {
+        return;
     }
     for slot in &dataset.slots {
         let keys = Keys {
@@ -319,6 +327,20 @@ impl Client {
             let is_named =
                 |cell: &&Cell| error == format!("MOVED {} {}:{PROXY_PORT}", self.slot.number, cell.host.ip());
             let cell = self.cells().into_iter().find(is_named);
+            let mut everywhere = self
+                .dataset
+                .cluster
+                .journals
+                .get()
+                .into_iter()
+                .flat_map(|it| it.cells.get());
+            // The history needs to know each request's region, so a client stays in its own.
+            if cell.is_none()
+                && everywhere.any(|cell| cell.is_named_by(error))
+                && self.dataset.cluster.setup.regions.is_some()
+            {
+                return None;
+            }
             self.redirected_to = cell.or_else(|| fail(&format!("a client is sent to no cell: {error}")));
             machine::count("a client follows MOVED");
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
 const PHASE: Duration = Duration::from_secs(10);
+const ABSENCE: Duration = Duration::from_secs(30);
 const WRITERS: u32 = 100;
 /// The writers together send 10,000 `SET`s a second.
 const PACE: Duration = Duration::from_millis(10);
@@ -31,7 +32,6 @@ pub(crate) async fn run() -> Result<(), String> {
     let (latencies, delays) = tokio::join!(paced_writes(&a, CLIENTS), mirror_delays(&b));
     report("SET with a mirror", latencies);
     report("from the capture to the mirror's commit", delays);
-    beside_unpaired(&mut a).await;
     let mut pauses = Vec::new();
     for [from, to] in [[&a, &b], [&b, &a]].into_iter().cycle().take(SWITCHES) {
         pauses.push(switch_pause(from, to).await);
@@ -40,6 +40,7 @@ pub(crate) async fn run() -> Result<(), String> {
     link.set_cut(true);
     report("SET while the mirror is cut off", paced_writes(&a, CLIENTS).await);
     catch_up(&link, &a, &b).await;
+    beside_unpaired(&mut a).await;
     Ok(())
 }
 
@@ -143,7 +144,7 @@ async fn catch_up(link: &Link, source: &Region, mirror: &Region) {
         (0..16).for_each(|_| _ = batch.set(key, VALUE));
         while batch.exec_async(&mut conn).await.is_ok() {}
     };
-    let _ended = timeout(PHASE, join_all((0..WRITERS).map(writer))).await;
+    let _ended = timeout(ABSENCE, join_all((0..WRITERS).map(writer))).await;
     exec(&mut source.connect(CLIENTS).await, ("SET", "last", 1)).await;
     let end = tail_of(&of_source, PHASE).await;
     let nodes = [source, mirror]
@@ -167,7 +168,7 @@ async fn catch_up(link: &Link, source: &Region, mirror: &Region) {
         sleep(5 * PACE).await;
     }
     let rate = |from, time: Duration| end.since(from).unwrap_or(0) as f64 / 1e6 / time.as_secs_f64();
-    let (written, caught_up) = (rate(before, PHASE), rate(copied, began.elapsed()));
+    let (written, caught_up) = (rate(before, ABSENCE), rate(copied, began.elapsed()));
     println!(
         "the source writes {written:.1} MB/s at full speed, and the mirror catches up at {caught_up:.1} MB/s"
     );

@@ -19,7 +19,7 @@ mod stream;
 mod switch;
 #[cfg(test)]
 mod tests;
-pub(crate) mod twin;
+mod twin;
 
 use crate::host::{Host, OpenCopy};
 use copier::{CHECK_EVERY, Copier, Readings};

@@ -111,7 +111,7 @@ async fn save(
     let of_clients = |at, command: &Command<'_>| {
         let is_moved = is_of_move(&seen.slots, at, command);
         has_moves |= is_moved;
-        !is_moved && !command.is("PING") && !command.is("REPLCONF")
+        !is_moved && !["PING", "REPLCONF", "SELECT"].iter().any(|name| command.is(name))
     };
     region.say(&match save_stream(region, seen, from, path, of_clients).await? {
         Some(span) => format!("{}: the writes that the source lacks, {span}", path.display()),
@@ -137,13 +137,19 @@ async fn save(
             seen.slots.transfers_from
         ));
     }
-    if fork < beginning {
+    // The shard that has given those slots away may have compacted their unmirrored writes, and its dataset lacks their keys.
+    let mut transfers = seen.slots.transfers.iter().filter(|it| it.offset >= fork);
+    let has_gained_slots =
+        fork < seen.slots.transfers_from || transfers.any(|it| !(&it.slots & &seen.slots.slots).is_empty());
+    if fork < beginning || has_gained_slots {
+        let why = if has_gained_slots {
+            "slots have moved here"
+        } else {
+            "the earlier unmirrored writes are compacted"
+        };
         // The name has the time, because an earlier run's file can't be compared.
         let rdb = beside(path, &format!(".{}.rdb", env.wall().ms()));
-        region.say(&format!(
-            "the earlier unmirrored writes are compacted, so {} gets the whole dataset",
-            rdb.display()
-        ));
+        region.say(&format!("{why}, so {} gets the whole dataset", rdb.display()));
         restore::to_file(env, client, Moment::Tail, &rdb, scratch).await?;
     }
     let settings = settings_of(region).await?;

@@ -55,21 +55,23 @@ pub(super) struct Choice {
 
 /// Returns the archives that fit `wish`.
 pub(super) fn among(all: &[Overview], wish: &Wish) -> Choice {
-    let periods = Vec::from_iter(all.iter().map(|found| Period {
-        journal: found.last.journal.clone(),
-        since: own_start(found, all),
-        until: found.last.captured,
-        is_own: matches!(wish, Wish::Latest(own) | Wish::Own(own) if own.has_written(&found.last)),
+    let periods = Vec::from_iter(all.iter().map(|found| {
+        Period {
+            journal: found.last.journal.clone(),
+            since: own_start(found, all),
+            until: found.last.captured,
+            is_own: matches!(wish, Wish::Latest(own) | Wish::Own(own) if own.has_written(&found.last)),
+            is_abandoned: all
+                .iter()
+                .any(|later| later.last.cluster.is_rejoin_of(found.last.cluster)),
+        }
     }));
     let indexes = choose(&periods, wish);
     let since = indexes.iter().map(|index| periods[*index].since).min();
-    let is_earlier = |period: &Period| !period.is_own && Some(period.since) < since;
+    let is_earlier = |period: &Period| !period.is_own && !period.is_abandoned && Some(period.since) < since;
     let (mut chosen, mut ignored) = (Vec::new(), Vec::new());
     for (index, found) in all.iter().enumerate() {
-        // A rejoin abandons the stream of the earlier id.
-        let has_rejoined = |later: &usize| all[*later].last.cluster.is_rejoin_of(found.last.cluster);
-        let is_abandoned = matches!(wish, Wish::Latest(_) | Wish::Own(_)) && indexes.iter().any(has_rejoined);
-        match indexes.contains(&index) && !is_abandoned {
+        match indexes.contains(&index) {
             true => chosen.push(found.clone()),
             false => ignored.push(found.clone()),
         }
@@ -102,12 +104,16 @@ struct Period {
     since: WallTime,
     until: WallTime,
     is_own: bool,
+    /// Whether the journal has rejoined another region since.
+    is_abandoned: bool,
 }
 
 /// Returns the indexes of the periods that fit `wish`. Several with one name mean that the user must choose.
 fn choose(periods: &[Period], wish: &Wish) -> Vec<usize> {
-    let has_others = periods.iter().any(|period| !period.is_own);
+    let counts = |period: &Period| !period.is_abandoned || matches!(wish, Wish::At(_) | Wish::TheOnly);
+    let has_others = periods.iter().any(|period| !period.is_own && counts(period));
     let indexes = (0..periods.len()).filter(|index| match wish {
+        _ if !counts(&periods[*index]) => false,
         Wish::Own(_) => periods[*index].is_own,
         _ => !has_others || !periods[*index].is_own,
     });
@@ -177,6 +183,7 @@ mod tests {
                 since: WallTime::from_ms(*since),
                 until: WallTime::from_ms(*until),
                 is_own: index >= own,
+                is_abandoned: false,
             });
         choose(&Vec::from_iter(periods), wish)
     }
@@ -200,6 +207,20 @@ mod tests {
         assert_eq!(chosen(&at_once, 2, &latest), [1]);
         assert_eq!(chosen(&at_once, 2, &Wish::Own(Own::default())), [2]);
         assert!(chosen(&at_once, 3, &Wish::Own(Own::default())).is_empty());
+    }
+
+    #[test]
+    fn the_latest_is_never_a_stream_that_a_rejoin_has_abandoned() {
+        for is_target in [false, true] {
+            let periods = [true, false].map(|is_abandoned| Period {
+                journal: JournalName::default(),
+                since: WallTime::from_ms(10),
+                until: WallTime::from_ms(20),
+                is_own: is_target && !is_abandoned,
+                is_abandoned,
+            });
+            assert_eq!(choose(&periods, &Wish::Latest(Own::default())), [1]);
+        }
     }
 
     #[test]

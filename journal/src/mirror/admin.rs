@@ -81,7 +81,8 @@ pub(crate) async fn prepare(
 fn check_shard(record: &SlotRecord, action: RegionAction) -> Result<(), &'static str> {
     match action {
         RegionAction::BecomeMirrorOf(_) if record.generation > 0 => Err(
-            "the journal is a shard already. Delete it, because `redoubt mirror add --dataset` creates the mirror's shards",
+            "the journal is a shard already. `redoubt mirror add` must create it, so run `redoubt shards remove` or `delete` with the \
+             mirror's --endpoints. Repeat this command, and then restart that shard's proxies and replays",
         ),
         RegionAction::AddMirror(_) | RegionAction::Switch if record.is_loading => {
             Err("the shard's restore, adoption or promotion has not finished: repeat that command")

@@ -185,7 +185,15 @@ impl Link {
         if self.is_switching(own, now) {
             RegionRole::Yielded
         } else {
-            own.role
+            self.role_for_clients(own)
+        }
+    }
+
+    /// A journal with a twin serves no client until it has become a mirror.
+    pub(crate) fn role_for_clients(&self, own: &RegionRecord) -> RegionRole {
+        match self.has_twin {
+            Some(true) if own.partner.is_none() => RegionRole::Joining,
+            _ => own.role,
         }
     }
 

@@ -31,15 +31,20 @@ pub(crate) fn of(open: &OpenCopy) -> RegionStatus {
     status
 }
 
-/// Like [`of`], but returns `None` for a journal that was never paired.
+/// Like [`of`], but returns `None` for a journal that was never paired. A journal with a twin is joining, without a partner.
 pub(crate) fn if_used(open: &OpenCopy) -> Option<RegionStatus> {
-    let is_used = open.copy.state().admission.region().is_used();
-    is_used.then(|| of(open))
+    let record = open.copy.state().admission.region().clone();
+    let mut twinned = RegionStatus::default();
+    twinned.own.role = lock(&open.copy.consensus.link).role_for_clients(&record);
+    match twinned.own.role == record.role {
+        true => record.is_used().then(|| of(open)),
+        false => Some(twinned),
+    }
 }
 
-/// Like [`of`], but returns `None` for a journal without a partner.
+/// Like [`if_used`], but returns `None` for a source without a mirror.
 pub(crate) fn if_paired(open: &OpenCopy) -> Option<RegionStatus> {
-    if_used(open).filter(|status| status.own.partner.is_some())
+    if_used(open).filter(|status| status.own.partner.is_some() || status.own.role != RegionRole::Source)
 }
 
 pub(crate) fn add_metrics(page: &mut Page, open: &OpenCopy) {

@@ -7,6 +7,7 @@
 use super::config::ProposeError;
 use super::read_index::{QuorumReads, read_raft_state};
 use openraft::async_runtime::WatchReceiver;
+use redoubt_env::blocking::lock;
 use redoubt_env::planted;
 use redoubt_proto::v1;
 use std::collections::BTreeSet;
@@ -80,7 +81,10 @@ impl QuorumReads {
         }
         let state = self.consensus.state();
         // The other region may have acknowledged later writes (R8).
-        if let Some(why) = state.admission.region().role.why_read_only() {
+        if let Some(why) = lock(&self.consensus.link)
+            .role_for_clients(state.admission.region())
+            .why_read_only()
+        {
             return Err(ProposeError::NotReady(why.to_owned()));
         }
         let lineage = state.admission.lineage().ok_or_else(|| {

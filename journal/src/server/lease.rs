@@ -5,7 +5,6 @@ use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, check_count, check_leade
 use super::responses::{invalid, invalid_field, proposal_refusal, refusal, unexpected_outcome};
 use crate::admission::{Acquire, AdmissionOutcome, Command, LeaseDecision, WriterState};
 use crate::host::OpenCopy;
-use crate::mirror::twin;
 use crate::raft::JournalState;
 use redoubt_env::blocking::lock;
 use redoubt_proto::service::ServiceState;
@@ -122,7 +121,12 @@ impl OpenCopy {
                         "this node asks whether the other region has the journal's data",
                     ));
                 }
-                Some(true) => return Err(lease_held(twin::CAUSE.to_owned(), LEASE_MIN)),
+                Some(true) => {
+                    return Err(lease_held(
+                        "the other region has the data of this empty journal".to_owned(),
+                        LEASE_MIN,
+                    ));
+                }
                 Some(false) => {}
             }
         }

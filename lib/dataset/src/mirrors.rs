@@ -2,8 +2,9 @@
 
 use crate::moves::Report;
 use crate::{Dataset, Error, Progress};
-use redoubt_shards::{Shard, SlotMap};
-use redoubt_types::{RegionRole, RegionStatus};
+use redoubt_shards::{Question, Shard, SlotMap, Slots};
+use redoubt_types::{JournalName, RegionRole, RegionStatus};
+use std::collections::BTreeMap;
 
 impl Dataset {
     /// Whether the source of any shard of `map` is in another region. A retired shard does not count.
@@ -49,6 +50,50 @@ impl Dataset {
         }
     }
 
+    /// Refuses an assignment that would hide the keys of a shard that was promoted before it knew its slots. Such a shard has the generation 0.
+    pub(crate) async fn check_copied_keys(
+        &self,
+        map: &SlotMap,
+        slots: &Slots,
+        to: &JournalName,
+    ) -> Result<(), Error> {
+        if map
+            .shards
+            .iter()
+            .all(|it| it.record.generation > 0 || it.journal == *to)
+        {
+            return Ok(());
+        }
+        let mut keys = BTreeMap::new();
+        for shard in map
+            .shards
+            .iter()
+            .filter(|it| it.record.generation == 0 || it.journal == *to)
+        {
+            let answer = self
+                .client(shard)
+                .ask_master(&Question::ListLeftovers, self.patience)
+                .await?;
+            keys.insert(&shard.journal, &answer.leftover_slots & slots);
+        }
+        if keys
+            .get(to)
+            .is_some_and(|own| keys.values().all(|other| own.covers(other)))
+        {
+            return Ok(());
+        }
+        let command = |(journal, slots)| {
+            format!(
+                "\n  redoubt shards assign {} --slots {slots} --to {journal}",
+                self.name
+            )
+        };
+        let commands = String::from_iter(split_by_keys(slots, &keys).into_iter().map(command));
+        Err(Error::Refused(format!(
+            "other shards have keys in these slots, which {to} would not serve. Give each shard its own slots:{commands}"
+        )))
+    }
+
     pub(crate) fn mirror_refusal(&self) -> Error {
         Error::Refused(format!(
             "dataset {} is a mirror: change its shards with the source's --endpoints",
@@ -63,5 +108,46 @@ impl Dataset {
     async fn region(&self, shard: &Shard) -> Result<RegionStatus, Error> {
         let (_, region) = self.client(shard).describe_with_region(self.patience).await?;
         Ok(region.unwrap_or_default())
+    }
+}
+
+/// Gives each slot to the only shard that has `keys` in it. A slot without keys goes with its neighbour, so that the ranges are few.
+fn split_by_keys<N: Copy + Ord>(slots: &Slots, keys: &BTreeMap<N, Slots>) -> BTreeMap<N, Slots> {
+    let holders = |slot| {
+        Vec::from_iter(
+            keys.iter()
+                .filter(|(_, held)| held.contains(slot))
+                .map(|(name, _)| *name),
+        )
+    };
+    let (mut owner, mut split) = (
+        slots.iter().flat_map(holders).next(),
+        BTreeMap::<N, Vec<u16>>::new(),
+    );
+    for slot in slots.iter() {
+        match holders(slot)[..] {
+            [] => {}
+            [only] => owner = Some(only),
+            _ => continue,
+        }
+        owner
+            .into_iter()
+            .for_each(|owner| split.entry(owner).or_default().push(slot));
+    }
+    split
+        .into_iter()
+        .map(|(name, slots)| (name, Slots::from_iter(slots)))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_goes_to_its_keys_unless_two_shards_have_some() {
+        let shards = |texts: [&str; 2]| BTreeMap::from_iter((1..).zip(texts.map(|it| it.parse().unwrap())));
+        let split = split_by_keys(&(0..100).collect(), &shards(["50,60,70", "5,9,70,90"]));
+        assert_eq!(split, shards(["50-69,71-89", "0-49,90-99"]));
     }
 }

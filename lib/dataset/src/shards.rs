@@ -197,6 +197,7 @@ impl Dataset {
             return Ok(None);
         }
         check::assignment(&map, slots, journal)?;
+        self.check_copied_keys(&map, slots, journal).await?;
         Ok(Some(map))
     }
 

@@ -16,6 +16,9 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus) -> Vec<Problem> {
     let Some(status) = facts.region_of(leader) else {
         return Vec::new();
     };
+    if status.own.partner.is_none() {
+        return vec![rebuilt(facts)];
+    }
     let mut problems = Vec::from_iter(role_problem(facts, status));
     match status.answering_remote() {
         Some(remote) => {
@@ -45,6 +48,17 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus) -> Vec<Problem> {
                     "The source has removed this shard. Run `redoubt journal delete {}`.",
                     facts.journal
                 ),
+                false
+                    if status
+                        .error
+                        .as_ref()
+                        .is_some_and(|why| why.starts_with("another journal")) =>
+                {
+                    format!(
+                        "Correct `--remote-endpoints`. If that region was built again or recovered, send no client there, because its data may differ. \
+                     Then run {if_lost}, and add a new mirror."
+                    )
+                }
                 false => format!("{REACH} If that region is lost for good, run {if_lost}."),
             };
             problems.push(Problem::new(Kind::RemoteSilent, silence(leader, status), remedy));
@@ -67,6 +81,20 @@ pub(crate) fn without_quorum(facts: &Facts<'_>, mut no_quorum: Problem) -> Vec<P
             &format!(" The mirror may have more writes than a recovery keeps: see {promote} in its region.");
     }
     vec![no_quorum]
+}
+
+fn rebuilt(facts: &Facts<'_>) -> Problem {
+    let [promote, remove, add] =
+        ["mirror promote", "mirror remove", "mirror add"].map(|words| mirror_command(facts, words));
+    let remedy = format!(
+        "In that region, run {promote} if it is the mirror, then {remove} and {add}. An independent journal needs another name, or nodes \
+         without `--remote-endpoints`."
+    );
+    Problem::new(
+        Kind::NoSource,
+        "This journal is empty and serves no client, because the other region has its data.",
+        remedy,
+    )
 }
 
 fn fenced(facts: &Facts<'_>) -> Problem {

@@ -1,6 +1,6 @@
 //! Checks the slots of a shard's dataset, the other shards, and the shard's move.
 
-use crate::{Facts, Kind, Problem};
+use crate::{Facts, Kind, Level, Problem};
 use redoubt_client::ListedJournal;
 use redoubt_shards::{SlotMap, SlotRecord, Slots};
 use redoubt_types::{JournalName, RegionRole, RegionStatus, WallTime};
@@ -117,6 +117,11 @@ pub(crate) fn problems(facts: &Facts<'_>, region: Option<&RegionStatus>, now: Wa
         );
     }
     let mut problems = dataset.slot_problems();
+    if *unowned == Slots::all() {
+        problems
+            .iter_mut()
+            .for_each(|problem| problem.level = Level::Down);
+    }
     if region.is_none()
         && !record.is_retired
         && dataset.roles.values().any(|role| *role == RegionRole::Source)

@@ -4,7 +4,7 @@ use super::{SOON, assert_refused, pair, rejoin, wait_for_problems};
 use redoubt_client::{Client, ClientError, Reason, TailEvent, WriterError};
 use redoubt_env::Env;
 use redoubt_resp::stream::encoded;
-use redoubt_tests::regions::{CLIENTS, Region, STALE_READS};
+use redoubt_tests::regions::{CLIENTS, Region, STALE_READS, connect_to};
 use redoubt_tests::{
     append_start, assert_catches, ensure, eventually, exec, read_journal_bytes, succeeded, try_exec,
     wait_for_value,
@@ -233,7 +233,7 @@ async fn a_rejoin_exports_the_dataset_if_unmirrored_writes_are_trimmed() {
 }
 
 #[tokio::test]
-async fn r11_a_rebuilt_region_takes_no_writer_until_it_has_the_survivors_data() {
+async fn r11_a_rebuilt_region_serves_nothing_until_it_has_the_survivors_data() {
     let Some((_link, [a, mut b])) = pair(1, [""; 2]).await else {
         return;
     };
@@ -244,15 +244,30 @@ async fn r11_a_rebuilt_region_takes_no_writer_until_it_has_the_survivors_data() 
     b.start_nodes("").await;
     let refused = b.client().acquire(HOLDER, "test", SOON, SOON).await.unwrap_err();
     assert!(matches!(refused, WriterError::LeaseHeld { .. }), "{refused}");
+    b.start_cell(0, "");
+    b.start_cell(1, "--stale-reads-max-ms 0");
+    wait_for_problems(&b, &["no_source"]).await;
+    for (port, code) in [
+        (CLIENTS, "READONLY"),
+        (STALE_READS, "STALE"),
+        (STALE_READS + 1, "STALE"),
+    ] {
+        let address = b.address(port);
+        let mut conn = eventually("a connection", SOON, || connect_to(&address)).await;
+        assert_eq!(
+            try_exec(&mut conn, ("GET", 0)).await.unwrap_err().code(),
+            Some(code),
+            "{port}"
+        );
+    }
     a.add_mirror(&b).await;
-    succeeded(a.run("mirror switch").await);
-    write(&b.client(), "later", 1).await;
+    wait_for_value(&b.connect(STALE_READS).await, "0", "kept", SOON).await;
 }
 
 #[test]
 fn catches_r11() {
     assert_catches(
-        "r11_a_rebuilt_region_takes_no_writer_until_it_has_the_survivors_data",
+        "r11_a_rebuilt_region_serves_nothing_until_it_has_the_survivors_data",
         "r11_rebuilt_region_serves",
     );
 }

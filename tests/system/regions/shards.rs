@@ -153,11 +153,12 @@ async fn a_lost_dataset_rejoins_with_the_new_sources_slots() {
     assert_eq!(count(&a, [2, 1, 2]).await, [2; 3]);
     link.set_cut(false);
     let file = a.dir.join("saved").display().to_string();
-    run(
+    let rejoined = run(
         &a,
         &format!("mirror rejoin --dataset d --timeout 1m --save {file}"),
     )
     .await;
+    assert_contains(&rejoined, &["d-2: slots have moved here"]);
     let saved = |shard| std::fs::read_to_string(format!("{file}.d-{shard}")).unwrap();
     assert_eq!([1, 2].map(|shard| saved(shard).matches("INCR").count()), [1, 2]);
     for (shard, command) in [(1, "UNLINK"), (2, "RESTORE")] {

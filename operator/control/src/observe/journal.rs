@@ -169,7 +169,7 @@ fn is_paired(region: &RegionStatus) -> bool {
 
 /// Whether the journal has any role but the source's.
 pub(crate) fn is_mirror(region: Option<&RegionStatus>) -> bool {
-    region.is_some_and(|region| region.own.role != RegionRole::Source)
+    region.is_some_and(|region| region.own.role != RegionRole::Source && region.own.partner.is_some())
 }
 
 /// Returns the newer of two servers: the last master, and the server that made the newest base.

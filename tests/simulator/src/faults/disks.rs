@@ -126,6 +126,7 @@ impl Injection {
         let names = Vec::from_iter(nodes.iter().map(|node| node.name.as_str())).join(", ");
         self.begin(&format!("only {free} bytes are free on {names}"));
         nodes.iter().for_each(|node| node.disk.get().mark_troubled());
+        self.cluster.regions.had_full_disk.set(true);
         let disks = Vec::from_iter(nodes.iter().map(|node| node.disk.get().files));
         disks
             .iter()

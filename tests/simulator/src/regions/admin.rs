@@ -1,6 +1,6 @@
 //! Takes the steps of `redoubt mirror add`, `switch`, `promote` and `rejoin`.
 
-use super::{FORCES, Fork, REJOINS, SAVES_DATASET, SAVES_WRITES, SWITCHES, shards};
+use super::{FORCES, Fork, REJOINS, SAVES_DATASET, SAVES_WRITES, SWITCHES, may_trim, shards};
 use crate::check::history::Token;
 use crate::check::record::read_base;
 use crate::cluster::admin::{DEADLINE, repeat};
@@ -173,9 +173,19 @@ async fn rejoin_journal(cluster: &Cluster, number: usize) -> BTreeSet<Token> {
         let has_new_record = journal.record.lock().rejoins == own.rejoins;
         match (own.role, seen.status.fork) {
             (RegionRole::Fenced, Some(fork)) => {
-                let saved = env
+                let mut saved = env
                     .timeout(3 * DEADLINE, save(cluster, &client, &seen, fork))
                     .await??;
+                // The command exports the dataset of a shard that has gained slots. Only a trim may make that file necessary.
+                for moved in seen
+                    .slots
+                    .transfers
+                    .iter()
+                    .filter(|it| it.offset >= fork && may_trim(cluster))
+                {
+                    let dataset = journal.record.lock().dataset_at(own.tail.get())?;
+                    saved.extend(Token::listed_in(&dataset, &moved.slots & &seen.slots.slots));
+                }
                 tracing::info!(
                     "journal {number} rejoins at {fork}, and {} writes are saved",
                     saved.len()
@@ -206,7 +216,8 @@ async fn save(
 ) -> Result<BTreeSet<Token>, Failure> {
     let (beginning, mut saved) = (seen.journal.beginning, BTreeSet::new());
     if let Some(base) = seen.journal.base.as_ref().filter(|_| fork < beginning) {
-        if seen.status.own.tail.get() <= cluster.setup.retention.bytes {
+        if seen.status.own.tail.get() <= cluster.setup.retention.bytes && !cluster.regions.had_full_disk.get()
+        {
             fail(&format!(
                 "unmirrored writes are trimmed: the fork is at {fork}, and the log begins at {beginning}"
             ));

@@ -1,7 +1,7 @@
 //! Runs a sharded dataset in both regions, moves its slots, and checks each slot's owner.
 
 use super::check::join_histories;
-use super::{CLOSES_SLOTS, HALF_MOVES, MOVES};
+use super::{CLOSES_SLOTS, HALF_MOVES, MOVES, may_trim};
 use crate::check::history::Token;
 use crate::check::shards::check_data;
 use crate::check::{SETTLE_BOUND, eventually, in_time};
@@ -97,12 +97,10 @@ fn check_owners(cluster: &Cluster, region: usize, map: &SlotMap, began: Duration
         fail(&format!("a slot has two owners: {contested} in region {region}"));
     }
     let unowned = &map.unowned() - &regions.closed.get();
-    let may_trim = regions
-        .states
-        .lock()
-        .iter()
-        .any(|it| 2 * it.tail.get() + (1 << 20) > cluster.setup.retention.bytes);
-    if !unowned.is_empty() && !may_trim && regions.whole_since.get().is_some_and(|since| since < began) {
+    if !unowned.is_empty()
+        && !may_trim(cluster)
+        && regions.whole_since.get().is_some_and(|since| since < began)
+    {
         fail(&format!("a slot has no owner: {unowned} in region {region}"));
     }
 }

@@ -89,6 +89,12 @@ fn a_switch_of_regions_loses_no_write() {
 }
 
 #[test]
+fn a_promoted_dataset_has_each_slot_with_its_keys() {
+    let paths = ["a slot moves in a region", "a region rejoins"];
+    assert_reaches(&["0", "--focus", "shards,promote@leader"], &paths);
+}
+
+#[test]
 fn a_rejoin_saves_the_writes_that_a_promotion_has_lost() {
     let paths = ["a region rejoins", "a rejoin saves unmirrored writes"];
     assert_reaches(&["0", "--focus", "promote@leader"], &paths);

@@ -178,6 +178,50 @@ async fn a_lost_dataset_rejoins_with_the_new_sources_slots() {
 }
 
 #[tokio::test]
+async fn closed_slots_go_only_to_the_shard_that_has_their_keys() {
+    let Some((_link, [mut a, mut b])) = regions(1).await else {
+        return;
+    };
+    tokio::join!(a.start_nodes(""), b.start_nodes(""));
+    run(&a, "shards create d --shards 2").await;
+    (1..=2).for_each(|number| a.start_shard("d", number));
+    assert_eq!(count(&a, [1, 1, 2]).await, [1; 3]);
+    // The quota stops the first mirror before it reaches the move.
+    run(&b, "journal create d-1 --disk-quota 32MiB").await;
+    let mut conn = connect_to(&a.address(CLIENTS + 1)).await.unwrap();
+    for _ in 0..48 {
+        redoubt_tests::exec(&mut conn, ("SET", "{b}large", vec![0_u8; 1 << 20])).await;
+    }
+    run(&a, "shards move d --slots 0 --to d-2 --yes").await;
+    run(
+        &a,
+        &format!("mirror add --dataset d --timeout 0s --to {}", b.endpoints()),
+    )
+    .await;
+    b.journal = "d-2";
+    b.wait_for("the second shard", |status| status.own.lag.is_some())
+        .await;
+    b.journal = "d-1";
+    b.wait_for("the counts", |status| status.own.tail.get() > 1 << 20)
+        .await;
+    run(&a, "mirror remove --dataset d").await;
+    b.wait_for("the removal", |status| {
+        status.remote.as_ref().is_some_and(|it| it.partner.is_none())
+    })
+    .await;
+    run(&b, "journal quota d-1 --disk-quota 1GiB").await;
+    (1..=2).for_each(|number| b.start_shard("d", number));
+    let promoted = b
+        .run_at_nodes("mirror promote --dataset d --accept-loss --accept-old-data")
+        .await;
+    assert_contains(&promoted.2, &["the slots 1-8191 are not served"]);
+    let assign = |shard| format!("shards assign d --slots 1-8191 --to d-{shard}");
+    assert_contains(&b.run_at_nodes(&(assign(2) + " --yes")).await.2, &[&assign(1)]);
+    run(&b, &(assign(1) + " --yes")).await;
+    assert_eq!(count(&b, [1, 1, 2]).await, [2; 3]);
+}
+
+#[tokio::test]
 async fn r10_no_shard_serves_until_all_are_promoted() {
     let Some((_link, [a, b])) = pair().await else {
         return;

@@ -232,6 +232,15 @@ fn a_mirror_only_runs_the_cells_of_the_shards_that_it_gets() {
     world.is_mirror = true;
     for (number, slots) in (1..).zip(even_split(2)) {
         world.change(&journal(number), Change::Create(slots));
-        assert_eq!(world.run(keys, 9), format!("manage the cells of shard {number}"));
+        let same_count = format!("shards = {number}, mirror = true");
+        assert_eq!(
+            world.run(&same_count, 9),
+            format!("manage the cells of shard {number}")
+        );
     }
+    assert!(
+        world
+            .run(keys, 9)
+            .starts_with("it mirrors 2 shards, and would change that to 3")
+    );
 }

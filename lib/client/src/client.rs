@@ -16,6 +16,7 @@ use redoubt_proto::v1::{self, describe_response};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, Chain, ClusterId, JournalName, Offset, RegionStatus};
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -102,7 +103,10 @@ impl ClientShared {
     /// # Errors
     /// When another cluster is expected.
     pub(crate) fn bind_cluster(&self, cluster: ClusterId) -> Result<(), Refusal> {
-        self.cluster.get_or_init(|| cluster);
+        self.cluster.get_or_init(|| {
+            lock(bound_clusters()).insert(cluster);
+            cluster
+        });
         self.check_cluster(cluster)
     }
 
@@ -123,6 +127,12 @@ impl ClientShared {
 
 /// How long a node may stay silent during a check. A node sends nothing while it waits for a slow disk.
 const CHECK_SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// Returns every id to which a client of this process has bound itself. A rejoin makes such a client useless.
+pub(crate) fn bound_clusters() -> &'static Mutex<BTreeSet<ClusterId>> {
+    static BOUND: Mutex<BTreeSet<ClusterId>> = Mutex::new(BTreeSet::new());
+    redoubt_env::simulation::per_process(&BOUND, Mutex::default)
+}
 
 impl Client {
     /// A client of the nodes in `config`. Does no I/O: connections are made when they are first needed.

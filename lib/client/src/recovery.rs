@@ -3,12 +3,13 @@
 //! Both clusters may then have a quorum, so a quorum can't decide between them. But a recovered cluster's id marks the replid that was
 //! last at the recovery, and every node tells its id and its lineage without a quorum.
 
-use crate::client::{Client, ClientConfig};
+use crate::client::{Client, ClientConfig, bound_clusters};
 use crate::convert;
 use crate::status::Survey;
 use crate::types::Description;
 use futures_util::future::join_all;
 use redoubt_env::Env;
+use redoubt_env::blocking::lock;
 use redoubt_proto::v1::{self, describe_response::Outcome};
 use redoubt_types::{ClusterId, JournalName, Lineage};
 use std::fmt;
@@ -165,16 +166,6 @@ impl Client {
 pub struct RecoveryWatch {
     client: Client,
     cluster: Option<ClusterId>,
-    /// The id that the nodes had at the first look.
-    first_seen: Option<ClusterId>,
-}
-
-/// Returns the first answer's cluster id after the latest rejoin that any node knows, or `known` if that is later.
-fn after_rejoins(known: Option<ClusterId>, answers: &[(&str, Description)]) -> Option<ClusterId> {
-    let ids = known
-        .into_iter()
-        .chain(answers.iter().map(|(_, found)| found.cluster));
-    ids.reduce(|latest, id| if id.is_rejoin_of(latest) { id } else { latest })
 }
 
 impl RecoveryWatch {
@@ -199,12 +190,8 @@ impl RecoveryWatch {
                 && answers.iter().all(|(_, found)| found.cluster == first.cluster)
         });
         let cluster = recovery.map(|it| it.cluster).or(alone.map(|it| it.cluster));
-        let first_seen = after_rejoins(cluster, &answers);
-        RecoveryWatch {
-            client,
-            cluster,
-            first_seen,
-        }
+        lock(bound_clusters()).extend(cluster);
+        RecoveryWatch { client, cluster }
     }
 
     /// Returns the recovered cluster that the program must use, if there is one.
@@ -216,16 +203,17 @@ impl RecoveryWatch {
     /// cluster then, so it must start again.
     pub async fn wait_for_successor(&self) -> Recovery {
         let env = &self.client.inner.env;
-        let (began, mut lacks_answer, mut seen) = (env.now(), true, self.first_seen);
+        let (began, mut lacks_answer) = (env.now(), true);
         loop {
             let is_early = lacks_answer && env.now().since(began) < EARLY_FOR;
             env.sleep(if is_early { EARLY_LOOK_EVERY } else { LOOK_EVERY })
                 .await;
             let answers = self.client.describe_all(self.client.journal()).await;
             lacks_answer = answers.len() < self.client.nodes();
-            if let Some(cluster) = after_rejoins(seen, &answers)
-                && *seen.get_or_insert(cluster) != cluster
-            {
+            // The program may have met the former id between two looks.
+            let is_rejoin =
+                |id: &ClusterId| lock(bound_clusters()).iter().any(|bound| id.is_rejoin_of(*bound));
+            if let Some(cluster) = answers.iter().map(|(_, found)| found.cluster).find(is_rejoin) {
                 return Recovery {
                     cluster,
                     old_nodes: Vec::new(),

@@ -150,11 +150,6 @@ impl Applier {
         self.is_journal_new.fetch_or(!has_session, Ordering::Relaxed);
     }
 
-    /// Lets a paired journal turn its settings on like a new one. No earlier release can read its log anyway.
-    pub(crate) fn note_pair(&self) {
-        self.is_journal_new.store(true, Ordering::Relaxed);
-    }
-
     pub(crate) fn status(&self) -> watch::Receiver<ApplyStatus> {
         self.status.subscribe()
     }

@@ -97,11 +97,8 @@ impl Performer {
         simulation::delay_at("a step of a takeover is delayed").await;
         match action {
             Action::Look => self.look().await.unwrap_or_else(|event| event),
-            Action::Describe => match client.describe_with_region(JOURNAL_DEADLINE).await {
-                Ok((journal, region)) => {
-                    if region.is_some() {
-                        self.applier.note_pair();
-                    }
+            Action::Describe => match client.describe(JOURNAL_DEADLINE).await {
+                Ok(journal) => {
                     self.beginning = journal.beginning;
                     self.applier.note_journal(journal.writer.session.is_some());
                     self.described(journal.into()).await.unwrap_or_else(|event| event)

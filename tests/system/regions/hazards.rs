@@ -1,7 +1,7 @@
 //! Tests the hazards of docs/internals/regions.md that need processes. `journal/src/mirror/tests.rs` has the others.
 
 use super::{SOON, assert_refused, pair, rejoin, wait_for_problems};
-use redoubt_client::{Client, ClientError, Reason, TailEvent, WriterError};
+use redoubt_client::{Client, ClientError, Reason, RecoveryWatch, TailEvent, WriterError};
 use redoubt_env::Env;
 use redoubt_resp::stream::encoded;
 use redoubt_tests::regions::{CLIENTS, Region, STALE_READS, connect_to};
@@ -97,6 +97,12 @@ async fn r05_r06_after_a_rejoin_no_reader_gets_an_abandoned_byte() {
         ),
         "{refused:?}"
     );
+
+    // This watch has never seen the former id, but its process has the old reader.
+    let watch = RecoveryWatch::begin(&Env::real(), &[a.endpoints()], old_reader.journal()).await;
+    tokio::time::timeout(SOON, watch.wait_for_successor())
+        .await
+        .unwrap();
 
     let stream = read_journal_bytes(&b.client()).await;
     assert_serves(&a, &stream).await;

@@ -39,9 +39,17 @@ impl Applier {
         run_id: RunId,
     ) -> Result<(ServingGuard, Recorder), ApplyError> {
         let mut state = Arc::clone(&self.state).lock_owned().await;
-        let is_new = self.is_journal_new.load(Ordering::Relaxed);
+        let mut is_new = self.is_journal_new.load(Ordering::Relaxed);
         let revision = state.table.revision();
         let mut update = self.client.settings_since(revision, JOURNAL_DEADLINE).await?;
+        if !is_new && update.revision == 0 {
+            // A promotion may have kept the first session without its settings. No earlier release can read a paired journal anyway.
+            let described = self.client.describe_with_region(JOURNAL_DEADLINE).await;
+            is_new = described
+                .map_err(|error| WriterError::Unavailable(error.to_string()))?
+                .1
+                .is_some();
+        }
         if is_new && update.revision == 0 {
             match turn_on(&self.client, epoch, JOURNAL_DEADLINE).await {
                 // The recorder tries again, and warns.

@@ -117,10 +117,13 @@ async fn copy_settings(copier: &Copier<'_>, client: &Client, after: Option<u64>)
         .settings
         .filter(|_| is_followed)
         .ok_or("the source has changed its role")?;
-    if after.is_none() && update.is_on && !planted::on("rejoin_keeps_unmirrored_users") {
-        let own = copier.copy.state().settings.clone();
+    let own = copier.copy.state().settings.clone();
+    // A source that has never stored settings has not turned them off.
+    update.is_on |= update.revision == 0 && own.is_on();
+    if after.unwrap_or(0) == 0 && update.is_on && !planted::on("rejoin_keeps_unmirrored_users") {
         delete_unmirrored_users(&own, &mut update.edit.entries);
     }
+    drop(own);
     copier.commit(RegionChange::Settings { after, update }).await
 }
 

@@ -2,7 +2,7 @@
 
 use crate::lab::{A1, B1, CLIENT, Host, Lab, WAIT_TIMEOUT, clusters, output_of};
 use redis::AsyncCommands;
-use redoubt_tests::{binary, eventually};
+use redoubt_tests::{Scrape, binary, ensure, eventually};
 use std::process::Command;
 
 fn declare(lab: &Lab, host: Host, keys: &str) {
@@ -26,7 +26,15 @@ async fn start(lab: &Lab, host: Host, other: Host, keys: &str) {
     );
     lab.write("members.toml", &members);
     declare(lab, host, keys);
-    lab.start_operator(&format!("op-{host}"), CLIENT, &[]);
+    lab.start_operator(
+        &format!("op-{host}"),
+        CLIENT,
+        &[&format!("--metrics={}", metrics_of(host))],
+    );
+}
+
+fn metrics_of(region: Host) -> String {
+    CLIENT.address(9100 + u16::from(region == B1))
 }
 
 fn run(words: &str, nodes: Host) {
@@ -52,6 +60,12 @@ async fn a_declared_mirror_takes_over_and_the_former_source_is_deleted() {
     let add = format!("mirror add --journal orders --to {}", B1.address(7100));
     west.plan_until("the advice to pair", |plan| {
         format!("{:?}", plan.notes).contains(&add)
+    })
+    .await;
+    eventually("a verdict without an outage", WAIT_TIMEOUT, || async {
+        let metrics = Scrape::fetch(&metrics_of(B1)).await?;
+        let found = ["mirror_lags", "no_writer"].map(|kind| metrics.sum_of("redoubt_operator_problem", kind));
+        ensure(found == [1.0, 0.0], format!("{metrics:?}"))
     })
     .await;
     run(&add, A1);

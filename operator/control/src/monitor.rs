@@ -67,19 +67,44 @@ async fn judge_all(
     let pace = &SurveyPace::new(env);
     let judge = |name: String| async move {
         let journal = JournalName::parse(&name).ok()?;
+        let dataset = || declaration.dataset(split_name(&name)?.0);
+        let instance = declaration.instances.get(&name).or_else(dataset);
+        let mirror = instance.filter(|it| it.mirror);
         if !listed.is_empty() && listed.iter().all(|found| found.name != journal) {
-            return Some((name, missing_journal()));
+            // `redoubt mirror add` creates a mirror's shards.
+            let problem = match mirror
+                .filter(|it| it.shards.is_some() && datasets.iter().all(|found| found.name != it.name))
+            {
+                Some(_) => unpaired_mirror(),
+                None => Problem::new(
+                    Kind::NoWriter,
+                    "The journal does not exist.",
+                    "Run `redoubt operator plan` to see why.",
+                ),
+            };
+            return Some((name, verdict_of(vec![problem])));
         }
         let survey = pace.run(nodes.survey(&journal)).await;
         let mut facts = Facts::of(&journal, &survey, listed);
         facts.closed = closed;
         facts.datasets = datasets;
-        let dataset = || declaration.dataset(split_name(&name)?.0);
-        match declaration.instances.get(&name).or_else(dataset) {
+        match instance {
             Some(instance) => facts.declare(instance.container_count(), &instance.replay),
             None => facts.standbys_min = 0,
         }
-        Some((name, Verdict::of(&facts)))
+        let mut verdict = Verdict::of(&facts);
+        let mut described = survey
+            .responses
+            .iter()
+            .filter_map(|(_, status)| status.as_ref().ok()?.description.as_ref());
+        if mirror.is_some()
+            && described.all(|it| it.writer.epoch.is_none())
+            && let Some(problem) = verdict.problems.iter_mut().find(|it| it.kind == Kind::NoWriter)
+        {
+            *problem = unpaired_mirror();
+            verdict = verdict_of(verdict.problems);
+        }
+        Some((name, verdict))
     };
     let verdicts: Vec<_> = stream::iter(names)
         .map(judge)
@@ -106,14 +131,20 @@ pub(crate) fn journals_of(instance: &Instance, existing: &[&str], is_dataset: bo
     names
 }
 
-fn missing_journal() -> Verdict {
+/// A declared mirror has no cell before it is paired. That is no outage.
+fn unpaired_mirror() -> Problem {
+    Problem::new(
+        Kind::MirrorLags,
+        "The instance is declared as a mirror, and has no source yet.",
+        "Run the `redoubt mirror add` that `redoubt operator plan` prints.",
+    )
+}
+
+fn verdict_of(mut problems: Vec<Problem>) -> Verdict {
+    problems.sort_by_key(|it| std::cmp::Reverse(it.level));
     let mut verdict = Verdict::default();
-    let problem = Problem::new(
-        Kind::NoWriter,
-        "The journal does not exist.",
-        "Run `redoubt operator plan` to see why.",
-    );
-    (verdict.level, verdict.problems) = (problem.level, vec![problem]);
+    verdict.level = problems.first().map(|it| it.level).unwrap_or_default();
+    verdict.problems = problems;
     verdict
 }
 

@@ -99,6 +99,8 @@ pub(crate) struct FoundJournal {
     pub(crate) is_paired: bool,
     /// Whether the journal has any role but the source's. No cell serves then.
     pub(crate) is_mirror: bool,
+    /// Whether the other region was promoted, and the journal has not rejoined it.
+    pub(crate) is_fenced: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -86,6 +86,9 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
         JournalState::Unavailable(why) => {
             plan.add_wait_reason(format!("can't read the state of its journal: {why}"))
         }
+        JournalState::Found(journal) if journal.is_fenced => plan.add_wait_reason(
+            "it is fenced, because the other region was promoted: run `redoubt mirror rejoin`",
+        ),
         JournalState::Found(_) | JournalState::Unused => {}
     }
     if record.awaits_restore {

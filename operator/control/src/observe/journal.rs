@@ -152,6 +152,7 @@ impl JournalReader {
                 reporting_cells,
                 is_paired: region.as_ref().is_some_and(is_paired),
                 is_mirror: is_mirror(region.as_ref()),
+                is_fenced: region.is_some_and(|it| it.own.role == RegionRole::Fenced),
             }),
             roles,
             read_replicas,

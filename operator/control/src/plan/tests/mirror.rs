@@ -36,6 +36,15 @@ fn a_switch_is_no_failover_and_a_mirror_gets_new_settings() {
 }
 
 #[test]
+fn a_fenced_instance_is_not_settled_and_still_gets_new_settings() {
+    let mut world = settled(true);
+    (world.is_paired, world.is_mirror, world.is_fenced) = (true, true, true);
+    declare(&mut world, "config = ['hz 5']");
+    assert!(world.run(99).ends_with("restart west-0"));
+    assert!(world.step().wait_reasons[0].contains("redoubt mirror rejoin"));
+}
+
+#[test]
 fn an_instance_is_deleted_only_after_its_pair_has_ended() {
     for is_mirror in [false, true] {
         let mut world = settled(true);

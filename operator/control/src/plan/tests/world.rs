@@ -61,6 +61,7 @@ pub(super) struct World {
     pub(super) has_quorum: bool,
     pub(super) is_paired: bool,
     pub(super) is_mirror: bool,
+    pub(super) is_fenced: bool,
     pub(super) writer: Option<String>,
     pub(super) released_by: Option<String>,
     /// The fault that a cell reports while it is the writer.
@@ -126,6 +127,7 @@ impl World {
             has_quorum: true,
             is_paired: false,
             is_mirror: false,
+            is_fenced: false,
             writer: None,
             released_by: None,
             fault: None,
@@ -305,6 +307,7 @@ impl World {
                 reporting_cells: connected.cloned().collect(),
                 is_paired: self.is_paired,
                 is_mirror: self.is_mirror,
+                is_fenced: self.is_fenced,
             }),
             None => JournalState::Missing,
         };

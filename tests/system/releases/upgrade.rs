@@ -5,6 +5,7 @@
 
 mod cluster;
 mod journals;
+mod regions;
 
 use cluster::{Cluster, SOON, Version};
 use redoubt_tests::{Outcome, Server, TokenWriters, binary, connect, exec, wait_equal, write_all_types};

@@ -27,12 +27,17 @@ impl Version {
         Version { name, dir }
     }
 
-    pub(super) async fn has_named_journals(&self) -> bool {
-        let help = tokio::process::Command::new(self.dir.join("redoubt-journal"))
+    /// Returns the path of `redoubt-KIND`.
+    pub(super) fn program(&self, kind: &str) -> String {
+        format!("{}/redoubt-{kind}", self.dir.display())
+    }
+
+    pub(super) async fn has_node_flag(&self, flag: &str) -> bool {
+        let help = tokio::process::Command::new(self.program("journal"))
             .arg("--help")
             .output()
             .await;
-        contains(&help.unwrap().stdout, b"--named-editlog-bytes")
+        contains(&help.unwrap().stdout, flag.as_bytes())
     }
 }
 
@@ -157,8 +162,7 @@ impl Cluster {
         std::fs::create_dir_all(&dir).unwrap();
         let mut args = vec!["--name", &name, dir_flag, dir.to_str().unwrap()];
         args.extend(flags.split(' '));
-        let program = version.dir.join(format!("redoubt-{kind}"));
-        Program::start(program.to_str().unwrap(), &args, &dir.with_extension("log"))
+        Program::start(&version.program(kind), &args, &dir.with_extension("log"))
     }
 
     pub(super) async fn compact(&self, cli: &Version) {

@@ -23,7 +23,7 @@ async fn earlier_programs_work_against_nodes_that_carry_named_journals() {
     for node in 0..3 {
         cluster.wait_until_healthy(&earlier).await;
         cluster.stop_node(node).await;
-        if node == 2 && !earlier.has_named_journals().await {
+        if node == 2 && !earlier.has_node_flag("--named-editlog-bytes").await {
             // The last node returns as a follower with the earlier version. That version could not read a catalog entry in its log, so the
             // leader must refuse to create a journal.
             load.progress().await;

@@ -40,20 +40,29 @@ pub(crate) async fn run() -> Result<(), String> {
     link.set_cut(true);
     report("SET while the mirror is cut off", paced_writes(&a, CLIENTS).await);
     catch_up(&link, &a, &b).await;
-    beside_unpaired(&mut a).await;
+    beside_unpaired(&link, &mut a).await;
     Ok(())
 }
 
 /// The mirror shares this machine's cores and disk. A journal without a mirror loses as much by that, so it gets the same load at the same time.
-async fn beside_unpaired(source: &mut Region) {
+async fn beside_unpaired(link: &Link, source: &mut Region) {
     succeeded(source.run_at_nodes("journal create unpaired").await);
     let paired = std::mem::replace(&mut source.journal, "unpaired");
     source.start_cell(1, "");
     source.journal = paired;
     source.connect(CLIENTS + 1).await;
+    compare(source, "copies").await;
+    link.set_cut(true);
+    compare(source, "is cut off").await;
+    // This phase shows how much the two journals differ anyway.
+    succeeded(source.run("mirror remove").await);
+    compare(source, "is removed").await;
+}
+
+async fn compare(source: &Region, state: &str) {
     let (with, without) = tokio::join!(paced_writes(source, CLIENTS), paced_writes(source, CLIENTS + 1));
-    report("SET to two journals at once, the one with a mirror", with);
-    report("SET to two journals at once, the one without", without);
+    report(&format!("SET to a journal whose mirror {state}"), with);
+    report("  and to a journal without a mirror meanwhile", without);
 }
 
 fn report(name: &str, mut times: Vec<Duration>) {

@@ -11,6 +11,7 @@ use redoubt_client::{Client, ClientError, EventKind, JournalEvent};
 use redoubt_env::Env;
 use redoubt_security::{Caller, ClusterTls, Role};
 use redoubt_types::WallTime;
+use redoubt_types::limits::RPC_DEADLINE;
 use serde::Serialize;
 use std::cell::Cell;
 use std::time::Duration;
@@ -149,8 +150,18 @@ pub(crate) async fn run(env: &Env, tls: &ClusterTls, args: Events) -> Result<(),
     actions.print_all();
     if printed.is_ok() {
         actions.note_missing();
+        note_role(client).await;
     }
     printed
+}
+
+/// A change of the journal's role ends the writer's epoch, but is no event.
+async fn note_role(client: &Client) {
+    if let Ok((_, Some(region))) = client.describe_with_region(RPC_DEADLINE).await
+        && let Some(why) = region.own.role.why_read_only()
+    {
+        output::note(&format!("note: no cell serves now: {why}"));
+    }
 }
 
 /// Returns `false` if the certificate lacks the admin role. The command then does not request the admin actions, because each node would

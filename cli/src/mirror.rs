@@ -45,9 +45,13 @@ pub(crate) async fn run(
         return match command {
             MirrorCommand::Add { to, timeout, .. } => add::add(&region, &mirror(to)?, timeout).await,
             MirrorCommand::Remove { .. } => add::remove(&region).await,
-            MirrorCommand::Switch { timeout, .. } => {
+            MirrorCommand::Switch {
+                timeout,
+                accept_newer_server,
+                ..
+            } => {
                 dataset::refuse_split(&region).await?;
-                switch::run(&region, timeout).await
+                switch::run(&region, switch::action(accept_newer_server), timeout).await
             }
             MirrorCommand::Promote { loss, timeout, .. } => promote::run(&region, loss, timeout).await,
             MirrorCommand::Rejoin {
@@ -62,7 +66,11 @@ pub(crate) async fn run(
     match command {
         MirrorCommand::Add { to, timeout, .. } => shards.add(&region, &mirror(to)?, timeout).await,
         MirrorCommand::Remove { .. } => shards.each(add::remove).await,
-        MirrorCommand::Switch { timeout, .. } => shards.switch(timeout).await,
+        MirrorCommand::Switch {
+            timeout,
+            accept_newer_server,
+            ..
+        } => shards.switch(switch::action(accept_newer_server), timeout).await,
         MirrorCommand::Promote { loss, timeout, .. } => shards.promote(loss, timeout).await,
         MirrorCommand::Rejoin {
             save,

@@ -72,6 +72,7 @@ fn write(env: &Env, path: &Path, args: &Setup) -> Result<String, Failure> {
     let concerns_other_region = args.renew
         || last.is_some_and(|last| (&last.hosts, last.cells()) != (&choices.hosts, choices.cells()));
     let other = choices.other_region.as_ref().filter(|_| concerns_other_region);
-    let further = Vec::from_iter(other.map(|other| steps::pairing_again(path, other)));
+    let mut further = Vec::from_iter(last.and_then(|last| steps::matching_sentinels(last, choices)));
+    further.extend(other.map(|other| steps::pairing_again(path, other)));
     Ok(steps::after_writing(path, last, choices, &changed, further))
 }

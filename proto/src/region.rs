@@ -35,6 +35,7 @@ fn state_to(state: &RegionState) -> v1::RegionState {
         lag_ms: state.lag.map(|lag| lag.as_micros().div_ceil(1000) as u64),
         copied_slots: state.copied_slots,
         fit_cells: state.fit_cells,
+        newer_server: state.newer_server.clone(),
         master: state.master.as_ref().map(|master| v1::RegionMaster {
             epoch: master.epoch.get(),
             run_id: master.run_id.to_string(),
@@ -52,6 +53,7 @@ fn state_from(m: v1::RegionState) -> Result<RegionState, InvalidField> {
     state.partner = m.partner.map(|id| cluster_id("partner", &id)).transpose()?;
     (state.rejoins, state.fit_cells, state.copied_slots) = (m.rejoins, m.fit_cells, m.copied_slots);
     (state.tail, state.transactions) = (Offset::new(m.tail), m.transactions);
+    state.newer_server = m.newer_server;
     state.lag = m.lag_ms.map(Duration::from_millis);
     state.forced_at = m
         .forced_transactions

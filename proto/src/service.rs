@@ -77,6 +77,9 @@ pub struct ServiceState {
     /// The code of the journal's role in its pair.
     #[prost(int32, tag = "4")]
     pub role: i32,
+    /// Whether the journal has a partner in another region.
+    #[prost(bool, tag = "5")]
+    pub is_paired: bool,
 }
 
 impl ServiceState {
@@ -86,6 +89,7 @@ impl ServiceState {
             tail: tail.get(),
             outage,
             role: 0,
+            is_paired: false,
             writer_wall_ms: writer_wall.map(WallTime::ms),
         }
     }

@@ -6,6 +6,7 @@ mod chaos;
 mod commands;
 mod disasters;
 mod hazards;
+mod readers;
 mod shards;
 
 use redoubt_tests::regions::{Link, Region};

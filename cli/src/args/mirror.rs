@@ -31,6 +31,9 @@ pub(crate) enum MirrorCommand {
     Switch {
         #[command(flatten)]
         journal: Journal,
+        /// Also switch to a newer redis-server. This region can then take over again only after its servers are upgraded.
+        #[arg(long)]
+        accept_newer_server: bool,
         /// How long to wait until a cell of the other region serves.
         #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration::parse)]
         timeout: Duration,

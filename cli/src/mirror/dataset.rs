@@ -7,7 +7,7 @@ use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::{journal, output};
 use futures_util::future::join_all;
-use redoubt_client::RegionReading;
+use redoubt_client::{RegionAction, RegionReading};
 use redoubt_dataset::Dataset;
 use redoubt_shards::split_shard_name;
 use redoubt_types::JournalName;
@@ -120,14 +120,15 @@ impl Shards {
             .await
     }
 
-    pub(super) async fn switch(&self, timeout: Duration) -> Result<(), Failure> {
-        self.each(switch::check).await?;
+    pub(super) async fn switch(&self, action: RegionAction, timeout: Duration) -> Result<(), Failure> {
+        self.each(async |shard| switch::check(shard, action).await)
+            .await?;
         let unfinished = |it: Failure| {
             it.with_message(format!(
                 "{it}\nThe shards may now serve in different regions: run this command again"
             ))
         };
-        self.each(async |shard| switch::run(shard, timeout).await)
+        self.each(async |shard| switch::run(shard, action, timeout).await)
             .await
             .map_err(unfinished)
     }
@@ -157,7 +158,27 @@ impl Shards {
         self.dataset.finish_loading().await?;
         self.each(async |shard| promote::wait_until_served(shard, timeout).await)
             .await?;
-        self.check_owners("the dataset is promoted, but").await
+        self.check_owners("the dataset is promoted, but").await?;
+        self.each(async |shard| self.report_leftovers(shard).await).await
+    }
+
+    /// Names the keys that a half-mirrored move has left in the slots of another shard.
+    async fn report_leftovers(&self, shard: &Region) -> Result<(), Failure> {
+        let journal = shard.client.journal();
+        // A shard that no cell has ever served has no keys.
+        if shard.read().await?.journal.writer.session.is_none() {
+            return Ok(());
+        }
+        match self.dataset.leftovers(journal).await {
+            Ok(found) if found.leftover_keys == 0 => {}
+            Ok(found) => shard.say(&format!(
+                "a move has left keys ({}) in the slots {}, which another shard serves. Those slots can't move here until you run \
+                 `redoubt shards discard {journal}`",
+                found.leftover_keys, found.leftover_slots
+            )),
+            Err(why) => output::note(&format!("warning: can't look for leftover keys in {journal}: {why}")),
+        }
+        Ok(())
     }
 
     async fn check_owners(&self, outcome: &str) -> Result<(), Failure> {

@@ -118,8 +118,13 @@ pub(super) async fn wait_until_served(region: &Region, timeout: Duration) -> Res
         &region.client.of_journal(&JournalName::default()),
         region.client.journal(),
     )
-    .await;
-    match listed.is_ok_and(|it| journal::list::is_full(&it)) {
+    .await
+    .map_err(|why| {
+        why.with_message(format!(
+            "the journal is the source, but its free space is unknown: {why}"
+        ))
+    })?;
+    match journal::list::is_full(&listed) {
         true => Err(Failure::unavailable(
             "the journal is the source, but it is full, so writes wait: see `redoubt health`",
         )),

@@ -46,7 +46,8 @@ pub(super) async fn run(
     match (seen.status.own.role, seen.status.fork) {
         (RegionRole::Fenced, Some(fork)) => {
             region.check(&seen, RegionAction::RejoinAt(fork)).await?;
-            save(region, &seen, fork, path, scratch).await?;
+            save_writes(region, &seen, fork, path, scratch).await?;
+            save_settings(region, &former, path)?;
             let has_begun =
                 |status: &RegionStatus| matches!(status.own.role, RegionRole::Joining | RegionRole::Mirror);
             region
@@ -72,22 +73,35 @@ pub(super) async fn run(
             ));
         }
     }
-    region
+    let rejoined = region
         .wait_until_caught_up("the journal has rejoined its source", timeout)
-        .await?;
-    // The first client knows only the former cluster id.
-    let copied = settings_of(&region.of_journal(region.client.journal()))
-        .await?
-        .entries;
-    for entry in former.entries.iter().filter(|it| !it.name.is_user()) {
-        if copied.iter().all(|it| it.name != entry.name) {
-            output::note(&format!(
-                "warning: this region's servers keep its unmirrored {}. Restart them, or send a CONFIG SET for it to the source",
-                entry.name
-            ));
-        }
+        .await;
+    let mut unmirrored = Vec::from_iter(
+        former
+            .entries
+            .iter()
+            .map(|it| &it.name)
+            .filter(|it| !it.is_user()),
+    );
+    // A later run can't name these parameters, so this run does that even before it knows the source's.
+    let has_copied = rejoined.is_ok() && !timeout.is_zero();
+    if has_copied {
+        // The first client knows only the former cluster id.
+        let copied = settings_of(&region.of_journal(region.client.journal()))
+            .await?
+            .entries;
+        unmirrored.retain(|name| copied.iter().all(|it| it.name != **name));
     }
-    Ok(())
+    for name in unmirrored {
+        let fact = match has_copied {
+            true => format!("this region's servers keep its unmirrored {name}"),
+            false => format!("this region's servers keep its {name} if the source has never set it"),
+        };
+        output::note(&format!(
+            "warning: {fact}. Restart them, or send a CONFIG SET for it to the source"
+        ));
+    }
+    rejoined
 }
 
 async fn settings_of(region: &Region) -> Result<Settings, Failure> {
@@ -98,7 +112,7 @@ pub(super) fn beside(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(std::ffi::OsString::from_iter([path.as_os_str(), suffix.as_ref()]))
 }
 
-async fn save(
+async fn save_writes(
     region: &Region,
     seen: &RegionReading,
     fork: Offset,
@@ -152,11 +166,14 @@ async fn save(
         region.say(&format!("{why}, so {} gets the whole dataset", rdb.display()));
         restore::to_file(env, client, Moment::Tail, &rdb, scratch).await?;
     }
-    let settings = settings_of(region).await?;
+    Ok(())
+}
+
+fn save_settings(region: &Region, settings: &Settings, path: &Path) -> Result<(), Failure> {
     if !settings.entries.is_empty() {
         let path = beside(path, ".settings");
-        let written = SavedFile::open(env.files().as_ref(), &path).and_then(|mut file| {
-            file.append(&settings_to_file(&settings))?;
+        let written = SavedFile::open(region.env.files().as_ref(), &path).and_then(|mut file| {
+            file.append(&settings_to_file(settings))?;
             file.finish()
         });
         written.map_err(Failure::at("write", &path))?;

@@ -12,12 +12,19 @@ const REFUSED_FOR: Duration = Duration::from_secs(5);
 /// A new leader does not know the request.
 const REQUEST_EVERY: Duration = Duration::from_secs(2);
 
-pub(super) async fn run(region: &Region, timeout: Duration) -> Result<(), Failure> {
+pub(super) const fn action(accept_newer_server: bool) -> RegionAction {
+    match accept_newer_server {
+        true => RegionAction::SwitchToNewerServer,
+        false => RegionAction::Switch,
+    }
+}
+
+pub(super) async fn run(region: &Region, action: RegionAction, timeout: Duration) -> Result<(), Failure> {
     let seen = region.read_paired().await?;
     let (own, nodes) = (&seen.status.own, &seen.status.remote_endpoints);
     let done = match own.role {
         RegionRole::Source => {
-            request(region, &seen, timeout).await?;
+            request(region, &seen, action, timeout).await?;
             "this region has stopped taking writes"
         }
         RegionRole::Yielded => "this region has stopped taking writes",
@@ -64,12 +71,10 @@ pub(super) async fn run(region: &Region, timeout: Duration) -> Result<(), Failur
 }
 
 /// Checks that the journal may begin a switch, unless it is no longer the source.
-pub(super) async fn check(region: &Region) -> Result<(), Failure> {
+pub(super) async fn check(region: &Region, action: RegionAction) -> Result<(), Failure> {
     let seen = region.read_paired().await?;
     match seen.status.own.role {
-        RegionRole::Source => {
-            repeat_refused(region, async || region.check(&seen, RegionAction::Switch).await).await
-        }
+        RegionRole::Source => repeat_refused(region, async || region.check(&seen, action).await).await,
         _ => Ok(()),
     }
 }
@@ -86,14 +91,19 @@ async fn repeat_refused(region: &Region, send: impl AsyncFn() -> Result<(), Fail
 }
 
 /// Repeats the request until the journal's role has changed.
-async fn request(region: &Region, seen: &RegionReading, timeout: Duration) -> Result<(), Failure> {
+async fn request(
+    region: &Region,
+    seen: &RegionReading,
+    action: RegionAction,
+    timeout: Duration,
+) -> Result<(), Failure> {
     let (env, revision, began) = (&region.env, seen.status.own.revision, region.env.now());
     let send = async || {
         // A check leaves no record in the audit log.
-        region.check(seen, RegionAction::Switch).await?;
+        region.check(seen, action).await?;
         region
             .client
-            .change_region(revision, RegionAction::Switch)
+            .change_region(revision, action)
             .await
             .map_err(failure)
     };

@@ -55,16 +55,12 @@ pub(super) struct Choice {
 
 /// Returns the archives that fit `wish`.
 pub(super) fn among(all: &[Overview], wish: &Wish) -> Choice {
-    let periods = Vec::from_iter(all.iter().map(|found| {
-        Period {
-            journal: found.last.journal.clone(),
-            since: own_start(found, all),
-            until: found.last.captured,
-            is_own: matches!(wish, Wish::Latest(own) | Wish::Own(own) if own.has_written(&found.last)),
-            is_abandoned: all
-                .iter()
-                .any(|later| later.last.cluster.is_rejoin_of(found.last.cluster)),
-        }
+    let periods = Vec::from_iter(all.iter().map(|found| Period {
+        journal: found.last.journal.clone(),
+        since: own_start(found, all),
+        until: found.last.captured,
+        is_own: matches!(wish, Wish::Latest(own) | Wish::Own(own) if own.has_written(&found.last)),
+        is_abandoned: is_abandoned(found, all),
     }));
     let indexes = choose(&periods, wish);
     let since = indexes.iter().map(|index| periods[*index].since).min();
@@ -81,6 +77,12 @@ pub(super) fn among(all: &[Overview], wish: &Wish) -> Choice {
         ignored,
         follows_another: !matches!(wish, Wish::Own(_)) && periods.iter().any(is_earlier),
     }
+}
+
+/// Whether the journal of an archive has rejoined another region since.
+pub(super) fn is_abandoned(found: &Overview, all: &[Overview]) -> bool {
+    all.iter()
+        .any(|later| later.last.cluster.is_rejoin_of(found.last.cluster))
 }
 
 /// Returns when an archive's own era begins. The archive of a recovered journal repeats the history of its predecessor.
@@ -104,7 +106,6 @@ struct Period {
     since: WallTime,
     until: WallTime,
     is_own: bool,
-    /// Whether the journal has rejoined another region since.
     is_abandoned: bool,
 }
 

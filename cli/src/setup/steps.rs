@@ -168,10 +168,24 @@ pub(super) fn pairing(path: &Path, mirror: &Choices, source_path: &Path, source:
             " --replace",
         ),
         step(
-            "Unless the journals are paired already, run this on this machine:",
+            "If this region replaces a destroyed one, run `redoubt mirror remove` at the source. Unless the journals are paired already, run \
+             this on this machine:",
             [add_mirror_command(mirror, &path.join("admin"), source_path)],
         ),
     ]
+}
+
+/// Returns the step that repeats a change of the Sentinels in the other region.
+pub(super) fn matching_sentinels(last: &Choices, choices: &Choices) -> Option<String> {
+    let (other, name) = (
+        shell_word(&choices.other_region.as_ref()?.dir),
+        &choices.sentinel_master,
+    );
+    let plain = if choices.plain { "--plain" } else { "--no-plain" };
+    ((&last.sentinel_master, last.plain) != (name, choices.plain)).then(|| step(
+        "Sentinel clients can follow a switch only if both regions have this change. Unless the other region has it, run:",
+        [format!("redoubt setup {other} --sentinel-master {} {plain}", shell_word(name))],
+    ))
 }
 
 pub(super) fn pairing_again(path: &Path, other: &OtherRegion) -> String {

@@ -70,6 +70,16 @@ pub(crate) async fn prepare(
         RegionAction::RejoinAt(fork) => rejoin(&own, fork, &reading).map(Some),
         _ => {
             check_switch(&own, &reading)?;
+            if let Some(server) = reading
+                .state
+                .newer_server
+                .filter(|_| action == RegionAction::Switch)
+            {
+                return Err(format!(
+                    "a cell of the mirror has a newer server ({server}), so this region's master could not take over again. Upgrade this \
+                     region's servers first, or use --accept-newer-server"
+                ));
+            }
             if !only_check {
                 switch::request(open);
             }
@@ -84,10 +94,12 @@ fn check_shard(record: &SlotRecord, action: RegionAction) -> Result<(), &'static
             "the journal is a shard already. `redoubt mirror add` must create it, so run `redoubt shards remove` or `delete` with the \
              mirror's --endpoints. Repeat this command, and then restart that shard's proxies and replays",
         ),
-        RegionAction::AddMirror(_) | RegionAction::Switch if record.is_loading => {
+        RegionAction::AddMirror(_) | RegionAction::Switch | RegionAction::SwitchToNewerServer
+            if record.is_loading =>
+        {
             Err("the shard's restore, adoption or promotion has not finished: repeat that command")
         }
-        RegionAction::Switch if record.is_moving() => {
+        RegionAction::Switch | RegionAction::SwitchToNewerServer if record.is_moving() => {
             Err("the shard is moving slots: wait until `redoubt shards list` shows no move")
         }
         _ => Ok(()),

@@ -74,8 +74,7 @@ pub(super) async fn read(
         WriterError::Refused {
             reason: Reason::WrongCluster,
             ..
-        } => "another journal answers at `--remote-endpoints`, or a recovery has changed its cluster id"
-            .to_owned(),
+        } => RegionStatus::OTHER_JOURNAL.to_owned(),
         WriterError::Refused { message, .. } | WriterError::Unavailable(message) => message,
         error => error.to_string(),
     })?;

@@ -4,6 +4,7 @@ use crate::host::OpenCopy;
 use crate::space::disk_state::Condition;
 use redoubt_env::blocking::lock;
 use redoubt_metrics::Page;
+use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_types::{RegionMaster, RegionRole, RegionStatus};
 
 /// Returns this node's knowledge of both journals.
@@ -16,7 +17,12 @@ pub(crate) fn of(open: &OpenCopy) -> RegionStatus {
         return status;
     }
     if has_space {
-        status.own.fit_cells = open.cells.fit_standbys(now) as u32;
+        let servers = open.cells.fit_servers(now);
+        status.own.fit_cells = servers.len() as u32;
+        status.own.newer_server = state
+            .admission
+            .session()
+            .and_then(|last| newer_server(&servers, &last.server));
     }
     if let Some(((writer, _), session)) = state.serving_writer(now).zip(state.admission.session())
         && let Some(cell) = open.cells.serving_report(writer.holder, now)
@@ -29,6 +35,13 @@ pub(crate) fn of(open: &OpenCopy) -> RegionStatus {
         ));
     }
     status
+}
+
+/// Returns one of `servers` from which the server `last` could not take over.
+fn newer_server(servers: &[String], last: &str) -> Option<String> {
+    let last = ServerCapabilities::parse(last)?;
+    let mut servers = servers.iter().filter_map(|it| ServerCapabilities::parse(it));
+    Some(servers.find(|it| last.passes_over(it).is_some())?.to_string())
 }
 
 /// Like [`of`], but returns `None` for a journal that was never paired. A journal with a twin is joining, without a partner.

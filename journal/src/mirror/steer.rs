@@ -7,7 +7,7 @@ use crate::admission::{Admission, RegionChange, SourceWriter};
 use redoubt_client::Client;
 use redoubt_env::planted;
 use redoubt_types::RegionRole::{Fenced, Mirror, Yielded};
-use redoubt_types::{Setting, SettingsTable};
+use redoubt_types::{Setting, SettingsTable, SettingsUpdate};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
@@ -117,14 +117,17 @@ async fn copy_settings(copier: &Copier<'_>, client: &Client, after: Option<u64>)
         .settings
         .filter(|_| is_followed)
         .ok_or("the source has changed its role")?;
-    let own = copier.copy.state().settings.clone();
+    adapt_settings(&copier.copy.state().settings, after, &mut update);
+    copier.commit(RegionChange::Settings { after, update }).await
+}
+
+/// Makes the source's changes since its revision `after` fit a journal that has had its `own` settings.
+pub(super) fn adapt_settings(own: &SettingsTable, after: Option<u64>, update: &mut SettingsUpdate) {
     // A source that has never stored settings has not turned them off.
     update.is_on |= update.revision == 0 && own.is_on();
     if after.unwrap_or(0) == 0 && update.is_on && !planted::on("rejoin_keeps_unmirrored_users") {
-        delete_unmirrored_users(&own, &mut update.edit.entries);
+        delete_unmirrored_users(own, &mut update.edit.entries);
     }
-    drop(own);
-    copier.commit(RegionChange::Settings { after, update }).await
 }
 
 /// Adds a deletion of each user that only this former source has created. A server keeps a user whose entry just disappears.

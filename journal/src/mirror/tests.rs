@@ -1,7 +1,7 @@
 //! Drives two journals' admission with the copier's decisions, without any I/O.
 
 use super::link::{Link, Reading};
-use super::steer::{Step, decide};
+use super::steer::{Step, adapt_settings, decide};
 use crate::admission::{
     Acquire, Admission, AdmissionOutcome, AppendEntry, Command, Genesis, LogEntry, RegionChange, RegionEntry,
     RegionRecord, SourceWriter, copy_settings,
@@ -9,8 +9,8 @@ use crate::admission::{
 use redoubt_env::planted::assert_catches;
 use redoubt_types::RegionRole::{self, Fenced, Mirror, Source, Yielded};
 use redoubt_types::{
-    BootTime, ClusterId, HolderId, Offset, ReplId, Settings, SettingsTable, SettingsUpdate, WallTime,
-    payload_crc,
+    BootTime, ClusterId, HolderId, Offset, ReplId, Setting, SettingName, Settings, SettingsTable,
+    SettingsUpdate, WallTime, payload_crc,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -271,6 +271,25 @@ fn a_mirrors_revision_of_the_settings_never_goes_back() {
     assert_eq!(table.revision(), 9);
     copy_settings(settings(4, false).into(), &mut table);
     assert_eq!((table.revision(), table.is_on()), (10, false));
+}
+
+#[test]
+fn a_rejoin_deletes_an_unmirrored_user_even_if_the_source_has_no_settings_yet() {
+    let user = |value| Setting {
+        name: SettingName::User(b"lost".to_vec()),
+        value,
+        is_created: true,
+    };
+    let mut own = Settings::default();
+    (own.revision, own.is_on, own.entries) = (2, true, vec![user(Some(b"on".to_vec()))]);
+    let mut table = Arc::new(SettingsTable::from(own));
+    for (after, revision) in [(None, 0), (Some(0), 1)] {
+        let mut update = SettingsUpdate::from(Settings::default());
+        (update.revision, update.is_on) = (revision, revision > 0);
+        adapt_settings(&table, after, &mut update);
+        copy_settings(update, &mut table);
+        assert!(table.is_on() && table.entries().eq([&user(None)]), "{table:?}");
+    }
 }
 
 #[test]

@@ -249,6 +249,6 @@ pub(crate) fn not_leader_error(f: &ForwardToLeader<TypeConfig>) -> ProposeError 
         Some(peer) => ProposeError::NotLeader {
             leader: Some(peer.address.clone()),
         },
-        None => ProposeError::NotReady(f.to_string()),
+        None => ProposeError::NotReady("no leader is known".into()),
     }
 }

@@ -303,12 +303,17 @@ impl Cells {
         until
     }
 
-    /// Returns how many cells have just reported that they could take over.
-    pub(crate) fn fit_standbys(&self, now: BootTime) -> usize {
+    /// Returns the server of each cell that has just reported that it could take over.
+    pub(crate) fn fit_servers(&self, now: BootTime) -> Vec<String> {
         let is_fit = |(cell, at): &&(v1::Cell, BootTime)| {
             cell.unfit.is_empty() && !has_session(cell) && now.since(*at) < REPORT_FRESH_FOR
         };
-        lock(&self.0).cells.values().filter(is_fit).count()
+        lock(&self.0)
+            .cells
+            .values()
+            .filter(is_fit)
+            .map(|(cell, _)| cell.server.clone())
+            .collect()
     }
 
     /// Returns the report of `holder`, if that cell has just reported that it serves clients.

@@ -225,6 +225,7 @@ impl OpenCopy {
             lock(&self.copy.consensus.link).role_for_cells(state.admission.region(), self.copy.env().now());
         let mut service = ServiceState::new(state.admission.position().tail, outage, wall);
         service.role = redoubt_proto::region::role_to(role);
+        service.is_paired = state.admission.region().partner.is_some();
         service
     }
 

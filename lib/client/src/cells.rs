@@ -26,6 +26,8 @@ pub struct CellResponse {
     pub writer_wall: Option<WallTime>,
     /// The journal's role. Only the cells of a source can take over.
     pub role: RegionRole,
+    /// Whether the journal has a partner in another region.
+    pub is_paired: bool,
 }
 
 impl Cell {
@@ -92,6 +94,7 @@ impl Client {
                 hand_over: response.hand_over.and_then(Epoch::new),
                 tail: state.map(|state| state.tail()),
                 role: redoubt_proto::region::role_from(state.map_or(0, |state| state.role))?,
+                is_paired: state.is_some_and(|state| state.is_paired),
                 outage: state.and_then(|state| state.outage.as_deref()).map(printable),
                 writer_wall: state.and_then(|state| state.writer_wall_ms.map(WallTime::from_ms)),
             })

@@ -43,6 +43,8 @@ pub enum RegionAction {
     RemoveMirror,
     /// Asks this source to yield. Repeat the request until the role changes.
     Switch,
+    /// Like `Switch`, but also if this region's servers could not take over again.
+    SwitchToNewerServer,
     /// Makes this journal the source, although it may lack writes.
     Promote,
     /// Lets this fenced journal discard its stream. The caller has saved the writes after this offset.
@@ -56,6 +58,7 @@ impl RegionAction {
             RegionAction::AddMirror(mirror) => Action::AddMirror(mirror.to_string()),
             RegionAction::RemoveMirror => Action::RemoveMirror(true),
             RegionAction::Switch => Action::Switch(true),
+            RegionAction::SwitchToNewerServer => Action::SwitchToNewerServer(true),
             RegionAction::Promote => Action::Promote(true),
             RegionAction::RejoinAt(fork) => Action::RejoinAt(fork.get()),
         }

@@ -113,6 +113,8 @@ pub struct RegionState {
     pub copied_slots: u64,
     /// How many of its cells could take over. Only its leader knows them.
     pub fit_cells: u32,
+    /// The server of such a cell, if the last master's server could not take over from it.
+    pub newer_server: Option<String>,
     /// The cell that serves. Only the leader knows it.
     pub master: Option<RegionMaster>,
     /// If a forced promotion has made it the source: how many transactions it kept, and the time of the last one.
@@ -140,6 +142,9 @@ pub struct RegionStatus {
 impl RegionStatus {
     /// A node asks once a second, and a request may wait for a silent node and for an election.
     pub const SILENCE_MAX: Duration = Duration::from_secs(5);
+    /// The `error` if the other region's nodes answer with another cluster id.
+    pub const OTHER_JOURNAL: &str =
+        "another journal answers at `--remote-endpoints`, or a recovery has changed its cluster id";
 
     /// Returns the other journal's state, unless that journal is silent.
     pub fn answering_remote(&self) -> Option<&RegionState> {

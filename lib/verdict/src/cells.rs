@@ -142,12 +142,7 @@ fn few_standbys(facts: &Facts<'_>, fit: usize, unfit: usize) -> Problem {
             facts.standbys_min
         ),
     };
-    let remedy = format!(
-        "Start another cell: {}. If you run fewer standbys on purpose, pass `--standbys {}`.",
-        cell_programs(facts),
-        fit + unfit
-    );
-    Problem::new(Kind::FewStandbys, message, remedy)
+    few_cells(facts, message, Some(fit + unfit))
 }
 
 /// A mirror needs a cell for the master too.
@@ -156,8 +151,12 @@ fn few_cells_in_mirror(facts: &Facts<'_>, cells: usize) -> Problem {
         "The mirror has {cells} of the {} cells that it needs as the source.",
         facts.standbys_min + 1
     );
+    few_cells(facts, message, cells.checked_sub(1))
+}
+
+fn few_cells(facts: &Facts<'_>, message: String, standbys: Option<usize>) -> Problem {
     let mut remedy = format!("Start another cell: {}.", cell_programs(facts));
-    if let Some(standbys) = cells.checked_sub(1) {
+    if let Some(standbys) = standbys {
         remedy += &format!(" If you run fewer standbys on purpose, pass `--standbys {standbys}`.");
     }
     Problem::new(Kind::FewStandbys, message, remedy)
@@ -243,9 +242,14 @@ fn writer_problem(
     Some(Problem::new(Kind::NoWriter, message, remedy))
 }
 
+/// Returns the versions of two servers, if both are known and differ.
+fn differing_versions(servers: [&str; 2]) -> Option<[&str; 2]> {
+    Some(servers.map(product_and_version))
+        .filter(|[new, old]| new != old && !new.is_empty() && !old.is_empty())
+}
+
 fn version_problem(facts: &Facts<'_>, standby: &Cell, serving: &Cell) -> Option<Problem> {
-    let [new, old] = [standby, serving].map(|cell| product_and_version(&cell.server));
-    (new != old && !new.is_empty() && !old.is_empty()).then(|| {
+    differing_versions([&standby.server, &serving.server]).map(|[new, old]| {
         let message = format!(
             "Cell {} runs {new}, and the serving cell runs {old}. An older server can't take over from a newer one.",
             standby.name
@@ -256,9 +260,7 @@ fn version_problem(facts: &Facts<'_>, standby: &Cell, serving: &Cell) -> Option<
 }
 
 fn newer_than_source(cell: &Cell, source: &Writer) -> Option<Problem> {
-    let [new, old] =
-        [&cell.server, &source.session.as_ref()?.server].map(|server| product_and_version(server));
-    (new != old && !new.is_empty() && !old.is_empty()).then(|| {
+    differing_versions([&cell.server, &source.session.as_ref()?.server]).map(|[new, old]| {
         let message = format!("Cell {} runs {new}, and the source runs {old}. After a switch, an older server can't take over again.", cell.name);
         Problem::new(Kind::VersionsDiffer, message, format!("Upgrade the source's servers, or restart this cell's server as {old}."))
     })

@@ -48,12 +48,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus) -> Vec<Problem> {
                     "The source has removed this shard. Run `redoubt journal delete {}`.",
                     facts.journal
                 ),
-                false
-                    if status
-                        .error
-                        .as_ref()
-                        .is_some_and(|why| why.starts_with("another journal")) =>
-                {
+                false if status.error.as_deref() == Some(RegionStatus::OTHER_JOURNAL) => {
                     format!(
                         "Correct `--remote-endpoints`. If that region was built again or recovered, send no client there, because its data may differ. \
                      Then run {if_lost}, and add a new mirror."

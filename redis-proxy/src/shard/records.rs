@@ -83,15 +83,19 @@ impl ShardCell {
         let cluster = self.client.cluster().ok_or_else(|| {
             Failure::Interrupted("no journal node has told the proxy its cluster id yet".to_owned())
         })?;
-        if record
-            .master
-            .map_or(record.revision > 1, |master| master.cluster != cluster)
-        {
+        let may_be_outdated = match record.master {
+            Some(master) => master.cluster != cluster,
+            None => {
+                record.revision > 1
+                    && !matches!(self.client.describe_with_region(DEADLINE).await, Ok((_, None)))
+            }
+        };
+        if may_be_outdated {
             // A recovery may have taken this record back to a time when it had slots that another shard has now (S16). A former mirror
             // may have such slots too (R9).
             if let Some(journal) = self.fetch(Freshness::AllConfirmed).await?.unavailable.first() {
                 return Err(Failure::Interrupted(format!(
-                    "after a recovery, a restore or a change of regions, every shard must confirm its slots, but no quorum answers for journal {journal}"
+                    "after a recovery or a change of regions, every shard must confirm its slots, but no quorum answers for journal {journal}"
                 )));
             }
         }

@@ -33,6 +33,8 @@ pub(crate) struct Reporter {
     pub(crate) lease: Duration,
     /// The parts of a report that never change: the cell's name, its holder id and its addresses.
     pub(crate) cell: Cell,
+    /// Whether the stale-reads port serves only current data.
+    pub(crate) has_current_reads: bool,
     /// How the proxy reaches the server.
     pub(crate) upstream: Upstream,
     /// Lists the proxy's certificates.
@@ -64,7 +66,7 @@ impl Reporter {
                 Ok(response) => {
                     reports.succeeded();
                     self.writer_location
-                        .send_if_modified(|known| known.record_role(response.role, self.env.now()));
+                        .send_if_modified(|known| known.record_role(response, self.env.now()));
                     let writer_wall = response
                         .writer_wall
                         .filter(|_| !planted::on("late_clock_is_not_reported"));
@@ -223,8 +225,9 @@ impl Reporter {
             false => unfit,
         };
         // The Sentinel ports direct readers to the stale-reads ports that the cells report. A replica that is still catching up must get no
-        // readers, so its cell reports no stale-reads port.
-        let offered = |port: &str| match seen.is_fed && !seen.has_caught_up {
+        // readers, so its cell reports no stale-reads port. The same holds for current reads at a mirror, which can't prove them (R8).
+        let refuses_reads = self.has_current_reads && self.writer_location.borrow().why_read_only().is_some();
+        let offered = |port: &str| match refuses_reads || (seen.is_fed && !seen.has_caught_up) {
             true => String::new(),
             false => port.to_owned(),
         };

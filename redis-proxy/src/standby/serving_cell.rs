@@ -8,7 +8,7 @@
 
 use super::holder;
 use crate::context::CellContext;
-use redoubt_client::{Client, Description, Writer};
+use redoubt_client::{CellResponse, Client, Description, Writer};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, ClusterId, Epoch, HolderId, RegionRole};
 use std::sync::Arc;
@@ -47,6 +47,8 @@ pub struct WriterLocation {
     is_journal_gone: bool,
     /// The journal's role in the leader's last answer.
     role: RegionRole,
+    /// Whether another region may serve the clients that this cell refuses.
+    pub(crate) is_paired: bool,
     /// When the leader last said that the journal is the source.
     pub(crate) source_at: Option<BootTime>,
 }
@@ -62,6 +64,7 @@ impl WriterLocation {
             renewed: (None, BootTime::default()),
             is_journal_gone: false,
             role: RegionRole::Source,
+            is_paired: false,
             source_at: None,
         }
     }
@@ -126,7 +129,9 @@ impl WriterLocation {
     }
 
     /// Returns whether the role is news.
-    pub(crate) fn record_role(&mut self, role: RegionRole, now: BootTime) -> bool {
+    pub(crate) fn record_role(&mut self, response: &CellResponse, now: BootTime) -> bool {
+        let role = response.role;
+        self.is_paired = response.is_paired;
         if role == RegionRole::Source {
             self.source_at = Some(now);
         }

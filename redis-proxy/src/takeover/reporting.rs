@@ -43,6 +43,7 @@ impl Cell {
             applier: Arc::clone(&self.performer.applier),
         };
         let reporter = Reporter {
+            has_current_reads: self.context.config.stale_reads_max().is_zero(),
             env: env.clone(),
             client: client.clone(),
             lease: config.lease(),

@@ -70,6 +70,7 @@ impl Link {
                 dir,
                 journal,
                 flags,
+                server: on_path(REDIS_SERVER),
                 programs: BTreeMap::new(),
             }
         });
@@ -99,6 +100,8 @@ pub struct Region {
     pub journal: &'static str,
     /// Further flags of its commands.
     pub flags: String,
+    /// The server of its next cells.
+    pub server: PathBuf,
     /// Each program's command line, and its process.
     programs: BTreeMap<String, (String, Option<Program>)>,
 }
@@ -201,7 +204,7 @@ impl Region {
         let line = format!(
             "--port {server} --bind 127.0.0.1 --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db {server_flags}"
         );
-        self.add(format!("server-{cell}"), &on_path(REDIS_SERVER), line);
+        self.add(format!("server-{cell}"), &self.server.clone(), line);
         let line = format!(
             "{journal} --name cell-{cell} --listen {clients} --upstream 127.0.0.1:{server} --replay 127.0.0.1:{replay} {proxy_flags}"
         );

@@ -457,6 +457,10 @@ fn a_mirror_gets_its_sources_logins_and_both_regions_learn_of_each_other() {
     );
     desk.setup("west --mirror-of east");
     assert_contains(&desk.read("west/d/redoubt.toml"), &["\"g:7100\"]"]);
+    assert_contains(
+        &desk.setup("east --sentinel-master carts"),
+        &["/west --sentinel-master carts --no-plain"],
+    );
     desk.setup("east --mirror-of none");
     assert!(!desk.read("east/a/redoubt.toml").contains("remote-"));
 }

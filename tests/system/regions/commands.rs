@@ -271,6 +271,21 @@ async fn a_switch_to_a_region_whose_cell_has_died_can_be_undone() {
 }
 
 #[tokio::test]
+async fn a_switch_to_a_newer_server_needs_consent() {
+    let Some((_link, [mut a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    [a.server, b.server] = ["redis-7.2.4", "valkey-9.1.2"].map(redoubt_tests::stock_server);
+    a.start_cell(0, "");
+    b.start_cell(0, "");
+    exec(&mut a.connect(CLIENTS).await, ("SET", "key", "kept")).await;
+    assert_refused(&a, "mirror switch", "a newer server (valkey 9.1.2").await;
+    succeeded(a.run("mirror switch --accept-newer-server").await);
+    wait_for_value(&b.connect(CLIENTS).await, "key", "kept", SOON).await;
+    assert_contains(&a.run("events").await.2, &["this journal is a mirror"]);
+}
+
+#[tokio::test]
 async fn dev_up_runs_two_regions_and_keeps_their_roles_across_a_restart() {
     let Some(dir) = redoubt_tests::isolated() else {
         return;

@@ -3,9 +3,10 @@
 use super::{SOON, assert_refused, pair, regions};
 use redoubt_tests::regions::{CLIENTS, Region, SENTINEL, connect_to};
 use redoubt_tests::{
-    Program, assert_contains, ensure, eventually, exec, query, read_journal_bytes, succeeded, wait_for_log,
-    words_of,
+    Program, assert_contains, ensure, eventually, exec, query, read_journal_bytes, succeeded,
+    take_over_and_write, wait_for_log, words_of,
 };
+use redoubt_types::HolderId;
 
 async fn write_mebibytes(source: &Region, count: u8) {
     let mut conn = source.connect(CLIENTS).await;
@@ -110,4 +111,47 @@ async fn a_region_without_a_quorum_sends_its_clients_to_the_promoted_one() {
         .await;
     assert_contains(&rejoined.2, &["unmirrored parameter timeout"]);
     assert_contains(&succeeded(rejoined), &["no write that the source lacks"]);
+}
+
+#[tokio::test]
+async fn a_promoted_journal_keeps_users_although_its_first_session_has_stored_none() {
+    let Some((_link, [a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    take_over_and_write(&a.client(), b"key", b"value").await;
+    a.add_mirror(&b).await;
+    succeeded(a.run("mirror remove").await);
+    b.start_cell(0, "");
+    succeeded(b.run("mirror promote --accept-loss").await);
+    exec(&mut b.connect(CLIENTS).await, ("ACL", "SETUSER", "app")).await;
+    let stored = b.client().settings(SOON).await.unwrap();
+    assert!(
+        stored.entries.iter().any(|it| it.name.as_bytes() == b"app"),
+        "{stored:?}"
+    );
+}
+
+#[tokio::test]
+async fn one_surviving_node_keeps_a_rebuilt_region_from_serving() {
+    let Some((_link, [mut a, mut b])) = pair(3, [""; 2]).await else {
+        return;
+    };
+    take_over_and_write(&a.client(), b"key", b"value").await;
+    a.add_mirror(&b).await;
+    for node in ["node-0", "node-1"] {
+        b.kill(node).await;
+    }
+    a.kill("node").await;
+    for node in a.names() {
+        std::fs::remove_dir_all(a.dir.join(node).join("data")).unwrap();
+    }
+    a.start_nodes("").await;
+    let refused = a
+        .client()
+        .acquire(HolderId::new(7).unwrap(), "test", SOON, 3 * SOON)
+        .await;
+    assert_contains(
+        &refused.unwrap_err().to_string(),
+        &["the other region has the data"],
+    );
 }

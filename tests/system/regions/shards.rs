@@ -130,6 +130,28 @@ async fn a_promotion_keeps_the_keys_of_a_move_that_only_one_mirror_has_seen() {
 }
 
 #[tokio::test]
+async fn a_promotion_names_the_keys_that_a_move_has_left_at_its_source() {
+    let Some((_link, [mut a, mut b])) = pair().await else {
+        return;
+    };
+    mirror_first_counts(&mut a, &mut b).await;
+    // Only the mirror of the move's target copies again.
+    run(&a, "mirror remove --dataset d").await;
+    wait_for_problems(&b, &["no_source"]).await;
+    run(&a, "shards move d --slots 3300 --to d-2 --yes").await;
+    a.journal = "d-2";
+    a.add_mirror(&b).await;
+    run(&a, "mirror remove --dataset d").await;
+    let promoted = run(&b, "mirror promote --dataset d --accept-loss").await;
+    assert_contains(
+        &promoted,
+        &["keys (1) in the slots 3300", "redoubt shards discard d-1"],
+    );
+    run(&b, "shards discard d-1 --yes").await;
+    assert_eq!(count(&b, [2, 1, 2]).await, [2; 3]);
+}
+
+#[tokio::test]
 async fn a_lost_dataset_rejoins_with_the_new_sources_slots() {
     let Some((link, [mut a, mut b])) = pair().await else {
         return;

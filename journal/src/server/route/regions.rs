@@ -64,6 +64,10 @@ fn parse(action: Option<&Action>) -> Result<(RegionAction, String), InvalidField
         ),
         Some(Action::RemoveMirror(true)) => (RegionAction::RemoveMirror, "remove the mirror".to_owned()),
         Some(Action::Switch(true)) => (RegionAction::Switch, "switch to the other region".to_owned()),
+        Some(Action::SwitchToNewerServer(true)) => (
+            RegionAction::SwitchToNewerServer,
+            "switch to the other region, and accept a newer server".to_owned(),
+        ),
         Some(Action::Promote(true)) => (
             RegionAction::Promote,
             "promote this region, and accept a loss".to_owned(),

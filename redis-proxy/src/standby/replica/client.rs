@@ -37,6 +37,8 @@ pub(super) struct Client {
     pub(super) is_sending: bool,
     /// Whether the client gets no replies, because of `CLIENT REPLY`.
     pub(super) is_muted: bool,
+    /// Whether the proxy closes the connection after the commands that have arrived.
+    pub(super) must_leave: bool,
 }
 
 impl Client {
@@ -52,6 +54,7 @@ impl Client {
             charge,
             is_sending: true,
             is_muted: false,
+            must_leave: false,
         }
     }
 

@@ -175,6 +175,7 @@ impl<'a> Connection<'a> {
         self.queries.answer_all().await?;
         let client = &mut self.queries.client;
         client.collected = self.requests.collected() + self.transaction.as_ref().map_or(0, |open| open.bytes);
+        self.has_quit |= client.must_leave;
         Ok(!self.has_quit && (is_full || client.input.len() > scanned))
     }
 

@@ -61,8 +61,10 @@ impl<'a> Queries<'a> {
         self.cell.status.writer_location.borrow().why_read_only()
     }
 
-    /// Returns the error for a command that neither this cell nor a master can answer.
-    pub(super) fn unavailable(&self) -> String {
+    /// Returns the error for a command that neither this cell nor a master can answer. With a second region, the connection then ends, so
+    /// that the client asks its Sentinels again.
+    pub(super) fn unavailable(&mut self) -> String {
+        self.client.must_leave = self.cell.status.writer_location.borrow().is_paired;
         let code = if self.cell.shard.is_some() {
             "CLUSTERDOWN"
         } else {

@@ -248,9 +248,10 @@ impl Connection<'_> {
             () = revoked => return Ok(false),
             server = from_server => {
                 let Some(Server { input, run_id, .. }) = server else { return Ok(false) };
-                let mut output = BytesMut::new();
-                self.replies.filter(input, &mut output, |reply| self.common.refusal_reason(*run_id, reply))?;
+                let (mut output, mut is_refused) = (BytesMut::new(), false);
+                self.replies.filter(input, &mut output, |reply| common.refusal_reason(*run_id, reply).inspect(|_| is_refused = true))?;
                 self.client.write_all(&output).await?;
+                return Ok(!(is_refused && common.is_region_stale()));
             }
             read = self.client.read_buf(&mut self.input), if may_read => self.is_sending = read? > 0,
             () = unwanted => return Ok(false),

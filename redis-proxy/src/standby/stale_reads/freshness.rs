@@ -16,7 +16,7 @@ use crate::upstream::BARRIER;
 use redoubt_resp::info::{Role, parse_replication};
 use redoubt_resp::reply::Value;
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{BootTime, Lineage, Offset, RunId};
+use redoubt_types::{BootTime, Lineage, Offset, RegionStatus, RunId};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -47,6 +47,8 @@ pub(super) struct RecentTails {
     recent: VecDeque<(BootTime, Offset)>,
     /// The newest lineage. If the server's replid is not in it, the server's offset refers to another journal (H26).
     lineage: Option<Lineage>,
+    /// When `recent` last had a tail.
+    known_at: BootTime,
 }
 
 /// The result of the latest check on behalf of subscribers.
@@ -61,6 +63,13 @@ pub(super) struct SubscriberStatus {
 }
 
 impl SharedState {
+    /// Whether this region has lacked its quorum or its source for seconds. A refused client should then ask its Sentinels for a replica of
+    /// the other region. Most libraries do that only after their connection has closed.
+    pub(super) fn is_region_stale(&self) -> bool {
+        self.status.writer_location.borrow().is_paired
+            && self.env.now().since(self.tails.borrow().known_at) > RegionStatus::SILENCE_MAX
+    }
+
     /// Returns the error that a client gets unless the last inspection has found the process `run_id` fit.
     pub(super) fn unfit_reason(&self, run_id: RunId) -> Option<String> {
         let server = self.status.server.borrow();
@@ -138,6 +147,9 @@ pub(super) async fn follow_tails(context: Arc<CellContext>, sender: watch::Sende
                     .recent
                     .extend(current_at.map(|at| (BootTime::new(at), journal.position.tail)));
                 tails.recent.retain(|(at, _)| env.now().since(*at) <= age_max);
+                if !tails.recent.is_empty() {
+                    tails.known_at = asked_at;
+                }
                 tails.lineage = Some(journal.lineage);
             });
         }

@@ -64,7 +64,7 @@ impl Replies {
         &mut self,
         input: &mut BytesMut,
         output: &mut BytesMut,
-        refusal_reason: impl Fn(&Value) -> Option<String>,
+        mut refusal_reason: impl FnMut(&Value) -> Option<String>,
     ) -> io::Result<()> {
         while let Some(&first) = input.first() {
             let is_awaited = self.partial_frame_is_awaited.unwrap_or(match self.awaited {
@@ -77,7 +77,7 @@ impl Replies {
                 let Some((value, end)) = parse_frame(input).map_err(io::Error::other)? else {
                     break;
                 };
-                self.handle_proxy_reply(&value, &input.split_to(end), output, &refusal_reason);
+                self.handle_proxy_reply(&value, &input.split_to(end), output, &mut refusal_reason);
                 continue;
             }
             self.is_answered |=
@@ -101,7 +101,7 @@ impl Replies {
         value: &Value,
         frame: &[u8],
         output: &mut BytesMut,
-        refusal_reason: impl Fn(&Value) -> Option<String>,
+        mut refusal_reason: impl FnMut(&Value) -> Option<String>,
     ) {
         let error = value.as_error().unwrap_or_default();
         // If the client is not authenticated, Valkey replies `NOAUTH` even to an unknown command such as the marker. That error does not

@@ -31,6 +31,8 @@ pub(crate) struct WireDetails {
     is_read_replica: bool,
     #[prost(bool, tag = "6")]
     is_well_read_replica: bool,
+    #[prost(bool, tag = "7")]
+    knows_regions: bool,
 }
 
 impl From<&CellDetails> for WireDetails {
@@ -43,6 +45,7 @@ impl From<&CellDetails> for WireDetails {
             serving_wall_ms: details.serving_wall.map(WallTime::ms),
             is_read_replica: details.is_read_replica,
             is_well_read_replica: details.is_well_read_replica,
+            knows_regions: details.knows_regions,
         }
     }
 }
@@ -57,6 +60,7 @@ impl From<WireDetails> for CellDetails {
         details.serving_wall = wire.serving_wall_ms.map(WallTime::from_ms);
         details.is_read_replica = wire.is_read_replica;
         details.is_well_read_replica = wire.is_well_read_replica;
+        details.knows_regions = wire.knows_regions;
         details
     }
 }

@@ -88,7 +88,7 @@ fn log_suffix(log: &str) -> String {
 }
 
 /// Returns the version and capabilities of the server that last wrote `journal`.
-fn writer_of(journal: &Description) -> Option<ServerCapabilities> {
+pub(crate) fn writer_of(journal: &Description) -> Option<ServerCapabilities> {
     ServerCapabilities::parse(&journal.writer.session.as_ref()?.server)
 }
 

@@ -91,6 +91,16 @@ impl Shards {
             &source.env,
             journal::confirmed_list(&source.client, REQUEST_TIMEOUT).await?,
         );
+        // A waiting proxy would keep the id of a journal that a refused command has created and deleted.
+        let existing = journal::confirmed_list(&mirror.client, REQUEST_TIMEOUT)
+            .await
+            .map_err(add::suggest_certificate)?;
+        self.each(async |shard| match (shard.read().await?.status.own.partner, existing.get(shard.client.journal())) {
+            (Some(partner), None) => Err(Failure::failed(format!(
+                "it is already paired with cluster {partner}, which the nodes of --to lack. `redoubt mirror remove` at the source ends that pair"
+            ))),
+            _ => Ok(()),
+        }).await?;
         for shard in &self.journals {
             let name = shard.client.journal();
             let quota = listed.get(name).map(|it| it.quota).unwrap_or_default();
@@ -101,10 +111,7 @@ impl Shards {
                 quota,
                 env.now().plus(3 * REQUEST_TIMEOUT),
             );
-            let ((existed, _), copy) = (
-                created.await.map_err(add::suggest_certificate)?,
-                mirror.of_journal(name),
-            );
+            let ((existed, _), copy) = (created.await?, mirror.of_journal(name));
             if let Err(failure) = add::pair(shard, &copy).await {
                 // A refused command changes nothing.
                 let is_unused =
@@ -172,8 +179,8 @@ impl Shards {
         match self.dataset.leftovers(journal).await {
             Ok(found) if found.leftover_keys == 0 => {}
             Ok(found) => shard.say(&format!(
-                "a move has left keys ({}) in the slots {}, which another shard serves. Those slots can't move here until you run \
-                 `redoubt shards discard {journal}`",
+                "a move has left keys ({}) in the slots {}, which another shard serves. They may exist nowhere else. Save them with \
+                 `redoubt export --journal {journal} FILE`, and then run `redoubt shards discard {journal}`",
                 found.leftover_keys, found.leftover_slots
             )),
             Err(why) => output::note(&format!("warning: can't look for leftover keys in {journal}: {why}")),

@@ -64,6 +64,11 @@ pub(crate) async fn prepare(
         ),
     })?;
     check_shard(&copy.state().shard, action)?;
+    if let Some(cell) = open.cells.without_regions(copy.env().now()) {
+        return Err(format!(
+            "cell {cell} runs a release without mirrors: upgrade it first, with its replay"
+        ));
+    }
     match action {
         RegionAction::BecomeMirrorOf(source) => become_mirror(&own, source, &reading).map(Some),
         RegionAction::AddMirror(mirror) => add_mirror(&own, mirror, &reading, only_check).map(Some),

@@ -88,9 +88,13 @@ impl CellReports {
         }
     }
 
+    fn details_of(&self, cell: &v1::Cell) -> Option<&CellDetails> {
+        self.details.get(&HolderId::new(cell.holder)?)
+    }
+
     fn is_read_replica(&self, cell: &v1::Cell) -> bool {
-        let details = HolderId::new(cell.holder).and_then(|holder| self.details.get(&holder));
-        details.is_some_and(|details| details.is_read_replica)
+        self.details_of(cell)
+            .is_some_and(|details| details.is_read_replica)
     }
 
     /// Whether a handover away from the writer of `epoch` is planned, or has begun.
@@ -314,6 +318,18 @@ impl Cells {
             .filter(is_fit)
             .map(|(cell, _)| cell.server.clone())
             .collect()
+    }
+
+    /// Returns the name of a running cell whose release has no mirrors.
+    pub(crate) fn without_regions(&self, now: BootTime) -> Option<String> {
+        let reports = lock(&self.0);
+        let mut running = reports
+            .cells
+            .values()
+            .filter(|(_, at)| now.since(*at) < REPORT_FRESH_FOR);
+        let (cell, _) =
+            running.find(|(cell, _)| !reports.details_of(cell).is_some_and(|it| it.knows_regions))?;
+        Some(cell.name.clone())
     }
 
     /// Returns the report of `holder`, if that cell has just reported that it serves clients.

@@ -172,6 +172,8 @@ impl ArchiveWriter {
                 WriteError::Archive(error) => self.store_failed(&error),
                 // An election causes these. If they last, the archive becomes late.
                 WriteError::Journal(_) | WriteError::SlotRecord(_) => {}
+                // An empty journal gets another lineage when it becomes a mirror.
+                WriteError::Tail(TailError::Forked { at: Offset::ZERO, .. }) => {}
                 _ => {
                     self.state.send_modify(|state| state.failing = true);
                     self.trouble.journal_failed(text).await;

@@ -88,7 +88,14 @@ impl Dataset {
                 self.name
             )
         };
-        let commands = String::from_iter(split_by_keys(slots, &keys).into_iter().map(command));
+        let split = split_by_keys(slots, &keys);
+        let shared = split.values().fold(slots.clone(), |rest, given| &rest - given);
+        let mut commands = String::from_iter(split.into_iter().map(command));
+        if !shared.is_empty() {
+            commands += &format!(
+                "\nA move has put keys of the slots {shared} into two shards. Give them to the move's source. The other keys become leftovers"
+            );
+        }
         Err(Error::Refused(format!(
             "other shards have keys in these slots, which {to} would not serve. Give each shard its own slots:{commands}"
         )))

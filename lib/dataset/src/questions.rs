@@ -55,7 +55,11 @@ impl Dataset {
 
     async fn ask(&self, journal: &JournalName, question: Question) -> Result<Answer, Error> {
         // The keys in a slot without an owner are no leftovers: an assignment brings them back.
-        let client = self.client(check::shard(&self.sound_map().await?, journal)?);
-        Ok(client.ask_master(&question, self.patience).await?)
+        let map = self.sound_map().await?;
+        let shard = check::shard(&map, journal)?;
+        if !self.is_source(shard).await? {
+            return Err(self.mirror_refusal());
+        }
+        Ok(self.client(shard).ask_master(&question, self.patience).await?)
     }
 }

@@ -76,6 +76,18 @@ impl ServerCapabilities {
         format!("{} {major}.{minor}.{patch}", flavor_name(self.flavor))
     }
 
+    /// Whether this server is known to refuse an RDB file of this version (H24).
+    pub fn refuses_rdb(&self, version: u32) -> bool {
+        match (self.flavor, self.version.0, self.version.1) {
+            (Flavor::Redis, 7, 0) => version > 10,
+            (Flavor::Redis, 7, 2) | (Flavor::Valkey, 7 | 8, _) => version > 11,
+            (Flavor::Redis, 7, 4) | (Flavor::Redis, 8, 0..=2) => version > 12,
+            (Flavor::Redis, 8, 3..=6) => version > 13,
+            (Flavor::Redis, 8, 8) => version > 14,
+            _ => false,
+        }
+    }
+
     /// Returns the reason why this server could skip a command from the journal, or `None` if it would execute all commands. `last` is the
     /// server that last wrote to the journal.
     pub fn passes_over(&self, last: &ServerCapabilities) -> Option<String> {

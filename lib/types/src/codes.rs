@@ -86,6 +86,8 @@ pub struct CellDetails {
     pub is_read_replica: bool,
     /// Whether the cell is a read replica whose server is in order. Its `unfit` then only names its role.
     pub is_well_read_replica: bool,
+    /// Whether the proxy knows that a journal can be a mirror.
+    pub knows_regions: bool,
 }
 
 impl CellDetails {

@@ -2,6 +2,7 @@
 
 use crate::{Facts, Kind, Level, NO_REMEDY, Problem};
 use redoubt_client::{Cell, NodeStatus, Writer};
+use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_types::warning::{Topic, split_remedy};
 use redoubt_types::{Offset, RegionRole, ServerCondition};
 use std::time::Duration;
@@ -78,6 +79,13 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             problems.push(Problem::new(Kind::CellSilent, message, START_PROXY));
             continue;
         }
+        problems.extend(unloadable_base(cell, leader));
+        problems.extend(
+            facts
+                .region_of(leader)
+                .filter(|_| !details.knows_regions)
+                .map(|_| older_proxy(cell)),
+        );
         let has_fault = details.fault(&cell.unfit).is_some();
         if is_writer(cell) {
             problems.extend(refused_handover(facts, cell).or_else(|| unfit_writer(facts, cell)));
@@ -264,6 +272,36 @@ fn newer_than_source(cell: &Cell, source: &Writer) -> Option<Problem> {
         let message = format!("Cell {} runs {new}, and the source runs {old}. After a switch, an older server can't take over again.", cell.name);
         Problem::new(Kind::VersionsDiffer, message, format!("Upgrade the source's servers, or restart this cell's server as {old}."))
     })
+}
+
+/// A newer standby may write a base before it has served. An older server then works only until its next full sync (H24).
+fn unloadable_base(cell: &Cell, leader: &NodeStatus) -> Option<Problem> {
+    let journal = leader.description.as_ref()?;
+    let (base, master) = (journal.base.as_ref()?, &journal.writer.session.as_ref()?.server);
+    let refuses =
+        |server| ServerCapabilities::parse(server).is_some_and(|it| it.refuses_rdb(base.rdb_version));
+    // A server that is older than the master is unfit, and has its own problem.
+    (refuses(&cell.server) && refuses(master)).then(|| {
+        let (name, old, new) = (&cell.name, product_and_version(&cell.server), &base.server);
+        let message = format!("Cell {name} runs {old}, which can't load the base that {new} has written.");
+        Problem::new(
+            Kind::VersionsDiffer,
+            message,
+            format!("Restart that cell's server as {new}."),
+        )
+    })
+}
+
+fn older_proxy(cell: &Cell) -> Problem {
+    let message = format!(
+        "Cell {} runs a release without mirrors. In a mirror, it serves old data, and names the wrong master.",
+        cell.name
+    );
+    Problem::new(
+        Kind::CellUnfit,
+        message,
+        "Upgrade and restart that cell's `redoubt-proxy` and `redoubt-replay`.",
+    )
 }
 
 fn differing_settings(

@@ -193,6 +193,7 @@ impl Reporter {
         let mut details = CellDetails::default();
         details.version = Some(version::full().to_owned());
         details.server = self.status.server.borrow().condition;
+        details.knows_regions = true;
         details.gives_way = service.gives_way.is_some();
         details.serving_wall = self.has_session().then(|| self.env.wall());
         details

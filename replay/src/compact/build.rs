@@ -6,7 +6,9 @@ use super::candidates::Candidate;
 use super::live_replica::{LiveDataset, LiveError};
 use crate::config::{COMMIT_DEADLINE, COMPACTION_CONFIRM_DEADLINE, CompactionConfig};
 use crate::master::Shared;
-use crate::scratch::{RdbContent, Scratch, ScratchError, difference, remove_orphans, uncompared_warning};
+use crate::scratch::{
+    RdbContent, Scratch, ScratchError, difference, remove_orphans, uncompared_warning, writer_of,
+};
 use redoubt_client::{ClientError, NoMajority, WriterError};
 use redoubt_env::{planted, simulation};
 use redoubt_rdb::Summary;
@@ -96,7 +98,10 @@ impl Compaction<'_> {
         let Compaction { shared, config, .. } = self;
         remove_orphans(&shared.env, &config.scratch.dir);
         self.report_progress("starting a scratch server");
-        let journal = shared.client.describe(COMPACTION_CONFIRM_DEADLINE).await?;
+        let (journal, region) = shared
+            .client
+            .describe_with_region(COMPACTION_CONFIRM_DEADLINE)
+            .await?;
         let (mut scratch, program) = Scratch::start(&shared.env, &config.scratch, &journal).await?;
         let (server, live, at) = self
             .read_live_server(&journal, program.identity.announced_version())
@@ -124,6 +129,17 @@ impl Compaction<'_> {
                 "it writes RDB version {}, but {server} writes {}, so that server may be unable to read the new base",
                 format_version(&content.summary),
                 format_version(&live.content.summary)
+            )));
+        }
+        // A mirror's newer server has not served, so its administrator may still go back to the source's version.
+        let (version, is_mirror) = (
+            content.summary.version,
+            region.is_some_and(|it| !it.own.role.leads()),
+        );
+        if let Some(master) = writer_of(&journal).filter(|master| is_mirror && master.refuses_rdb(version)) {
+            return Err(CompactionError::Unfit(format!(
+                "it writes RDB version {version}, which the source's {} can't load",
+                master.name()
             )));
         }
         self.compare(&server, content_ahead.as_ref().unwrap_or(&content), &live)?;

@@ -199,7 +199,10 @@ impl Region {
             self.flags
         );
         let (replay, server, clients) = (REPLAY + cell, SERVER + cell, self.address(CLIENTS + cell));
-        let line = format!("{journal} --name replay-{cell} --listen 127.0.0.1:{replay} --compact-dir .");
+        let line = format!(
+            "{journal} --name replay-{cell} --listen 127.0.0.1:{replay} --compact-dir . --redis-server {}",
+            self.server.display()
+        );
         self.add(format!("replay-{cell}"), &binary("redoubt-replay"), line);
         let line = format!(
             "--port {server} --bind 127.0.0.1 --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db {server_flags}"

@@ -279,10 +279,44 @@ async fn a_switch_to_a_newer_server_needs_consent() {
     a.start_cell(0, "");
     b.start_cell(0, "");
     exec(&mut a.connect(CLIENTS).await, ("SET", "key", "kept")).await;
-    assert_refused(&a, "mirror switch", "a newer server (valkey 9.1.2").await;
+    wait_for_value(&b.connect(STALE_READS).await, "key", "kept", SOON).await;
+    tokio::join!(
+        assert_refused(&a, "mirror switch", "a newer server (valkey 9.1.2"),
+        assert_refused(&b, "compact", "which the source's redis 7.2.4 can't load"),
+    );
     succeeded(a.run("mirror switch --accept-newer-server").await);
     wait_for_value(&b.connect(CLIENTS).await, "key", "kept", SOON).await;
     assert_contains(&a.run("events").await.2, &["this journal is a mirror"]);
+}
+
+#[tokio::test]
+async fn both_verdicts_name_the_cells_that_cannot_load_a_newer_standbys_base() {
+    let Some((_link, [mut a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    [a.server, b.server] = ["redis-7.2.4"; 2].map(redoubt_tests::stock_server);
+    a.start_cell(0, "");
+    exec(&mut a.connect(CLIENTS).await, ("SET", "key", "kept")).await;
+    a.server = redoubt_tests::stock_server("redis-8.8.0");
+    a.start_cell(1, "");
+    a.kill("replay-0").await;
+    a.connect(STALE_READS + 1).await;
+    assert_contains(&succeeded(a.run("compact").await), &["redis 8.8.0"]);
+    eventually("the mirror's base", SOON, || async {
+        b.client().describe(SOON).await.unwrap().base.ok_or("none yet")
+    })
+    .await;
+    b.start_cell(0, "");
+    for region in [&a, &b] {
+        eventually("the problem", SOON, || async {
+            let health = region.run("health").await.1;
+            ensure(
+                health.contains("cell-0 runs redis 7.2.4, which can't load the base that redis 8.8.0"),
+                health,
+            )
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

@@ -135,6 +135,10 @@ async fn a_promotion_names_the_keys_that_a_move_has_left_at_its_source() {
         return;
     };
     mirror_first_counts(&mut a, &mut b).await;
+    assert_contains(
+        &b.run_at_nodes("shards discard d-1 --yes").await.2,
+        &["dataset d is a mirror"],
+    );
     // Only the mirror of the move's target copies again.
     run(&a, "mirror remove --dataset d").await;
     wait_for_problems(&b, &["no_source"]).await;
@@ -149,6 +153,25 @@ async fn a_promotion_names_the_keys_that_a_move_has_left_at_its_source() {
     );
     run(&b, "shards discard d-1 --yes").await;
     assert_eq!(count(&b, [2, 1, 2]).await, [2; 3]);
+}
+
+#[tokio::test]
+async fn a_paired_dataset_creates_no_journal_in_a_rebuilt_region() {
+    let Some((_link, [a, mut b])) = pair().await else {
+        return;
+    };
+    b.kill("node").await;
+    std::fs::remove_dir_all(b.dir.join("node-0")).unwrap();
+    b.journal = "default";
+    b.start_nodes("").await;
+    let refused = a
+        .run_at_nodes(&format!("mirror add --dataset d --to {}", b.endpoints()))
+        .await;
+    assert_contains(&refused.2, &["already paired"]);
+    assert!(!run(&b, "events --admin --output json").await.contains("d-1"));
+    run(&a, "mirror remove --dataset d").await;
+    add_mirror(&a, &b).await;
+    assert_contains(&run(&b, "events --admin --output json").await, &["d-1"]);
 }
 
 #[tokio::test]

@@ -14,6 +14,9 @@ impl Cluster {
             state.forced_at = (rank == 2).then(Default::default);
             state
         };
+        for holder in Vec::from_iter(self.leader().cells.iter().map(|(cell, _)| cell.holder)) {
+            self.vitals(1).cells.entry(holder).or_default().knows_regions = true;
+        }
         let status = self.vitals(1).region.get_or_insert_default();
         (status.own, status.remote) = (state(own), Some(state(remote)));
         status
@@ -39,6 +42,14 @@ fn only_a_source_and_its_mirror_are_well() {
             "{own:?} {remote:?}"
         );
     }
+}
+
+#[test]
+fn a_pair_needs_proxies_that_know_it() {
+    assert_finds(&[Kind::CellUnfit], "a release without mirrors", |c| {
+        c.pair((Source, 0), (Mirror, 0));
+        c.vitals(1).cells.pop_first();
+    });
 }
 
 #[test]

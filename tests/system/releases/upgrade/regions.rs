@@ -1,4 +1,4 @@
-//! Tests that a journal of the earlier release gets a mirror only after every node of both regions is upgraded.
+//! Tests that a journal of the earlier release gets a mirror only after every node and cell of both regions is upgraded.
 
 use super::cluster::{SOON, Version};
 use super::versions;
@@ -8,7 +8,7 @@ use redoubt_tests::{
 };
 
 #[tokio::test]
-async fn one_node_of_the_earlier_release_prevents_a_pair() {
+async fn one_node_or_cell_of_the_earlier_release_prevents_a_pair() {
     let ((earlier, today), dir) = (versions(), tempfile::tempdir().unwrap());
     let regions: [[String; 3]; 2] = std::array::from_fn(|_| std::array::from_fn(|_| free_address()));
     let start = async |region: usize, node: usize, version: &Version| {
@@ -72,6 +72,38 @@ async fn one_node_of_the_earlier_release_prevents_a_pair() {
         nodes[region].remove(2).kill().await;
         nodes[region].push(start(region, 2, &today).await);
     }
+    // A proxy reports its cell even while its server is down.
+    let flags = format!(
+        "--name cell --endpoints {} --listen {} --upstream {} --replay {}",
+        regions[0].join(","),
+        free_address(),
+        free_address(),
+        free_address()
+    );
+    let run_proxy = async |version: &Version, former| {
+        let proxy = Program::start(
+            &version.program("proxy"),
+            &words_of(&flags),
+            &dir.path().join("proxy.log"),
+        );
+        let holder = eventually("the cell's report", SOON, || async {
+            let cells = source
+                .status()
+                .await
+                .into_iter()
+                .flat_map(|(_, status)| status)
+                .flat_map(|status| status.cells);
+            cells
+                .map(|(cell, _)| Some(cell.holder))
+                .find(|holder| *holder != former)
+                .ok_or("none yet")
+        });
+        (proxy, holder.await)
+    };
+    let (proxy, holder) = run_proxy(&earlier, None).await;
+    assert_refused("at the source: cell").await;
+    proxy.kill().await;
+    let _proxy = run_proxy(&today, holder).await;
     succeeded(redoubt(&words_of(&add)).await);
     assert_eq!(
         read_journal_bytes(&mirror).await,

@@ -185,7 +185,7 @@ async fn a_session_survives_cut_links_and_the_journal_has_the_masters_bytes() {
             call(&mut writer, "CLIENT KILL TYPE replica").await;
         }
     }
-    let end = setup.offset().await;
+    let end = setup.final_offset(&mut writer).await;
     setup.wait_committed(end).await;
     assert_eq!(setup.session.ended(), None);
     let wanted = end.since(setup.target.from).unwrap() as usize;
@@ -289,7 +289,7 @@ async fn a_stopping_proxy_commits_the_last_bytes_of_a_dead_master() {
     let mut setup = CaptureSetup::new().await;
     let mut writer = setup.server.control(&setup.env).await;
     write_varied_commands(&mut writer, 3).await;
-    let end = setup.offset().await;
+    let end = setup.final_offset(&mut writer).await;
     setup.server.kill();
     setup.stop();
     assert_eq!(setup.wait_for_end().await, EndReason::Shutdown);

@@ -194,6 +194,12 @@ impl CaptureSetup {
         bytes
     }
 
+    /// Returns the server's offset once no key of [`write_varied_commands`] can expire, which would lengthen the stream.
+    pub(crate) async fn final_offset(&self, writer: &mut Control) -> Offset {
+        writer.call(&[b"DEL", b"short-lived"], TIMEOUT).await.unwrap();
+        self.offset().await
+    }
+
     pub(crate) async fn stop_journal(&mut self) {
         let stopped = self.node.take().unwrap().stop();
         assert!(self.env.timeout(TIMEOUT, stopped).await.unwrap().success());

@@ -32,6 +32,7 @@ const EXTENSIBLE: &[&str] = &[
     "NextQuestionResponse",
     "RegionEntry",
     "RegionMaster",
+    "RegionSentinel",
     "RegionRecord",
     "RegionRole",
     "RegionState",

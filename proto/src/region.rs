@@ -2,7 +2,7 @@
 
 use crate::{InvalidField, cluster_id, epoch, required, run_id, v1};
 use prost::Message;
-use redoubt_types::{Offset, RegionMaster, RegionRole, RegionState, RegionStatus, WallTime};
+use redoubt_types::{Offset, RegionMaster, RegionRole, RegionSentinel, RegionState, RegionStatus, WallTime};
 use std::time::Duration;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
@@ -42,6 +42,11 @@ fn state_to(state: &RegionState) -> v1::RegionState {
             address: master.address.clone(),
             tls_address: master.tls_address.clone(),
         }),
+        sentinels: Vec::from_iter(state.sentinels.iter().cloned().map(|it| v1::RegionSentinel {
+            cell: it.cell,
+            address: it.address,
+            tls_address: it.tls_address,
+        })),
         forced_transactions: state.forced_at.map(|(transactions, _)| transactions),
         forced_wall_ms: state.forced_at.map_or(0, |(_, at)| at.ms()),
     }
@@ -54,6 +59,11 @@ fn state_from(m: v1::RegionState) -> Result<RegionState, InvalidField> {
     (state.rejoins, state.fit_cells, state.copied_slots) = (m.rejoins, m.fit_cells, m.copied_slots);
     (state.tail, state.transactions) = (Offset::new(m.tail), m.transactions);
     state.newer_server = m.newer_server;
+    state.sentinels = Vec::from_iter(
+        m.sentinels
+            .into_iter()
+            .map(|it| RegionSentinel::new(it.cell, it.address, it.tls_address)),
+    );
     state.lag = m.lag_ms.map(Duration::from_millis);
     state.forced_at = m
         .forced_transactions

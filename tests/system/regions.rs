@@ -9,8 +9,8 @@ mod hazards;
 mod readers;
 mod shards;
 
-use redoubt_tests::regions::{Link, Region};
-use redoubt_tests::{assert_contains, ensure, eventually, isolated, succeeded};
+use redoubt_tests::regions::{Link, Region, STALE_READS};
+use redoubt_tests::{assert_contains, ensure, eventually, isolated, succeeded, try_query};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -46,6 +46,23 @@ async fn wait_for_problems(region: &Region, kinds: &[&str]) {
             found.filter(|kind| !["few_members", "few_standbys", "setting"].contains(kind)),
         );
         ensure(found == kinds.iter().copied().collect(), format!("{problems:?}"))
+    })
+    .await;
+}
+
+/// Waits until the stale-reads port has `value`. The port answers `STALE` for a moment whenever the mirror copies a takeover.
+async fn wait_for_copy(mirror: &Region, key: &str, value: &str) {
+    let conn = mirror.connect(STALE_READS).await;
+    eventually(&format!("{key} = {value}"), SOON, || async {
+        let found = try_query::<Option<String>>(&mut conn.clone(), ("GET", key)).await;
+        assert!(
+            found
+                .as_ref()
+                .err()
+                .is_none_or(|error| error.code() == Some("STALE")),
+            "{found:?}"
+        );
+        ensure(found == Ok(Some(value.to_owned())), format!("{found:?}"))
     })
     .await;
 }

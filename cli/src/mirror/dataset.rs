@@ -1,6 +1,6 @@
 //! Runs a command of `redoubt mirror` for all shards of a dataset. A switch and a promotion check every shard before they change one.
 
-use super::region::Region;
+use super::region::{POLL_EVERY, Region};
 use super::{add, promote, rejoin, switch};
 use crate::args::{Loss, Scratch};
 use crate::connect::REQUEST_TIMEOUT;
@@ -13,6 +13,9 @@ use redoubt_shards::split_shard_name;
 use redoubt_types::JournalName;
 use std::path::Path;
 use std::time::Duration;
+
+/// A cell reports twice a second, and one report may wait 2 s for a node.
+const CELLS_REPORT_WITHIN: Duration = Duration::from_secs(3);
 
 /// The shards of a dataset in one region, except the retired ones.
 pub(super) struct Shards {
@@ -36,6 +39,35 @@ pub(super) async fn refuse_split(region: &Region) -> Result<(), Failure> {
         ))),
         _ => Ok(()),
     }
+}
+
+/// Deletes the new journal `copy` after a refusal, unless a cell has found it. That cell would keep the deleted journal's cluster id (H26).
+/// Returns the end of the error message.
+async fn undo_creation(nodes: &Region, copy: &Region) -> Result<&'static str, Failure> {
+    let until = copy.env.now().plus(CELLS_REPORT_WITHIN);
+    while copy.env.now() < until {
+        if copy
+            .client
+            .status()
+            .await
+            .iter()
+            .flat_map(|(_, status)| status)
+            .any(|it| !it.cells.is_empty())
+        {
+            return Ok("\nThe mirror's empty journal stays, because a cell waits for it");
+        }
+        copy.env.sleep(POLL_EVERY).await;
+    }
+    let is_unused = |it: RegionReading| it.status.own.revision == 0 && it.journal.writer.epoch.is_none();
+    if !copy.read().await.is_ok_and(is_unused) {
+        return Ok("");
+    }
+    journal::delete_journal(
+        &nodes.client,
+        &journal::find(&nodes.client, copy.client.journal()).await?,
+    )
+    .await?;
+    Ok("\nThe command has created and deleted the mirror's journal. Restart each replay that waits for it")
 }
 
 impl Shards {
@@ -91,16 +123,6 @@ impl Shards {
             &source.env,
             journal::confirmed_list(&source.client, REQUEST_TIMEOUT).await?,
         );
-        // A waiting proxy would keep the id of a journal that a refused command has created and deleted.
-        let existing = journal::confirmed_list(&mirror.client, REQUEST_TIMEOUT)
-            .await
-            .map_err(add::suggest_certificate)?;
-        self.each(async |shard| match (shard.read().await?.status.own.partner, existing.get(shard.client.journal())) {
-            (Some(partner), None) => Err(Failure::failed(format!(
-                "it is already paired with cluster {partner}, which the nodes of --to lack. `redoubt mirror remove` at the source ends that pair"
-            ))),
-            _ => Ok(()),
-        }).await?;
         for shard in &self.journals {
             let name = shard.client.journal();
             let quota = listed.get(name).map(|it| it.quota).unwrap_or_default();
@@ -111,16 +133,16 @@ impl Shards {
                 quota,
                 env.now().plus(3 * REQUEST_TIMEOUT),
             );
-            let ((existed, _), copy) = (created.await?, mirror.of_journal(name));
+            let ((existed, _), copy) = (
+                created.await.map_err(add::suggest_certificate)?,
+                mirror.of_journal(name),
+            );
             if let Err(failure) = add::pair(shard, &copy).await {
-                // A refused command changes nothing.
-                let is_unused =
-                    |it: RegionReading| it.status.own.revision == 0 && it.journal.writer.epoch.is_none();
-                if !existed && copy.read().await.is_ok_and(is_unused) {
-                    journal::delete_journal(&mirror.client, &journal::find(&mirror.client, name).await?)
-                        .await?;
-                }
-                return Err(failure.with_message(format!("journal {name}: {failure}")));
+                let outcome = match existed {
+                    true => "",
+                    false => undo_creation(mirror, &copy).await?,
+                };
+                return Err(failure.with_message(format!("journal {name}: {failure}{outcome}")));
             }
         }
         self.each(async |shard| add::add(shard, &mirror.of_journal(shard.client.journal()), timeout).await)

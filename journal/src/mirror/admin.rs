@@ -177,7 +177,7 @@ fn check_switch(own: &Admission, mirror: &Reading) -> Result<(), String> {
                 && own.writer().is_some_and(|it| !it.released)
                 && state.fit_cells == 0 =>
         {
-            "no cell of the mirror can take over, or its journal is full: see `redoubt health` in that region"
+            "no cell of the mirror can take over, or one runs an earlier release, or its journal is full: see `redoubt health` in that region"
         }
         Some(_) => return Ok(()),
     };

@@ -16,7 +16,9 @@ pub(crate) fn of(open: &OpenCopy) -> RegionStatus {
     if !is_leader {
         return status;
     }
-    if has_space {
+    status.own.sentinels = open.cells.sentinels(now);
+    // A cell of an earlier release might win the takeover.
+    if has_space && open.cells.without_regions(now).is_none() {
         let servers = open.cells.fit_servers(now);
         status.own.fit_cells = servers.len() as u32;
         status.own.newer_server = state

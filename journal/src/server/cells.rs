@@ -4,6 +4,8 @@
 //! that an administrator named, or else the cell whose server is nearest to the journal's tail. A read replica always reports
 //! itself as unfit, so it never gets priority.
 
+mod regions;
+
 use super::writer_clock::WriterClock;
 use crate::admission::WriterState;
 use crate::raft::election::nearness::Location;
@@ -294,49 +296,6 @@ impl Cells {
         reports.catching_up = Some((HandOver { epoch, to, until }, tail));
         reports.begin_hand_over(now);
         Ok(chosen)
-    }
-
-    /// Begins a handover from the writer of `epoch` to no cell, because the other region takes over. Returns when it expires.
-    pub(crate) fn reserve_lease(&self, epoch: Option<Epoch>, now: BootTime) -> BootTime {
-        let (mut reports, until) = (lock(&self.0), now.plus(HAND_OVER_MAX));
-        reports.catching_up = None;
-        reports.hand_over =
-            epoch
-                .zip(HolderId::new(u64::MAX))
-                .map(|(epoch, to)| HandOver { epoch, to, until });
-        until
-    }
-
-    /// Returns the server of each cell that has just reported that it could take over.
-    pub(crate) fn fit_servers(&self, now: BootTime) -> Vec<String> {
-        let is_fit = |(cell, at): &&(v1::Cell, BootTime)| {
-            cell.unfit.is_empty() && !has_session(cell) && now.since(*at) < REPORT_FRESH_FOR
-        };
-        lock(&self.0)
-            .cells
-            .values()
-            .filter(is_fit)
-            .map(|(cell, _)| cell.server.clone())
-            .collect()
-    }
-
-    /// Returns the name of a running cell whose release has no mirrors.
-    pub(crate) fn without_regions(&self, now: BootTime) -> Option<String> {
-        let reports = lock(&self.0);
-        let mut running = reports
-            .cells
-            .values()
-            .filter(|(_, at)| now.since(*at) < REPORT_FRESH_FOR);
-        let (cell, _) =
-            running.find(|(cell, _)| !reports.details_of(cell).is_some_and(|it| it.knows_regions))?;
-        Some(cell.name.clone())
-    }
-
-    /// Returns the report of `holder`, if that cell has just reported that it serves clients.
-    pub(crate) fn serving_report(&self, holder: HolderId, now: BootTime) -> Option<v1::Cell> {
-        let (cell, at) = lock(&self.0).cells.get(&holder.get())?.clone();
-        (has_session(&cell) && now.since(at) < REPORT_FRESH_FOR && self.outage_of(holder).is_none())
-            .then_some(cell)
     }
 
     /// Whether the writer of `epoch` must hand over now.

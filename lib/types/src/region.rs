@@ -89,6 +89,29 @@ impl RegionMaster {
     }
 }
 
+/// The Sentinel of a running cell.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RegionSentinel {
+    /// The cell's client address.
+    pub cell: String,
+    /// The Sentinel's address, or an empty string.
+    pub address: String,
+    /// The same for clients with TLS.
+    pub tls_address: String,
+}
+
+impl RegionSentinel {
+    /// Describes a Sentinel.
+    pub const fn new(cell: String, address: String, tls_address: String) -> Self {
+        RegionSentinel {
+            cell,
+            address,
+            tls_address,
+        }
+    }
+}
+
 /// The state of one journal of a pair, as one of its nodes knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -117,6 +140,8 @@ pub struct RegionState {
     pub newer_server: Option<String>,
     /// The cell that serves. Only the leader knows it.
     pub master: Option<RegionMaster>,
+    /// A few of its Sentinels, beginning with the master's. Only the leader knows them.
+    pub sentinels: Vec<RegionSentinel>,
     /// If a forced promotion has made it the source: how many transactions it kept, and the time of the last one.
     pub forced_at: Option<(u64, WallTime)>,
 }

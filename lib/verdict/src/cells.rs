@@ -4,7 +4,7 @@ use crate::{Facts, Kind, Level, NO_REMEDY, Problem};
 use redoubt_client::{Cell, NodeStatus, Writer};
 use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_types::warning::{Topic, split_remedy};
-use redoubt_types::{Offset, RegionRole, ServerCondition};
+use redoubt_types::{Base, Offset, RegionRole, ServerCondition};
 use std::time::Duration;
 
 /// A cell reports twice a second. One report may wait 2 s for a silent node.
@@ -79,7 +79,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             problems.push(Problem::new(Kind::CellSilent, message, START_PROXY));
             continue;
         }
-        problems.extend(unloadable_base(cell, leader));
+        problems.extend(unloadable_base(cell, leader, writer));
         problems.extend(
             facts
                 .region_of(leader)
@@ -97,7 +97,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             fit += 1;
             // An older server is unfit, and has its own problem.
             problems.extend(serving.and_then(|serving| version_problem(facts, cell, serving)));
-            problems.extend(newer_than_source(cell, writer).filter(|_| !is_source));
+            problems.extend(newer_than_source(cell, leader, writer).filter(|_| !is_source));
         } else {
             unfit += 1;
             problems.push(unfit_cell(facts, cell, "can't take over"));
@@ -267,21 +267,30 @@ fn version_problem(facts: &Facts<'_>, standby: &Cell, serving: &Cell) -> Option<
     })
 }
 
-fn newer_than_source(cell: &Cell, source: &Writer) -> Option<Problem> {
+fn newer_than_source(cell: &Cell, leader: &NodeStatus, source: &Writer) -> Option<Problem> {
     differing_versions([&cell.server, &source.session.as_ref()?.server]).map(|[new, old]| {
         let message = format!("Cell {} runs {new}, and the source runs {old}. After a switch, an older server can't take over again.", cell.name);
-        Problem::new(Kind::VersionsDiffer, message, format!("Upgrade the source's servers, or restart this cell's server as {old}."))
+        let remedy = match refused_base(old, leader) {
+            Some(_) => "Upgrade the source's servers.".to_owned(),
+            None => format!("Upgrade the source's servers, or restart this cell's server as {old}."),
+        };
+        Problem::new(Kind::VersionsDiffer, message, remedy)
     })
 }
 
+/// Returns the journal's base, if `server` can't load it.
+fn refused_base<'a>(server: &str, leader: &'a NodeStatus) -> Option<&'a Base> {
+    let base = leader.description.as_ref()?.base.as_ref()?;
+    ServerCapabilities::parse(server)?
+        .refuses_rdb(base.rdb_version)
+        .then_some(base)
+}
+
 /// A newer standby may write a base before it has served. An older server then works only until its next full sync (H24).
-fn unloadable_base(cell: &Cell, leader: &NodeStatus) -> Option<Problem> {
-    let journal = leader.description.as_ref()?;
-    let (base, master) = (journal.base.as_ref()?, &journal.writer.session.as_ref()?.server);
-    let refuses =
-        |server| ServerCapabilities::parse(server).is_some_and(|it| it.refuses_rdb(base.rdb_version));
+fn unloadable_base(cell: &Cell, leader: &NodeStatus, writer: &Writer) -> Option<Problem> {
     // A server that is older than the master is unfit, and has its own problem.
-    (refuses(&cell.server) && refuses(master)).then(|| {
+    refused_base(&writer.session.as_ref()?.server, leader)?;
+    refused_base(&cell.server, leader).map(|base| {
         let (name, old, new) = (&cell.name, product_and_version(&cell.server), &base.server);
         let message = format!("Cell {name} runs {old}, which can't load the base that {new} has written.");
         Problem::new(

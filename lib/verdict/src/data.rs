@@ -44,12 +44,22 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
 fn compaction_problem(facts: &Facts<'_>, compaction: &CompactionStatus) -> Option<Problem> {
     let CompactionStatus { replay, message, .. } = compaction;
     let (cause, remedy) = split_remedy(message);
+    // A mirror gets the source's bases.
+    let is_mirror = facts
+        .statuses()
+        .filter_map(|node| facts.region_of(node))
+        .any(|it| !it.own.role.leads());
+    let effect = if is_mirror {
+        "the journal would keep growing as the source"
+    } else {
+        "the journal keeps growing"
+    };
     let has_failed = compaction.state == "failed";
     // The replays' trials say that none could compact, or the leader says that none offers to.
     if Topic::of(message) == Topic::Compaction && (has_failed || replay.is_empty()) {
         let subject = match replay.is_empty() {
             true => "The journal keeps growing, because ".to_owned(),
-            false => format!("No replay can compact, so the journal keeps growing. At replay {replay}, "),
+            false => format!("No replay can compact, so {effect}. At replay {replay}, "),
         };
         return Some(Problem::from_warning(facts, &subject, message));
     }
@@ -67,7 +77,7 @@ fn compaction_problem(facts: &Facts<'_>, compaction: &CompactionStatus) -> Optio
         true => format!(": {}", sentence_end(cause)),
         false => ".".to_owned(),
     };
-    let message = format!("Compaction fails at replay {replay}, so the journal keeps growing{why}");
+    let message = format!("Compaction fails at replay {replay}, so {effect}{why}");
     Some(Problem::new(Kind::CompactionFails, message, remedy))
 }
 

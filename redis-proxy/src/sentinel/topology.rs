@@ -19,7 +19,9 @@ use crate::service::is_outage;
 use crate::service::standbys::REPORT_AGE_MAX;
 use peers::{Peer, Peers};
 use redoubt_client::{Cell, Writer};
-use redoubt_types::{BootTime, HolderId, NodeId, RegionMaster, RegionStatus, Vitals};
+use redoubt_types::{
+    BootTime, HolderId, NodeId, RegionMaster, RegionRole, RegionSentinel, RegionStatus, Vitals,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -186,10 +188,12 @@ impl Topology {
         self.set_writer(Some(&report.writer), now);
         match report.vitals.as_ref().and_then(remote_master) {
             Some(remote) => self.set_remote_master(remote, now),
-            None => self.update_master(&report.writer, now),
+            None => self.update_master(report, now),
         }
         self.lost_links
             .retain(|_, lost| now.since(*lost) < LOST_LINK_AGE_MAX);
+
+        self.record_remote_sentinels(report, now);
 
         let same_leader = self.leader.filter(|(leader, _)| *leader == report.leader);
         let (_, since) = *self.leader.insert(same_leader.unwrap_or((report.leader, now)));
@@ -203,7 +207,8 @@ impl Topology {
                 self.update_replica(ports, cell, report, now);
                 let id = sentinel_address(cell);
                 if id != self.own_address
-                    && let Some(peer) = self.sentinels[kind].record(ports.sentinel(cell), id, cell, now)
+                    && let Some(peer) =
+                        self.sentinels[kind].record(ports.sentinel(cell), id, &cell.address, now)
                 {
                     (peer.instance.last_up, peer.instance.down_since) = (now, None);
                 }
@@ -226,6 +231,36 @@ impl Topology {
         });
     }
 
+    /// Lists the other region's Sentinels, because node-redis forgets each Sentinel that is not listed. A source that has missed a promotion
+    /// still names its own master, so its Sentinels are left out.
+    fn record_remote_sentinels(&mut self, report: &LeaderReport, now: BootTime) {
+        let Some((own, remote)) = report
+            .region()
+            .and_then(|it| Some((&it.own, it.answering_remote()?)))
+        else {
+            return;
+        };
+        if remote.partner.is_none() || (remote.role == RegionRole::Source && remote.rank < own.rank) {
+            return;
+        }
+        for RegionSentinel {
+            cell,
+            address,
+            tls_address,
+            ..
+        } in &remote.sentinels
+        {
+            let id = if address.is_empty() { tls_address } else { address };
+            for (peers, port) in self.sentinels.iter_mut().zip([address, tls_address]) {
+                if *id != self.own_address
+                    && let Some(peer) = peers.record(port, id, cell, now)
+                {
+                    (peer.is_remote, peer.instance.last_up, peer.instance.down_since) = (true, now, None);
+                }
+            }
+        }
+    }
+
     /// Records the other region's master as any node has named it. The leader's word counts while this region has a quorum.
     pub(super) fn record_unconfirmed_master(&mut self, remote: &RegionMaster, now: BootTime) {
         if self.no_quorum.is_some() {
@@ -233,7 +268,8 @@ impl Topology {
         }
     }
 
-    fn update_master(&mut self, writer: &Writer, now: BootTime) {
+    fn update_master(&mut self, report: &LeaderReport, now: BootTime) {
+        let writer = &report.writer;
         let epoch = writer.epoch.map_or(0, |epoch| epoch.get());
         // The nodes also push each new writer to this cell, so this cell may already know a newer master than the poll shows. Ignore a poll
         // result whose epoch is older than that of the last known master.
@@ -244,9 +280,14 @@ impl Topology {
         else {
             return;
         };
-        let has_outage = self.cells.iter().any(|(cell, _)| {
-            Some(cell.holder) == master.holder && cell.warnings.iter().any(|warning| is_outage(warning))
-        });
+        let is_silent = master.holder.is_none()
+            && report
+                .region()
+                .is_some_and(|it| it.silence > RegionStatus::SILENCE_MAX);
+        let has_outage = is_silent
+            || self.cells.iter().any(|(cell, _)| {
+                Some(cell.holder) == master.holder && cell.warnings.iter().any(|warning| is_outage(warning))
+            });
         if master.epoch == epoch
             && writer.serves()
             && writer.lease_remaining != Some(Duration::ZERO)
@@ -273,7 +314,7 @@ impl Topology {
         let may_be_new = is_master || (is_up && !takes_over);
         let (replicas, port) = (&mut self.replicas[ports as usize], ports.stale_reads(cell));
         if (may_be_new || replicas.knows(port))
-            && let Some(peer) = replicas.record(port, port, cell, now)
+            && let Some(peer) = replicas.record(port, port, &cell.address, now)
             && !takes_over
         {
             peer.instance.offset = cell.offset.get();

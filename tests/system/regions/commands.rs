@@ -1,6 +1,6 @@
 //! Tests the commands of `redoubt mirror`, and the service that clients get in each region.
 
-use super::{SOON, assert_refused, pair, regions, rejoin, wait_for_problems};
+use super::{SOON, assert_refused, pair, regions, rejoin, wait_for_copy, wait_for_problems};
 use futures_util::StreamExt;
 use redoubt_tests::regions::{CLIENTS, SENTINEL, STALE_READS, connect_to};
 use redoubt_tests::{
@@ -37,11 +37,24 @@ async fn a_mirror_gets_data_and_users_and_sentinel_clients_follow_a_switch() {
     exec(&mut old, &["SET", "large", &large]).await;
     a.add_mirror(&b).await;
     b.start_cell(0, "");
-    wait_for_value(&b.connect(STALE_READS).await, "in-base", "1", SOON).await;
+    wait_for_copy(&b, "in-base", "1").await;
     let refused = async { try_exec(&mut connect_to(&b.address(CLIENTS)).await?, &["SET", "k", "v"]).await };
     assert!(refused.await.is_err(), "the mirror has taken a write");
     tokio::join!(wait_for_problems(&a, &[]), wait_for_problems(&b, &[]));
     assert_refused(&b, "settings off", "is a mirror").await;
+
+    eventually("the other region's Sentinel", SOON, || async {
+        let listed: Vec<Vec<String>> = query(
+            &mut connect_to(&a.address(SENTINEL)).await.unwrap(),
+            ("SENTINEL", "SENTINELS", "mymaster"),
+        )
+        .await;
+        ensure(
+            listed.concat().iter().any(|field| field == "10.2.0.2"),
+            format!("{listed:?}"),
+        )
+    })
+    .await;
 
     // The client knows only the old region's Sentinel.
     let sentinel = redis::Client::open(format!("redis://{}", a.address(SENTINEL))).unwrap();
@@ -69,7 +82,7 @@ async fn a_mirror_gets_data_and_users_and_sentinel_clients_follow_a_switch() {
 
     assert_contains(&succeeded(a.run("mirror switch").await), &["nothing was changed"]);
     exec(&mut new, &["SET", "later", "2"]).await;
-    wait_for_value(&a.connect(STALE_READS).await, "later", "2", SOON).await;
+    wait_for_copy(&a, "later", "2").await;
     succeeded(b.run("compact").await);
     let base = b.client().describe(SOON).await.unwrap().base;
     eventually("the source's base", SOON, || async {
@@ -279,7 +292,7 @@ async fn a_switch_to_a_newer_server_needs_consent() {
     a.start_cell(0, "");
     b.start_cell(0, "");
     exec(&mut a.connect(CLIENTS).await, ("SET", "key", "kept")).await;
-    wait_for_value(&b.connect(STALE_READS).await, "key", "kept", SOON).await;
+    wait_for_copy(&b, "key", "kept").await;
     tokio::join!(
         assert_refused(&a, "mirror switch", "a newer server (valkey 9.1.2"),
         assert_refused(&b, "compact", "which the source's redis 7.2.4 can't load"),

@@ -1,13 +1,12 @@
 //! Tests the hazards of docs/internals/regions.md that need processes. `journal/src/mirror/tests.rs` has the others.
 
-use super::{SOON, assert_refused, pair, rejoin, wait_for_problems};
+use super::{SOON, assert_refused, pair, rejoin, wait_for_copy, wait_for_problems};
 use redoubt_client::{Client, ClientError, Reason, RecoveryWatch, TailEvent, WriterError};
 use redoubt_env::Env;
 use redoubt_resp::stream::encoded;
 use redoubt_tests::regions::{CLIENTS, Region, STALE_READS, connect_to};
 use redoubt_tests::{
     append_start, assert_catches, ensure, eventually, exec, read_journal_bytes, succeeded, try_exec,
-    wait_for_value,
 };
 use redoubt_types::{HolderId, Offset, RegionRole};
 use std::time::{Duration, Instant};
@@ -187,7 +186,7 @@ async fn r07_r08_a_source_keeps_the_unmirrored_stream_and_the_mirror_admits_its_
         Some("STALE")
     );
     link.set_cut(false);
-    wait_for_value(&b.connect(STALE_READS).await, "last", "1", SOON).await;
+    wait_for_copy(&b, "last", "1").await;
     assert_eq!(beginning(&b).await, Offset::ZERO, "the mirror had to begin again");
     wait_for_trim(&a).await;
 }
@@ -205,7 +204,7 @@ async fn a_mirror_begins_again_at_a_base_if_the_source_had_to_trim() {
     fill(&a).await;
     wait_for_trim(&a).await;
     b.start_ended();
-    wait_for_value(&b.connect(STALE_READS).await, "last", "1", SOON).await;
+    wait_for_copy(&b, "last", "1").await;
     assert!(beginning(&b).await > Offset::new(4 << 20));
     succeeded(b.run("verify").await);
 }
@@ -267,7 +266,7 @@ async fn r11_a_rebuilt_region_serves_nothing_until_it_has_the_survivors_data() {
         );
     }
     a.add_mirror(&b).await;
-    wait_for_value(&b.connect(STALE_READS).await, "0", "kept", SOON).await;
+    wait_for_copy(&b, "0", "kept").await;
 }
 
 #[test]

@@ -156,7 +156,7 @@ async fn a_promotion_names_the_keys_that_a_move_has_left_at_its_source() {
 }
 
 #[tokio::test]
-async fn a_paired_dataset_creates_no_journal_in_a_rebuilt_region() {
+async fn a_refused_add_keeps_its_new_journal_only_for_a_waiting_cell() {
     let Some((_link, [a, mut b])) = pair().await else {
         return;
     };
@@ -164,14 +164,16 @@ async fn a_paired_dataset_creates_no_journal_in_a_rebuilt_region() {
     std::fs::remove_dir_all(b.dir.join("node-0")).unwrap();
     b.journal = "default";
     b.start_nodes("").await;
-    let refused = a
-        .run_at_nodes(&format!("mirror add --dataset d --to {}", b.endpoints()))
-        .await;
-    assert_contains(&refused.2, &["already paired"]);
-    assert!(!run(&b, "events --admin --output json").await.contains("d-1"));
+    let add = format!("mirror add --dataset d --to {}", b.endpoints());
+    assert_contains(&a.run_at_nodes(&add).await.2, &["already paired"]);
+    assert!(!run(&b, "journal list").await.contains("d-1"));
+    b.start_shard("d", 1);
+    redoubt_tests::wait_for_log("d-1", SOON, || b.program("proxy-1").log()).await;
+    assert_contains(&a.run_at_nodes(&add).await.2, &["already paired", "a cell waits"]);
     run(&a, "mirror remove --dataset d").await;
     add_mirror(&a, &b).await;
-    assert_contains(&run(&b, "events --admin --output json").await, &["d-1"]);
+    b.journal = "d-1";
+    b.wait_for("a fit cell", |status| status.own.fit_cells == 1).await;
 }
 
 #[tokio::test]

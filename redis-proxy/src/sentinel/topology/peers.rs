@@ -1,6 +1,7 @@
 //! Tracks the ports that the cells have reported lately.
 
 use super::super::view::{Address, Instance};
+use super::DOWN_AFTER;
 use crate::reply::id_of;
 use redoubt_client::Cell;
 use redoubt_types::BootTime;
@@ -16,6 +17,8 @@ pub(super) struct Peer {
     pub(super) instance: Instance,
     /// The cell's address, as the cell reports it.
     pub(super) cell: String,
+    /// Whether the cell is in the other region.
+    pub(super) is_remote: bool,
     /// When the cell last reported this port.
     reported: BootTime,
 }
@@ -25,16 +28,17 @@ pub(super) struct Peer {
 pub(super) struct Peers(pub(super) BTreeMap<Address, Peer>);
 
 impl Peers {
-    /// Records that `cell` has reported `port`. If the port is new, it starts in the state "up", and its run id is derived from the address
+    /// Records that the cell at `cell` has reported `port`. If the port is new, it starts in the state "up", and its run id is derived from the address
     /// `id`.
-    pub(super) fn record(&mut self, port: &str, id: &str, cell: &Cell, now: BootTime) -> Option<&mut Peer> {
+    pub(super) fn record(&mut self, port: &str, id: &str, cell: &str, now: BootTime) -> Option<&mut Peer> {
         let address = Address::parse(port)?;
         let peer = self.0.entry(address.clone()).or_insert_with(|| Peer {
             instance: Instance::new(address, id_of(id), now),
             cell: String::new(),
+            is_remote: false,
             reported: now,
         });
-        (peer.cell, peer.reported) = (cell.address.clone(), now);
+        (peer.cell, peer.reported) = (cell.to_owned(), now);
         Some(peer)
     }
 
@@ -56,7 +60,9 @@ impl Peers {
         self.0.retain(|address, peer| {
             let has_port = |cell: &&Cell| Address::parse(port_of(cell)).as_ref() == Some(address);
             let has_reported = fresh.iter().any(|cell| cell.address == peer.cell);
-            if fresh.iter().any(has_port) || !(is_complete || has_reported) {
+            // A new leader of the other region needs a moment to learn of its cells.
+            let runs_remotely = peer.is_remote && now.since(peer.reported) < DOWN_AFTER;
+            if runs_remotely || fresh.iter().any(has_port) || !(is_complete || has_reported) {
                 return true;
             }
             peer.instance.mark_down(now);

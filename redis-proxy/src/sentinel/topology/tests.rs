@@ -372,3 +372,60 @@ fn the_replicas_of_a_lagging_mirror_are_down() {
         assert_eq!(history.poll(1), [event]);
     }
 }
+
+#[test]
+fn a_mirror_lists_the_sources_sentinel_and_sees_that_region_end() {
+    fn region(history: &mut History) -> &mut RegionStatus {
+        history
+            .report
+            .vitals
+            .get_or_insert_default()
+            .region
+            .get_or_insert_default()
+    }
+    let up = |history: &History| {
+        PortKind::ALL.map(|ports| {
+            let listed = history
+                .topology
+                .view(ports)
+                .sentinels
+                .into_iter()
+                .filter(|it| !it.is_down());
+            Vec::from_iter(listed.map(|it| it.address.to_string())).join(" ")
+        })
+    };
+    let (mut history, far, session) = (History::new(), cell('x'), writer(2, 'x').session.unwrap());
+    history.report.writer.released = true;
+    let source = region(&mut history).remote.get_or_insert_default();
+    source.partner = Some(redoubt_types::ClusterId::new([1; 16]));
+    source.master = Some(RegionMaster::new(
+        session.epoch,
+        session.run_id,
+        far.address.clone(),
+        far.tls_address,
+    ));
+    source.sentinels = vec![RegionSentinel::new(far.address, far.sentinel, far.tls_sentinel)];
+    history.poll(1);
+    assert_eq!(up(&history), ["b:3 x:3", "b:13 x:13"]);
+
+    history
+        .topology
+        .lose_link(&Address::parse("x:3").unwrap(), history.now);
+    assert!(history.topology.view(PortKind::Plain).is_master_disconnected);
+    region(&mut history).silence = LOST_LINK_AGE_MAX;
+    assert!(
+        history
+            .poll(LOST_LINK_AGE_MAX.as_secs())
+            .contains(&"+sdown master m x 1".to_owned())
+    );
+    assert_eq!(up(&history), ["b:3", "b:13"]);
+
+    // The source returns, and has missed a promotion.
+    let status = region(&mut history);
+    (status.own.rank, status.silence) = (2, Duration::ZERO);
+    history.poll(1);
+    assert_eq!(up(&history), ["b:3", "b:13"]);
+    region(&mut history).remote.as_mut().unwrap().role = RegionRole::Fenced;
+    history.poll(1);
+    assert_eq!(up(&history), ["b:3 x:3", "b:13 x:13"]);
+}

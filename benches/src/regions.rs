@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use redoubt_client::TailEvent;
 use redoubt_env::Env;
 use redoubt_tests::regions::{CLIENTS, Link, ROUND_TRIP, Region, STALE_READS, connect_to};
-use redoubt_tests::{Usage, exec, succeeded, tail_of, try_exec};
+use redoubt_tests::{Usage, exec, succeeded, tail_of, try_exec, try_query};
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
@@ -168,11 +168,13 @@ async fn catch_up(link: &Link, source: &Region, mirror: &Region) {
     };
     let (idle, mut peak, mut began) = (memory(), 0, Instant::now());
     link.set_cut(false);
-    loop {
+    for poll in 0.. {
         match tail_of(&of_mirror, PHASE).await {
             tail if tail == copied => began = Instant::now(),
             tail if tail >= end => break,
-            _ => peak = peak.max(memory()),
+            // Each measurement takes CPU time from the nodes.
+            _ if poll % 5 == 0 => peak = peak.max(memory()),
+            _ => {}
         }
         sleep(5 * PACE).await;
     }
@@ -180,6 +182,13 @@ async fn catch_up(link: &Link, source: &Region, mirror: &Region) {
     let (written, caught_up) = (rate(before, ABSENCE), rate(copied, began.elapsed()));
     println!(
         "the source writes {written:.1} MB/s at full speed, and the mirror catches up at {caught_up:.1} MB/s"
+    );
+    while try_query(&mut mirror.connect(STALE_READS).await, ("EXISTS", "last")).await != Ok(1) {
+        sleep(5 * PACE).await;
+    }
+    println!(
+        "the mirror's server replays the backlog at {:.1} MB/s",
+        rate(copied, began.elapsed())
     );
     println!("memory of the largest node: {idle} MiB before, and at most {peak} MiB meanwhile");
 }

@@ -37,7 +37,18 @@ fn ip(line: &str) {
     assert!(status.expect("ip runs").success(), "ip {line}");
 }
 
-/// The link between the regions.
+/// Routes region `n` to the other one. TCP uses Linux's default congestion control there, whichever one this machine has chosen.
+fn route_from(n: u16) {
+    let (other, control) = (
+        3 - n,
+        std::env::var("CONGESTION_CONTROL").unwrap_or("cubic".into()),
+    );
+    ip(&format!(
+        "-n r{n} route replace 10.{other}.0.2 dev wan{n} src 10.{n}.0.2 congctl {control}"
+    ));
+}
+
+/// The link between the regions. Its packets have 1,500 bytes.
 pub struct Link {
     _program: Program,
 }
@@ -55,14 +66,10 @@ impl Link {
             ip(&format!("addr add 10.{n}.0.1/24 dev r{n}"));
             ip(&format!("link set wan{n} netns r{n}"));
             ip(&format!("-n r{n} addr add 10.{n}.0.2/24 dev eth0"));
-            // Large packets keep the delaying program from limiting the bandwidth.
-            for device in ["lo", "eth0", &format!("wan{n} mtu 60000 txqueuelen 10000")] {
+            for device in ["lo", "eth0", &format!("wan{n} txqueuelen 10000")] {
                 ip(&format!("-n r{n} link set {device} up"));
             }
-            ip(&format!(
-                "-n r{n} route add 10.{}.0.2 dev wan{n} src 10.{n}.0.2",
-                3 - n
-            ));
+            route_from(n);
             let (dir, journal, flags) = (dir.join(format!("region-{n}")), "default", String::new());
             Region {
                 number: n,
@@ -85,7 +92,7 @@ impl Link {
             "-n r2 link set wan2 up"
         });
         if !is_cut {
-            ip("-n r2 route replace 10.1.0.2 dev wan2 src 10.2.0.2");
+            route_from(2);
         }
     }
 }

@@ -84,6 +84,8 @@ impl ServerCapabilities {
             (Flavor::Redis, 7, 4) | (Flavor::Redis, 8, 0..=2) => version > 12,
             (Flavor::Redis, 8, 3..=6) => version > 13,
             (Flavor::Redis, 8, 8) => version > 14,
+            // Valkey's own versions begin at 80.
+            (Flavor::Valkey, 9.., _) => (12..80).contains(&version),
             _ => false,
         }
     }

@@ -10,15 +10,9 @@ use bytes::Bytes;
 use redoubt_client::{BaseReader, Client, ClientError};
 use redoubt_env::{Env, planted, simulation};
 use redoubt_rdb::empty_rdb;
+use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_types::{Base, Offset};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-
-/// The first of the RDB versions that only Valkey writes.
-const VALKEY_RDB_MIN: u32 = 80;
-/// The newest version that Redis and Valkey have in common.
-const COMMON_RDB_MAX: u32 = 11;
-/// The first major version of Valkey that reads Valkey's own RDB versions.
-const VALKEY_RDB_SINCE: u32 = 9;
 
 /// A full sync makes a replica unreadable for a moment. It must skip this much stream to be worth that.
 const SKIPPED_BYTES_MIN: u64 = 64 * 1024 * 1024;
@@ -38,19 +32,14 @@ pub(super) struct FullSync {
 /// # Errors
 /// When the replica can't load the base. The message names both versions.
 pub(super) fn check_loadable(base: &Base, version: Option<&str>) -> Result<(), String> {
-    let Some((version, major)) = version.and_then(|v| Some((v, v.split('.').next()?.parse::<u32>().ok()?)))
-    else {
+    let Some(replica) = version.and_then(|it| ServerCapabilities::parse(&format!("valkey {it}"))) else {
         return Ok(());
     };
-    let is_valkey_format = base.rdb_version >= VALKEY_RDB_MIN;
-    if planted::on("h24_any_base")
-        || base.rdb_version <= COMMON_RDB_MAX
-        || (is_valkey_format && major >= VALKEY_RDB_SINCE)
-    {
+    if planted::on("h24_any_base") || !replica.refuses_rdb(base.rdb_version) {
         return Ok(());
     }
     Err(format!(
-        "the journal's base was written by {} as RDB version {}, which this replica (valkey {version}) can't load: use that \
+        "the journal's base was written by {} as RDB version {}, which this replica ({replica}) can't load: use that \
          product and version, or a newer one",
         base.server, base.rdb_version
     ))

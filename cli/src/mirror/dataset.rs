@@ -139,9 +139,13 @@ impl Shards {
             );
             if let Err(failure) = add::pair(shard, &copy).await {
                 let outcome = match existed {
-                    true => "",
-                    false => undo_creation(mirror, &copy).await?,
+                    true => Ok(""),
+                    false => undo_creation(mirror, &copy).await,
                 };
+                let outcome = outcome.map_or_else(
+                    |error| format!("\nThe mirror's empty journal may remain: {error}"),
+                    str::to_owned,
+                );
                 return Err(failure.with_message(format!("journal {name}: {failure}{outcome}")));
             }
         }

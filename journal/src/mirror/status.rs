@@ -17,16 +17,13 @@ pub(crate) fn of(open: &OpenCopy) -> RegionStatus {
         return status;
     }
     status.own.sentinels = open.cells.sentinels(now);
+    let (servers, last) = (open.cells.fit_servers(now), state.admission.session());
+    status.own.newer_server = last.and_then(|last| newer_server(&servers, &last.server));
     // A cell of an earlier release might win the takeover.
     if has_space && open.cells.without_regions(now).is_none() {
-        let servers = open.cells.fit_servers(now);
         status.own.fit_cells = servers.len() as u32;
-        status.own.newer_server = state
-            .admission
-            .session()
-            .and_then(|last| newer_server(&servers, &last.server));
     }
-    if let Some(((writer, _), session)) = state.serving_writer(now).zip(state.admission.session())
+    if let Some(((writer, _), session)) = state.serving_writer(now).zip(last)
         && let Some(cell) = open.cells.serving_report(writer.holder, now)
     {
         status.own.master = Some(RegionMaster::new(

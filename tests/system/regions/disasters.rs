@@ -1,6 +1,6 @@
 //! Tests a pair of regions in which one has lost its quorum, its space, or much of the stream.
 
-use super::{SOON, assert_refused, pair, regions};
+use super::{SOON, assert_refused, pair, regions, wait_for_copy};
 use redoubt_tests::regions::{CLIENTS, Region, SENTINEL, connect_to};
 use redoubt_tests::{
     Program, assert_contains, ensure, eventually, exec, query, read_journal_bytes, succeeded,
@@ -154,4 +154,24 @@ async fn one_surviving_node_keeps_a_rebuilt_region_from_serving() {
         &refused.unwrap_err().to_string(),
         &["the other region has the data"],
     );
+}
+
+#[tokio::test]
+async fn a_full_mirror_has_no_fit_cell_and_still_names_its_newer_server() {
+    let Some((_link, [mut a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    [a.server, b.server] = ["redis-7.2.4", "valkey-9.1.2"].map(redoubt_tests::stock_server);
+    a.start_cell(0, "");
+    b.start_cell(0, "");
+    write_mebibytes(&a, 33).await;
+    exec(&mut a.connect(CLIENTS).await, ("SET", "last", 1)).await;
+    wait_for_copy(&b, "last", "1").await;
+    b.wait_for("a fit cell", |status| status.own.fit_cells == 1).await;
+    succeeded(b.run_at_nodes("journal quota default --disk-quota 32MiB").await);
+    // A source without a writer needs no fit cell for a switch, but it needs consent to the server.
+    b.wait_for("a full journal", |status| {
+        status.own.fit_cells == 0 && status.own.newer_server.is_some()
+    })
+    .await;
 }

@@ -36,6 +36,7 @@ fn state_to(state: &RegionState) -> v1::RegionState {
         copied_slots: state.copied_slots,
         fit_cells: state.fit_cells,
         newer_server: state.newer_server.clone(),
+        master_name_crcs: state.master_name_crcs.clone(),
         master: state.master.as_ref().map(|master| v1::RegionMaster {
             epoch: master.epoch.get(),
             run_id: master.run_id.to_string(),
@@ -59,6 +60,7 @@ fn state_from(m: v1::RegionState) -> Result<RegionState, InvalidField> {
     (state.rejoins, state.fit_cells, state.copied_slots) = (m.rejoins, m.fit_cells, m.copied_slots);
     (state.tail, state.transactions) = (Offset::new(m.tail), m.transactions);
     state.newer_server = m.newer_server;
+    state.master_name_crcs = m.master_name_crcs;
     state.sentinels = Vec::from_iter(
         m.sentinels
             .into_iter()

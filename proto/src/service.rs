@@ -33,6 +33,8 @@ pub(crate) struct WireDetails {
     is_well_read_replica: bool,
     #[prost(bool, tag = "7")]
     knows_regions: bool,
+    #[prost(fixed32, optional, tag = "8")]
+    master_name_crc: Option<u32>,
 }
 
 impl From<&CellDetails> for WireDetails {
@@ -46,6 +48,7 @@ impl From<&CellDetails> for WireDetails {
             is_read_replica: details.is_read_replica,
             is_well_read_replica: details.is_well_read_replica,
             knows_regions: details.knows_regions,
+            master_name_crc: details.master_name_crc,
         }
     }
 }
@@ -61,6 +64,7 @@ impl From<WireDetails> for CellDetails {
         details.is_read_replica = wire.is_read_replica;
         details.is_well_read_replica = wire.is_well_read_replica;
         details.knows_regions = wire.knows_regions;
+        details.master_name_crc = wire.master_name_crc;
         details
     }
 }

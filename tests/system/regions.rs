@@ -50,18 +50,17 @@ async fn wait_for_problems(region: &Region, kinds: &[&str]) {
     .await;
 }
 
-/// Waits until the stale-reads port has `value`. The port answers `STALE` for a moment whenever the mirror copies a takeover.
+/// Waits until the stale-reads port has `value`. The port answers `STALE` for a moment whenever the mirror copies a takeover. It closes its
+/// clients when the source's first users arrive (H32).
 async fn wait_for_copy(mirror: &Region, key: &str, value: &str) {
-    let conn = mirror.connect(STALE_READS).await;
     eventually(&format!("{key} = {value}"), SOON, || async {
-        let found = try_query::<Option<String>>(&mut conn.clone(), ("GET", key)).await;
-        assert!(
-            found
-                .as_ref()
-                .err()
-                .is_none_or(|error| error.code() == Some("STALE")),
-            "{found:?}"
-        );
+        let found = try_query::<Option<String>>(&mut mirror.connect(STALE_READS).await, ("GET", key)).await;
+        if let Err(error) = &found {
+            assert!(
+                error.code() == Some("STALE") || error.is_connection_dropped(),
+                "{error:?}"
+            );
+        }
         ensure(found == Ok(Some(value.to_owned())), format!("{found:?}"))
     })
     .await;

@@ -96,7 +96,8 @@ pub(super) async fn force(region: &Region) -> Result<bool, Failure> {
     ));
     knowledge.iter().for_each(|text| region.say(text));
     region.say(match seen.status.remote.is_some_and(|source| source.partner.is_none()) {
-        true => "the former source has left the pair, and keeps taking its own writes. Run `redoubt mirror remove` here too",
+        true => "the former source has left the pair, and keeps taking its own writes. Run `redoubt mirror remove` here too. Never give this \
+                 region's addresses to that source's clients, or its --sentinel-master to a proxy here",
         false => "every later transaction of the former source is missing here. If that region returns, `redoubt mirror rejoin` saves them",
     });
     Ok(true)

@@ -21,6 +21,8 @@ use std::time::Duration;
 
 /// A journal that has just returned learns of the promotion within this time.
 const FENCED_WITHIN: Duration = Duration::from_secs(15);
+const IS_REMOVED: &str =
+    "the other journal is no longer this journal's source: run `redoubt mirror add` there";
 
 pub(super) async fn run(
     region: &Region,
@@ -43,6 +45,7 @@ pub(super) async fn run(
         .wait("a rejoin needs the source", FENCED_WITHIN, has_new_answer)
         .await?;
     let (seen, former) = (region.read().await?, settings_of(region).await?);
+    let is_removed = seen.status.remote.as_ref().is_some_and(|it| it.partner.is_none());
     match (seen.status.own.role, seen.status.fork) {
         (RegionRole::Fenced, Some(fork)) => {
             region.check(&seen, RegionAction::RejoinAt(fork)).await?;
@@ -54,15 +57,15 @@ pub(super) async fn run(
                 .change(&seen, RegionAction::RejoinAt(fork), has_begun)
                 .await?;
             output::note(&format!(
-                "note: the journal gets the cluster id {}. Its proxies and replays exit, and must start again. Give that id to each \
-                 program that has --cluster",
+                "note: journal {} gets the cluster id {}. Restart each program that has --cluster with that id. The other proxies and \
+                 replays exit, and must start again",
+                region.client.journal(),
                 seen.journal.cluster.after_rejoins(1)
             ));
         }
-        (RegionRole::Fenced, None) => {
-            return Err(Failure::failed(
-                "the other journal is no longer this journal's source: run `redoubt mirror add` there",
-            ));
+        (RegionRole::Fenced, None) => return Err(Failure::failed(IS_REMOVED)),
+        (RegionRole::Joining | RegionRole::Mirror, _) if is_removed => {
+            return Err(Failure::failed(IS_REMOVED));
         }
         (RegionRole::Joining | RegionRole::Mirror, _) => {
             region.say("the journal is not fenced, so this run has saved nothing")

@@ -17,6 +17,9 @@ const REACH_REMOTE: &str = "Give every journal node the other region's nodes in 
                             `redoubt certs --mirror`";
 const RECOVERED: &str = "the source was recovered, and still answers. Run `redoubt mirror remove` there. Then add a new mirror, or repeat this \
                          command to replace that source";
+const SHARED_MASTER_NAME: &str = "the former source keeps serving, and both regions' Sentinels use one name for the master. That source's clients \
+                                  know this region's Sentinels, so they could write here. Restart this region's proxies with another \
+                                  --sentinel-master, or stop the former source's proxies";
 
 /// Returns the change to commit, or else requests a switch. The error says why the request is refused.
 pub(crate) async fn prepare(
@@ -54,7 +57,14 @@ pub(crate) async fn prepare(
         if is_recovered && own.region().role != Source {
             return Err(RECOVERED.to_owned());
         }
-        return promote(&own, reading.ok(), ReplId::from_random(copy.env().random_bytes())).map(Some);
+        let names = open.cells.master_name_crcs(copy.env().now());
+        return promote(
+            &own,
+            reading.ok(),
+            &names,
+            ReplId::from_random(copy.env().random_bytes()),
+        )
+        .map(Some);
     }
     let reading = reading.map_err(|why| match partner {
         Some(_) => format!("the other region does not answer: {why}"),
@@ -184,13 +194,27 @@ fn check_switch(own: &Admission, mirror: &Reading) -> Result<(), String> {
     Err(why.to_owned())
 }
 
-fn promote(own: &Admission, source: Option<Reading>, replid: ReplId) -> Result<RegionChange, String> {
+fn promote(
+    own: &Admission,
+    source: Option<Reading>,
+    master_name_crcs: &[u32],
+    replid: ReplId,
+) -> Result<RegionChange, String> {
+    // A source that has left the pair is never fenced.
+    let shares_clients = source.as_ref().is_some_and(|Reading { state, .. }| {
+        state.partner.is_none()
+            && state
+                .master_name_crcs
+                .iter()
+                .any(|crc| master_name_crcs.contains(crc))
+    });
     let record = own.region();
     let why = match record.role {
         Source => "this journal is the source already",
         _ if own.awaits_first_base() => {
             "this mirror has not received the source's dataset, so it has nothing to serve"
         }
+        _ if shares_clients => SHARED_MASTER_NAME,
         _ if source.and_then(|it| it.leading_rank()) < Some(record.rank) => {
             return Ok(RegionChange::Force(replid));
         }

@@ -16,7 +16,9 @@ pub(crate) fn of(open: &OpenCopy) -> RegionStatus {
     if !is_leader {
         return status;
     }
+    open.cells.forget_before_rejoin(status.own.rejoins);
     status.own.sentinels = open.cells.sentinels(now);
+    status.own.master_name_crcs = open.cells.master_name_crcs(now);
     let (servers, last) = (open.cells.fit_servers(now), state.admission.session());
     status.own.newer_server = last.and_then(|last| newer_server(&servers, &last.server));
     // A cell of an earlier release might win the takeover.

@@ -56,6 +56,8 @@ impl HandOver {
 struct CellReports {
     /// The Raft term in which this node has collected the reports, and since when.
     term: (u64, BootTime),
+    /// How often the journal had rejoined when the reports arrived.
+    rejoins: u32,
     cells: BTreeMap<u64, (v1::Cell, BootTime)>,
     /// The details of those cells that have sent any.
     details: BTreeMap<HolderId, CellDetails>,
@@ -522,6 +524,16 @@ mod tests {
         assert_eq!(cells.all(at(3000)).len(), 1);
         assert!(cells.lead(3, at(27_000)));
         assert_eq!(cells.all(at(27_000)), []);
+    }
+
+    #[test]
+    fn no_report_from_before_a_rejoin_shows_a_fit_cell() {
+        let cells = Cells::default();
+        for fit in [0, 1] {
+            cells.put(cell(2, 50, ""), at(0));
+            cells.forget_before_rejoin(1);
+            assert_eq!(cells.fit_servers(at(0)).len(), fit);
+        }
     }
 
     #[test]

@@ -178,6 +178,8 @@ impl OpenCopy {
         let holder = holder("cell.holder", cell.holder).map_err(invalid)?;
         let now = self.copy.env().now();
         self.cells.lead(term, now);
+        let rejoins = self.copy.state().admission.region().rejoins;
+        self.cells.forget_before_rejoin(rejoins);
         self.cells.put(cell, now);
         let gives_way = details.as_ref().is_some_and(|details| details.gives_way);
         let gives_way = gives_way && !redoubt_env::planted::on("faulty_cell_keeps_serving");

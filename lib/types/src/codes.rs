@@ -88,6 +88,8 @@ pub struct CellDetails {
     pub is_well_read_replica: bool,
     /// Whether the proxy knows that a journal can be a mirror.
     pub knows_regions: bool,
+    /// The checksum of its master's name, if the cell has a Sentinel. The name itself might not fit into gRPC metadata.
+    pub master_name_crc: Option<u32>,
 }
 
 impl CellDetails {

@@ -142,6 +142,8 @@ pub struct RegionState {
     pub master: Option<RegionMaster>,
     /// A few of its Sentinels, beginning with the master's. Only the leader knows them.
     pub sentinels: Vec<RegionSentinel>,
+    /// The checksum of each name that one of its Sentinels gives the master. Only the leader knows them.
+    pub master_name_crcs: Vec<u32>,
     /// If a forced promotion has made it the source: how many transactions it kept, and the time of the last one.
     pub forced_at: Option<(u64, WallTime)>,
 }

@@ -15,7 +15,7 @@ use redoubt_env::{Env, Retry, planted};
 use redoubt_security::Reloads;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{LOOPS_REPORTED_MAX, Topic, Warning, fit, rough_duration, with_remedy};
-use redoubt_types::{CellDetails, Epoch, WallTime, version};
+use redoubt_types::{CellDetails, Epoch, WallTime, payload_crc, version};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -35,6 +35,8 @@ pub(crate) struct Reporter {
     pub(crate) cell: Cell,
     /// Whether the stale-reads port serves only current data.
     pub(crate) has_current_reads: bool,
+    /// The master's name for Sentinel clients.
+    pub(crate) master_name: String,
     /// How the proxy reaches the server.
     pub(crate) upstream: Upstream,
     /// Lists the proxy's certificates.
@@ -194,6 +196,8 @@ impl Reporter {
         details.version = Some(version::full().to_owned());
         details.server = self.status.server.borrow().condition;
         details.knows_regions = true;
+        let has_sentinel = !self.cell.sentinel.is_empty() || !self.cell.tls_sentinel.is_empty();
+        details.master_name_crc = has_sentinel.then(|| payload_crc(self.master_name.as_bytes()));
         details.gives_way = service.gives_way.is_some();
         details.serving_wall = self.has_session().then(|| self.env.wall());
         details

@@ -44,6 +44,7 @@ impl Cell {
         };
         let reporter = Reporter {
             has_current_reads: self.context.config.stale_reads_max().is_zero(),
+            master_name: config.sentinel_master.clone(),
             env: env.clone(),
             client: client.clone(),
             lease: config.lease(),

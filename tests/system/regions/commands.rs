@@ -141,12 +141,38 @@ async fn a_removed_mirror_stays_read_only_and_can_be_added_again() {
     wait_for_problems(&b, &["no_source"]).await;
     take_over_and_write(&a.client(), b"key", b"value").await;
     assert_refused(&b, "mirror promote", "--accept-loss").await;
+    let rejoin = format!(
+        "mirror rejoin --timeout 0s --save {}",
+        b.dir.join("saved").display()
+    );
+    assert_refused(&b, &rejoin, "run `redoubt mirror add` there").await;
     assert_eq!(read_journal_bytes(&b.client()).await, b"");
     a.add_mirror(&b).await;
     assert_eq!(
         read_journal_bytes(&b.client()).await,
         read_journal_bytes(&a.client()).await
     );
+}
+
+#[tokio::test]
+async fn a_removed_mirror_serves_by_itself_only_under_another_master_name() {
+    let Some((_link, [mut a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    a.start_cell(0, "");
+    b.start_cell(0, "");
+    b.start_cell(1, "--sentinel-master copy");
+    exec(&mut a.connect(CLIENTS).await, ("SET", "key", "kept")).await;
+    wait_for_copy(&b, "key", "kept").await;
+    b.wait_for("both names", |status| status.own.master_name_crcs.len() == 2)
+        .await;
+    succeeded(a.run("mirror remove").await);
+    assert_refused(&b, "mirror promote --accept-loss", "another --sentinel-master").await;
+    b.kill("proxy-0").await;
+    b.wait_for("one name", |status| status.own.master_name_crcs.len() == 1)
+        .await;
+    succeeded(b.run("mirror promote --accept-loss").await);
+    wait_for_value(&b.connect(CLIENTS + 1).await, "key", "kept", SOON).await;
 }
 
 #[tokio::test]

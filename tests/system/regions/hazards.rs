@@ -171,18 +171,16 @@ async fn r07_r08_a_source_keeps_the_unmirrored_stream_and_the_mirror_admits_its_
     };
     a.start_cell(0, "");
     b.start_cell(0, "");
-    let reads = b.connect(STALE_READS).await;
+    b.connect(STALE_READS).await;
     link.set_cut(true);
     fill(&a).await;
     tokio::join!(
         wait_for_problems(&a, &["remote_silent"]),
         wait_for_problems(&b, &["remote_silent"])
     );
+    let mut reads = connect_to(&b.address(STALE_READS)).await.unwrap();
     assert_eq!(
-        try_exec(&mut reads.clone(), &["GET", "last"])
-            .await
-            .unwrap_err()
-            .code(),
+        try_exec(&mut reads, &["GET", "last"]).await.unwrap_err().code(),
         Some("STALE")
     );
     link.set_cut(false);

@@ -4,6 +4,7 @@ use super::{CellReports, Cells, HAND_OVER_MAX, HandOver, REPORT_FRESH_FOR, has_s
 use redoubt_env::blocking::lock;
 use redoubt_proto::v1;
 use redoubt_types::{BootTime, Epoch, HolderId, RegionSentinel};
+use std::collections::BTreeSet;
 
 /// The list travels in gRPC metadata, whose size is limited.
 const SENTINELS_MAX: usize = 3;
@@ -27,6 +28,23 @@ impl Cells {
                 .zip(HolderId::new(u64::MAX))
                 .map(|(epoch, to)| HandOver { epoch, to, until });
         until
+    }
+
+    /// Forgets the reports if the journal has rejoined since. Their proxies are bound to the former cluster id, so none can take over.
+    pub(crate) fn forget_before_rejoin(&self, rejoins: u32) {
+        let mut reports = lock(&self.0);
+        if std::mem::replace(&mut reports.rejoins, rejoins) != rejoins {
+            reports.cells.clear();
+        }
+    }
+
+    /// Returns the checksum of each name that a running Sentinel gives the master.
+    pub(crate) fn master_name_crcs(&self, now: BootTime) -> Vec<u32> {
+        let reports = lock(&self.0);
+        let crcs = reports
+            .running(now)
+            .filter_map(|cell| reports.details_of(cell)?.master_name_crc);
+        Vec::from_iter(BTreeSet::from_iter(crcs))
     }
 
     /// Returns the server of each cell that has just reported that it could take over.

@@ -32,8 +32,12 @@ async fn a_large_value_is_never_held_as_a_whole() {
     for _ in 0..mb {
         client.send_raw(&chunk).await;
     }
-    client.send_raw("\r\nGET large\r\n").await;
+    client.send_raw("\r\n").await;
     client.expect("+OK\r\n").await;
+    // Report the write as captured. Otherwise backpressure would stop the proxy from reading the client.
+    let end = lab.offset().await;
+    lab.session.pressure.capture(end, end, false);
+    client.send_raw("GET large\r\n").await;
     client.expect(format!("${}\r\n", mb * MB)).await;
     for n in 0..mb {
         let read = client.conn.read_exact(&mut received);
@@ -41,9 +45,6 @@ async fn a_large_value_is_never_held_as_a_whole() {
         assert!(received == chunk, "MB {n} differs");
     }
     client.expect("\r\n").await;
-    // Report the write as captured. Otherwise backpressure would stop the proxy from reading the client.
-    let end = lab.offset().await;
-    lab.session.pressure.capture(end, end, false);
     client.conn.shutdown().await.unwrap();
     client.expect_end().await;
     let growth = peak_memory() - before;

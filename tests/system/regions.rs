@@ -9,7 +9,7 @@ mod hazards;
 mod readers;
 mod shards;
 
-use redoubt_tests::regions::{Link, Region, STALE_READS};
+use redoubt_tests::regions::{Link, Region, STALE_READS, connect_to};
 use redoubt_tests::{assert_contains, ensure, eventually, isolated, succeeded, try_query};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -53,8 +53,12 @@ async fn wait_for_problems(region: &Region, kinds: &[&str]) {
 /// Waits until the stale-reads port has `value`. The port answers `STALE` for a moment whenever the mirror copies a takeover. It closes its
 /// clients when the source's first users arrive (H32).
 async fn wait_for_copy(mirror: &Region, key: &str, value: &str) {
+    mirror.connect(STALE_READS).await;
+    let read = async || {
+        try_query::<Option<String>>(&mut connect_to(&mirror.address(STALE_READS)).await?, ("GET", key)).await
+    };
     eventually(&format!("{key} = {value}"), SOON, || async {
-        let found = try_query::<Option<String>>(&mut mirror.connect(STALE_READS).await, ("GET", key)).await;
+        let found = read().await;
         if let Err(error) = &found {
             assert!(
                 error.code() == Some("STALE") || error.is_connection_dropped(),

@@ -116,6 +116,7 @@ help:
 	@echo 'make client-mode  $(CLIENT_MODE_KILLS) kills of a replay in client mode (CLIENT_MODE_KILLS=N, CLIENT_MODE_SEED=S)'
 	@echo 'make folds  $(FOLDS) compactions under load, then $(FOLD_KILLS) kills during compactions (FOLDS=N, FOLD_KILLS=N)'
 	@echo 'make adoption  a server with $(ADOPT_KEYS) keys is adopted while it is written to, and exported again (ADOPT_KEYS=N)'
+	@echo 'make configurations  adopt, hand over, compact and restore servers with random parameters, beside stock servers (REDOUBT_TEST_SEED=S)'
 	@echo 'make journals  $(JOURNALS) journals under load while their nodes are killed and replaced (JOURNALS=N, JOURNALS_ROUNDS=N, JOURNALS_SEED=S)'
 	@echo 'make shards  $(SHARD_MOVES) moves of slots under load and faults, on three servers and a stock Redis Cluster (SHARD_MOVES=N, SHARD_SEED=S)'
 	@echo 'make cluster-clients  run the cluster client of go-redis against shards; needs Go'
@@ -323,6 +324,12 @@ folds: servers release
 adoption: servers release
 	ADOPT_KEYS=$(ADOPT_KEYS) $(LONG_RUN) --test system -- --exact --nocapture \
 		proxy::adopt::h22_a_server_is_adopted_under_writes_and_is_not_durable_before
+
+# Each round gives random values to five parameters, until each parameter has had its turn. It prints every finding.
+.PHONY: configurations
+configurations: servers versions nextest test-build
+	$(NEW_SEEDS) CONFIGURATION_ROUNDS=1000 REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" RUST_BACKTRACE=0 \
+		$(CARGO) test --workspace $(PLANTED) --test system -- --nocapture --test-threads=3 proxy::adopt::configuration::random::
 
 # The test holds several connections for each journal.
 journals: servers release

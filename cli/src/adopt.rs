@@ -1,8 +1,10 @@
 //! Implements `redoubt adopt`, which starts a journal with the dataset of a running Redis server.
 //!
 //! `server`, `sentinels` and `direct_clients` learn who else uses that server. `check` judges their findings for `--check`.
+//! `configuration` compares the server's configuration with that of the cells.
 
 mod check;
+pub(crate) mod configuration;
 mod direct_clients;
 mod sentinels;
 mod server;
@@ -15,8 +17,9 @@ use crate::failure::Failure;
 use crate::output;
 use redoubt_client::{Client, ClientError};
 use redoubt_env::Env;
-use redoubt_proxy::adopt::{AdoptError, Adoption, adopt};
+use redoubt_proxy::adopt::{AdoptError, Adoption, adopt_with_lines};
 use redoubt_proxy::upstream::Upstream;
+use redoubt_resp::configuration::Lines;
 use redoubt_types::JournalName;
 use sentinels::Sentinels;
 
@@ -45,10 +48,11 @@ pub(crate) async fn run(env: &Env, args: Adopt) -> Result<(), Failure> {
         bytes_per_second_max: args.bytes_per_second,
     };
     let sentinels = notice_sentinels(env, &adoption.upstream).await?;
+    let lines = configuration::check(env, &client, &adoption.upstream, args.server_config.as_deref()).await?;
     let scope = sentinels
         .as_ref()
         .map_or(Scope::Server, |_| Scope::MasterOfSentinels);
-    until_served(env, &client, &adoption, scope).await?;
+    until_served(env, &client, &adoption, lines, scope).await?;
     let Some(sentinels) = sentinels else {
         output::note(
             "  Now point all clients at the proxy, and configure the server to start as a replica of its replay: see \
@@ -103,6 +107,7 @@ pub(crate) async fn until_served(
     env: &Env,
     client: &Client,
     adoption: &Adoption,
+    lines: Lines,
     scope: Scope,
 ) -> Result<(), Failure> {
     let prefix = match scope {
@@ -113,7 +118,7 @@ pub(crate) async fn until_served(
     let print_progress = output::progress_printer(env);
     let progress = |text: String| print_progress(format!("{prefix}{text}"));
     let serving = async {
-        let adopted = adopt(env, client, adoption, &progress).await;
+        let adopted = adopt_with_lines(env, client, adoption, lines, &progress).await;
         let adopted = adopted.map_err(|e| explain(&e, client.journal(), scope))?;
         output::note(&format!(
             "  {prefix}{} has the server, and the writes that it acknowledges are durable: waiting until it serves",

@@ -205,6 +205,9 @@ pub(crate) enum Command {
         /// The cell, by the name that `redoubt status` shows. For `dev up`, cell-1 means proxy-1 [default: the one that is nearest to the tail].
         #[arg(long, value_name = "CELL")]
         to: Option<String>,
+        /// Hand over although the new master lacks a `rename-command` line of the current master.
+        #[arg(long)]
+        accept_missing_lines: bool,
     },
     /// Inspect the archives that `redoubt-replay --archive` writes.
     Archive {

@@ -7,6 +7,7 @@ use crate::leader::{Leader, LeaderView, SILENT_PROXY, reason_of};
 use crate::output;
 use redoubt_client::{Cell, Client, Writer, WriterError};
 use redoubt_env::Env;
+use redoubt_resp::configuration::Difference;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_verdict::hand_over_refusal;
 use std::time::Duration;
@@ -26,6 +27,7 @@ struct Handover<'a> {
     leader: Leader,
     /// The writer at the start of the command.
     before: Writer,
+    accepts_missing_lines: bool,
 }
 
 /// Hands the writer's role over to the cell `to`, and waits until the new writer serves. If `to` is `None`, the cell that is nearest to the
@@ -33,7 +35,12 @@ struct Handover<'a> {
 ///
 /// # Errors
 /// When no cell can take over, or when the chosen cell fails to take over or serves no client.
-pub(crate) async fn run(env: &Env, journal: Journal, to: Option<&str>) -> Result<(), Failure> {
+pub(crate) async fn run(
+    env: &Env,
+    journal: Journal,
+    to: Option<&str>,
+    accepts_missing_lines: bool,
+) -> Result<(), Failure> {
     let (leader, client) = (Leader::new(env, &journal), crate::connect::client(env, journal));
     let described = client.describe(REQUEST_TIMEOUT).await;
     let described = described.map_err(|e| Failure::from_client_error("can't start the handover", &e))?;
@@ -42,6 +49,7 @@ pub(crate) async fn run(env: &Env, journal: Journal, to: Option<&str>) -> Result
         client,
         leader,
         before: described.writer,
+        accepts_missing_lines,
     };
     let next = handover.request(to).await?;
     handover.wait_for(&next, described.leader).await?;
@@ -63,10 +71,14 @@ impl Handover<'_> {
                 return Ok(cell.clone());
             }
             // A refusal is reported for a moment after its cause has ended.
-            let refused = match view.as_ref().and_then(|view| self.refusal(view)) {
-                Some(refused) => refused,
+            let successor = view.as_ref().map_or(Ok(to), |view| match self.refusal(view) {
+                Some(refused) => Err(refused),
+                None => self.successor(view, to),
+            });
+            let refused = match successor {
+                Err(refused) => refused,
                 // The deadline allows no second try after a lost response. The first try may have caused the handover.
-                None => match self.client.hand_over(to, RPC_DEADLINE).await {
+                Ok(to) => match self.client.hand_over(to, RPC_DEADLINE).await {
                     Ok(next) => {
                         output::note(&format!(
                             "  {} hands over to {}",
@@ -83,6 +95,43 @@ impl Handover<'_> {
                 return Err(refused);
             }
             env.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns the cell to ask for, or `None` if the leader may choose. A disabled command would work again on a cell that lacks its line.
+    fn successor<'v>(&self, view: &'v LeaderView, to: Option<&'v str>) -> Result<Option<&'v str>, Failure> {
+        let Some(master) = view
+            .report_of(self.before.holder)
+            .filter(|_| !self.accepts_missing_lines)
+        else {
+            return Ok(to);
+        };
+        let missing = |cell: &Cell| match cell.settings.is_empty() {
+            true => Vec::new(),
+            false => {
+                let difference = Difference::of(&master.settings, &cell.settings);
+                [difference.missing, difference.unconfirmed].concat()
+            }
+        };
+        let standbys = view
+            .cells
+            .iter()
+            .filter(|cell| cell.holder != master.holder && cell.unfit.is_empty());
+        let (matching, others): (Vec<_>, Vec<_>) = standbys
+            .filter(|cell| to.is_none_or(|name| cell.name == name))
+            .partition(|cell| missing(cell).is_empty());
+        match (
+            others.first(),
+            matching.into_iter().max_by_key(|cell| cell.offset),
+        ) {
+            (None, _) => Ok(to),
+            (Some(_), Some(cell)) => Ok(Some(&cell.name)),
+            (Some(cell), None) => Err(Failure::failed(format!(
+                "{} lacks these lines of the serving server's configuration: {}. Add them, and restart its server: `redoubt settings lines` \
+                 prints them. To give them up, pass --accept-missing-lines",
+                cell.name,
+                Difference::list(&missing(cell))
+            ))),
         }
     }
 

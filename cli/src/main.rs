@@ -139,7 +139,11 @@ async fn run(env: &Env, tls: &ClusterTls, mut command: Command) -> Result<(), Fa
         Command::Recover(recover_args) => recover::run(env, recover_args).await,
         Command::Compact { journal, timeout } => compact::run(env, &client(env, journal), timeout).await,
         Command::Events(args) => events::run(env, tls, args).await,
-        Command::Failover { journal, to } => failover::run(env, journal, to.as_deref()).await,
+        Command::Failover {
+            journal,
+            to,
+            accept_missing_lines,
+        } => failover::run(env, journal, to.as_deref(), accept_missing_lines).await,
         Command::Archive { command } => match command {
             ArchiveCommand::List(of) => archive::list(env, of).await,
             ArchiveCommand::Verify(of) => archive::verify(env, of).await,

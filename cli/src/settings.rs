@@ -8,8 +8,11 @@ use crate::output::{self, Output};
 use crate::small_files;
 use redoubt_client::{Client, Reason, WriterError, printable, settings_from_file, settings_to_file};
 use redoubt_env::Env;
+use redoubt_proxy::configuration::read_file;
+use redoubt_resp::configuration::{Lines, NewName};
 use redoubt_types::{Setting, SettingName, Settings};
 use serde_json::json;
+use std::path::Path;
 
 const IS_ON: &str = "the journal keeps users and parameters";
 const IS_OFF: &str = "the journal keeps no users or parameters, so a failover undoes ACL SETUSER and CONFIG SET changes: see `redoubt settings on`";
@@ -17,7 +20,22 @@ const IS_OFF: &str = "the journal keeps no users or parameters, so a failover un
 pub(crate) async fn run(env: &Env, command: SettingsCommand) -> Result<(), Failure> {
     let files = env.files().as_ref();
     let text = match command {
-        SettingsCommand::List { source, output } => list(&read(env, source).await?, output),
+        SettingsCommand::List { source, output } => list(read(env, source).await?, output),
+        SettingsCommand::Lines {
+            source,
+            server_config,
+        } => {
+            let mut settings = match server_config {
+                Some(file) => learn_names(env, source, &file).await?,
+                None => read(env, source).await?,
+            };
+            if !settings.is_on {
+                return Err(Failure::failed(IS_OFF));
+            }
+            let lines = Lines::take_from(&mut settings).to_string();
+            let none = "# The servers have 16 databases, and no module or renamed command.";
+            (if lines.is_empty() { none } else { lines.trim_end() }).to_owned()
+        }
         SettingsCommand::On { journal } => {
             change(env, journal, |settings| settings.is_on = true).await?;
             IS_ON.to_owned()
@@ -59,8 +77,10 @@ pub(crate) async fn run(env: &Env, command: SettingsCommand) -> Result<(), Failu
         }
         SettingsCommand::Import { journal, path } => {
             let file = small_files::read(files, &path).map_err(Failure::at("read", &path))?;
-            let source =
+            let mut source =
                 settings_from_file(&file).map_err(|e| Failure::failed(format!("{}: {e}", path.display())))?;
+            // The journal records the lines of its own master.
+            Lines::take_from(&mut source);
             change(env, journal, |settings| settings.import(&source)).await?;
             format!(
                 "imported the settings ({}); if a cell is serving, run `redoubt failover` or restart its proxy to apply them",
@@ -90,14 +110,46 @@ async fn read(env: &Env, source: Source) -> Result<Settings, Failure> {
     client.settings(REQUEST_TIMEOUT).await.map_err(failure)
 }
 
-async fn change(env: &Env, journal: Journal, mut edit: impl FnMut(&mut Settings)) -> Result<(), Failure> {
+/// Gives the journal the new names that it lacks. The serving cell checks each at its server, and removes a wrong name again.
+async fn learn_names(env: &Env, source: Source, file: &Path) -> Result<Settings, Failure> {
+    let given = read_file(env, file).map_err(Failure::at("read", file))?;
+    let mut lacking = Vec::new();
+    let learn = |settings: &mut Settings| {
+        let mut lines = Lines::from_setting(settings.get(&Lines::setting_name()));
+        let before = lines.clone();
+        for (command, name) in given.renames.known() {
+            if before.renames.unknown().contains(&command) {
+                lines.renames.insert(command, NewName::Known(name.to_owned()));
+            }
+        }
+        lacking = Vec::from_iter(lines.renames.unknown().into_iter().map(str::to_owned));
+        if lines != before {
+            settings.record(lines.to_setting());
+        }
+    };
+    let settings = change(env, source.journal(), learn).await?;
+    if !lacking.is_empty() {
+        return Err(Failure::failed(format!(
+            "{} has no `rename-command` line for {}: pass the configuration file of the serving server",
+            file.display(),
+            lacking.join(", ")
+        )));
+    }
+    Ok(settings)
+}
+
+async fn change(
+    env: &Env,
+    journal: Journal,
+    mut edit: impl FnMut(&mut Settings),
+) -> Result<Settings, Failure> {
     let client = crate::connect::client(env, journal);
     let changed = client.change_settings(None, REQUEST_TIMEOUT, |settings| {
         let before = settings.clone();
         edit(settings);
         *settings != before
     });
-    changed.await.map(drop).map_err(failure)
+    changed.await.map_err(failure)
 }
 
 pub(crate) fn failure(error: WriterError) -> Failure {
@@ -113,15 +165,15 @@ pub(crate) fn failure(error: WriterError) -> Failure {
 }
 
 fn counts(settings: &Settings) -> String {
-    let users = settings
-        .entries
-        .iter()
-        .filter(|entry| entry.name.is_user())
-        .count();
-    format!("users: {users}, parameters: {}", settings.entries.len() - users)
+    let names = settings.entries.iter().map(|entry| &entry.name);
+    let (users, parameters): (Vec<_>, Vec<_>) = names
+        .filter(|name| **name != Lines::setting_name())
+        .partition(|name| name.is_user());
+    format!("users: {}, parameters: {}", users.len(), parameters.len())
 }
 
-fn list(settings: &Settings, output: Output) -> String {
+fn list(mut settings: Settings, output: Output) -> String {
+    let lines = Lines::take_from(&mut settings).redacted();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let value = |entry: &Setting| entry.value.as_deref().map(text);
     let mut entries = Vec::from_iter(&settings.entries);
@@ -134,7 +186,7 @@ fn list(settings: &Settings, output: Output) -> String {
                     of_kind.map(|entry| (text(entry.name.as_bytes()), json!(value(entry)))),
                 )
             };
-            json!({ "on": settings.is_on, "revision": settings.revision, "users": object(true), "parameters": object(false) }).to_string()
+            json!({ "on": settings.is_on, "revision": settings.revision, "users": object(true), "parameters": object(false), "lines": lines }).to_string()
         }
         Output::Table if !settings.is_on => IS_OFF.to_owned(),
         Output::Table => {
@@ -146,9 +198,10 @@ fn list(settings: &Settings, output: Output) -> String {
                 )
             };
             format!(
-                "{IS_ON} ({}){}",
-                counts(settings),
-                String::from_iter(entries.into_iter().map(line))
+                "{IS_ON} ({}){}{}",
+                counts(&settings),
+                String::from_iter(entries.into_iter().map(line)),
+                String::from_iter(lines.iter().map(|line| format!("\nline {}", printable(line))))
             )
         }
     }

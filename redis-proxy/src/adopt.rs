@@ -28,6 +28,7 @@ pub use error::AdoptError;
 use crate::append::lease::LeaseTerms;
 use crate::append::renewal::LeaseKeeper;
 use crate::capture::link::Target;
+use crate::configuration;
 use crate::limits::JOURNAL_DEADLINE;
 use crate::takeover::server::Server;
 use crate::takeover::server_state::ServerState;
@@ -39,6 +40,7 @@ use redoubt_client::{
 use redoubt_env::files::remove_if_present;
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, Task};
+use redoubt_resp::configuration::Lines;
 use redoubt_types::limits::{LEASE, LEASE_MARGIN, LEASE_RENEW_EVERY};
 use redoubt_types::{Base, BaseName, Chain, ClusterId, Db, HolderId, Lineage, Offset, ReplId};
 use snapshot::Snapshot;
@@ -103,14 +105,29 @@ pub fn adopt<'a>(
     adoption: &'a Adoption,
     progress: &'a (dyn Fn(String) + Send + Sync),
 ) -> BoxFuture<'a, Result<Adopted, AdoptError>> {
+    adopt_with_lines(env, client, adoption, Lines::default(), progress)
+}
+
+/// Like [`adopt`], and first records the server's `lines`. The cells and the scratch servers learn the new names of commands from them.
+///
+/// # Errors
+/// As [`adopt`].
+pub fn adopt_with_lines<'a>(
+    env: &'a Env,
+    client: &'a Client,
+    adoption: &'a Adoption,
+    lines: Lines,
+    progress: &'a (dyn Fn(String) + Send + Sync),
+) -> BoxFuture<'a, Result<Adopted, AdoptError>> {
     // With a boxed future, the code is compiled in this crate instead of in each calling program.
-    Box::pin(adopt_unboxed(env, client, adoption, progress))
+    Box::pin(adopt_unboxed(env, client, adoption, lines, progress))
 }
 
 async fn adopt_unboxed(
     env: &Env,
     client: &Client,
     adoption: &Adoption,
+    lines: Lines,
     progress: &(dyn Fn(String) + Send + Sync),
 ) -> Result<Adopted, AdoptError> {
     let mut server = Server::new(env.clone(), adoption.upstream.clone(), "");
@@ -163,6 +180,7 @@ async fn adopt_unboxed(
     if grant.session.is_some() {
         return Err(AdoptError::Fenced(HAS_SERVED.to_owned()));
     }
+    configuration::record(client, grant.epoch, &lines).await?;
     let (follower, chain) = if resumes_adoption(&adopter.server_state, &grant.lineage, grant.position.tail)? {
         progress("resuming an interrupted adoption".to_owned());
         let (replid, at) = (adopter.server_state.replication.replid, grant.position);

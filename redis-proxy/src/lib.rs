@@ -16,7 +16,7 @@
 //! [`takeover`] makes a server the master, which begins a [`session`]. [`adopt`] copies a running server into a new journal. [`standby`]
 //! tracks which cell serves, relays clients to that cell, and serves reads. `sentinel` answers Sentinel clients in every cell.
 //! `service` measures whether clients are served. `settings` keeps the server's users and parameters in the journal.
-//! `shard` has everything that only the cells of a sharded dataset need.
+//! [`configuration`] finds the lines that every server needs. `shard` has everything that only the cells of a sharded dataset need.
 
 pub mod accept;
 pub mod inspect;
@@ -33,6 +33,7 @@ pub mod hold;
 
 pub mod adopt;
 pub mod config;
+pub mod configuration;
 mod context;
 mod error;
 mod limits;

@@ -6,7 +6,7 @@
 //! I/O.
 
 mod events;
-mod glob;
+pub(crate) mod glob;
 mod links;
 mod poll;
 mod replies;

@@ -23,7 +23,7 @@ pub use check_identity::{ProveError, Proven, prove, prove_for_client};
 pub(crate) use check_identity::{connect_unproven, prove_open, prove_with_commands};
 pub use control::Control;
 pub(crate) use control::{reject_busy_replies, write_commands};
-pub(crate) use fetch_commands::fetch_command_table;
+pub(crate) use fetch_commands::{NAMES_PER_PART, call_hidden, fetch_command_table};
 pub use login::{DEFAULT_USER, Login, Upstream};
 
 /// The last argument of the proxy's own commands. The server ignores it, and the proxy uses it to hide those commands from a client's

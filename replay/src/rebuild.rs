@@ -116,7 +116,9 @@ pub async fn rebuild(
     let password = original_password.as_ref().map(|_| Feed::new_password(&env));
     let feed = Feed::listen(&env, client, &local_host, password.clone(), place.base, goal).await?;
     // Check again. A client may have written to the server while we waited for the quorum, and the rebuild would erase that data.
-    check_target(target.state().await.map_err(unreachable)?, into)?;
+    let before = target.state().await.map_err(unreachable)?;
+    let failed_before = before.server.unexpected_error_replies;
+    check_target(before, into)?;
 
     let fed = async {
         if let Some(password) = &password {
@@ -125,6 +127,14 @@ pub async fn rebuild(
         let replid = feed.drive_to_goal(&mut target, &mut progress).await?;
         target.detach(original_password.as_deref()).await?;
         let state = target.state().await?;
+        // A replica skips a command that fails, and still reaches the goal.
+        if state.server.unexpected_error_replies > failed_before {
+            return Err(ServerError::Unexpected(
+                "commands of the journal have failed on it. Start it empty, with the master's version and with the lines that `redoubt \
+                 settings lines` prints"
+                    .to_owned(),
+            ));
+        }
         if !checks::is_detached_at(&state.replication, replid, goal) {
             let why = format!(
                 "after REPLICAOF NO ONE it should be a master at offset {goal}, but INFO replication shows {:?}",

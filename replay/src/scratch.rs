@@ -4,6 +4,7 @@
 //! lock is held. If a replay is killed, the next replay removes its leftover server and directory ([`remove_orphans`]).
 
 mod ahead;
+mod configuration;
 mod content;
 mod fingerprint;
 
@@ -17,13 +18,15 @@ use crate::error::Error;
 use crate::feed::{Feed, Progress};
 use crate::server::{ServerConnection, ServerError};
 use crate::source::{HistoryError, StreamPosition};
+use configuration::MasterConfiguration;
 use content::ContentError;
 use redoubt_client::{Client, Description};
-use redoubt_env::files::{DirLock, Files};
+use redoubt_env::files::{DirLock, Files, write_private};
 use redoubt_env::net::UNIX;
 use redoubt_env::{Child, Env};
 use redoubt_rdb::{RdbError, Summary, reads_files_of};
 use redoubt_resp::compatibility::ServerCapabilities;
+use redoubt_resp::configuration::Lines;
 use redoubt_resp::info::ServerInfo;
 use redoubt_types::{Base, Offset, ReplId};
 use rustix::process::{Pid, Signal, kill_process};
@@ -38,6 +41,8 @@ const PREFIX: &str = "redoubt-scratch-";
 const RDB: &str = "dump.rdb";
 /// The server's socket, in its directory.
 const SOCKET: &str = "socket";
+/// The server's configuration file, in its directory.
+const LINES: &str = "server.conf";
 /// The server's log, in its directory.
 const LOG: &str = "server.log";
 /// The number of attempts to remove the directory of a server that is exiting.
@@ -66,7 +71,7 @@ pub(crate) enum ScratchError {
     #[error("can't read the RDB files that {program} writes: {source}")]
     Unreadable { program: PathBuf, source: RdbError },
     #[error(
-        "{0} commands of the journal failed on the scratch server: it may lack a module, or have too few `databases`"
+        "{0} commands of the journal failed on the scratch server: it may lack a module, or the new name of a renamed command"
     )]
     Skipped(u64),
     #[error("{0}")]
@@ -112,7 +117,7 @@ impl ServerProgram {
             .timeout(SCRATCH_START_DEADLINE, check_is_server(&config.server))
             .await;
         asked.map_err(io::Error::other).flatten().map_err(unusable)?;
-        let (_scratch, program) = Scratch::launch(env, config, DATABASES).await?;
+        let (_scratch, program) = Scratch::launch(env, config, DATABASES, &Lines::default()).await?;
         Ok(program)
     }
 
@@ -153,6 +158,7 @@ impl Process {
         env: &Env,
         config: &ScratchConfig,
         databases: u64,
+        renames: &Lines,
         rdb: Option<&Path>,
     ) -> Result<Self, ScratchError> {
         let dir = WorkDir::create(env, &config.dir).map_err(|source| ScratchError::Directory {
@@ -160,7 +166,10 @@ impl Process {
             source,
         })?;
         let linked = rdb.map_or(Ok(()), |rdb| std::fs::hard_link(rdb, dir.path.join(RDB)));
-        let started = linked.and_then(|()| Child::start(command(config, &dir.path, databases)));
+        // Every user of the host could read a new name among the arguments.
+        let written =
+            linked.and_then(|()| write_private(&dir.path.join(LINES), renames.to_string().as_bytes()));
+        let started = written.and_then(|()| Child::start(command(config, &dir.path, databases)));
         let child = started.map_err(|source| ScratchError::Start {
             program: config.server.clone(),
             source,
@@ -215,11 +224,19 @@ impl Scratch {
     pub(crate) async fn start(
         env: &Env,
         config: &ScratchConfig,
+        client: &Client,
         journal: &Description,
     ) -> Result<(Self, ServerProgram), ScratchError> {
+        let master = MasterConfiguration::read(client).await;
         let databases = writer_of(journal).and_then(|writer| writer.databases());
-        let (scratch, program) = Self::launch(env, config, databases.unwrap_or(DATABASES)).await?;
+        let databases = databases.unwrap_or(DATABASES.max(master.lines.databases()));
+        let (mut scratch, program) = Self::launch(env, config, databases, &Lines::default()).await?;
         program.check_fits(journal)?;
+        let renames = master.renames(&mut scratch.server).await?;
+        if !renames.is_empty() {
+            (scratch, _) = Self::launch(env, config, databases, &renames).await?;
+        }
+        master.set_parameters(&mut scratch.server).await?;
         Ok((scratch, program))
     }
 
@@ -228,8 +245,9 @@ impl Scratch {
         env: &Env,
         config: &ScratchConfig,
         databases: u64,
+        renames: &Lines,
     ) -> Result<(Self, ServerProgram), ScratchError> {
-        let mut process = Process::spawn(env, config, databases, None)?;
+        let mut process = Process::spawn(env, config, databases, renames, None)?;
         let mut server = process.wait_for_connection(config).await?;
         let (identity, modules) = server.identity().await?;
         let dump = server.function_dump().await?;
@@ -249,7 +267,7 @@ impl Scratch {
         config: &ScratchConfig,
         rdb: Option<&Path>,
     ) -> Result<Self, ScratchError> {
-        let mut process = Process::spawn(env, config, DATABASES, rdb)?;
+        let mut process = Process::spawn(env, config, DATABASES, &Lines::default(), rdb)?;
         let until = env.now().plus(SCRATCH_SAVE_DEADLINE);
         loop {
             let mut server = process.wait_for_connection(config).await?;
@@ -350,6 +368,7 @@ fn command(config: &ScratchConfig, dir: &Path, databases: u64) -> Command {
     let mut command = Command::new(absolute_path(&config.server));
     command
         .current_dir(dir)
+        .arg(LINES)
         .args(["--port", "0", "--unixsocket", SOCKET, "--unixsocketperm", "700"])
         .args(["--dir", ".", "--dbfilename", RDB, "--logfile", LOG])
         .args(["--daemonize", "no", "--supervised", "no"])

@@ -131,6 +131,18 @@ impl ServerConnection {
         }
     }
 
+    /// Sets a parameter whose value is no secret.
+    pub(crate) async fn set_parameter(&mut self, name: &str, value: &str) -> Result<(), ServerError> {
+        self.call_ok(&["CONFIG", "SET", name, value]).await
+    }
+
+    /// Whether the server knows `command` as a write.
+    pub(crate) async fn is_write(&mut self, command: &str) -> Result<bool, ServerError> {
+        let reply = self.call(&["COMMAND", "INFO", command]).await?;
+        let flags = || reply.as_array()?.first()?.as_array()?.get(2)?.as_array();
+        Ok(flags().is_some_and(|flags| flags.iter().any(|flag| flag.as_str() == Some("write"))))
+    }
+
     /// Makes the server a master again, and restores its `master_password` if one is given.
     pub(crate) async fn detach(&mut self, master_password: Option<&str>) -> Result<(), ServerError> {
         self.call_ok(&["REPLICAOF", "NO", "ONE"]).await?;

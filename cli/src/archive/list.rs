@@ -8,6 +8,7 @@ use crate::quote::shell_word;
 use crate::timestamp;
 use redoubt_archive::{Archive, ArchiveError, Contents, Gap, JournalArchive, Overview};
 use redoubt_env::Env;
+use redoubt_resp::configuration::Lines;
 use redoubt_shards::split_shard_name;
 use redoubt_types::warning::rough_duration;
 use redoubt_types::{Base, JournalName, Settings, WallTime};
@@ -195,6 +196,7 @@ async fn read(archive: &JournalArchive) -> Result<(ArchiveListing, WallTime), Ar
     }
     let count = |settings: &Settings, is_user: bool| {
         let present = settings.entries.iter().filter(|entry| entry.value.is_some());
+        let present = present.filter(|entry| entry.name != Lines::setting_name());
         present.filter(|entry| entry.name.is_user() == is_user).count()
     };
     let listed = ArchiveListing {

@@ -116,11 +116,7 @@ pub(crate) async fn client_in(
 
 /// Returns a client that reads from the nodes or from an archive.
 pub(crate) async fn reader(env: &Env, source: Source) -> Result<Client, Failure> {
-    let journal = Journal {
-        endpoints: source.endpoints.into(),
-        journal: source.journal,
-        cluster: source.cluster,
-    };
+    let journal = source.journal();
     match source.archive {
         None => Ok(crate::connect::client(env, journal)),
         Some(url) => client(env, &url, journal).await,

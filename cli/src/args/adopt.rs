@@ -11,6 +11,9 @@ pub(crate) struct Adopt {
     pub(crate) journal: Journal,
     #[command(flatten)]
     pub(crate) server: Running,
+    /// The server's configuration file. It is needed only for the new names of renamed commands.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) server_config: Option<PathBuf>,
     /// The directory that buffers the server's data until the journal has it. It needs space for the RDB and for the writes made
     /// meanwhile.
     #[arg(long, value_name = "DIRECTORY", default_value = ".")]

@@ -78,6 +78,17 @@ pub(crate) struct Source {
     pub(crate) cluster: Option<ClusterId>,
 }
 
+impl Source {
+    /// Selects the journal on the nodes.
+    pub(crate) fn journal(&self) -> Journal {
+        Journal {
+            endpoints: self.endpoints.clone().into(),
+            journal: self.journal.clone(),
+            cluster: self.cluster,
+        }
+    }
+}
+
 /// The server that makes an RDB.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Scratch {

@@ -16,6 +16,14 @@ pub(crate) enum SettingsCommand {
         #[arg(long, value_enum, default_value = "table")]
         output: Output,
     },
+    /// Print the lines that every server's configuration needs: `databases`, `loadmodule` and `rename-command`, with their secrets.
+    Lines {
+        #[command(flatten)]
+        source: Source,
+        /// First take the new names of renamed commands from this configuration file. Use it if a proxy can't read its server's file.
+        #[arg(long, value_name = "FILE", conflicts_with = "archive")]
+        server_config: Option<PathBuf>,
+    },
     /// Keep every later change. Upgrade all nodes and cells first: no earlier version of a node can open the journal afterwards.
     On {
         #[command(flatten)]

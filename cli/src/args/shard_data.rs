@@ -100,6 +100,9 @@ pub(crate) struct ClusterAdoption {
     pub(crate) name: JournalName,
     #[command(flatten)]
     pub(crate) server: Running,
+    /// A master's configuration file. It is needed only for the new names of renamed commands.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) server_config: Option<PathBuf>,
     /// Only check the cluster, and show which shard each master would become.
     #[arg(long)]
     pub(crate) dry_run: bool,

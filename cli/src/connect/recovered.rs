@@ -68,9 +68,9 @@ fn endpoints_of(command: &mut Command) -> Nodes<'_> {
             | JournalCommand::Delete { nodes, .. } => of_journal(nodes),
         },
         Command::Settings { command } => match command {
-            SettingsCommand::List { source, .. } | SettingsCommand::Export { source, .. } => {
-                of_source(source)
-            }
+            SettingsCommand::List { source, .. }
+            | SettingsCommand::Lines { source, .. }
+            | SettingsCommand::Export { source, .. } => of_source(source),
             SettingsCommand::On { journal, .. }
             | SettingsCommand::Off { journal, .. }
             | SettingsCommand::Forget { journal, .. }

@@ -4,6 +4,7 @@ use crate::{output, timestamp};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_replay::RestoreReport;
+use redoubt_resp::configuration::Lines;
 use redoubt_shards::split_shard_name;
 use redoubt_types::WallTime;
 use redoubt_types::warning::rough_duration;
@@ -69,6 +70,7 @@ pub(crate) async fn note_left_out_settings(journals: &[Client], remedy: &str) {
             }
         }
     }
+    names.remove(&Lines::setting_name());
     if !names.is_empty() {
         let users = names.iter().filter(|name| name.is_user()).count();
         output::note(&format!(

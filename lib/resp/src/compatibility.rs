@@ -113,11 +113,11 @@ impl ServerCapabilities {
             ));
         }
         if let (Some(own), Some(want)) = (self.databases, last.databases)
-            && own != want
+            && own < want
         {
             return Some(format!(
-                "the server has {own} databases, and the journal was last written by a server with {want}: start this one with \
-                 `--databases {want}`"
+                "the server has {own} databases, and the journal was last written by a server with {want}: add the line \
+                 `databases {want}` to this server's configuration"
             ));
         }
         let has =
@@ -215,13 +215,13 @@ mod tests {
     }
 
     #[test]
-    fn h17_databases_and_modules_must_be_those_of_the_last_master() {
+    fn h17_a_server_needs_the_databases_and_modules_of_the_last_master() {
         let last = server("redis 7.4.1, 32 databases, module bf 20802");
         let skip_reason = |own: &str| server(own).passes_over(&last);
-        let newer = "redis 7.4.1, 32 databases, module bf 20900, module search 1";
+        let newer = "redis 7.4.1, 64 databases, module bf 20900, module search 1";
         assert_eq!(skip_reason(newer), None);
         for (own, reason) in [
-            ("redis 7.4.1, 16 databases, module bf 20802", "--databases 32"),
+            ("redis 7.4.1, 16 databases, module bf 20802", "`databases 32`"),
             ("redis 7.4.1, 32 databases", "bf 20802"),
             ("redis 7.4.1, 32 databases, module bf 20801", "bf 20802"),
         ] {

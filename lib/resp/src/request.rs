@@ -10,7 +10,6 @@
 
 mod inline;
 
-#[cfg(any(test, fuzzing))]
 pub(crate) use inline::split_args as split_line;
 
 use crate::number::{parse_complete_header, parse_signed, parse_unsigned};

@@ -3,6 +3,7 @@
 use crate::{Facts, Kind, Level, NO_REMEDY, Problem};
 use redoubt_client::{Cell, NodeStatus, Writer};
 use redoubt_resp::compatibility::ServerCapabilities;
+use redoubt_resp::configuration::Difference;
 use redoubt_types::warning::{Topic, split_remedy};
 use redoubt_types::{Base, Offset, RegionRole, ServerCondition};
 use std::time::Duration;
@@ -107,6 +108,10 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             warnings.map(|text| Problem::from_warning(facts, &format!("Cell {}: ", cell.name), text));
         // A former writer's report may be older than the takeover.
         problems.extend(warnings.filter(|problem| problem.level < Level::Down || is_writer(cell)));
+        // A missing line may have ended the server, so it counts for an unfit cell too.
+        if let Some(serving) = serving {
+            problems.extend(crate::lines::problems(facts, leader, cell, serving));
+        }
         // An unfit standby has not got the journal's settings yet.
         if let Some(serving) = serving.filter(|_| !has_fault) {
             problems.extend(differing_settings(facts, cell, serving, details.is_read_replica));
@@ -324,6 +329,7 @@ fn differing_settings(
     // The other settings take effect only on a master.
     let matters = |setting: &&String| !is_read_replica || setting.starts_with("users=");
     let differing = cell.settings.iter().filter(matters).filter(differs);
+    let differing = differing.filter(|setting| !Difference::covers(setting));
     let differing = Vec::from_iter(differing.map(String::as_str));
     let remedy = |setting: &&str| {
         let name = setting.split('=').next().unwrap_or_default();
@@ -335,7 +341,6 @@ fn differing_settings(
             ("users", _) => "Send the `ACL SETUSER` or `ACL DELUSER` of each differing user to a proxy. To find those \
                              users, compare `ACL LIST` at each server. The proxy's own user must be in every server's configuration."
                 .to_owned(),
-            ("databases", Some(wanted)) => format!("Restart every server with `databases {wanted}`."),
             // The serving cell's value may be the cause of its fault.
             _ if serving.warning(Topic::WritesFail).is_some() => {
                 format!("Send `CONFIG SET {}` to a proxy.", setting.replacen('=', " ", 1))

@@ -3,6 +3,7 @@
 mod cells;
 mod checks;
 mod data;
+mod lines;
 mod metrics;
 mod nodes;
 mod regions;
@@ -12,6 +13,7 @@ mod tests;
 
 pub use cells::{awaits_cells, hand_over_refusal, is_silent, product_and_version};
 pub use data::archived_end;
+pub use lines::ADD_LINES;
 pub use metrics::add_metrics;
 pub use shards::DatasetFacts;
 

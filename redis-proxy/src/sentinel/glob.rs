@@ -2,7 +2,7 @@
 //! node-redis library subscribes to `[-+]sdown`.
 
 /// Whether `pattern` matches all of `text`. At worst, the running time is proportional to `pattern.len() * text.len()`.
-pub(super) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
+pub(crate) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     // Where to retry after a mismatch: the part of the pattern after the last `*`, and the text that this `*` has not matched yet.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {

@@ -4,9 +4,9 @@
 
 use super::server::{self, CallError, Values};
 use crate::upstream::{Control, DEFAULT_USER};
+use redoubt_resp::configuration::{Class, Parameter};
 use redoubt_types::{Setting, SettingName, SettingsTable};
 
-const DEFAULTS: &str = include_str!("defaults.txt");
 /// A parameter of Valkey 8 and later, which have other defaults than Redis.
 const ONLY_IN_VALKEY: &str = "dual-channel-replication-enabled";
 
@@ -39,12 +39,10 @@ fn chosen(values: Values, kept: &SettingsTable) -> impl Iterator<Item = (Setting
                     || value.replace(" sanitize-payload", "") != "on nopass ~* &* +@all"
             }
             SettingName::Parameter(parameter) => {
-                let mut lines = DEFAULTS.lines().filter_map(|line| line.split_once('='));
-                let line = lines.find(|(known, _)| known.as_bytes() == parameter);
-                line.is_some_and(|(_, defaults)| {
-                    let (of_redis, of_valkey) = defaults.split_once('|').unwrap_or((defaults, defaults));
-                    value != if is_valkey { of_valkey } else { of_redis }
-                })
+                let listed = Parameter::listed(&String::from_utf8_lossy(parameter));
+                let kept = listed.filter(|listed| listed.class == Class::Kept);
+                kept.and_then(|kept| kept.default_value(is_valkey))
+                    .is_some_and(|default| value != default)
             }
         };
         is_chosen || kept.get(name).is_some()

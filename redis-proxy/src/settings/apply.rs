@@ -14,6 +14,7 @@ use crate::upstream::cause::{Cause, Diagnosis, HasCause};
 use crate::upstream::{Control, OWN, Upstream};
 use redoubt_client::{Client, WriterError};
 use redoubt_env::{Env, planted};
+use redoubt_resp::configuration::Lines;
 use redoubt_resp::info::parse_server;
 use redoubt_types::limits::{PROVE_DEADLINE, RPC_DEADLINE};
 use redoubt_types::warning::{Topic, Warning, with_remedy};
@@ -102,6 +103,8 @@ pub(crate) struct Applier {
     is_first_session: AtomicBool,
     /// Whether the server's settings have changed since the cell last reported them.
     has_changed: Arc<AtomicBool>,
+    /// The revision with which the last session began, and the journal's lines at that revision.
+    lines_at_takeover: watch::Sender<Option<(u64, Lines)>>,
 }
 
 #[derive(Default)]
@@ -141,6 +144,7 @@ impl Applier {
             is_journal_new: AtomicBool::new(false),
             is_first_session: AtomicBool::new(false),
             has_changed: Arc::default(),
+            lines_at_takeover: watch::Sender::default(),
         }
     }
 
@@ -165,6 +169,11 @@ impl Applier {
     /// Whether the server's settings have changed since the last call.
     pub(crate) fn take_changed(&self) -> bool {
         self.has_changed.swap(false, Ordering::Relaxed)
+    }
+
+    /// Returns the revision and the journal's lines with which a session has begun since the last call.
+    pub(crate) fn take_lines_at_takeover(&self) -> Option<(u64, Lines)> {
+        self.lines_at_takeover.send_replace(None)
     }
 
     /// Makes the process `run_id` follow the journal's settings. Returns the last result, or `None` if the first takes longer than `wait`.
@@ -331,7 +340,8 @@ impl Applier {
     ) -> Result<(), ApplyError> {
         // Another cell's proxy may have another user, and so may have let a client change this proxy's user.
         let own_user = SettingName::User(self.upstream.own_user().into());
-        let entries = Vec::from_iter(entries.filter(|entry| entry.name != own_user));
+        let skipped = [own_user, Lines::setting_name()];
+        let entries = Vec::from_iter(entries.filter(|entry| !skipped.contains(&entry.name)));
         match server::write(control, &entries).await? {
             Some((name, error)) => Err(ApplyError::Refused(describe_refusal(&name.to_string(), &error))),
             None => Ok(()),

@@ -1,17 +1,11 @@
-//! Finds the users and parameters that a command changes, and decides which parameters stay local. This module is pure.
+//! Finds the users and parameters that a command changes. This module is pure.
 
 use super::passwords::is_rule;
 use crate::upstream::DEFAULT_USER;
 use bytes::Bytes;
+use redoubt_resp::configuration::{Class, class_of};
 use redoubt_resp::request::RequestHead;
 use redoubt_types::SettingName;
-
-/// A parameter stays local if its name has one of these words. Such a parameter describes a host, or holds a secret in the clear. The
-/// rule goes by words, so that it also covers the parameters of modules and of later servers.
-const LOCAL_WORDS: &str = "addr address announce appendonly auth bind cpulist dir host hostname ip masterauth masteruser pass passwd \
-                           password path port primaryauth primaryuser rdma secret socket tls token zone";
-/// A parameter also stays local if its name begins or ends with one of these texts. The last two decide which stream a replica accepts.
-const LOCAL_AFFIXES: &str = "file filename dirname unixsocket protected-mode locale oom-score proc-title propagation-error rdb-version";
 
 /// The only parameter whose listing lacks a part of its value.
 pub(super) const EVENTS: &[u8] = b"notify-keyspace-events";
@@ -112,21 +106,13 @@ fn reset_channels(args: &[Bytes]) -> Option<Change> {
     Some(Change::ResetsChannels(user.to_vec(), channels.collect()))
 }
 
-/// Returns the name under which the journal keeps a parameter, or `None` if the parameter stays local.
+/// Returns the name under which the journal keeps a parameter, or `None` if it keeps no such parameter.
 pub(crate) fn parameter(name: &[u8]) -> Option<SettingName> {
     let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
     if name == "requirepass" {
         return Some(SettingName::User(DEFAULT_USER.into()));
     }
-    // `CONFIG GET` would take other characters for a pattern.
-    let is_shared = |word: &str| {
-        word.bytes().all(|b| b.is_ascii_alphanumeric()) && !LOCAL_WORDS.split(' ').any(|local| local == word)
-    };
-    let has_local_affix = LOCAL_AFFIXES
-        .split(' ')
-        .any(|affix| name.starts_with(affix) || name.ends_with(affix));
-    (name.split(['-', '_', '.']).all(is_shared) && !has_local_affix)
-        .then(|| SettingName::Parameter(name.into()))
+    matches!(class_of(&name), Class::Kept | Class::Own).then(|| SettingName::Parameter(name.into()))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use super::CellStatus;
 use super::fitness::{self, Progress};
 use super::warnings::{Audit, Warnings};
+use crate::configuration::CellLines;
 use crate::context::CellContext;
 use crate::service::remedy::{self, START_EMPTY};
 use crate::settings::apply::{Applier, ApplyError};
@@ -88,6 +89,7 @@ struct Checks {
     catch_up: CatchUp,
     progress: Progress,
     settings: Vec<String>,
+    lines: CellLines,
     /// Whether the last inspection has learned of a change.
     has_changed: bool,
     /// The time from which `settings` are reported.
@@ -144,6 +146,7 @@ impl Observer {
                 },
             };
             observation.warnings = self.audit.warnings().clone();
+            observation.warnings.harmful_lines = checks.lines.warning().filter(|_| observation.is_master);
             if self.context.env.now() >= checks.settled_at {
                 observation.settings.clone_from(&checks.settings);
             }
@@ -215,8 +218,22 @@ impl Observer {
             checks.settled_at = self.context.env.now().plus(CHANGE_SPREADS_FOR);
         }
         let has_paused = std::mem::replace(&mut checks.has_changed, has_changed) && !has_changed;
-        if has_paused || is_due || (has_changed && checks.settings.is_empty()) {
-            let before = std::mem::replace(&mut checks.settings, self.server.settings(state).await);
+        let is_new_process = !checks.lines.knows(run_id);
+        let at_takeover = is_writer.then(|| self.applier.take_lines_at_takeover()).flatten();
+        if is_new_process || is_due || at_takeover.is_some() {
+            if let Some((revision, recorded)) = at_takeover {
+                checks.lines.note_recorded(revision, recorded);
+            }
+            let epoch = writer.and_then(|writer| writer.epoch).filter(|_| is_writer);
+            checks.lines.update(&self.context, run_id, epoch).await;
+        }
+        let needs_summary =
+            has_paused || is_due || is_new_process || (has_changed && checks.settings.is_empty());
+        // A summary without the lines would show a difference that does not exist.
+        if needs_summary && checks.lines.knows(run_id) {
+            let mut settings = self.server.settings(state).await;
+            settings.extend(checks.lines.report());
+            let before = std::mem::replace(&mut checks.settings, settings);
             if !before.is_empty() && before != checks.settings && !has_paused {
                 checks.settled_at = self.context.env.now().plus(CHANGE_SPREADS_FOR);
             }

@@ -29,6 +29,8 @@ pub(crate) struct Warnings {
     pub(crate) unreadable_rdb: Option<String>,
     /// The warning that the server's own snapshots fail.
     failing_snapshots: Option<String>,
+    /// The warning about a master's `rename-command` lines.
+    pub(super) harmful_lines: Option<String>,
 }
 
 impl Warnings {
@@ -42,7 +44,11 @@ impl Warnings {
     pub(crate) fn messages(&self) -> Vec<String> {
         let setting_warnings = self.unsafe_settings.iter().map(|(_, why)| why);
         let others = self.unreadable_rdb.iter().chain(&self.failing_snapshots);
-        setting_warnings.chain(others).cloned().collect()
+        setting_warnings
+            .chain(others)
+            .chain(&self.harmful_lines)
+            .cloned()
+            .collect()
     }
 }
 

@@ -54,7 +54,7 @@ impl ServerState {
         ServerCapabilities::new(&self.server, databases, self.settings.modules.clone())
             .passes_over(&last)
             .filter(|_| !planted::on("h17_any_server"))
-            .map(|why| with_remedy(&why, &format!("Restart the server with the version, `databases` and modules of the last master: {last}.")))
+            .map(|why| with_remedy(&why, &format!("Restart the server with the version, `databases` and modules of the last master: {last}. `redoubt settings lines` prints the lines.")))
     }
 
     /// Returns why this replica must not be promoted, even if it has the whole journal. A cell's server starts as a replica, so every
@@ -83,7 +83,7 @@ impl ServerState {
             &format!(
                 "{skipped} commands of the journal failed on the server (unexpected_error_replies), so its data differs"
             ),
-            "the last master's `databases`, `loadmodule` and `rename-command` lines",
+            "the lines that `redoubt settings lines` prints",
         )
     }
 }

@@ -6,7 +6,7 @@ use redoubt_types::limits::PROVE_DEADLINE;
 use std::io;
 
 /// How many commands one request asks for, if the table is read in parts. Their reply has at most about 30 KB.
-const NAMES_PER_PART: usize = 8;
+pub(crate) const NAMES_PER_PART: usize = 8;
 
 /// Returns the server's reply to `COMMAND`, which may be an error.
 ///
@@ -48,7 +48,7 @@ pub(crate) async fn fetch_command_table<E: From<io::Error>>(
 }
 
 /// Sends `command` behind a marked `PING`, which hides it from `MONITOR`.
-async fn call_hidden(control: &mut Control, command: &[&[u8]]) -> io::Result<Value> {
+pub(crate) async fn call_hidden(control: &mut Control, command: &[&[u8]]) -> io::Result<Value> {
     let replies = control
         .call_all(&[&[b"PING", OWN], command], PROVE_DEADLINE)
         .await?;

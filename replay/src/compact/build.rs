@@ -102,7 +102,8 @@ impl Compaction<'_> {
             .client
             .describe_with_region(COMPACTION_CONFIRM_DEADLINE)
             .await?;
-        let (mut scratch, program) = Scratch::start(&shared.env, &config.scratch, &journal).await?;
+        let (mut scratch, program) =
+            Scratch::start(&shared.env, &config.scratch, &shared.client, &journal).await?;
         let (server, live, at) = self
             .read_live_server(&journal, program.identity.announced_version())
             .await?;

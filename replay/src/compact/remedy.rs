@@ -49,10 +49,12 @@ fn scratch_remedy(error: &ScratchError) -> Option<&'static str> {
         ScratchError::Server(crate::server::ServerError::Refused { command, .. }) if command == "SAVE" => {
             Some(DIRECTORY)
         }
-        ScratchError::Start { .. }
-        | ScratchError::Ended { .. }
-        | ScratchError::Unfit(_)
-        | ScratchError::Skipped(_) => Some(PROGRAM),
+        ScratchError::Start { .. } | ScratchError::Ended { .. } | ScratchError::Unfit(_) => Some(PROGRAM),
+        ScratchError::Skipped(_) => Some(
+            "If the master has renamed a command, run `redoubt settings lines --server-config FILE` with its configuration file. \
+             Otherwise set `redis-server` of redoubt-replay to the path of the program that the master runs, set `redis-module` to each \
+             of the master's modules, and restart the replay.",
+        ),
         ScratchError::Unreadable { .. } => {
             Some("Upgrade redoubt-replay to a release that reads this RDB version.")
         }

@@ -99,7 +99,7 @@ async fn make_from_base(
     let journal = journal.map_err(MomentError::from)?;
     // A restore that was killed may have left its files.
     remove_orphans(env, &scratch.dir);
-    let (mut server, _) = Scratch::start(env, scratch, &journal).await?;
+    let (mut server, _) = Scratch::start(env, scratch, client, &journal).await?;
     let saved = server.save_at(client, point.base, position.at, progress).await?;
     let content = server.finish(&saved, progress).await?;
     let report = RestoreReport {

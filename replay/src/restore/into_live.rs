@@ -20,6 +20,7 @@ pub(super) mod error;
 mod fork;
 mod keys;
 mod libraries;
+mod lines;
 mod merge;
 mod options;
 mod outcome;

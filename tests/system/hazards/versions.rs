@@ -84,7 +84,7 @@ async fn h17_a_server_that_could_skip_the_journals_commands_is_not_promoted() {
     let stock_server = Path::new("redis-server");
     // On this server SELECT 30 fails, and the following commands go to database 0. No error counter shows that.
     let fewer = start_replica(&cluster, stock_server, &["--databases", "16"]).await;
-    assert_refused(&cluster, &fewer, "start this one with `--databases 32`").await;
+    assert_refused(&cluster, &fewer, "add the line `databases 32`").await;
     drop(fewer);
     let all = ["--databases", "32"];
     let writable = start_replica(

@@ -1,6 +1,7 @@
 //! Tests adoption: a new journal copies the data of a running Redis server, which keeps serving. The data can later be exported to a plain
 //! Redis again.
 
+mod configuration;
 mod managed;
 mod sentinels;
 
@@ -36,6 +37,10 @@ struct Journal {
 
 impl Journal {
     async fn start() -> Journal {
+        Journal::start_with("").await
+    }
+
+    async fn start_with(replay_flags: &str) -> Journal {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         let addresses: Vec<String> = (0..3).map(|_| free_address()).collect();
@@ -57,8 +62,9 @@ impl Journal {
         let (endpoints, replay) = (addresses.join(","), free_address());
         succeeded(redoubt(&["bootstrap", "--endpoints", &endpoints]).await);
         let compact_dir = dir.path().to_string_lossy().into_owned();
-        let args = format!("--listen {replay} --endpoints {endpoints} --fold-dir {compact_dir}");
-        let args = words_of(&args);
+        let args =
+            format!("--listen {replay} --endpoints {endpoints} --fold-dir {compact_dir} {replay_flags}");
+        let args = words_of(args.trim_end());
         programs.push(Program::start("redoubt-replay", &args, &path("replay.log")));
         Journal {
             dir,

@@ -23,6 +23,7 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: &ClusterAdoption) -> Re
     let masters = stock_cluster::masters(env, &args.server).await;
     let masters = masters.map_err(|e| e.with_message(format!("the cluster can't be adopted: {e}")))?;
     let (dataset, mut adoptions) = (Dataset::new(env, nodes, args.name.as_str()), Vec::new());
+    let mut lines = Vec::new();
     for (number, master) in (1..).zip(&masters) {
         let journal = dataset.shard_name(number)?;
         output::line_about(
@@ -34,7 +35,12 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: &ClusterAdoption) -> Re
             dir: args.dir.clone(),
             bytes_per_second_max: args.bytes_per_second,
         };
-        adoptions.push((nodes.of_journal(&journal).as_shard_writer(), adoption));
+        let (client, file) = (
+            nodes.of_journal(&journal).as_shard_writer(),
+            args.server_config.as_deref(),
+        );
+        lines.push(adopt::configuration::check(env, &client, &adoption.upstream, file).await?);
+        adoptions.push((client, adoption));
     }
     if args.dry_run {
         return Ok(());
@@ -45,10 +51,15 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: &ClusterAdoption) -> Re
         "  start a replay and a proxy for each master, with --journal SHARD (the proxy also needs --shard-bus); \
          start no new cell yet",
     );
-    try_join_all(adoptions.iter().map(|(client, adoption)| async move {
-        let adopted = adopt::until_served(env, client, adoption, adopt::Scope::Cluster).await;
-        adopted.map_err(|e| e.with_message(format!("{}: {e}", client.journal())))
-    }))
+    try_join_all(
+        adoptions
+            .iter()
+            .zip(lines)
+            .map(|((client, adoption), lines)| async move {
+                let adopted = adopt::until_served(env, client, adoption, lines, adopt::Scope::Cluster).await;
+                adopted.map_err(|e| e.with_message(format!("{}: {e}", client.journal())))
+            }),
+    )
     .await?;
     let change = match stock_cluster::masters(env, &args.server).await {
         Ok(masters) if masters.iter().map(|master| &master.slots).eq(&layout) => None,

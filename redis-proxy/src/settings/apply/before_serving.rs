@@ -10,6 +10,7 @@ use crate::settings::{adopt, server};
 use crate::upstream::Control;
 use redoubt_client::{SettingsState, WriterError};
 use redoubt_env::planted;
+use redoubt_resp::configuration::Lines;
 use redoubt_types::warning::with_remedy;
 use redoubt_types::{Epoch, RunId, SettingsEdit, SettingsUpdate};
 use std::sync::Arc;
@@ -91,6 +92,9 @@ impl Applier {
         self.status.send_replace(None);
 
         let table = &state.table;
+        let lines = Lines::from_setting(table.get(&Lines::setting_name()));
+        self.lines_at_takeover
+            .send_replace(Some((table.revision(), lines)));
         let mut known = state.configured.clone();
         if state.has_few_users() {
             known = server::read_users_except(&mut control, |_| false)

@@ -230,10 +230,15 @@ impl LiveRestore {
     pub(super) async fn check_databases(&mut self, summary: &Summary) -> Result<(), GiveError> {
         let mut dbs = Vec::from_iter(summary.keys_by_db.keys().copied());
         dbs.retain(|db| *db != FIRST_DB && self.selection.filter.has_db(*db) && !self.selection.is_by_name());
-        for db in dbs {
+        // The highest database decides which line the target needs.
+        if let Some(db) = dbs.into_iter().max() {
             let request = Request::about(MARKER_KEY).and(&[b"SELECT", db.to_string().as_bytes()]);
             let request = request.and(&[b"SELECT", b"0"]);
-            let what = format!("database {db}, which has keys to restore (--only-db 0 leaves them out)");
+            let what = format!(
+                "database {db}, which has keys to restore (its servers need the line `databases {}` or a higher number, or --only-db 0 \
+                 leaves those keys out)",
+                u64::from(db.get()) + 1
+            );
             self.router.call(FIRST_DB, request, &what).await?;
         }
         Ok(())

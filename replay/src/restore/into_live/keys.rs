@@ -38,6 +38,7 @@ impl LiveRestore {
             self.check_existing(Some(&name)).await?;
             self.check_scratch(scratch).await?;
             let settings = self.read_settings(past).await?;
+            self.warn_of_missing_lines(past).await?;
             let (mut found, mut libraries) = (Found::new(), Libraries::new());
             let mut parts = Vec::from_iter(&past.parts);
             parts.retain(|part| self.selection.touches(&part.slots));

@@ -7,6 +7,7 @@ use super::past::Past;
 use super::router::{Answer, Request};
 use super::session::LiveRestore;
 use crate::config::REBUILD_CONFIRM_DEADLINE;
+use redoubt_resp::configuration::Lines;
 use redoubt_resp::reply::Value;
 use redoubt_shards::Slots;
 use redoubt_types::{Setting, SettingName};
@@ -62,7 +63,7 @@ impl LiveRestore {
             return Ok(kept);
         }
         for part in &past.parts {
-            let settings = part
+            let mut settings = part
                 .client
                 .settings(REBUILD_CONFIRM_DEADLINE)
                 .await
@@ -71,6 +72,8 @@ impl LiveRestore {
                     let why = format!("the users and parameters of journal {journal} can't be read: {error}");
                     self.router.unfit(why)
                 })?;
+            // No command changes these lines.
+            Lines::take_from(&mut settings);
             kept.push((part.slots.clone(), settings.entries));
         }
         if kept.iter().all(|(_, entries)| entries.is_empty()) {

@@ -151,7 +151,7 @@ impl Injection {
             ]
             .map(ServerSetup::Unfit),
             false => [
-                ServerSetup::Unfit("--databases 17"),
+                ServerSetup::Unfit("--databases 15"),
                 ServerSetup::Unfit("--replica-ignore-maxmemory no"),
                 ServerSetup::TooOld,
             ],

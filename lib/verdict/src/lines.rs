@@ -1,0 +1,49 @@
+//! Checks that a cell's server has the serving server's lines that must match.
+
+use crate::{Facts, Kind, Problem};
+use redoubt_client::{Cell, NodeStatus};
+use redoubt_resp::configuration::{Difference, Renames};
+
+/// Says how a server gets further lines.
+pub const ADD_LINES: &str = "For hosts of `redoubt setup`, run `redoubt setup DIR --server-config FILE`, and install each host's folder \
+                             again with --replace.";
+
+pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, cell: &Cell, serving: &Cell) -> Vec<Problem> {
+    // A cell reports no settings until it has read them, and a proxy before version 0.1.2 reports no renamed commands.
+    let is_complete = |cell: &Cell| {
+        let version = cell.details(facts.vitals_of(leader)).version;
+        let is_recent = version.is_some_and(|version| version.split('+').next() != Some("0.1.1"));
+        !cell.settings.is_empty() && (is_recent || cell.settings.iter().any(|it| Renames::is_report(it)))
+    };
+    let comparable = |of: &Cell| {
+        let mut settings = of.settings.clone();
+        settings.retain(|it| is_complete(cell) && is_complete(serving) || !Renames::is_report(it));
+        settings
+    };
+    let difference = Difference::of(&comparable(serving), &comparable(cell));
+    let (name, missing) = (&cell.name, [difference.missing, difference.unconfirmed].concat());
+    let mut problems = Vec::new();
+    if !missing.is_empty() {
+        let message = format!(
+            "Cell {name} lacks these lines of the serving server's configuration: {}.",
+            Difference::list(&missing)
+        );
+        let remedy = format!(
+            "Add them to that server's configuration, and restart the server. {} prints them with the new names of commands. {ADD_LINES}",
+            facts.command("settings lines")
+        );
+        problems.push(Problem::new(Kind::Setting, message, remedy));
+    }
+    if !difference.extra.is_empty() {
+        let message = format!(
+            "Cell {name} has these lines in its server's configuration, and the serving cell lacks them: {}.",
+            Difference::list(&difference.extra)
+        );
+        let remedy = format!(
+            "Remove them, and restart that server. Or give them to every standby's server, run {}, and give them to the last server.",
+            facts.command("failover")
+        );
+        problems.push(Problem::new(Kind::Setting, message, remedy));
+    }
+    problems
+}

@@ -84,7 +84,7 @@ LONG_RUN = $(NEW_SEEDS) REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACK
 
 .DEFAULT_GOAL := help
 .PHONY: help up down unit test test-system planted test-build lint advisories nightly fuzz packages clean release
-.PHONY: remedies server-faults calm compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release
+.PHONY: remedies memory-limits server-faults calm compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release
 .PHONY: sentinel-clients handovers exports simulator simulate simulate-planted record-planted examples day shards cluster-clients
 .PHONY: bench bench-build bench-stock bench-append bench-connections bench-open bench-bases bench-compaction bench-journals bench-shards bench-standby-reads
 .PHONY: system-tools system-packages servers networks twemproxy cxx versions clients debian schemas nextest ruff etcd api-server prometheus
@@ -135,6 +135,7 @@ help:
 	@echo 'make outages  how long nothing is written when something dies: $(OUTAGE_ROUNDS) of each kind (OUTAGE_ROUNDS=N)'
 	@echo 'make regions  100 switches under faults, and 20 lost regions (REGIONS_SWITCHES=N, REGIONS_DISASTERS=N, REGIONS_SEED=S)'
 	@echo 'make remedies  cause each kind of problem, and follow its printed remedy'
+	@echo 'make memory-limits  count the keys that Redoubt and a stock master keep under each eviction policy and three limits (5 GiB of memory)'
 	@echo 'make server-faults  make a server useless in many ways, and print the verdict for each (FAULT_SERVER=valkey-9.1.2)'
 	@echo 'make calm   $(CALM_MINUTES) minutes of handovers, compactions and restarts under load, without a false alarm (CALM_MINUTES=N)'
 	@echo 'make hosts  $(HOSTS_ROUNDS) rounds of host faults, in network namespaces (HOSTS_ROUNDS=N, HOSTS_SEED=S)'
@@ -297,6 +298,9 @@ outages: servers release
 # Some tests mount small disks, so it needs root.
 remedies: servers versions nextest test-build
 	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all -E 'binary(=remedies) & not test(/^(server_faults|calm)::/)'
+
+memory-limits: servers nextest test-build
+	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored only --no-capture -E 'test(/^proxy::memory::/)'
 
 server-faults: servers versions nextest test-build
 	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all --success-output final -E 'test(/^server_faults::/)'

@@ -6,6 +6,7 @@
 mod check;
 pub(crate) mod configuration;
 mod direct_clients;
+pub(crate) mod memory;
 mod sentinels;
 mod server;
 mod service;
@@ -52,6 +53,9 @@ pub(crate) async fn run(env: &Env, args: Adopt) -> Result<(), Failure> {
     let scope = sentinels
         .as_ref()
         .map_or(Scope::Server, |_| Scope::MasterOfSentinels);
+    if memory::warn(env, &client, &adoption.upstream).await {
+        memory::ask_for_consent(env, args.yes).await?;
+    }
     until_served(env, &client, &adoption, lines, scope).await?;
     let Some(sentinels) = sentinels else {
         output::note(

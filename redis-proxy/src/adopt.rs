@@ -16,14 +16,17 @@
 //!
 //! A proxy that takes over must read the writes that the journal still lacks from the server's replication backlog, which has a limited
 //! size. So if no proxy takes the lease, the adopter acquires an epoch again and appends the new writes. This keeps the journal's lag small
-//! enough to fit in the backlog.
+//! enough to fit in the backlog. If the server writes too fast for that, a further connection makes it keep more ([`anchor`]).
 
+mod anchor;
 mod error;
 mod follow;
+mod memory;
 pub(crate) mod snapshot;
 mod spool;
 
 pub use error::AdoptError;
+pub use memory::memory_warning;
 
 use crate::append::lease::LeaseTerms;
 use crate::append::renewal::LeaseKeeper;
@@ -146,7 +149,8 @@ async fn adopt_unboxed(
     }
     let is_resumed = resumes_adoption(&server_state, &journal.lineage, journal.position.tail)?;
     // Set up the backlog before any request for the stream, so that a broken link can always be resumed.
-    server.keep_backlog().await.map_err(server_error)?;
+    let backlog = server.backlog.for_adoption();
+    server.set_backlog(backlog).await.map_err(server_error)?;
     let status = ReplicaReport {
         address: adoption.upstream.address().to_owned(),
         acked: journal.position.tail,
@@ -188,7 +192,10 @@ async fn adopt_unboxed(
     } else {
         adopter.copy_dataset(&mut server, &grant).await?
     };
-    let adopted = match adopter.hand_over(follower, grant, keeper, chain).await {
+    let adopted = match adopter
+        .hand_over(&mut server, follower, grant, keeper, chain)
+        .await
+    {
         // These errors may lead the user to delete the journal. But a proxy may have acknowledged writes before the server was lost.
         Err(lost @ (AdoptError::Lost(_) | AdoptError::Server(_))) => {
             adopter.serving_proxy().await?.ok_or(lost)?
@@ -299,9 +306,17 @@ impl Adopter<'_> {
             server.write_no_op().await.map_err(server_error)?;
             snapshot = request_snapshot().await?;
         }
-        let (replid, at) = (snapshot.replid, snapshot.at);
         // Start to receive the stream before the RDB arrives. Then no write is missed, even if the RDB takes a long time.
-        let mut follower = self.attach(replid, at, Db::default()).await?;
+        let mut follower = match self.attach(snapshot.replid, snapshot.at, Db::default()).await {
+            // The writes since the fork have already overrun the backlog.
+            Err(AdoptError::Lost(_)) => {
+                drop(snapshot);
+                snapshot =
+                    Snapshot::request_with_stream(self.env, &self.adoption.upstream, info.run_id).await?;
+                self.attach(snapshot.replid, snapshot.at, Db::default()).await?
+            }
+            attached => attached?,
+        };
         let base = follower.spool_until(self.commit_base(snapshot, grant)).await??;
         self.status
             .send_modify(|status| status.state = ADOPTED.to_owned());
@@ -342,6 +357,7 @@ impl Adopter<'_> {
     /// Keeps the journal up to date with the server until a proxy takes over.
     async fn hand_over(
         &self,
+        server: &mut Server,
         mut follower: Follower,
         mut grant: Grant,
         mut keeper: LeaseKeeper,
@@ -361,9 +377,16 @@ impl Adopter<'_> {
                 let behind = sent.since(committed).unwrap_or(0);
                 (self.progress)(format!("the journal is {behind} bytes behind the server"));
             };
-            follower
-                .catch_up_journal(&mut appender, &keeper, &mut on_progress)
-                .await?;
+            loop {
+                follower
+                    .catch_up_journal(&mut appender, &keeper, &mut on_progress)
+                    .await?;
+                let tail = follower.committed();
+                if follower.spool_until(anchor::reaches(server, tail)).await? {
+                    break;
+                }
+                follower.set_anchor(server).await;
+            }
             drop((appender, keeper));
             self.client
                 .release(grant.epoch, self.holder, JOURNAL_DEADLINE)
@@ -371,7 +394,11 @@ impl Adopter<'_> {
             (self.progress)(
                 "the journal has caught up with the server: its proxy can serve now. If it does not, `redoubt status` says why".to_owned(),
             );
-            if let Some(adopted) = follower.spool_until(self.wait_for_successor()).await? {
+            let tail = follower.committed();
+            if let Some(adopted) = follower
+                .spool_until(self.wait_for_successor(server, tail))
+                .await?
+            {
                 return Ok(adopted);
             }
             (grant, keeper) = match follower.spool_until(self.acquire_lease()).await? {
@@ -380,6 +407,9 @@ impl Adopter<'_> {
                 Err(e) => return self.serving_proxy().await.ok().flatten().ok_or(e),
             };
             chain = grant.position.tail_chain;
+            if !follower.spool_until(anchor::reaches(server, tail)).await? {
+                follower.set_anchor(server).await;
+            }
             if grant.position.tail != follower.committed() {
                 return Err(AdoptError::Fenced(
                     "that writer appended to the journal, and then stopped; run `redoubt adopt` again"
@@ -389,12 +419,15 @@ impl Adopter<'_> {
         }
     }
 
-    /// Waits a limited time for a proxy to serve.
-    async fn wait_for_successor(&self) -> Option<Adopted> {
+    /// Waits a limited time for a proxy to serve. The wait ends early when a proxy could no longer capture from the journal's `tail`.
+    async fn wait_for_successor(&self, server: &mut Server, tail: Offset) -> Option<Adopted> {
         let until = self.env.now().plus(SUCCESSOR_WAIT);
         while self.env.now() < until {
             if let Ok(Some(adopted)) = self.serving_proxy().await {
                 return Some(adopted);
+            }
+            if !anchor::reaches(server, tail).await {
+                break;
             }
             self.env.sleep(CHECK_EVERY).await;
         }

@@ -204,8 +204,8 @@ pub struct Config {
     #[arg(long, value_name = "MS", value_parser = milliseconds(clap::value_parser!(u64).range(100..)), env = "REDOUBT_END_SCRIPTS_AFTER_MS")]
     pub end_scripts_after_ms: Option<u64>,
 
-    /// Stop reading from clients while this many captured bytes are uncommitted. Keep it well below the server's backlog and replica
-    /// output limit (256 MB each).
+    /// Stop reading from clients while this many captured bytes are uncommitted. The proxy uses a quarter of the server's replication
+    /// backlog instead, if that is less.
     #[arg(long, default_value_t = UNCOMMITTED_BYTES_MAX, value_parser = bytes(clap::value_parser!(u64).range(65_536..=1_073_741_824)))]
     pub uncommitted_bytes_max: u64,
 

@@ -32,6 +32,7 @@ pub mod rewrite;
 pub mod hold;
 
 pub mod adopt;
+mod backlog;
 pub mod config;
 pub mod configuration;
 mod context;

@@ -152,7 +152,8 @@ impl Cell {
             let waits_for_lease = matches!(event, Event::LeaseHeld(..));
             let (now, wall) = (self.context.env.now(), self.context.env.wall());
             if let Event::Looked(state) = &event {
-                core.set_settings_refusal(self.performer.applier.refusal(state.server.run_id));
+                let refusal = self.performer.applier.refusal(state.server.run_id);
+                core.set_refusal(refusal.or_else(|| self.signals.awaited_compaction.borrow().clone()));
             }
             let action = core.step(event, Moment { now, wall });
             publish_reason(&action, &self.signals.standby_reason);

@@ -10,6 +10,7 @@ mod dirty_reads;
 mod drain;
 mod foreign_servers;
 mod large_writes;
+mod memory;
 mod real_clients;
 mod redis_crate;
 mod round_trip;

@@ -21,8 +21,11 @@ pub(crate) struct Adopt {
     /// The maximum rate at which the RDB is uploaded to the journal nodes, in bytes per second.
     #[arg(long, value_name = "N")]
     pub(crate) bytes_per_second: Option<NonZeroU64>,
+    /// Adopt without asking, even if the server lacks the memory for it and may evict keys or refuse writes.
+    #[arg(long)]
+    pub(crate) yes: bool,
     /// Change nothing. Say whether Sentinels can fail over, who still uses the server directly, and which step is next. Exit with 0 only
     /// if it is safe to hand over to another cell, and with 2 if that is unknown. Run this as root on the host of the server's proxy.
-    #[arg(long, conflicts_with_all = ["dir", "bytes_per_second"])]
+    #[arg(long, conflicts_with_all = ["dir", "bytes_per_second", "yes"])]
     pub(crate) check: bool,
 }

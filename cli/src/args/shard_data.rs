@@ -106,6 +106,9 @@ pub(crate) struct ClusterAdoption {
     /// Only check the cluster, and show which shard each master would become.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Adopt without asking, even if a master lacks the memory for it and may evict keys or refuse writes.
+    #[arg(long)]
+    pub(crate) yes: bool,
     /// The directory that buffers the data of all masters until the journals have it.
     #[arg(long, value_name = "DIRECTORY", default_value = ".")]
     pub(crate) dir: PathBuf,

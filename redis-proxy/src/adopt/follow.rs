@@ -4,10 +4,12 @@
 //! The follower keeps reading from the server, even if the journal is slow. The journal receives the stream without a gap.
 
 use super::AdoptError;
+use super::anchor::Anchor;
 use super::spool::Spool;
 use crate::append::renewal::LeaseKeeper;
 use crate::capture::buffer::{Bounds, DoubleBuffer};
 use crate::capture::link::{AttachError, Link, Target};
+use crate::takeover::server::Server;
 use crate::upstream::Control;
 use bytes::BytesMut;
 use redoubt_client::{AppendError, Appender};
@@ -29,8 +31,7 @@ const PROBE_DEADLINE: Duration = Duration::from_secs(10);
 const ATTACHES_MAX: u32 = 10;
 /// The pause between two attempts.
 const ATTACH_PAUSE: Duration = Duration::from_millis(500);
-/// When a proxy takes over, the journal may lag behind the server by at most this many bytes. The proxy must read the missing bytes from
-/// the server's backlog, which is many times larger.
+/// The journal has nearly caught up when the spool holds at most this many bytes.
 const NEAR_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The link, spool and buffer that carry the stream from the server to the journal.
@@ -38,6 +39,7 @@ pub(super) struct Follower {
     env: Env,
     target: Target,
     link: Link,
+    anchor: Option<Anchor>,
     spool: Spool,
     input: BytesMut,
     /// The end of the bytes that the server has sent.
@@ -70,6 +72,7 @@ impl Follower {
         Ok(Follower {
             env: env.clone(),
             link: attach_with_retries(env, &target).await?,
+            anchor: None,
             spool: Spool::create(env, spool).map_err(AdoptError::Spool)?,
             input: BytesMut::new(),
             sent: target.from,
@@ -89,6 +92,18 @@ impl Follower {
     /// Returns the replid that the server writes under.
     pub(super) fn replid(&self) -> ReplId {
         self.target.under
+    }
+
+    /// Makes the server keep more of its stream than its backlog holds. The follower reads nothing meanwhile.
+    pub(super) async fn set_anchor(&mut self, server: &mut Server) {
+        if self
+            .anchor
+            .as_ref()
+            .is_none_or(|anchor| anchor.is_old(self.env.now()))
+        {
+            self.anchor = None;
+            self.anchor = Anchor::attach(&self.env, server, self.target.clone()).await;
+        }
     }
 
     /// Spools the server's stream until `done` is ready.
@@ -126,7 +141,7 @@ impl Follower {
     /// Sends the ACK that is due, or replaces a broken link. Not cancel-safe: half a command would break the link.
     async fn handle_event(&mut self, event: StreamEvent) -> Result<(), AdoptError> {
         match event {
-            StreamEvent::Bytes => {}
+            StreamEvent::Bytes => drop(self.anchor.take_if(|anchor| anchor.holds_too_much(self.sent))),
             StreamEvent::AckDue => {
                 self.ack_due = self.env.now().plus(ACK_EVERY);
                 // Ignore an error here, because the next read detects a broken link. The ACK covers only committed bytes (H12).

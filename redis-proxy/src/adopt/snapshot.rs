@@ -1,7 +1,7 @@
 //! Downloads a snapshot of the running server's dataset into a file. The snapshot corresponds to one replication offset.
 //!
 //! The connection asks for the RDB only. The server therefore buffers no replication stream for this connection, and no output buffer limit
-//! can abort a long transfer.
+//! can abort a long transfer. An adoption that overruns the backlog asks for the stream too, and never reads it.
 
 use super::AdoptError;
 use crate::upstream::{Control, OWN, Upstream};
@@ -41,6 +41,24 @@ fn failed(reason: impl std::fmt::Display) -> AdoptError {
 impl Snapshot {
     /// Asks the server for its dataset. The request fails if the server is no longer the process with `run_id`.
     pub(crate) async fn request(env: &Env, upstream: &Upstream, run_id: RunId) -> Result<Self, AdoptError> {
+        Snapshot::request_as(env, upstream, run_id, true).await
+    }
+
+    /// Like [`Snapshot::request`], but the server keeps its whole stream from the snapshot's offset on, until the transfer has ended.
+    pub(super) async fn request_with_stream(
+        env: &Env,
+        upstream: &Upstream,
+        run_id: RunId,
+    ) -> Result<Self, AdoptError> {
+        Snapshot::request_as(env, upstream, run_id, false).await
+    }
+
+    async fn request_as(
+        env: &Env,
+        upstream: &Upstream,
+        run_id: RunId,
+        rdb_only: bool,
+    ) -> Result<Self, AdoptError> {
         let mut control = Control::connect(env, upstream, SILENCE_MAX)
             .await
             .map_err(failed)?;
@@ -65,7 +83,7 @@ impl Snapshot {
             auth: None,
             listening_port: 0,
             version: server.announced_version(),
-            rdb_only: true,
+            rdb_only,
         };
         let handshake = conn.psync(env, identity, position, || REPLY_DEADLINE);
         let outcome = env.timeout(REPLY_DEADLINE, handshake).await.map_err(failed)?;

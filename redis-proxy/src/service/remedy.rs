@@ -30,7 +30,7 @@ pub(crate) fn for_cause(cause: &Cause, server: &Upstream) -> String {
         ),
         Cause::Oom => String::from(
             "Send `CONFIG SET maxmemory SIZE` with a larger size to a proxy. Or delete keys, or choose a `maxmemory-policy` that \
-             evicts.",
+             evicts. A repl-backlog-size in the server's configuration counts towards the limit too.",
         ),
         Cause::NoReplicas => format!(
             "Send `CONFIG SET min-replicas-to-write 0` to the server at {address}, and change its configuration file too. The proxy \

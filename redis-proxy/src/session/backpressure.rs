@@ -8,6 +8,9 @@
 //!   and only its reply shows how much the server has written. Without this limit, clients that resume all at once, as after an outage,
 //!   could write any amount unnoticed.
 //!
+//! Both limits shrink with the server's backlog, so that the backlog holds all uncommitted bytes. A restarted proxy and the compaction of a
+//! full journal read them from there.
+//!
 //! When a barrier's reply arrives, this module checks the first limit, and only then resets the byte count of the second limit. The check
 //! is not left to the capture task, because several barriers could reset the count before that task runs.
 //!
@@ -20,6 +23,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
 
+/// The smallest backlog that the limits follow. Lower limits would let only one command pass at a time.
+const BACKLOG_BYTES_MIN: u64 = 256 * 1024;
+
 /// The number of request bytes that had been forwarded at some moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark(u64);
@@ -28,6 +34,8 @@ pub struct Mark(u64);
 #[derive(Debug)]
 pub struct Pressure {
     uncommitted_max: u64,
+    /// The size of the server's backlog.
+    backlog_bytes: AtomicU64,
     progress: Mutex<StreamProgress>,
     is_active: watch::Sender<bool>,
     /// The total of forwarded request bytes.
@@ -63,6 +71,7 @@ impl Pressure {
     pub(crate) fn new(uncommitted_max: u64, committed: Offset) -> Self {
         Pressure {
             uncommitted_max,
+            backlog_bytes: AtomicU64::new(u64::MAX),
             progress: Mutex::new(StreamProgress {
                 written: committed,
                 captured: committed,
@@ -74,6 +83,15 @@ impl Pressure {
             passed: AtomicU64::new(0),
             passed_at_barrier: AtomicU64::new(0),
             barrier_replied: Notify::new(),
+        }
+    }
+
+    /// Records the size of the server's backlog. A quarter of it may be uncommitted, and an eighth may pass between two barriers. The rest
+    /// is for the batches that cross these limits.
+    pub(crate) fn fit_to_backlog(&self, bytes: u64) {
+        let bytes = bytes.max(BACKLOG_BYTES_MIN);
+        if self.backlog_bytes.swap(bytes, Ordering::Relaxed) != bytes {
+            self.update_backpressure(self.lock());
         }
     }
 
@@ -130,8 +148,11 @@ impl Pressure {
     /// After an outage, the uncaptured bytes fill the server's replica buffer, and more writes would overflow that buffer.
     fn update_backpressure(&self, mut progress: MutexGuard<'_, StreamProgress>) {
         let uncommitted = progress.uncommitted();
-        progress.is_over_limit |= uncommitted > self.uncommitted_max;
-        progress.is_over_limit &= uncommitted >= self.uncommitted_max / 2;
+        let limit = self
+            .uncommitted_max
+            .min(self.backlog_bytes.load(Ordering::Relaxed) / 4);
+        progress.is_over_limit |= uncommitted > limit;
+        progress.is_over_limit &= uncommitted >= limit / 2;
         let should_stop = progress.is_over_limit || progress.capture_is_down;
         // Publish under the lock, or an older decision could be published last.
         self.is_active
@@ -153,7 +174,8 @@ impl Pressure {
         // Load in this order, so that `passed` is never below the mark.
         let passed_at_barrier = self.passed_at_barrier.load(Ordering::Relaxed);
         let since = self.mark().0.saturating_sub(passed_at_barrier);
-        since < PASSED_BYTES_MAX || planted::on("passed_without_bound")
+        let limit = PASSED_BYTES_MAX.min(self.backlog_bytes.load(Ordering::Relaxed) / 8);
+        since < limit || planted::on("passed_without_bound")
     }
 
     /// Returns at once if requests may be forwarded. Otherwise calls `request_barrier`, and waits for a barrier's reply. Cancel-safe.
@@ -200,6 +222,18 @@ mod tests {
         assert!(is_active(&p), "half is not below half");
         p.capture(offset(1071), offset(572), false);
         assert!(!is_active(&p));
+    }
+
+    #[test]
+    fn both_limits_follow_a_small_backlog() {
+        let p = Pressure::new(32 << 20, offset(0));
+        p.capture(offset((256 << 10) + 1), offset(0), false);
+        p.passed(128 << 10);
+        assert!(!is_active(&p) && p.may_pass());
+        p.fit_to_backlog(1 << 20);
+        assert!(is_active(&p) && !p.may_pass());
+        p.fit_to_backlog(256 << 20);
+        assert!(!is_active(&p) && p.may_pass());
     }
 
     #[test]

@@ -1,9 +1,10 @@
-//! Holds the parts that a session gets after its creation. Each part is set once, and none of them knows the session.
+//! Holds the parts that a session gets after its creation. None of them knows the session.
 
+use crate::backlog::Backlog;
 use crate::hold::ServerCommands;
 use crate::settings::record::Recorder;
 use crate::shard::ShardSession;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// The optional parts of one session.
 #[derive(Debug, Default)]
@@ -14,4 +15,6 @@ pub(crate) struct Services {
     pub(crate) shard: OnceLock<Arc<ShardSession>>,
     /// The commands whose replies come from the server itself, and not from a script or module.
     pub(crate) server_commands: OnceLock<Arc<ServerCommands>>,
+    /// The server's backlog at the last inspection.
+    pub(crate) backlog: Arc<Mutex<Backlog>>,
 }

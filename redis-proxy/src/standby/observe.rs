@@ -3,6 +3,7 @@
 use super::CellStatus;
 use super::fitness::{self, Progress};
 use super::warnings::{Audit, Warnings};
+use crate::backlog::keeper;
 use crate::configuration::CellLines;
 use crate::context::CellContext;
 use crate::service::remedy::{self, START_EMPTY};
@@ -159,7 +160,13 @@ impl Observer {
                 .check(&self.context.client, observation.offset, OBSERVE_EVERY);
             observation.has_caught_up = observation.is_fed && catch_up.await;
             observations.send_replace(observation);
-            self.context.env.sleep(OBSERVE_EVERY).await;
+            keeper::pause(
+                &self.context.env,
+                OBSERVE_EVERY,
+                &mut self.server,
+                &self.status.serving,
+            )
+            .await;
         }
     }
 
@@ -196,6 +203,7 @@ impl Observer {
         // An unfit server may belong to another journal, and must not get this journal's users.
         let is_standby =
             !is_writer && unfit.is_none() && checks.stream.known == Some(state.replication.replid);
+        keeper::follow(&mut self.server, state, &self.status.serving, is_standby).await;
         if self.applier.refusal(run_id).is_some() || is_standby {
             unfit = match self.applier.follow(run_id, OBSERVE_EVERY).await {
                 Some(Ok(_)) => unfit,

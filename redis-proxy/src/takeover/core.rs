@@ -100,8 +100,8 @@ pub struct Takeover {
     /// Set if the last lease was released because the replay did not feed the server to the tail. The cell asks for no new epoch until the
     /// replay works. Otherwise it would keep winning the lease against cells that can serve (H18).
     feed_failure: Option<FeedFailure>,
-    /// Why the server refuses the journal's users or parameters (H32). The cell asks for no epoch meanwhile.
-    settings_refusal: Option<String>,
+    /// Why the cell asks for no epoch: its server refuses the journal's users or parameters (H32), or it waits for a compaction.
+    refusal: Option<String>,
     /// The number of failed attempts in a row.
     failures: u32,
 }
@@ -129,7 +129,7 @@ impl Takeover {
             unresumable: None,
             poisoned: None,
             feed_failure: None,
-            settings_refusal: None,
+            refusal: None,
             failures: 0,
         }
     }
@@ -269,8 +269,8 @@ impl Takeover {
         matches!(self.phase, Phase::ServingReads)
     }
 
-    pub(super) fn set_settings_refusal(&mut self, refusal: Option<String>) {
-        self.settings_refusal = refusal;
+    pub(super) fn set_refusal(&mut self, refusal: Option<String>) {
+        self.refusal = refusal;
     }
 
     fn inspect_server(&mut self) -> Action {
@@ -351,7 +351,7 @@ impl Takeover {
     }
 
     fn acquire(&mut self, before_grant: Option<LastWriter>) -> Action {
-        if let Some(why) = self.settings_refusal.clone() {
+        if let Some(why) = self.refusal.clone() {
             // The cell's report already names this reason as long as it lasts.
             return self.wait(NO_REPLY_PAUSE, why);
         }

@@ -35,7 +35,7 @@ const MAY_BE_ACKNOWLEDGED: &str = "may hold acknowledged writes that the journal
 /// Performs the core's actions on the server and the journal, and keeps the capture link until the session begins.
 pub(super) struct Performer {
     context: Arc<CellContext>,
-    server: Server,
+    pub(super) server: Server,
     /// The number of failed attempts in a row to save a dataset.
     aside_failures: u32,
     /// The server process that those failures belong to.

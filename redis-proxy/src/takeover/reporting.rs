@@ -3,6 +3,7 @@
 use super::Cell;
 use super::server::Server;
 use crate::accept::client_limit::ClientLimit;
+use crate::backlog::full_journal::FullJournal;
 use crate::standby::observe::Observer;
 use crate::standby::report::Reporter;
 use crate::standby::warnings::Audit;
@@ -20,7 +21,7 @@ impl Cell {
         &self,
         reloads: Reloads,
         client_limit: ClientLimit,
-    ) -> ([Task<()>; 6], CellStatus) {
+    ) -> ([Task<()>; 7], CellStatus) {
         let context = &self.context;
         let (env, config, client) = (&context.env, &context.config, &context.client);
         let location = &self.signals.writer_location;
@@ -62,7 +63,15 @@ impl Cell {
             writer_location: location.clone(),
             hand_over_refusal: self.signals.hand_over_refusal.subscribe(),
         };
+        let full_journal = FullJournal {
+            context: Arc::clone(context),
+            serving: self.serving.subscribe(),
+            refusal: self.signals.awaited_compaction.clone(),
+        };
+        let (leader, server) = (status.leader.clone(), status.server.clone());
+        let offsets = move || (leader.borrow().tail, server.borrow().offset);
         let tasks = [
+            env.spawn(full_journal.run(offsets)),
             env.spawn(serving_cell::follow_writer(client.clone(), location.clone())),
             env.spawn(serving_cell::follow_renewals(
                 Arc::clone(context),

@@ -4,16 +4,16 @@
 //! is never changed on the basis of an older inspection.
 
 use super::compatibility::{Settings, why_not_compactable};
-use super::server_state::{Promotion, ServerState};
+use super::server_state::{MAJOR_MIN, Promotion, ServerState};
+use crate::backlog::{self, Backlog, Parameters};
 use crate::settings::summary;
 use crate::upstream::cause::{Cause, Diagnosis, HasCause};
 use crate::upstream::{Control, Upstream};
-use redoubt_env::Env;
+use redoubt_env::{Env, planted};
 use redoubt_resp::info::{InfoError, parse_info, parse_replication, parse_server};
 use redoubt_resp::reply::Value;
 use redoubt_types::RunId;
 use redoubt_types::ServerCondition;
-use redoubt_types::limits::BACKLOG_BYTES;
 use std::io;
 use std::time::Duration;
 
@@ -67,6 +67,8 @@ pub(crate) struct Server {
     pub(crate) read_offset: u64,
     /// Whether the last inspection found that the server's last snapshot had failed.
     pub(crate) has_failed_snapshot: bool,
+    /// The backlog that the last inspection found.
+    pub(crate) backlog: Backlog,
 }
 
 impl Server {
@@ -80,6 +82,7 @@ impl Server {
             is_in_cluster_mode: false,
             read_offset: 0,
             has_failed_snapshot: false,
+            backlog: Backlog::default(),
         }
     }
 
@@ -109,6 +112,13 @@ impl Server {
         self.is_in_cluster_mode = parse_info(text).get("cluster_enabled") == Some("1");
         self.read_offset = parse_info(text).number("slave_read_repl_offset").unwrap_or(0);
         self.has_failed_snapshot = parse_info(text).get("rdb_last_bgsave_status") == Some("err");
+        // An older server reads only one parameter at a time, and is refused anyway.
+        if server.version.0 >= MAJOR_MIN {
+            let values = self.call("CONFIG GET", &backlog::PARAMETERS).await?;
+            let value = |name| values.field(name)?.as_str()?.parse().ok();
+            let values = backlog::PARAMETERS.map(|name| value(name).unwrap_or(0));
+            self.backlog = Backlog::of(parse_info(text), values);
+        }
         let settings = Settings {
             modules: parse_info(text).modules(),
             databases: self.databases().await?,
@@ -157,11 +167,9 @@ impl Server {
         Ok(value.unwrap_or_default().to_owned())
     }
 
-    /// Configures the replica's backlog so that the backlog is never freed, and holds at least [`BACKLOG_BYTES`]. A larger backlog keeps
-    /// its size. The size matters after the promotion: if many keys expire at once, the master writes a burst of `DEL` commands. If the
-    /// proxy's replication link is down at that moment, the backlog must hold the whole burst (H13).
-    ///
-    /// This is done while the server is still a replica, because some versions empty the backlog when it is resized.
+    /// Fits the replica's backlog to its `maxmemory`, and keeps it from being freed. The size matters after the promotion: if many keys
+    /// expire at once, the master writes a burst of `DEL` commands. If the proxy's replication link is down at that moment, the backlog
+    /// must hold the whole burst (H13).
     pub(crate) async fn prepare(&mut self, run_id: RunId) -> Result<(), ServerError> {
         let state = self.inspect_same_process(run_id).await?;
         if state.is_master() {
@@ -169,18 +177,27 @@ impl Server {
                 "another client has made the server a master".to_owned(),
             ));
         }
-        self.keep_backlog().await
+        self.set_backlog(self.backlog.fitted()).await
     }
 
-    /// Configures the backlog as [`Server::prepare`] does, but also accepts a master. A master must not lose its backlog's contents. This
-    /// function only ever enlarges the backlog, and servers from version 7.0 on keep the contents in that case.
-    pub(crate) async fn keep_backlog(&mut self) -> Result<(), ServerError> {
-        let size: u64 = self.config_get("repl-backlog-size").await?.parse().unwrap_or(0);
-        if size < BACKLOG_BYTES {
-            self.config_set("repl-backlog-size", &BACKLOG_BYTES.to_string())
-                .await?;
+    /// Gives the backlog these parameters, unless the last inspection found them.
+    pub(crate) async fn set_backlog(&mut self, parameters: Parameters) -> Result<(), ServerError> {
+        let from = self.backlog.parameters;
+        if parameters == from || (planted::on("h13_no_backlog") && !self.replay.0.is_empty()) {
+            return Ok(());
         }
-        self.config_set("repl-backlog-ttl", "0").await
+        let arguments = parameters.arguments();
+        self.call_expecting_ok("CONFIG SET", &arguments.each_ref().map(String::as_str))
+            .await?;
+        if parameters.size != from.size {
+            tracing::info!(
+                from = from.size,
+                to = parameters.size,
+                "changed the server's repl-backlog-size"
+            );
+        }
+        self.backlog.parameters = parameters;
+        Ok(())
     }
 
     /// Returns the reason why a compaction can't read this server's RDB files, if there is such a reason (H24). If the proxy's Redis user
@@ -208,6 +225,8 @@ impl Server {
         if let Err(why) = state.promotable(promotion) {
             return Ok(Err(format!("the check before REPLICAOF NO ONE failed: {why}")));
         }
+        // The server has only now got the journal's `maxmemory`, and counts its backlog from the promotion on.
+        self.set_backlog(self.backlog.fitted()).await?;
         self.close_clients_and_promote().await?;
         // A direct client may have paused the replica, which an idle journal does not reveal. The proxy's user may lack this right.
         let _ = self.call("CLIENT UNPAUSE", &[]).await;
@@ -266,10 +285,6 @@ impl Server {
             return Err(ServerError::Changed(why));
         }
         Ok(state)
-    }
-
-    async fn config_set(&mut self, name: &str, value: &str) -> Result<(), ServerError> {
-        self.call_expecting_ok("CONFIG SET", &[name, value]).await
     }
 
     async fn call_expecting_ok(&mut self, asked: &'static str, args: &[&str]) -> Result<(), ServerError> {

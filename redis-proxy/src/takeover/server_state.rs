@@ -14,7 +14,7 @@ use std::fmt;
 
 /// The oldest major version of the server that the proxy supports (H23). Older versions replicate relative TTLs, so a key would live longer
 /// if its command were replayed later. Valkey's version numbers continue from 7.2.
-const MAJOR_MIN: u32 = 7;
+pub(super) const MAJOR_MIN: u32 = 7;
 
 /// The state that a server reported in one inspection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,10 +188,14 @@ impl ServerState {
 
     /// Returns how many bytes before `at` the server can send again, to be compared with the journal's (H16).
     pub fn overlap(&self, at: Offset) -> u64 {
-        let bytes_after = self.replication.offset.since(at).unwrap_or(0);
-        self.replication
+        let replication = &self.replication;
+        let bytes_after = replication.offset.since(at).unwrap_or(0);
+        // A full backlog drops its oldest bytes while capture attaches, so the overlap must not begin there.
+        let capacity = replication.backlog_size.max(replication.backlog_histlen);
+        replication
             .backlog_histlen
             .saturating_sub(bytes_after)
+            .min(capacity.saturating_sub(bytes_after) / 2)
             .min(OVERLAP_BYTES_MAX)
             .min(at.get())
     }

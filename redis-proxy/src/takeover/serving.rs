@@ -4,6 +4,7 @@ use super::Cell;
 use super::actions::{Event, SessionStart};
 use crate::append::renewal::LeaseKeeper;
 use crate::append::{Append, lapse, quorum_reads};
+use crate::backlog;
 use crate::capture::buffer::{Bounds, DoubleBuffer};
 use crate::capture::link::Link;
 use crate::capture::{Capture, CaptureTerms};
@@ -82,6 +83,14 @@ impl Cell {
             // All clients of a shared connection have the permissions of the default user.
             session.peers.guard(DEFAULT_USER);
         }
+        let mut backlog = self.performer.server.backlog;
+        // Every promotion adds a replid, so only an adopted master writes under the first one.
+        backlog.is_adopted = grant
+            .lineage
+            .steps()
+            .next()
+            .is_some_and(|first| first.replid == replid);
+        backlog::keeper::publish(backlog, &session);
         keeper.bind(&session);
         let shard = self.performer.shard.as_mut().map(|shard| shard.start(&session));
         if matches!(shard, Some(None)) {

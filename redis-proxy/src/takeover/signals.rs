@@ -22,6 +22,8 @@ pub(super) struct Signals {
     pub(super) hand_over_refusal: watch::Sender<String>,
     /// The result of the current session's probe.
     pub(super) service: watch::Sender<Service>,
+    /// Why the cell waits for a compaction before it takes over.
+    pub(super) awaited_compaction: watch::Sender<Option<String>>,
 }
 
 impl Signals {
@@ -34,6 +36,7 @@ impl Signals {
             hand_over: watch::Sender::default(),
             hand_over_refusal: watch::Sender::default(),
             service: watch::Sender::default(),
+            awaited_compaction: watch::Sender::default(),
         }
     }
 }

@@ -43,6 +43,10 @@ pub(super) enum LiveError {
     Protocol(Error),
     #[error("the server refused the request: {0}")]
     Refused(String),
+    #[error(
+        "the server refused the request: the server's replication backlog does not reach back to offset {0}"
+    )]
+    Overrun(Offset),
     #[error("the server answered with a partial resync instead of sending its RDB")]
     Continues,
     #[error("{0}")]
@@ -106,9 +110,7 @@ pub(super) async fn stream(
     let (from, len) = (range.start, (range.end.get() - range.start.get()) as usize);
     let full_sync = request_psync(env, &mut conn, identity, (replid, from)).await?;
     if full_sync.is_some() {
-        return Err(LiveError::Refused(format!(
-            "the server's replication backlog does not reach back to offset {from}"
-        )));
+        return Err(LiveError::Overrun(from));
     }
     while conn.input.len() < len {
         env.timeout(LIVE_SILENCE_MAX, conn.receive()).await??;

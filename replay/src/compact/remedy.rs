@@ -31,6 +31,13 @@ impl CompactionError {
                 source: LiveError::Refused(why),
                 ..
             } => return login_remedy(why, user),
+            CompactionError::Live {
+                source: LiveError::Overrun(_),
+                ..
+            } => {
+                "Wait: the proxy drops the writes that it has not acknowledged, unless its server was adopted. Or start a standby for the \
+                 replay to compare with, or give the journal more space."
+            }
             CompactionError::Differs {
                 is_reloaded: true, ..
             } => "Wait: the replay gives that server a full sync.",

@@ -1,8 +1,9 @@
 //! Tests that a cell without a standby can compact the journal. Its master forks to produce the base.
 
+use futures_util::future::join_all;
 use redoubt_tests::{
-    Cell, DevCluster, NodeSet, Options, assert_equal, connect, eventually, exec, info_field, run_commands,
-    try_query, write_all_types,
+    Cell, DevCluster, NodeSet, Options, assert_equal, connect, eventually, exec, info_field, query,
+    run_commands, try_connect, try_query, write_all_types,
 };
 use redoubt_types::Quota;
 use rustix::process::Signal;
@@ -83,25 +84,76 @@ async fn h19_a_master_that_differs_gives_no_base_and_keeps_its_data() {
 /// Takes over 10 s, because the journal must fill up before the leader asks the replay to compact.
 #[tokio::test]
 async fn h19_a_single_cell_compacts_a_full_journal_despite_an_uncommitted_write() {
+    let (nodes, cell) = cell_with_quota("0").await;
+    write_beyond_quota(&nodes, &cell, async {
+        let mut client = connect(cell.port).await;
+        let mut write = redis::pipe();
+        write.cmd("SET").arg(("k", vec![b'x'; 500_000])).ignore();
+        write.cmd("INCR").arg("count");
+        for count in 1..=Quota::DISK_BYTES_MIN / 500_000 + 20 {
+            assert_eq!(write.query_async(&mut client).await, Ok((count,)));
+        }
+    })
+    .await;
+}
+
+/// Together, the clients have three times as many bytes in flight as the backlog holds. Takes as long as the test above.
+#[tokio::test]
+async fn h13_a_single_cell_with_16_mb_compacts_a_full_journal_and_keeps_its_clients() {
+    let (nodes, cell) = cell_with_quota("16mb").await;
+    let write = async |_| {
+        let (mut client, value) = (connect(cell.port).await, vec![b'x'; 50_000]);
+        for _ in 0..Quota::DISK_BYTES_MIN / 50_000 / 60 + 4 {
+            exec(&mut client, ("SET", "k", &value)).await;
+        }
+    };
+    write_beyond_quota(&nodes, &cell, join_all((0..60).map(write))).await;
+}
+
+/// Takes over 10 s, because a compaction must fail first, and the leader pauses for 5 s after that.
+#[tokio::test]
+async fn h13_a_single_cell_compacts_a_full_journal_although_one_write_overruns_its_backlog() {
+    let (nodes, cell) = cell_with_quota("16mb").await;
+    let (value, count) = (vec![b'x'; 2_000_000], Quota::DISK_BYTES_MIN / 2_000_000 + 3);
+    let mut attempts = 0;
+    write_beyond_quota(&nodes, &cell, async {
+        for number in 0..count {
+            eventually("an acknowledged write", Duration::from_secs(60), || {
+                attempts += 1;
+                let mut write = redis::pipe();
+                write.atomic().set("k", &value).sadd("written", number);
+                async move { write.exec_async(&mut try_connect(cell.port).await?).await }
+            })
+            .await;
+        }
+    })
+    .await;
+    assert!(attempts > count, "no write has overrun the backlog");
+    let written: u64 = query(&mut connect(cell.port).await, ("SCARD", "written")).await;
+    assert_eq!(written, count);
+}
+
+async fn cell_with_quota(maxmemory: &str) -> (NodeSet, Cell) {
     let nodes = NodeSet::start("--editlog-bytes 4MiB --reserve-bytes 8MiB").await;
     nodes.create(&["full"]).await;
     nodes.set_quota("full", Some(Quota::DISK_BYTES_MIN), None).await;
     let cell = Cell::start_with(&nodes, "full", "full", &["--release-deadline-ms=60000"]).await;
     cell.wait_until_serving().await;
+    exec(
+        &mut connect(cell.port).await,
+        ("CONFIG", "SET", "maxmemory", maxmemory),
+    )
+    .await;
+    (nodes, cell)
+}
+
+/// Keeps the cell's replay from compacting until `writes` have filled the journal.
+async fn write_beyond_quota(nodes: &NodeSet, cell: &Cell, writes: impl Future) {
     cell.replay.signal(Signal::STOP);
-    let mut client = connect(cell.port).await;
-    let mut write = redis::pipe();
-    write.cmd("SET").arg(("k", vec![b'x'; 500_000])).ignore();
-    write.cmd("INCR").arg("count");
     let is_full = || nodes.ensure_full("full", Quota::DISK_BYTES_MIN);
     let resumes = async {
         eventually("a full journal", Duration::from_secs(60), is_full).await;
         cell.replay.signal(Signal::CONT);
-    };
-    let writes = async {
-        for count in 1..=Quota::DISK_BYTES_MIN / 500_000 + 20 {
-            assert_eq!(write.query_async(&mut client).await, Ok((count,)));
-        }
     };
     tokio::join!(resumes, writes);
 }

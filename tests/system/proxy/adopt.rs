@@ -3,6 +3,7 @@
 
 mod configuration;
 mod managed;
+mod memory;
 mod sentinels;
 
 use redis::aio::MultiplexedConnection;

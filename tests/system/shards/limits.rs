@@ -66,6 +66,7 @@ async fn a_removal_is_refused_before_it_fills_a_disk_quota_or_a_backlog() {
     .await;
     run(&dataset, "journal quota data-2 --disk-quota 64MiB").await;
     let mut server = connect(dataset.cells[1].server_port).await;
+    config_set(&mut server, "repl-backlog-size", "300mb").await;
     config_set(&mut server, "maxmemory", "60mb").await;
     assert_fails(&dataset, remove, 1, "raise its maxmemory").await;
     assert_eq!(dataset.record(2).await, before);

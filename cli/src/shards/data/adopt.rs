@@ -42,8 +42,15 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: &ClusterAdoption) -> Re
         lines.push(adopt::configuration::check(env, &client, &adoption.upstream, file).await?);
         adoptions.push((client, adoption));
     }
+    let mut lacks_memory = false;
+    for (client, adoption) in &adoptions {
+        lacks_memory |= adopt::memory::warn(env, client, &adoption.upstream).await;
+    }
     if args.dry_run {
         return Ok(());
+    }
+    if lacks_memory {
+        adopt::memory::ask_for_consent(env, args.yes).await?;
     }
     let layout = Vec::from_iter(masters.into_iter().map(|master| master.slots));
     dataset.create_loading(&layout).await?;

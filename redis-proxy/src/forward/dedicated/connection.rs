@@ -170,6 +170,7 @@ impl Connection {
     ) -> Self {
         let env = common.env.clone();
         requests.unanswered = session.services.shard.get().map(|shard| shard.track_connection());
+        requests.backlog = Some(Arc::clone(&session.services.backlog));
         requests.cursor_tag = session.services.shard.get().map(|_| CursorTag::of(session.epoch));
         Connection {
             send_permit: SendPermit::new(Arc::clone(session)),

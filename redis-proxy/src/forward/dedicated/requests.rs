@@ -6,7 +6,7 @@
 //!
 //! The proxy replaces two more commands, so that the server also produces their replies. A WAIT becomes a script that returns the reply to
 //! the WAIT. A CLIENT PAUSE becomes a command that needs the same permissions as CLIENT PAUSE. In a shard, `in_shard` changes the
-//! arguments of a few commands.
+//! arguments of a few commands. A `CONFIG SET maxmemory` may get the backlog's parameters too.
 //!
 //! No byte of a command is forwarded before the proxy has inspected the command's *head* (its name and first arguments). This module must
 //! do no I/O.
@@ -22,6 +22,7 @@ mod sharing;
 mod transaction;
 
 use super::client_state::ClientState;
+use crate::backlog::Backlog;
 use crate::forward::shared::ClientNames;
 use crate::forward::shared::shareable::ShareableCommands;
 use crate::hold::{BusyState, RequestKind, ServerCommands};
@@ -39,7 +40,7 @@ use error_trigger::append_error_trigger;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use redoubt_types::limits::REQUEST_HOLD_BYTES_MAX;
 use setting_changes::SettingChanges;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use transaction::Transaction;
 
@@ -147,6 +148,8 @@ pub struct Requests {
     pub(super) unanswered: Option<UnansweredCommands>,
     /// Set for a shard.
     pub(super) cursor_tag: Option<CursorTag>,
+    /// The server's backlog, which a `CONFIG SET maxmemory` may have to shrink.
+    pub(super) backlog: Option<Arc<Mutex<Backlog>>>,
     /// The replies with cursors that were requested since the last `take_scans`.
     scans: Vec<ScanReply>,
     /// A WAIT that is answered once its pause is over.
@@ -190,6 +193,7 @@ impl Requests {
             counts: CommandCounts::default(),
             unanswered: None,
             cursor_tag: None,
+            backlog: None,
             scans: Vec::new(),
             paused: None,
             transaction: Transaction::default(),

@@ -332,6 +332,10 @@ async fn an_unfit_cluster_is_refused_and_nothing_is_created() {
     );
 
     let mut second = connect(stock.ports[1]).await;
+    config_set(&mut second, "maxmemory", "1mb").await;
+    let warning = format!("of the memory of 127.0.0.1:{}", stock.ports[1]);
+    assert_refused(&dataset, &adopt, &warning).await;
+    config_set(&mut second, "maxmemory", "0").await;
     exec(&mut second, ("CLUSTER", "SETSLOT", 0, "IMPORTING", &stock.ids[0])).await;
     assert_refused(&dataset, &adopt, "has an open migration").await;
     exec(&mut second, ("CLUSTER", "SETSLOT", 0, "STABLE")).await;

@@ -5,7 +5,8 @@ use crate::hold::RequestKind;
 use crate::inspect::{CommandAction, RefusalCode, inspect};
 use crate::rewrite::server_info::Redacted;
 use crate::shard::commands::{ASKING_REPLACEMENT, describes_cluster, is_asking};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
+use redoubt_env::blocking::lock;
 use redoubt_env::planted;
 use redoubt_resp::request::RequestHead;
 use redoubt_resp::stream::encode_command;
@@ -29,7 +30,10 @@ impl Requests {
                     .settings
                     .track(head, &self.scanner, number, self.transaction.is_open())
                 {
-                    Ok(()) => match self.replacement_in_shard(head, number) {
+                    Ok(()) => match self
+                        .replacement_in_shard(head, number)
+                        .or_else(|| self.with_smaller_backlog(head))
+                    {
                         Some(args) => {
                             encode_command(&Vec::from_iter(args.iter().map(|arg| &arg[..])), output);
                             Route::Drop
@@ -67,6 +71,15 @@ impl Requests {
             }
             CommandAction::Pause(_, code) | CommandAction::Refuse(code) => self.refuse(code, output, passed),
         }
+    }
+
+    /// Returns the arguments that the server gets in place of a `CONFIG SET` that lowers `maxmemory`.
+    fn with_smaller_backlog(&self, head: &RequestHead) -> Option<Vec<Bytes>> {
+        if !head.is(0, "config") || !head.is(1, "set") {
+            return None;
+        }
+        let backlog = *lock(self.backlog.as_ref()?);
+        backlog.extend_config_set(self.scanner.whole_head()?.args)
     }
 
     /// Records that the reply to this command must be redacted, if it must. If the redaction needs more data, sends another command in

@@ -7,6 +7,9 @@
 //! size that the server had before. An adopted master also gets a part of its unused memory, because an overrun loses the writes of its
 //! direct clients.
 //!
+//! There is one exception to the own size. The proxy's connections and the statistics of its commands need about 700 KiB in the server. A
+//! small server would notice that, so it gets less than its *default* size instead.
+//!
 //! The own size must outlive the proxy, and must follow the raised size into a `CONFIG REWRITE`. So `repl-backlog-ttl` holds it. That
 //! parameter only has to mean "never", and every value from [`TTL_BASE`] on is over 31 years. See [`Raise`].
 //!
@@ -33,12 +36,19 @@ const LIMIT_DIVISOR: u64 = 64;
 const STEP_BYTES: u64 = 64 * KIB;
 /// The memory that the connections of an adoption and a proxy need in the server, with the statistics of their commands.
 const CONNECTIONS_BYTES: u64 = MIB;
+/// The default sizes of Redis, and of Valkey from version 8 on.
+const REDIS_DEFAULT_BYTES: u64 = MIB;
+const VALKEY_DEFAULT_BYTES: u64 = 10 * MIB;
+/// A server is small if its default backlog leaves less than this of its limit.
+const SMALL_SERVER_BYTES: u64 = 31 * MIB;
+/// The backlog of a small server. It still holds the batches of two threads, beyond the limit of the backpressure.
+const SMALL_BACKLOG_BYTES: u64 = 768 * KIB;
 /// The `repl-backlog-ttl` of a server that has its own size. All of Redoubt's values fit a 32-bit server.
 const TTL_BASE: u64 = 1_000_000_000;
 /// The number of own sizes, in KiB, that are below the largest raised size.
 const OWN_SIZES: u64 = BACKLOG_BYTES / KIB;
 
-/// The record that Redoubt has raised a backlog. It applies only while the server still has the size `to`.
+/// The record that Redoubt has raised a backlog, or lowered that of a small server. It applies only while the server still has the size `to`.
 ///
 /// The `repl-backlog-ttl` is `TTL_BASE + to / STEP_BYTES * OWN_SIZES + from / KIB`. For example, a raise from 1 MiB to 16 MiB gives
 /// 1,000,000,000 + 256 * 262,144 + 1,024 = 1,067,109,888.
@@ -51,7 +61,7 @@ struct Raise {
 impl Raise {
     /// The meaning of the value 0. Releases up to 0.1.1 set it with every raise, and record no own size.
     const FROM_DEFAULT_TO_LARGEST: Raise = Raise {
-        from: MIB,
+        from: REDIS_DEFAULT_BYTES,
         to: BACKLOG_BYTES,
     };
 
@@ -68,7 +78,7 @@ impl Raise {
         }
         let code = ttl.checked_sub(TTL_BASE)?;
         let (from, to) = (code % OWN_SIZES * KIB, code / OWN_SIZES * STEP_BYTES);
-        (0 < from && from <= to && to <= BACKLOG_BYTES).then_some(Raise { from, to })
+        (from > 0 && to > 0 && to <= BACKLOG_BYTES).then_some(Raise { from, to })
     }
 }
 
@@ -105,6 +115,7 @@ pub(crate) struct Backlog {
     pub(crate) held: u64,
     /// Whether the server keeps a backlog. A master begins to keep one for its first replica.
     is_active: bool,
+    is_valkey: bool,
     /// `maxmemory`.
     limit: Option<u64>,
     /// The memory that counts towards the limit, without the backlog.
@@ -123,6 +134,7 @@ impl Backlog {
             parameters: Parameters { size, ttl },
             held,
             is_active: number("repl_backlog_active") == 1,
+            is_valkey: info.get("valkey_version").is_some(),
             limit: Some(limit).filter(|limit| *limit > 0),
             used: number("used_memory").saturating_sub(uncounted),
             is_adopted: false,
@@ -132,10 +144,14 @@ impl Backlog {
     /// Returns the parameters that suit the server's limit.
     pub(crate) fn fitted(&self) -> Parameters {
         let from = self.parameters.raised_from().unwrap_or(self.parameters.size);
-        let to = self.wanted_size();
-        let (size, ttl) = match from < to {
-            true => (to, Raise { from, to }.encode()),
-            false => (from, TTL_BASE),
+        let is_default = from == REDIS_DEFAULT_BYTES || (self.is_valkey && from == VALKEY_DEFAULT_BYTES);
+        let is_small = is_default && self.limit.is_some_and(|limit| limit < from + SMALL_SERVER_BYTES);
+        let size = self
+            .wanted_size()
+            .max(if is_small { SMALL_BACKLOG_BYTES } else { from });
+        let ttl = match size == from {
+            true => TTL_BASE,
+            false => Raise { from, to: size }.encode(),
         };
         Parameters { size, ttl }
     }
@@ -157,7 +173,7 @@ impl Backlog {
 
     /// Whether Redoubt has raised the backlog beyond its share of the limit. The data may soon need that memory.
     pub(crate) fn has_spare_memory(&self) -> bool {
-        let is_raised = self.parameters.raised_from().is_some();
+        let is_raised = self.parameters.raised_from().is_some() && self.parameters.size > SMALL_BACKLOG_BYTES;
         is_raised
             && self
                 .limit

@@ -24,12 +24,20 @@ fn the_size_follows_the_limit_but_not_below_the_own_size() {
     let largest = 256 * KIB;
     assert_eq!(
         sizes(server(0, 1, STOCK_TTL)),
-        [largest, 1024, 1600, 16_384, largest, 1024]
+        [largest, 768, 1600, 16_384, largest, 768]
     );
     assert_eq!(
         sizes(server(0, 10, STOCK_TTL)),
         [largest, 10_240, 10_240, 16_384, largest, 10_240]
     );
+}
+
+#[test]
+fn only_a_small_server_gets_less_than_its_default() {
+    let (mut redis, mut valkey) = (server(0, 1, STOCK_TTL), server(0, 10, STOCK_TTL));
+    valkey.is_valkey = true;
+    assert_eq!([31, 32].map(|limit| fit(&mut redis, limit)), [768, 1024]);
+    assert_eq!([40, 41].map(|limit| fit(&mut valkey, limit)), [768, 10_240]);
 }
 
 #[test]
@@ -124,6 +132,7 @@ proptest! {
         own in 16 * KIB..300 * MIB,
         limits in prop::collection::vec(0..20_000_u64, 1..6),
     ) {
+        prop_assume!(own.div_ceil(KIB) != KIB);
         let mut backlog = server(0, 0, STOCK_TTL);
         backlog.parameters.size = own;
         for limit in limits {

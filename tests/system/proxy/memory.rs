@@ -159,7 +159,7 @@ async fn h13_the_backlog_follows_the_limit_before_it_costs_a_key() {
     rewrite_one_key(&mut client, 16 * MIB).await;
     run_commands(&mut client, "CONFIG SET maxmemory 12mb|SET after 1").await;
     assert_eq!(keys(&mut client).await, 1001);
-    wait_for_backlog(&cluster, "master-1", MIB).await;
+    wait_for_backlog(&cluster, "master-1", 768 * 1024).await;
     let mut client = hand_over(&cluster, 1).await;
     assert_eq!(keys(&mut client).await, 1001);
 

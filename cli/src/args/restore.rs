@@ -108,7 +108,7 @@ pub(crate) enum Destination {
 #[derive(Clone, Debug, Default, PartialEq, clap::Args)]
 #[command(next_help_heading = "Into a server that is in use (--into redis://…)")]
 pub(crate) struct Merge {
-    /// Keep the server's existing keys, and restore only the keys that it lacks.
+    /// Keep the server's existing keys, and restore only the keys that it lacks. Kept keys that differ are listed, and give exit code 1.
     #[arg(long, requires = "into", conflicts_with = "replace")]
     pub(crate) keep: bool,
     /// Overwrite existing keys that have the name of a restored key. All other keys stay.

@@ -47,10 +47,14 @@ pub(super) async fn run(env: &Env, into: Endpoint, args: Restore) -> Result<(), 
     }
     let mut failures = outcome.failures;
     if outcome.conflicts > 0 {
-        let remedy = match args.merge.replace {
-            true => "",
-            false => {
+        let remedy = match (args.merge.replace, &args.saved) {
+            (true, _) => "",
+            (false, Some(_)) => {
                 ". For a key that has changed on both sides, --replace --only-key KEY takes the saved value"
+            }
+            (false, None) => {
+                ", and may lack earlier content, such as the old members of a set. --replace --only-key KEY takes the earlier value instead. \
+                 To combine both values, restore that moment into an empty server"
             }
         };
         failures.push(format!(
@@ -224,6 +228,7 @@ fn describe_restored_keys(outcome: &Outcome) -> String {
         (given.functions, "function libraries"),
         (given.kept, "existing keys were kept"),
         (given.over, "expired keys were left out"),
+        (outcome.conflicts, "kept keys are in conflict"),
     ];
     format!("restored {} keys{}", given.keys, list_counts(&others))
 }

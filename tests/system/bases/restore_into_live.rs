@@ -2,8 +2,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Program, eventually, query, restore, run_commands, succeeded, summary, words_of,
-    write_all_types,
+    DevCluster, Options, Program, assert_contains, eventually, exec, query, restore, run_commands, succeeded,
+    summary, words_of, write_all_types,
 };
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ async fn a_restore_through_the_proxy_brings_back_flushed_keys() {
     assert_eq!(keys(&mut client).await, 2);
     let (code, out, err) = run_restore(&cluster, &before, &["--keep"]).await;
     assert!(
-        code == 0 && out.contains("2 existing keys were kept"),
+        code == 1 && out.contains("2 existing keys were kept"),
         "{out}{err}"
     );
     assert_eq!(get(&mut client, "s").await.as_deref(), Some("new"));
@@ -80,6 +80,77 @@ async fn a_restore_through_the_proxy_brings_back_flushed_keys() {
     }
     assert_eq!(digests[0], digests[1]);
     cluster.down().await;
+}
+
+#[tokio::test]
+async fn undoing_a_flush_names_the_keys_that_were_written_since() {
+    let cluster = DevCluster::start(Options::default().replicas(0)).await;
+    let mut client = cluster.connect("proxy-1").await;
+    run_commands(
+        &mut client,
+        "SADD set a b|MSET lost old same v|SELECT 3|HSET hash old 1|SELECT 0",
+    )
+    .await;
+    let before = tail(&cluster).await;
+    run_commands(
+        &mut client,
+        "FLUSHALL|SADD set c|MSET same v fresh 1|SELECT 3|HSET hash new 1|SELECT 0",
+    )
+    .await;
+
+    let (code, out, err) = run_restore(&cluster, &before, &["--keep"]).await;
+    assert!(
+        code == 1 && !out.contains("same") && !out.contains("fresh"),
+        "{code}: {out}{err}"
+    );
+    let listed = [
+        "conflict: kept \"set\" of database 0",
+        "conflict: kept \"hash\" of database 3",
+    ];
+    assert_contains(&out, &listed);
+    assert_contains(
+        &out,
+        &["restored 1 keys, 3 existing keys were kept, 2 kept keys are in conflict"],
+    );
+    assert_contains(&err, &["the 2 listed conflicts", "--replace --only-key KEY"]);
+    assert_eq!(
+        query::<Vec<String>>(&mut client, ("SMEMBERS", "set")).await,
+        ["c"]
+    );
+    assert_eq!(get(&mut client, "lost").await.as_deref(), Some("old"));
+
+    succeeded(
+        run_restore(
+            &cluster,
+            &before,
+            &words_of("--replace --only-key set --only-key hash"),
+        )
+        .await,
+    );
+    succeeded(run_restore(&cluster, &before, &["--keep"]).await);
+}
+
+#[tokio::test]
+async fn h10_a_restore_leaves_out_a_library_that_names_set_repl() {
+    let cluster = DevCluster::start(Options::default().replicas(0)).await;
+    let (mut client, mut direct) = (
+        cluster.connect("proxy-1").await,
+        cluster.connect("master-1").await,
+    );
+    for (name, body) in [("a", "redis.set_repl(0)"), ("b", "return 1")] {
+        let library = format!("#!lua name={name}\nredis.register_function('{name}', function() {body} end)");
+        exec(&mut direct, ("FUNCTION", "LOAD", library)).await;
+    }
+    run_commands(&mut client, "SET k v").await;
+    let before = tail(&cluster).await;
+    run_commands(&mut client, "FLUSHALL|FUNCTION FLUSH").await;
+    let (code, out, err) = run_restore(&cluster, &before, &[]).await;
+    assert!(
+        code == 1 && err.contains("library a") && err.contains("set_repl"),
+        "{out}{err}"
+    );
+    assert_eq!(keys(&mut client).await, 1, "the marker is gone");
+    assert_eq!(query::<u8>(&mut client, ("FCALL", "b", 0)).await, 1);
 }
 
 #[tokio::test]
@@ -117,7 +188,12 @@ async fn a_killed_restore_can_be_resumed() {
         code == 1 && err.contains(&format!("--to-offset {before} ")),
         "{err}"
     );
-    let out = succeeded(run_restore(&cluster, &before, &[]).await);
+    let (code, out, err) = run_restore(&cluster, &before, &[]).await;
+    // The keys of the first run are equal, and no conflicts.
+    assert!(
+        code == 1 && out.contains("\"key:7\"") && err.contains("the 1 listed"),
+        "{out}{err}"
+    );
     println!("{part} keys before the kill; {out}");
     assert_eq!(keys(&mut client).await, KEYS);
     assert_eq!(get(&mut client, "key:7").await.as_deref(), Some("newer"));

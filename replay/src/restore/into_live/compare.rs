@@ -22,6 +22,8 @@ pub(super) enum Verdict {
     Deleted,
     /// A saved shard lacks the key, and may have given its slot away.
     MaybeMoved,
+    /// A restore has kept the target's key, which differs from the restored one.
+    Rewritten,
     Conflict,
 }
 

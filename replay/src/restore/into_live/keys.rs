@@ -18,6 +18,8 @@ use std::collections::BTreeMap;
 
 /// The most values that are read from the target at once.
 const READS_AT_ONCE: usize = 100;
+const NOT_COMPARED: &str = "the target refuses DUMP or PEXPIRETIME, so some kept keys may lack their earlier content. To list them, \
+                            add --dry-run, and name a user with these rights";
 
 /// The named keys that the dataset has had, each with whether it is still alive.
 type Found = BTreeMap<Vec<u8>, bool>;
@@ -148,18 +150,44 @@ impl LiveRestore {
                 .map(|key| key.restore(Request::about(&key.name), replace)),
         );
         let answers = self.router.send(db, &requests).await?;
+        let mut existing = Vec::new();
         for (key, answer) in keys.iter().zip(answers) {
-            let verdict = match answer.error() {
-                None => Verdict::Restored,
+            match answer.error() {
+                None => self.add_verdict(Verdict::Restored, key),
                 Some(error) if !error.starts_with("BUSYKEY") => {
                     let what = format!("the key {}", KeyName::new(db, &key.name));
                     return Err(self.router.refusal(what, error));
                 }
                 // The earlier attempt may have restored the key.
-                Some(_) if answer.is_repeated => Verdict::Restored,
-                Some(_) => Verdict::Kept,
-            };
-            self.add_verdict(verdict, key);
+                Some(_) if answer.is_repeated => existing.push((key, Verdict::Restored)),
+                Some(_) => existing.push((key, Verdict::Kept)),
+            }
+        }
+        self.find_rewritten(db, &existing).await
+    }
+
+    /// Compares the keys that the target had already. Each comes with its verdict if it is equal. After a flush, an application creates a
+    /// set again with only its new members, and the user must learn that the old ones are missing.
+    async fn find_rewritten(&mut self, db: Db, keys: &[(&Key, Verdict)]) -> Result<(), GiveError> {
+        for keys in keys.chunks(READS_AT_ONCE) {
+            let requests = Vec::from_iter(keys.iter().map(|(key, _)| key.inspect(Request::about(&key.name))));
+            let answers = self.router.send(db, &requests).await?;
+            for ((key, if_equal), answer) in keys.iter().zip(answers) {
+                let (past, live) = (key.state(), State::of_replies(&answer.replies));
+                let verdict = match answer.error() {
+                    None if live == Some(past) || live == past.at(self.env.wall()) => *if_equal,
+                    None => Verdict::Rewritten,
+                    // A restore needs no right to read.
+                    Some(_) => {
+                        let warnings = &mut self.tally.outcome.warnings;
+                        if !warnings.iter().any(|warning| warning == NOT_COMPARED) {
+                            warnings.push(NOT_COMPARED.to_owned());
+                        }
+                        *if_equal
+                    }
+                };
+                self.add_verdict(verdict, key);
+            }
         }
         Ok(())
     }
@@ -182,7 +210,8 @@ impl LiveRestore {
 
     fn add_verdict(&mut self, verdict: Verdict, key: &Key) {
         self.tally.add_key(verdict, key.db, &key.name);
-        if verdict == Verdict::Kept && self.existing == Existing::Refuse && self.selection.is_by_name() {
+        let is_kept = matches!(verdict, Verdict::Kept | Verdict::Rewritten);
+        if is_kept && self.existing == Existing::Refuse && self.selection.is_by_name() {
             let key = KeyName::new(key.db, &key.name);
             let failure = format!("the key {key} exists: pass --replace to overwrite it");
             self.tally.outcome.failures.push(failure);

@@ -47,14 +47,19 @@ impl LiveRestore {
                 verdict = verdict.max(predict(State::of_bytes(code), state(live, name), self.existing));
             }
             if !self.options.is_dry_run {
-                verdict = self.load_library(name, code).await?;
+                let Some(loaded) = self.load_library(name, code).await? else {
+                    continue;
+                };
+                verdict = loaded;
             }
             self.tally.add_library(verdict, name);
         }
         Ok(())
     }
 
-    async fn load_library(&mut self, name: &[u8], code: &[u8]) -> Result<Verdict, GiveError> {
+    /// Returns `None` if the target refuses the code, as a proxy does with `set_repl`. Another attempt would fail too, so the restore goes
+    /// on with the other libraries and the users.
+    async fn load_library(&mut self, name: &[u8], code: &[u8]) -> Result<Option<Verdict>, GiveError> {
         let mut args: Vec<&[u8]> = vec![b"FUNCTION", b"LOAD", code];
         if self.existing == Existing::Replace {
             args.insert(2, b"REPLACE");
@@ -64,13 +69,18 @@ impl LiveRestore {
             match answer.error() {
                 // The error for an existing library or function has no code of its own.
                 Some(error) if !error.contains("already exists") => {
-                    return Err(self.router.refusal(describe(name), error));
+                    if !error.starts_with("ERR ") {
+                        return Err(self.router.refusal(describe(name), error));
+                    }
+                    let failure = format!("{} was not restored: {error}", describe(name));
+                    self.tally.outcome.failures.push(failure);
+                    return Ok(None);
                 }
                 Some(_) if !answer.is_repeated => {}
                 _ => verdict = Verdict::Restored,
             }
         }
-        Ok(verdict)
+        Ok(Some(verdict))
     }
 
     /// Applies the changes from `fork` to `saved`. No command can watch a library, so the comparison and the write are two steps.

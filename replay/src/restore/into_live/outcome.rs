@@ -21,8 +21,8 @@ pub struct Given {
     pub lacks_module_data: bool,
 }
 
-/// The result of a restore or merge that ran to its end. Only a dry run and a merge compare values, so only they fill the counts from
-/// `created` to `conflicts`. Those count keys and function libraries.
+/// The result of a restore or merge that ran to its end. Only a dry run and a merge compare all values, so only they fill the counts
+/// from `created` to `equal`. Those count keys and function libraries.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Outcome {
@@ -38,7 +38,7 @@ pub struct Outcome {
     pub deleted: u64,
     /// These had the wanted value and expiry time already.
     pub equal: u64,
-    /// These stay as they are, although the saved server had changed them.
+    /// These stay as they are, although the saved server had changed them, or the restored moment had another value.
     pub conflicts: u64,
     /// The number of restored users, including deleted users.
     pub users: u64,
@@ -87,8 +87,16 @@ impl Tally {
             Verdict::Replaced => outcome.replaced += 1,
             Verdict::Deleted => outcome.deleted += 1,
             Verdict::MaybeMoved | Verdict::Conflict => outcome.conflicts += 1,
+            Verdict::Rewritten => {
+                outcome.given.kept += 1;
+                outcome.conflicts += 1;
+            }
         }
-        self.lists_all || matches!(verdict, Verdict::MaybeMoved | Verdict::Conflict)
+        self.lists_all
+            || matches!(
+                verdict,
+                Verdict::MaybeMoved | Verdict::Rewritten | Verdict::Conflict
+            )
     }
 
     fn list_line(&self, verdict: Verdict, name: &dyn fmt::Display) {
@@ -104,6 +112,11 @@ impl Tally {
                 "conflict: kept",
                 "conflict: would keep",
                 ", which the saved server has either deleted or moved to another shard: delete it yourself if it must go",
+            ),
+            Verdict::Rewritten => (
+                "conflict: kept",
+                "conflict: would keep",
+                ", which was written since that moment",
             ),
             Verdict::Conflict => (
                 "conflict: kept",

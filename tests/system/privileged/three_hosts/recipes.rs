@@ -63,7 +63,12 @@ pub(super) async fn the_data_was_flushed(deployment: &Deployment) {
     deployment.wait_for_writes(&deployment.cells).await;
     let found = deployment.site.run_block(&find);
     let restore = before_line(&restore, found.lines().last().unwrap());
-    println!("{}", deployment.site.run_block(&restore));
+    let restore = restore.with_text(format!("{} || echo exit code $?", restore.text.trim_end()));
+    let printed = deployment.site.run_block(&restore);
+    assert!(
+        printed.contains("conflict: kept \"rewritten\"") && printed.contains("exit code 1"),
+        "{printed}"
+    );
     assert_eq!(deployment.ask("get rewritten"), "new");
     deployment.assert_nothing_lost();
 }

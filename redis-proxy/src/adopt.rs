@@ -19,12 +19,14 @@
 //! enough to fit in the backlog. If the server writes too fast for that, a further connection makes it keep more ([`anchor`]).
 
 mod anchor;
+pub(crate) mod code;
 mod error;
 mod follow;
 mod memory;
 pub(crate) mod snapshot;
 mod spool;
 
+pub use code::ServerCode;
 pub use error::AdoptError;
 pub use memory::memory_warning;
 
@@ -147,6 +149,7 @@ async fn adopt_unboxed(
     if let Some(adopted) = finished_adoption(&server_state, journal.writer)? {
         return Ok(adopted);
     }
+    code::refuse_set_repl(env, &adoption.upstream, progress).await?;
     let is_resumed = resumes_adoption(&server_state, &journal.lineage, journal.position.tail)?;
     // Set up the backlog before any request for the stream, so that a broken link can always be resumed.
     let backlog = server.backlog.for_adoption();

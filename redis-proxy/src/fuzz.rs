@@ -6,7 +6,7 @@
 use crate::forward::dedicated::requests::{ProtocolError, Requests};
 use crate::inspect::pause::PauseRequest;
 use crate::inspect::wait::Wait;
-use crate::inspect::{CommandAction, inspect, names_set_repl};
+use crate::inspect::{CodeSearch, CommandAction, inspect};
 use crate::upstream::protected_connections::Peers;
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
@@ -141,8 +141,8 @@ fn inspect_command(head: &RequestHead, body: &[u8], is_whole: bool) -> CommandAc
     inspect(head, whole, &Peers::default())
 }
 
-fn begins_with_set_repl(body: &[u8]) -> bool {
-    names_set_repl(&body[..body.len().min(REQUEST_HOLD_BYTES_MAX)])
+fn begins_with_set_repl(head: &RequestHead, body: &[u8]) -> bool {
+    CodeSearch::of(head).refuses(&body[..body.len().min(REQUEST_HOLD_BYTES_MAX)])
 }
 
 /// Returns the expected output for each command that a client sent.
@@ -175,7 +175,11 @@ fn expected_output(bytes: &[u8]) -> Vec<Vec<u8>> {
         }
         all.push(match inspect_command(&head, &body, true) {
             CommandAction::Forward | CommandAction::ForwardMonitor => body,
-            CommandAction::ForwardUnlessSetRepl(code) if begins_with_set_repl(&body) => marker(code.get()),
+            CommandAction::ForwardUnlessSetRepl(code) if begins_with_set_repl(&head, &body) => {
+                marker(code.get())
+            }
+            // A later refusal closes the connection.
+            CommandAction::ForwardUnlessSetRepl(_) if CodeSearch::of(&head).refuses(&body) => return all,
             CommandAction::ForwardUnlessSetRepl(_) => body,
             CommandAction::Answer(wait) => encode_wait(&wait),
             CommandAction::Pause(request, code) => pause(request, code.get(), in_multi),
@@ -190,7 +194,8 @@ fn expected_output(bytes: &[u8]) -> Vec<Vec<u8>> {
         Some(CommandAction::Refuse(code)) => all.push(marker(code.get())),
         Some(CommandAction::ForwardUnlessSetRepl(code))
             if partial.is_some_and(|incomplete| {
-                incomplete.body.len() >= REQUEST_HOLD_BYTES_MAX && begins_with_set_repl(&incomplete.body)
+                incomplete.body.len() >= REQUEST_HOLD_BYTES_MAX
+                    && begins_with_set_repl(&incomplete.head, &incomplete.body)
             }) =>
         {
             all.push(marker(code.get()));

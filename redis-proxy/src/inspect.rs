@@ -1,15 +1,16 @@
 //! Refuses the client commands that would break Redoubt's guarantees.
 //!
 //! A command's *head* (its name and first arguments) is usually enough to decide. If not, the whole command is inspected. A command is
-//! refused if the deciding argument lies beyond the bytes that the proxy buffers. The exception is a long script, whose raw bytes the
-//! caller searches instead. Nothing is guaranteed about what a script or a module does inside the server. This module must do no I/O. It
+//! refused if the deciding argument lies beyond the bytes that the proxy buffers. The exception is long code, which the caller
+//! searches while it arrives. Nothing is guaranteed about what a script or a module does inside the server. This module must do no I/O. It
 //! learns from [`protected_connections`](crate::upstream::protected_connections) which connections are the proxy's own.
 //!
-//! The rules are in this file. `kill` and `options` parse the arguments that some rules need. Some rules apply only to certain server
+//! The rules are in this file. `code`, `kill` and `options` parse the arguments that some rules need. Some rules apply only to certain server
 //! versions, which [`server_bugs`](crate::upstream::server_bugs) lists. [`wait`] and [`pause`] implement `WAIT` and `CLIENT PAUSE` in the proxy.
 //!
 //! `docs/reference/semantics.md` lists the refused commands and the reasons.
 
+mod code;
 mod kill;
 pub(crate) mod number;
 mod options;
@@ -18,6 +19,8 @@ mod users;
 pub mod wait;
 
 pub use crate::compat::in_inspect::*;
+pub(crate) use code::CodeSearch;
+pub use code::names_set_repl;
 
 use crate::shard;
 use crate::upstream::DEFAULT_USER;
@@ -37,9 +40,9 @@ pub enum CommandAction {
     Forward,
     /// Forward the `MONITOR` command. The server then uses this connection to report the commands of all clients.
     ForwardMonitor,
-    /// Forward the command unless its bytes contain `set_repl`, the Lua function with which a script can keep its effects out of the
-    /// replication stream. This action is for a script that is too long to be parsed as an argument, so the caller must search the raw
-    /// bytes.
+    /// Forward the command unless its code contains `set_repl`, the Lua function with which a script can keep its effects out of the
+    /// replication stream. This action is for code that is too long to be parsed as an argument, so the caller must search it while it
+    /// arrives.
     ForwardUnlessSetRepl(RefusalCode),
     /// Answer it in place of the server.
     Answer(Wait),
@@ -129,8 +132,8 @@ enum Check {
     ScriptDebugSync,
     /// A first argument that is a script and contains `set_repl`.
     Script,
-    /// The subcommand `LOAD` with a script that contains `set_repl`.
-    LoadedScript,
+    /// This subcommand, with code that contains `set_repl`.
+    CodeOf(&'static str),
     /// The forms that change a shard's slots, or write to a moving slot (S6).
     Slots,
 }
@@ -257,13 +260,13 @@ static RULES: &[Rule] = &[
     rule("eval", Check::Script, "EVAL of this script", SET_REPL),
     rule(
         "script",
-        Check::LoadedScript,
+        Check::CodeOf("load"),
         "SCRIPT LOAD of this script",
         SET_REPL,
     ),
     rule(
         "function",
-        Check::LoadedScript,
+        Check::CodeOf("load"),
         "FUNCTION LOAD of this library",
         SET_REPL,
     ),
@@ -301,6 +304,13 @@ static RULES: &[Rule] = &[
     rule("restore-asking", Check::Slots, "RESTORE-ASKING", SLOTS),
     rule("trimslots", Check::Slots, "TRIMSLOTS", SLOTS),
     rule("sflush", Check::Slots, "SFLUSH", SLOTS),
+    rule("eval_ro", Check::Script, "EVAL_RO of this script", SET_REPL),
+    rule(
+        "function",
+        Check::CodeOf("restore"),
+        "FUNCTION RESTORE of this payload",
+        "it can't be read, or it names redis.set_repl, whose writes could be lost; send FUNCTION LOAD for each library instead",
+    ),
 ];
 
 /// Decides what to do with a command, from its head. If the head is not enough, it inspects the `whole` command.
@@ -327,7 +337,10 @@ pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peer
                 // Forward a command that has the wrong number of arguments. The server rejects it and sends its own error.
                 CheckOutcome::Refused if peers.has_wrong_arity(head) => {}
                 CheckOutcome::Refused => return CommandAction::Refuse(code),
-                CheckOutcome::Unseen if matches!(rule.check, Check::Script | Check::LoadedScript) => {
+                CheckOutcome::Unseen
+                    if matches!(rule.check, Check::Script)
+                        || matches!(rule.check, Check::CodeOf(word) if head.is(1, word)) =>
+                {
                     return CommandAction::ForwardUnlessSetRepl(code);
                 }
                 CheckOutcome::Unseen if matches!(rule.check, Check::UnlistableRule) => {}
@@ -345,12 +358,6 @@ pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peer
     } else {
         CommandAction::Forward
     }
-}
-
-/// Whether a command's bytes contain `set_repl`.
-pub fn names_set_repl(bytes: &[u8]) -> bool {
-    const NAME: &[u8] = b"set_repl";
-    bytes.windows(NAME.len()).any(|w| w == NAME)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -436,10 +443,8 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
             _ if !peers.faults().late_idmp => CheckOutcome::Passes,
             found => found.map_or(CheckOutcome::Unseen, CheckOutcome::from),
         },
-        Check::Script => check_scripts(head, 1..head.arg_count.min(2), shown_max),
-        Check::LoadedScript if !head.is(1, "load") => CheckOutcome::Passes,
-        // FUNCTION LOAD may have options before its code.
-        Check::LoadedScript => check_scripts(head, 2..head.arg_count, shown_max),
+        Check::CodeOf(word) if !head.is(1, word) => CheckOutcome::Passes,
+        Check::Script | Check::CodeOf(_) => code::check(head, shown_max),
     }
 }
 
@@ -447,18 +452,6 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
 fn shown_args<'a>(head: &'a RequestHead, positions: &Range<usize>) -> &'a [Bytes] {
     let end = positions.end.min(head.args.len());
     head.args.get(positions.start..end).unwrap_or_default()
-}
-
-/// Searches the scripts at `positions` for `set_repl`. The outcome is `Unseen` if nothing is found but the head lacks a part of a script.
-fn check_scripts(head: &RequestHead, positions: Range<usize>, shown_max: usize) -> CheckOutcome {
-    let shown = shown_args(head, &positions);
-    if shown.iter().any(|arg| names_set_repl(arg)) {
-        CheckOutcome::Refused
-    } else if shown.len() < positions.len() || shown.iter().any(|arg| arg.len() >= shown_max) {
-        CheckOutcome::Unseen
-    } else {
-        CheckOutcome::Passes
-    }
 }
 
 /// Checks every parameter of a `CONFIG SET`.

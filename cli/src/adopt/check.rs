@@ -9,9 +9,11 @@ use crate::failure::Failure;
 use crate::output;
 use redoubt_client::{Client, Description};
 use redoubt_env::Env;
+use redoubt_proxy::adopt::ServerCode;
 use redoubt_resp::info::parse_server;
 use redoubt_types::{Offset, RunId};
 use std::io;
+use std::time::Duration;
 
 /// The journal's relation to the old server.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -20,6 +22,8 @@ enum Stage {
     /// The journal has the dataset, and no proxy has served yet.
     Copied,
     NobodyServes,
+    /// Only the leader knows whether the lease has lapsed, and it does not answer.
+    LeaseUnknown,
     ServesOldServer,
     ServesAnotherServer,
 }
@@ -31,19 +35,23 @@ struct OldServer {
     clients: DirectClients,
     sentinels: Option<Sentinels>,
     failover: Failover,
+    code: ServerCode,
 }
 
 /// Prints the state, and succeeds only if it is safe to hand over to another cell.
 pub(super) async fn run(env: &Env, client: &Client, running: &Running) -> Result<(), Failure> {
     let address = &running.server;
     let old = inspect(env, running).await?;
-    let journal = client.describe(REQUEST_TIMEOUT).await;
+    let journal = client.describe_with_lease(REQUEST_TIMEOUT).await;
     let journal = journal.map_err(|e| Failure::from_client_error("can't read the journal's state", &e))?;
     let (stage, cell) = (stage_of(&journal, old.run_id), &journal.writer.holder_name);
     output::line(&match stage {
         Stage::NoDataset => "The journal has no dataset yet.".to_owned(),
         Stage::Copied => "The journal has the dataset, but no proxy has served it yet.".to_owned(),
         Stage::NobodyServes => "The journal has the dataset, but no cell serves now.".to_owned(),
+        Stage::LeaseUnknown => {
+            format!("The journal has the dataset, and the cell {cell} may still serve it.")
+        }
         Stage::ServesOldServer => {
             format!("The journal has the dataset, and the cell {cell} serves it from {address}.")
         }
@@ -67,6 +75,9 @@ pub(super) async fn run(env: &Env, client: &Client, running: &Running) -> Result
     });
     for line in &old.clients.lines {
         output::line(&format!("  {line}"));
+    }
+    for warning in &old.code.warnings {
+        output::note(&format!("warning: {warning}"));
     }
     output::line(&next_step(stage, &old)?);
     Ok(())
@@ -101,16 +112,17 @@ async fn inspect(env: &Env, running: &Running) -> Result<OldServer, Failure> {
         clients,
         sentinels,
         failover,
+        code: ServerCode::check(env, &upstream).await.map_err(failed)?,
     })
 }
 
 fn stage_of(journal: &Description, old_server: Option<RunId>) -> Stage {
     let writer = &journal.writer;
-    let is_leased = !writer.released && writer.lease_remaining.is_some_and(|left| !left.is_zero());
     match &writer.session {
         None if journal.position.tail == Offset::ZERO => Stage::NoDataset,
         None => Stage::Copied,
-        Some(session) if !is_leased || writer.epoch != Some(session.epoch) => Stage::NobodyServes,
+        Some(_) if !writer.serves() || writer.lease_remaining == Some(Duration::ZERO) => Stage::NobodyServes,
+        Some(_) if writer.lease_remaining.is_none() => Stage::LeaseUnknown,
         Some(session) if Some(session.run_id) == old_server => Stage::ServesOldServer,
         Some(_) => Stage::ServesAnotherServer,
     }
@@ -139,6 +151,13 @@ fn next_step(stage: Stage, old: &OldServer) -> Result<String, Failure> {
         _ if old.failover == Failover::Possible => not_yet(&format!(
             "Stop the Sentinels' failovers, so that there can't be two masters:{commands}"
         )),
+        _ if old.code.refusal.is_some() => not_yet(&format!(
+            "On this server, {}",
+            old.code.refusal.as_deref().unwrap_or_default()
+        )),
+        Stage::LeaseUnknown => {
+            unknown("The journal's leader does not answer: add all nodes to --endpoints, and check again")
+        }
         _ if !old.clients.knows_proxy => unknown(
             "Run this command as root on the host of the serving proxy, where it can recognize the proxy's connections",
         ),
@@ -168,6 +187,7 @@ mod tests {
             (Stage::ServesOldServer, unknown(), 1, true, 1),
             (Stage::ServesOldServer, unknown(), 0, true, 2),
             (Stage::ServesOldServer, Failover::Impossible, 1, false, 2),
+            (Stage::LeaseUnknown, Failover::Impossible, 0, true, 2),
             (Stage::NoDataset, Failover::Impossible, 0, true, 1),
             (Stage::Copied, Failover::Impossible, 0, true, 1),
             (Stage::NobodyServes, Failover::Impossible, 0, true, 1),
@@ -180,6 +200,7 @@ mod tests {
                 clients: DirectClients { lines, knows_proxy },
                 sentinels: None,
                 failover,
+                code: ServerCode::default(),
             };
             let found =
                 next_step(stage, &old).map_or_else(|failure| failure.exit_code(), |_| ExitCode::SUCCESS);

@@ -35,6 +35,7 @@ mod value;
 
 mod digest;
 mod error;
+mod function_dump;
 mod item;
 mod name;
 mod reader;
@@ -48,6 +49,7 @@ pub use compat::*;
 
 pub use digest::{DIGEST_VERSION, Digest};
 pub use error::RdbError;
+pub use function_dump::FunctionDump;
 pub use item::{Item, KeyItem, empty_dump};
 pub use name::KeyName;
 pub use reader::{RdbReader, reads_files_of};

@@ -119,6 +119,7 @@ fn unsafe_commands_are_refused_in_any_letter_case() {
         "MODULE LOADEX /x.so",
         "module unload x",
         "EVAL redis.set_repl(0) 0",
+        "EVAL_RO redis.set_repl(0) 0",
         "SCRIPT LOAD redis.set_repl(0)",
         "FUNCTION LOAD redis.set_repl(0)",
         "FUNCTION LOAD REPLACE redis.set_repl(0)",
@@ -272,8 +273,7 @@ fn a_script_is_judged_by_all_of_its_code_and_by_nothing_else() {
         inspect_args(&[b"EVAL", long.as_bytes(), b"0", script.as_bytes()]),
         Forward
     );
-    // This script is too large to parse as an argument. The caller must search the raw bytes for `set_repl` as they arrive. A dedicated
-    // connection searches only the command's first `REQUEST_HOLD_BYTES_MAX` bytes.
+    // This script is too large to parse as an argument. The caller must search it for `set_repl` as it arrives.
     let action = inspect_args(&[b"EVAL", script.repeat(50).as_bytes(), b"0"]);
     assert!(
         matches!(action, CommandAction::ForwardUnlessSetRepl(_)),

@@ -69,6 +69,8 @@ pub(crate) struct Server {
     pub(crate) has_failed_snapshot: bool,
     /// The backlog that the last inspection found.
     pub(crate) backlog: Backlog,
+    /// Whether the last inspection found scripts in the server's cache.
+    has_cached_scripts: bool,
 }
 
 impl Server {
@@ -83,6 +85,7 @@ impl Server {
             read_offset: 0,
             has_failed_snapshot: false,
             backlog: Backlog::default(),
+            has_cached_scripts: false,
         }
     }
 
@@ -119,6 +122,7 @@ impl Server {
             let values = backlog::PARAMETERS.map(|name| value(name).unwrap_or(0));
             self.backlog = Backlog::of(parse_info(text), values);
         }
+        self.has_cached_scripts = crate::adopt::code::cached_scripts(text) > Some(0);
         let settings = Settings {
             modules: parse_info(text).modules(),
             databases: self.databases().await?,
@@ -227,6 +231,14 @@ impl Server {
         }
         // The server has only now got the journal's `maxmemory`, and counts its backlog from the promotion on.
         self.set_backlog(self.backlog.fitted()).await?;
+        // No proxy may have checked these scripts for `set_repl` (H10). Clients load their scripts again after any failover.
+        if self.has_cached_scripts
+            && let Err(error) = self.call("SCRIPT FLUSH", &[]).await
+        {
+            tracing::warn!(
+                "can't remove the server's cached scripts, so EVALSHA may run one that names set_repl: {error}"
+            );
+        }
         self.close_clients_and_promote().await?;
         // A direct client may have paused the replica, which an idle journal does not reveal. The proxy's user may lack this right.
         let _ = self.call("CLIENT UNPAUSE", &[]).await;

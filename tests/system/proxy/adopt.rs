@@ -1,6 +1,7 @@
 //! Tests adoption: a new journal copies the data of a running Redis server, which keeps serving. The data can later be exported to a plain
 //! Redis again.
 
+mod check;
 mod configuration;
 mod managed;
 mod memory;

@@ -15,6 +15,7 @@ pub(super) mod command_kind;
 mod error_trigger;
 mod holding_back;
 mod in_shard;
+mod long_code;
 mod owed_replies;
 mod routing;
 mod setting_changes;
@@ -28,7 +29,7 @@ use crate::forward::shared::shareable::ShareableCommands;
 use crate::hold::{BusyState, RequestKind, ServerCommands};
 use crate::inspect::pause::WriteCommands;
 use crate::inspect::wait::Wait;
-use crate::inspect::{RefusalCode, names_set_repl};
+use crate::inspect::{CodeSearch, RefusalCode};
 use crate::rewrite::cursors::{CursorTag, ScanReply};
 use crate::rewrite::server_info::Redacted;
 use crate::settings::changes::Forwarded;
@@ -38,7 +39,6 @@ use bytes::BytesMut;
 use command_kind::{ReplyPattern, begins_to_cache, changes_functions, reply_pattern, subscribes};
 use error_trigger::append_error_trigger;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
-use redoubt_types::limits::REQUEST_HOLD_BYTES_MAX;
 use setting_changes::SettingChanges;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -49,7 +49,7 @@ use transaction::Transaction;
 enum Route {
     Forward,
     Drop,
-    /// Dropped if the bytes contain `set_repl`, and otherwise forwarded.
+    /// Refused if the code contains `set_repl`, and otherwise forwarded.
     ForwardUnlessSetRepl(RefusalCode),
 }
 
@@ -75,7 +75,7 @@ pub struct Passed {
     pub error: Option<ProtocolError>,
 }
 
-/// A client's protocol error. The bytes that the client sends after the error are not forwarded.
+/// A client's protocol error, or a refusal in the middle of a long command. The bytes that the client sends after the error are not forwarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
     /// The server got bytes that make it reply with the same error and close the connection.
@@ -133,6 +133,8 @@ pub struct Requests {
     body_due: bool,
     /// The bytes received so far of a command whose route depends on its content.
     undecided: BytesMut,
+    /// Set with [`Route::ForwardUnlessSetRepl`].
+    code_search: Option<Box<CodeSearch>>,
     /// Whether the server has received part of the command in progress.
     midway: bool,
     failed: bool,
@@ -184,6 +186,7 @@ impl Requests {
             route: Route::Forward,
             body_due: false,
             undecided: BytesMut::new(),
+            code_search: None,
             midway: false,
             failed: false,
             first: None,
@@ -285,29 +288,20 @@ impl Requests {
                     self.track_command(&head, &mut passed);
                     self.route = self.route_command(&head, output, &mut passed);
                 }
-                Ok(Some(RequestEvent::Body { mut bytes, last })) => {
+                Ok(Some(RequestEvent::Body { bytes, last })) => {
                     self.body_due = false;
-                    if last {
-                        self.counts.last_whole_command = self.counts.commands;
-                    }
-                    if let Route::ForwardUnlessSetRepl(code) = self.route {
-                        // Search the first `REQUEST_HOLD_BYTES_MAX` bytes of the command for `set_repl`. Collect those bytes first, so that
-                        // the result does not depend on how the command was split into reads.
-                        self.undecided.extend_from_slice(&bytes);
-                        if !last && self.undecided.len() < REQUEST_HOLD_BYTES_MAX {
-                            continue;
+                    match self.route {
+                        Route::Forward => {
+                            output.extend_from_slice(&bytes);
+                            self.midway = !last;
                         }
-                        bytes = std::mem::take(&mut self.undecided).freeze();
-                        let refused = names_set_repl(&bytes[..bytes.len().min(REQUEST_HOLD_BYTES_MAX)]);
-                        self.route = if refused {
-                            self.refuse(code, output, &mut passed)
-                        } else {
-                            Route::Forward
-                        };
+                        Route::ForwardUnlessSetRepl(code) => {
+                            self.pass_long_code(code, (&bytes, last), output, &mut passed);
+                        }
+                        Route::Drop => {}
                     }
-                    if self.route == Route::Forward {
-                        output.extend_from_slice(&bytes);
-                        self.midway = !last;
+                    if last && !self.failed {
+                        self.counts.last_whole_command = self.counts.commands;
                     }
                 }
                 Ok(None) => break,

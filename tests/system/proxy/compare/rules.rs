@@ -265,6 +265,7 @@ pub(crate) fn refused(args: &[Vec<u8>]) -> Option<&'static str> {
     match () {
         () if !names_set_repl => None,
         () if is(0, "eval") => Some("EVAL of this script"),
+        () if is(0, "eval_ro") => Some("EVAL_RO of this script"),
         () if is(0, "script") && is(1, "load") => Some("SCRIPT LOAD of this script"),
         () if is(0, "function") && is(1, "load") => Some("FUNCTION LOAD of this library"),
         () => None,

@@ -2,7 +2,7 @@
 
 use super::{Passed, Requests, Route};
 use crate::hold::RequestKind;
-use crate::inspect::{CommandAction, RefusalCode, inspect};
+use crate::inspect::{CodeSearch, CommandAction, RefusalCode, inspect};
 use crate::rewrite::server_info::Redacted;
 use crate::shard::commands::{ASKING_REPLACEMENT, describes_cluster, is_asking};
 use bytes::{Bytes, BytesMut};
@@ -47,7 +47,10 @@ impl Requests {
                 passed.monitor = true;
                 Route::Forward
             }
-            CommandAction::ForwardUnlessSetRepl(code) => Route::ForwardUnlessSetRepl(code),
+            CommandAction::ForwardUnlessSetRepl(code) => {
+                self.code_search = Some(Box::new(CodeSearch::of(head)));
+                Route::ForwardUnlessSetRepl(code)
+            }
             CommandAction::Answer(wait) => {
                 // The proxy's own script replaces the WAIT, and that script returns only a fixed reply.
                 self.replace_last_kind(RequestKind::Command);

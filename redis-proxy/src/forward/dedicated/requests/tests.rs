@@ -128,6 +128,19 @@ fn a_long_script_is_searched_for_set_repl() {
 }
 
 #[test]
+fn the_server_never_gets_the_end_of_a_script_that_names_set_repl_late() {
+    let script = format!("{}redis.set_repl(redis.REPL_NONE)", "-- x\n".repeat(30_000));
+    let load = command(&[b"SCRIPT", b"LOAD", script.as_bytes()]);
+    let harmless = command(&[b"EVAL", &script.as_bytes()[..100_000], b"0", script.as_bytes()]);
+    for cut in [7, 1000, 65_536, NO_BOUND] {
+        let (sent, passed) = pass_cut(&[load.clone(), encoded("PING")].concat(), cut, NO_BOUND);
+        assert!(sent.len() < load.len() && load.starts_with(&sent), "cut {cut}");
+        assert!(matches!(passed.error, Some(ProtocolError::Midway(line)) if line.contains("set_repl")));
+        assert!(pass_cut(&harmless, cut, NO_BOUND).0 == harmless, "cut {cut}");
+    }
+}
+
+#[test]
 fn a_full_output_strands_no_command() {
     let bytes = [encoded("SET a 1"), encoded("GET a"), encoded("PING")].concat();
     let (sent, _) = pass_cut(&bytes, NO_BOUND, 1);

@@ -4,12 +4,14 @@
 //! from the server's own state. [`meter`] turns those results into a [`Service`]. The cell's reports carry it to the journal's leader, which
 //! plans the handover. No guarantee depends on this module.
 
+mod activity;
 pub(crate) mod fault;
 pub(crate) mod meter;
 pub(crate) mod probe;
 pub(crate) mod refusals;
 pub(crate) mod remedy;
 pub(crate) mod standbys;
+mod watch;
 
 use redoubt_types::warning::{Topic, Warning};
 

@@ -77,6 +77,8 @@ pub(crate) enum Fault {
     Refused(Refusal, String),
     /// The server refuses the write with this `OOM` error, and every fit standby has a higher `maxmemory`.
     LessMemory(String),
+    /// The server refuses the write with this `NOREPLICAS` error, and runs long commands. They delay the proxy's acknowledgements.
+    LateAcks(String),
     /// The server answers other commands, but not the write.
     WritesHeld,
     /// The barrier task gets no answer, so no reply is released.
@@ -118,11 +120,14 @@ impl Fault {
     pub(super) fn is_local(&self) -> bool {
         match self {
             Fault::Refused(refusal, _) => *refusal != Refusal::Oom,
-            Fault::NoNewConnection(error) => error.cause != Cause::TooManyClients,
+            Fault::NoNewConnection(error) => {
+                !matches!(error.cause, Cause::TooManyClients | Cause::TooManyFiles)
+            }
             Fault::LessMemory(_) | Fault::WritesHeld | Fault::NoBarrier => true,
             Fault::Paused(_)
             | Fault::Busy
             | Fault::Silent(_)
+            | Fault::LateAcks(_)
             | Fault::NoCommit
             | Fault::NoLease
             | Fault::Loop(_) => false,
@@ -151,10 +156,7 @@ impl Fault {
             Fault::Silent(why) => Warning::new(
                 Topic::Outage,
                 format!("the server does not answer: {why}"),
-                format!(
-                    "If the server at {address} runs a long command, wait, and find that command with `SLOWLOG GET`. Otherwise restart the \
-                     server. {OR_FAIL_OVER}"
-                ),
+                remedy::for_silence(server),
             ),
             Fault::NoNewConnection(error) => remedy::warning(
                 Topic::Refusals,
@@ -172,6 +174,7 @@ impl Fault {
                 remedy::warning(topic, "the server refuses a write", &error, server)
             }
             Fault::LessMemory(error) => Fault::Refused(Refusal::Oom, error.clone()).warning(server),
+            Fault::LateAcks(error) => Fault::Refused(Refusal::NoReplicas, error.clone()).warning(server),
             Fault::WritesHeld => Warning::new(
                 Topic::WritesFail,
                 "the server delays all writes, because it is shutting down, or a direct client has sent CLIENT PAUSE",

@@ -186,6 +186,9 @@ mod tests {
             (Fault::Busy, (Some(3000), None)),
             (Fault::NoCommit, (Some(3000), None)),
             (too_many, (Some(3000), None)),
+            (no_new_connection("Too many open files"), (Some(3000), None)),
+            (no_new_connection("WRONGPASS"), (Some(3000), Some(3000))),
+            (Fault::LateAcks(String::new()), (Some(3000), None)),
         ] {
             assert_eq!(fail(GiveWayLimit::default(), &fault, 0), expected, "{fault:?}");
         }

@@ -5,15 +5,17 @@
 //! for the commits and renewals that happen anyway.
 
 use super::Service;
+use super::activity::{Activity, ConnectionCounts};
 use super::fault::{Fault, PATIENCE, Refusal};
 use super::meter::{GiveWayLimit, Meter};
 use super::refusals::{RefusalCounter, RefusalTotals};
 use super::standbys::fit_standbys;
+use super::watch::ServerWatch;
 use crate::context::CellContext;
 use crate::hold::ReleasePoint;
 use crate::session::Session;
 use crate::upstream::barrier::{BarrierResult, barrier_result_of};
-use crate::upstream::cause::Diagnosis;
+use crate::upstream::cause::{Cause, Diagnosis};
 use crate::upstream::{BARRIER, Control, OWN, PROBE_KEY, ProveError, prove};
 use redoubt_client::Cell;
 use redoubt_env::{Env, planted};
@@ -45,6 +47,8 @@ pub(crate) struct Probe {
     /// The key of the write. It is `None` once the server has said that the proxy may not send the write.
     key: Option<String>,
     refusals: RefusalCounter,
+    /// The server's counts at the start of the current probe.
+    counts: ConnectionCounts,
 }
 
 impl Probe {
@@ -57,6 +61,7 @@ impl Probe {
             control: None,
             key: Some(PROBE_KEY.to_owned()),
             refusals: RefusalCounter::new(totals),
+            counts: ConnectionCounts::default(),
         }
     }
 
@@ -132,68 +137,108 @@ impl Probe {
         // The connection is dropped after a failure, because a reply may still be on its way.
         let mut control = match self.control.take() {
             Some(control) => control,
-            None => self.connect().await.map_err(|error| match error.is_refusal() {
-                true => Fault::NoNewConnection(Diagnosis::of(&error)),
-                false => Fault::Silent(error.to_string()),
-            })?,
+            None => {
+                let control =
+                    connect(&self.session, &self.env)
+                        .await
+                        .map_err(|error| match error.is_refusal() {
+                            true => Fault::NoNewConnection(Diagnosis::of(&error)),
+                            false => Fault::Silent(error.to_string()),
+                        })?;
+                self.connect_at = self.env.now().plus(CONNECT_EVERY);
+                control
+            }
         };
         let offset = self.read_counts(&mut control).await?;
         let (answered_at, refused) = (self.env.now(), self.write(&mut control).await?);
         self.control = Some(control);
         if let Some((refusal, error)) = refused {
-            // Stalled commits cause this refusal too (H12).
             if refusal == Refusal::NoReplicas {
+                let is_quick = self.env.now().since(began) < QUICK;
+                // Stalled commits cause this refusal too (H12).
                 self.wait_for_commit(offset, answered_at).await?;
+                if !is_quick {
+                    return Err(Fault::LateAcks(error));
+                }
             }
             return Err(Fault::Refused(refusal, error));
         }
-        let is_quick = self.env.now().since(began) < QUICK;
         self.wait_for_commit(offset, answered_at).await?;
-        match self.check_other_connections(is_quick).await {
-            // Long commands delay those connections too, and would do so on any server.
-            Err(Fault::NoBarrier) if !is_quick => {
-                Err(Fault::Silent("it runs one long command after another".to_owned()))
-            }
-            result => result,
-        }
-    }
-
-    /// Checks the connections that clients depend on: the barrier's, a new one, and those that other loops open.
-    async fn check_other_connections(&mut self, is_quick: bool) -> Result<(), Fault> {
-        let barrier = self.env.timeout(PATIENCE, self.session.next_barrier()).await;
-        barrier.map_err(|_| Fault::NoBarrier)?;
+        // Clients also depend on other connections: the barrier's, a new one, and those that other loops open.
+        self.check_barrier().await?;
         if self.env.now() >= self.connect_at {
-            match self.connect().await {
-                Ok(control) => self.control = Some(control),
-                // Long commands delay a new connection too, but the server refuses none because of them.
-                Err(error) if !is_quick && !error.is_refusal() => {}
-                Err(error) => return Err(Fault::NoNewConnection(Diagnosis::of(&error))),
-            }
+            self.check_new_connection().await?;
         }
         let mut loops = self.env.failing_loops().into_iter();
         let blocking = loops.find(|warning| warning.topic == Topic::Outage);
         blocking.map_or(Ok(()), |warning| Err(Fault::Loop(warning)))
     }
 
-    async fn connect(&mut self) -> Result<Control, ProveError> {
-        let proven = self.env.timeout(PATIENCE, prove(&self.session, &self.env)).await;
-        let proven = proven.map_err(io::Error::other)??;
-        self.connect_at = self.env.now().plus(CONNECT_EVERY);
-        Ok(proven.control)
+    async fn check_barrier(&mut self) -> Result<(), Fault> {
+        let mut watch = self.watch();
+        let (env, session) = (watch.env, watch.session);
+        let barrier = watch.during(env.timeout(PATIENCE, session.next_barrier())).await;
+        match barrier {
+            Ok(()) => Ok(()),
+            Err(_) if watch.activity.had_time_for_a_barrier() => Err(Fault::NoBarrier),
+            Err(_) => Err(Fault::Silent("it runs one long command after another".to_owned())),
+        }
     }
 
-    /// Reads the server's counts of errors, and returns its offset.
+    async fn check_new_connection(&mut self) -> Result<(), Fault> {
+        let mut watch = self.watch();
+        let connecting = connect(watch.session, watch.env);
+        let error = match watch.during(connecting).await {
+            Ok(control) => {
+                (self.control, self.connect_at) = (Some(control), self.env.now().plus(CONNECT_EVERY));
+                return Ok(());
+            }
+            Err(error) => error,
+        };
+        watch.ask().await;
+        let activity = watch.activity;
+        let is_late =
+            matches!(&error, ProveError::Unavailable(error) if error.kind() == io::ErrorKind::TimedOut);
+        let diagnosis = match () {
+            () if error.is_refusal() => Diagnosis::of(&error),
+            () if activity.has_rejected_a_connection() => Diagnosis {
+                message: "it has reached `maxclients`".to_owned(),
+                cause: Cause::TooManyClients,
+            },
+            // The load would delay a new connection on any server.
+            () if activity.has_long_commands() || (is_late && !activity.had_time_for_a_connection()) => {
+                return Ok(());
+            }
+            () => Diagnosis::of(&error),
+        };
+        Err(Fault::NoNewConnection(diagnosis))
+    }
+
+    fn watch(&mut self) -> ServerWatch<'_> {
+        ServerWatch {
+            env: &self.env,
+            session: &self.session,
+            control: &mut self.control,
+            activity: Activity::new(self.counts),
+        }
+    }
+
+    /// Reads the server's counts of errors and connections, and returns its offset.
     async fn read_counts(&mut self, control: &mut Control) -> Result<Offset, Fault> {
         let sent_at = self.session.mark(self.env.now());
-        let commands = [BARRIER, &[b"INFO", b"errorstats", OWN]];
+        let commands = [BARRIER, &[b"INFO", b"errorstats", b"stats", OWN]];
         let replies = control.call_all(&commands, PATIENCE).await;
         let replies = replies.map_err(|error| Fault::Silent(error.to_string()))?;
-        if let Some(errorstats) = replies.get(1).and_then(Value::as_bytes) {
-            self.refusals.read(errorstats, self.env.now());
+        if let Some(stats) = replies.get(1).and_then(Value::as_bytes) {
+            self.refusals.read(stats, self.env.now());
+            self.counts = ConnectionCounts::of(stats);
         }
         let result = barrier_result_of(&self.session, replies.first().unwrap_or(&Value::Null));
         match result {
-            BarrierResult::Offset(offset) => Ok(offset),
+            BarrierResult::Offset(offset) => {
+                self.session.hold.busy_tracker().on_free();
+                Ok(offset)
+            }
             BarrierResult::Busy(_) => {
                 result.record(&self.session, sent_at, self.env.now());
                 // Only the barrier task finds the end of the script in time.
@@ -266,6 +311,12 @@ impl Probe {
             false => Err(Fault::NoLease),
         }
     }
+}
+
+async fn connect(session: &Session, env: &Env) -> Result<Control, ProveError> {
+    let proven = env.timeout(PATIENCE, prove(session, env)).await;
+    let proven = proven.map_err(|elapsed| io::Error::new(io::ErrorKind::TimedOut, elapsed))??;
+    Ok(proven.control)
 }
 
 /// Replaces `published`, and logs the change. Returns whether there was one.

@@ -81,6 +81,15 @@ pub(crate) fn for_cause(cause: &Cause, server: &Upstream) -> String {
     }
 }
 
+/// Returns the remedy for a serving cell whose server answers late, or not at all.
+pub(crate) fn for_silence(server: &Upstream) -> String {
+    format!(
+        "If the server at {} runs a long command, wait, and find that command with `SLOWLOG GET`. Otherwise restart the server. \
+         {OR_FAIL_OVER}",
+        server.address()
+    )
+}
+
 /// Returns the warning that `failed` because of `error`.
 pub(crate) fn warning(topic: Topic, failed: &str, error: &impl HasCause, server: &Upstream) -> Warning {
     let remedy = for_cause(&error.root_cause(), server);

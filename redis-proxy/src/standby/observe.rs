@@ -8,13 +8,14 @@ use crate::configuration::CellLines;
 use crate::context::CellContext;
 use crate::service::remedy::{self, START_EMPTY};
 use crate::settings::apply::{Applier, ApplyError};
-use crate::takeover::server::Server;
+use crate::takeover::server::{Server, ServerError};
 use crate::takeover::server_state::ServerState;
 use crate::upstream::cause::HasCause;
 use redoubt_client::{CatchUp, Cell, Client, Writer};
 use redoubt_env::planted;
 use redoubt_types::warning::{Topic, with_remedy};
 use redoubt_types::{BootTime, Offset, ReplId, RunId, ServerCondition};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -135,16 +136,13 @@ impl Observer {
         for round in 0_u32.. {
             let writer = self.status.writer_location.borrow().writer().cloned();
             let tail = self.status.leader.borrow().tail;
+            let began = self.context.env.now();
             let mut observation = match self.server.inspect().await {
                 Ok(state) => {
                     self.observe(&mut checks, &state, writer.as_ref(), tail, round)
                         .await
                 }
-                Err(error) => ServerObservation {
-                    condition: error.condition(),
-                    unfit: self.with_remedy(&error),
-                    ..ServerObservation::default()
-                },
+                Err(error) => self.observe_failure(&error, began),
             };
             observation.warnings = self.audit.warnings().clone();
             observation.warnings.harmful_lines = checks.lines.warning().filter(|_| observation.is_master);
@@ -167,6 +165,26 @@ impl Observer {
                 &self.status.serving,
             )
             .await;
+        }
+    }
+
+    /// Judges a server whose inspection has begun at `began`, and has failed.
+    fn observe_failure(&self, error: &ServerError, began: BootTime) -> ServerObservation {
+        let (mut condition, mut unfit) = (error.condition(), self.with_remedy(error));
+        let is_late =
+            matches!(error, ServerError::Unreachable(error) if error.kind() == io::ErrorKind::TimedOut);
+        if is_late && let Some(session) = &*self.status.serving.borrow() {
+            let mut cause = error.to_string();
+            // The operator restarts a silent server. This one has answered on another connection, so it is only slow.
+            if session.hold.busy_tracker().free_at() > began {
+                (condition, cause) = (ServerCondition::Busy, "its server answers late".to_owned());
+            }
+            unfit = with_remedy(&cause, &remedy::for_silence(&self.context.upstream));
+        }
+        ServerObservation {
+            condition,
+            unfit,
+            ..ServerObservation::default()
         }
     }
 

@@ -12,11 +12,14 @@
 //! Barriers can also fail for other reasons, such as a hang, an ACL or a renamed command. The session then ends after a while, because its
 //! replies could never be released. The next takeover reports the cause to the administrator.
 //!
+//! Long commands delay a new connection more than an open one. So the task gives up a slow connection only if the server keeps answering
+//! on others.
+//!
 //! One barrier is in flight at a time, and the next batch fills meanwhile. So with more clients, each barrier covers more replies.
 //!
 //! The same task runs the rounds of invalidations for caching clients ([`crate::hold::Hold::run_invalidation_rounds`]).
 
-use super::{BARRIER, Control, ProveError, prove, prove_with_commands};
+use super::{BARRIER, Control, ProveError, fetch_command_table, prove_open};
 use crate::hold::BatchId;
 use crate::session::{EndReason, Mark, Session};
 use crate::settings::record::CommitError;
@@ -27,11 +30,18 @@ use redoubt_resp::reply::Value;
 use redoubt_types::limits::{BARRIER_REPLY_WAIT_MAX, UPSTREAM_RETRY_PAUSE};
 use redoubt_types::{BootTime, Offset};
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// If the server still answers on other connections, the time limit for an unanswered barrier is multiplied by this factor.
 const SLOW_SERVER_FACTOR: u32 = 4;
+/// While the task waits for the server, it looks for replies on other connections after each such pause.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// After this many checks that found such a reply, the server has had time for the task's request, even on a new TLS connection.
+const OTHER_REPLIES_MAX: u32 = 10;
+/// The deadline of a request that [`BarrierTask::wait_for_server`] limits instead.
+const NO_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 
 /// The meaning of a barrier's reply for the batch that waits for the barrier.
 #[derive(Debug, PartialEq, Eq)]
@@ -119,6 +129,7 @@ pub async fn run(session: Arc<Session>, env: Env, failing_max: Duration) {
         env: &env,
         failing_max,
         link: None,
+        silent_since: None,
     };
     tokio::select! {
         // Check for the session's end first, so that an ended session gets no barrier offset.
@@ -134,6 +145,9 @@ struct BarrierTask<'a> {
     env: &'a Env,
     failing_max: Duration,
     link: Option<Control>,
+    /// When the task first found that the current batch's barrier is late or has failed. It is not the time at which the barrier was sent.
+    /// The proxy itself may have been paused between those two times, and that pause must not count as the server's silence.
+    silent_since: Option<BootTime>,
 }
 
 impl BarrierTask<'_> {
@@ -153,18 +167,16 @@ impl BarrierTask<'_> {
     /// Gets the barrier offset of one sealed batch, however many attempts that takes.
     async fn get_barrier_offset(&mut self, batch: BatchId) -> Result<(), EndReason> {
         let mut timeout = BarrierTimeout::new(self.failing_max);
-        let mut silent_since = None;
+        self.silent_since = None;
         loop {
             while planted::held("pause_before_fence") {
                 self.env.sleep(UPSTREAM_RETRY_PAUSE).await;
             }
             let sent_at = self.session.mark(self.env.now());
-            let result = self.send_barrier().await;
+            let result = self.send_barrier().await?;
             result.record(self.session, sent_at, self.env.now());
             if result == BarrierResult::NoReply {
-                // Measure the silence from the time of the first failure, not from the time that the failed barrier was sent. The proxy
-                // itself may have been paused between those two times, and that pause must not count as the server's silence.
-                self.check_silence(*silent_since.get_or_insert(self.env.now()))?;
+                self.check_silence()?;
             }
             if let Some(offset) = timeout.offset_of(result, self.env.now())? {
                 let recorded = self.session.hold.on_barrier_reply(batch, offset);
@@ -177,8 +189,9 @@ impl BarrierTask<'_> {
 
     /// Fails once the server has been silent for too long. If the server still answers on other connections, it may only be slow, so it
     /// gets more time.
-    fn check_silence(&self, since: BootTime) -> Result<(), EndReason> {
+    fn check_silence(&mut self) -> Result<(), EndReason> {
         let now = self.env.now();
+        let since = *self.silent_since.get_or_insert(now);
         let barrier_silence = now.since(self.session.deadline_start(since));
         let total_silence = barrier_silence.min(now.since(self.session.hold.busy_tracker().free_at()));
         if total_silence > self.failing_max || barrier_silence / SLOW_SERVER_FACTOR > self.failing_max {
@@ -188,15 +201,40 @@ impl BarrierTask<'_> {
         Ok(())
     }
 
+    /// Waits for `request`. Returns `None` if its connection must be replaced, because the server answers only on other connections.
+    ///
+    /// # Errors
+    /// When the server has been silent for too long.
+    async fn wait_for_server<T>(&mut self, request: impl Future<Output = T>) -> Result<Option<T>, EndReason> {
+        let (mut request, tracker) = (pin!(request), self.session.hold.busy_tracker());
+        let (began, mut free_at, mut other_replies) = (self.env.now(), tracker.free_at(), 0);
+        loop {
+            if let Ok(result) = self.env.timeout(CHECK_EVERY, &mut request).await {
+                return Ok(Some(result));
+            }
+            other_replies += u32::from(std::mem::replace(&mut free_at, tracker.free_at()) < free_at);
+            if self.env.now().since(self.session.deadline_start(began)) >= BARRIER_REPLY_WAIT_MAX {
+                if other_replies >= OTHER_REPLIES_MAX {
+                    return Ok(None);
+                }
+                tracker.on_silent();
+                self.check_silence()?;
+            }
+        }
+    }
+
     /// Commits changed users and parameters, and then sends one barrier (H32). Opens a connection first if there is none.
-    async fn send_barrier(&mut self) -> BarrierResult {
+    async fn send_barrier(&mut self) -> Result<BarrierResult, EndReason> {
         let mut control = match self.link.take() {
             Some(control) => control,
-            None => match connect(self.session, self.env).await {
-                Ok(control) => control,
-                Err(ProveError::Changed(why)) => return BarrierResult::Changed(why),
-                Err(error @ ProveError::Refused(_)) => return BarrierResult::Failed(error.to_string()),
-                Err(ProveError::Unavailable(error)) => return not_reached(&error),
+            None => match self.wait_for_server(connect(self.session, self.env)).await? {
+                Some(Ok(control)) => control,
+                Some(Err(ProveError::Changed(why))) => return Ok(BarrierResult::Changed(why)),
+                Some(Err(error @ ProveError::Refused(_))) => {
+                    return Ok(BarrierResult::Failed(error.to_string()));
+                }
+                Some(Err(ProveError::Unavailable(error))) => return Ok(not_reached(&error)),
+                None => return Ok(BarrierResult::NoReply),
             },
         };
         if let Some(recorder) = self.session.services.recorder.get()
@@ -209,25 +247,32 @@ impl BarrierTask<'_> {
             };
             // No new connection can be checked while the server is busy.
             self.link = matches!(result, BarrierResult::Busy(_)).then_some(control);
-            return result;
+            return Ok(result);
         }
-        match control.call(BARRIER, BARRIER_REPLY_WAIT_MAX).await {
-            Ok(reply) => {
+        let reply = self.wait_for_server(control.call(BARRIER, NO_DEADLINE)).await?;
+        Ok(match reply {
+            Some(Ok(reply)) => {
                 self.link = Some(control);
                 barrier_result_of(self.session, &reply)
             }
-            Err(error) => not_reached(&error),
-        }
+            Some(Err(error)) => not_reached(&error),
+            None => BarrierResult::NoReply,
+        })
     }
 }
 
-/// Opens the barrier's connection. Also reads the server's command table, if the session lacks it.
+/// Opens the barrier's connection. Also reads the server's command table, if the session lacks it. The caller limits the time.
 async fn connect(session: &Session, env: &Env) -> Result<Control, ProveError> {
-    if session.services.server_commands.get().is_some() {
-        return Ok(prove(session, env).await?.control);
+    let connect = || async {
+        let mut control = Control::connect(env, &session.upstream, NO_DEADLINE).await?;
+        control.deadline_min = NO_DEADLINE;
+        Ok::<_, ProveError>(prove_open(session, env, control).await?.control)
+    };
+    let mut control = connect().await?;
+    if session.services.server_commands.get().is_none() {
+        session.learn_commands(&fetch_command_table(&mut control, connect()).await?);
     }
-    let (control, commands) = prove_with_commands(session, env).await?;
-    session.learn_commands(&commands);
+    control.deadline_min = Duration::ZERO;
     Ok(control)
 }
 

@@ -37,6 +37,8 @@ pub struct Control {
     /// The number of replies that are still unread.
     unread_replies: usize,
     failed: bool,
+    /// A call waits at least this long, whatever deadline it names.
+    pub(super) deadline_min: Duration,
 }
 
 impl Control {
@@ -64,6 +66,7 @@ impl Control {
             login: None,
             unread_replies: 0,
             failed: false,
+            deadline_min: Duration::ZERO,
         }
     }
 
@@ -99,6 +102,7 @@ impl Control {
     pub async fn call_all(&mut self, commands: &[&[&[u8]]], deadline: Duration) -> io::Result<Vec<Value>> {
         self.check_in_step()?;
         let env = self.env.clone();
+        let deadline = deadline.max(self.deadline_min);
         let result = env.timeout(deadline, self.exchange(commands)).await;
         let result = result.unwrap_or_else(|elapsed| Err(timed_out(elapsed)));
         self.failed = result.is_err();

@@ -124,3 +124,38 @@ fn only_some_changes_need_a_restart() {
         assert_eq!(old != new, expected, "{kind}: {before} to {after}");
     }
 }
+
+/// An upgrade restarts every container whose rendering has changed.
+#[test]
+fn the_released_renderings_keep_their_bytes() {
+    let everything = json!({
+        "secret": "s",
+        "config": ["maxmemory 1gb", "loadmodule /a.so", "loadmodule /b.so x", "redoubt-second-secret old", "redoubt-tls-secret t",
+                   "redoubt-version valkey 8.1.8", "redoubt-sentinel-port 26379"],
+        "proxy": { "threads": "2" },
+        "replay": { "archive": "/mnt" },
+    });
+    let own_module = json!({ "config": ["loadmodule /a.so"], "replay": { "redis-module": "/b.so" } });
+    let zoned = Host {
+        zone: Some(Zone::parse("east").unwrap()),
+        ..tls_host()
+    };
+    let rows = [
+        (host("10.0.0.1"), workload("cell", json!({}))),
+        (host("fd00::1"), workload("cell", own_module)),
+        (zoned, workload("cell", everything)),
+        (host("127.0.0.9"), workload("cell", option("shard true"))),
+        (
+            tls_host(),
+            workload("cell", json!({ "secret": "s", "config": ["redoubt-shard true"] })),
+        ),
+        (tls_host(), read_replica(&[])),
+        (host("10.0.0.1"), workload("plain", json!({ "secret": "s" }))),
+    ];
+    let mut lines = Vec::from_iter(
+        rows.map(|(host, workload)| serde_json::to_string(&render(&host, &workload)).unwrap()),
+    );
+    let file = server_config(&["port 1".to_owned()], &["n\"ew".to_owned(), "old".to_owned()]);
+    lines.push(format!("{file:?}"));
+    assert_eq!(lines.join("\n") + "\n", include_str!("released.txt"));
+}

@@ -81,6 +81,46 @@ fn a_pods_status_gives_its_containers_state() {
     }
 }
 
+/// An upgrade restarts every Pod whose template has another checksum.
+#[test]
+fn the_released_templates_keep_their_checksums() {
+    let tls = json!({ "namespace": "n", "image": "r", "tls-secret": "cells", "peer-domain": "east", "ipv6": true, "server-command": "$a" });
+    let tls: KubernetesConfig = from_value(tls).unwrap();
+    let with = |lines: &[&str]| {
+        let mut server = server();
+        (server["secret"], server["config"]) = (json!("new"), json!(lines));
+        server
+    };
+    let everything = with(&[
+        "maxmemory 1gb",
+        "loadmodule /$a.so",
+        "loadmodule /b.so x",
+        "redoubt-second-secret old",
+        "redoubt-tls-secret clients",
+        "redoubt-sentinel-port 26379",
+        "redoubt-restart monday",
+    ]);
+    let own_module = json!({ "server": with(&["loadmodule /a.so"]), "replay": { "redis-module": "/b.so" } });
+    let shard = cell(with(&["redoubt-shard true"]));
+    let rows = [
+        (Group::Main, config(), cell(server())),
+        (Group::Main, tls.clone(), cell(server())),
+        (Group::Main, config(), spec("cell", own_module)),
+        (Group::Main, tls.clone(), cell(everything)),
+        (Group::Main, config(), shard.clone()),
+        (Group::Main, tls.clone(), shard),
+        (Group::ReadReplicas, tls, cell(with(&[]))),
+        (Group::Main, config(), spec("plain", with(&[]))),
+    ];
+    let found = rows.map(|(group, config, spec)| {
+        pod::revision(&pod::template(group, &config, &spec).unwrap()).to_owned()
+    });
+    assert_eq!(
+        found.join(" "),
+        "534e97f9 689dcf90 d0101a09 02b106cd b5528762 7e557227 7ac44ff8 d7f07fcc"
+    );
+}
+
 #[test]
 fn only_a_change_that_affects_a_pod_makes_it_outdated() {
     // Each row holds a server's field, its new value, and two flags. The first flag says whether a plain server needs a restart, and the

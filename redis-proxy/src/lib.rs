@@ -130,6 +130,15 @@ async fn run_until(
         .map_err(|(address, source)| Error::Listen { address, source })?;
     let readers = ReaderPorts::open(&env, &config, tls.as_ref()).await?;
     register_certificates(&reloads, tls, upstream_net, peer_port.clone());
+    if let Some(login) = upstream
+        .login()
+        .filter(|_| config.upstream_password_file.is_some())
+    {
+        let (login, env) = (login.clone(), env.clone());
+        reloads.add("the contents of --upstream-password-file", move || {
+            login.read_again(&env)
+        });
+    }
     let ports = PortOptions {
         connection_rate_max: config.connection_rate_max,
         reloads,

@@ -36,7 +36,7 @@ pub struct Login {
 
 struct LoginState {
     password: String,
-    /// The password file. It is read again after the server has refused the password.
+    /// The password file. It is read again at SIGHUP, and after the server has refused the password.
     file: Option<PathBuf>,
     /// When a refusal was last logged.
     logged_at: Option<BootTime>,
@@ -132,17 +132,22 @@ impl Login {
         lock(&self.state).password.clone()
     }
 
+    /// Reads the password's file again, if it has one. A failure keeps the password.
+    pub(crate) fn read_again(&self, env: &Env) -> io::Result<()> {
+        let mut state = lock(&self.state);
+        if let Some(file) = &state.file {
+            state.password = read_password(env.files().as_ref(), file)?;
+        }
+        Ok(())
+    }
+
     /// Handles the server's `error` for AUTH. Reads the password again, and logs the refusal at a limited rate.
     pub(super) fn on_refused(&self, env: &Env, error: &str) -> io::Error {
         let user = self.user();
+        let read = self.read_again(env);
         let mut state = lock(&self.state);
-        if let Some(file) = state.file.clone() {
-            match read_password(env.files().as_ref(), &file) {
-                Ok(password) => state.password = password,
-                Err(error) => {
-                    tracing::error!(%error, file = %file.display(), "can't read the server's password file again: the previous password stays in use")
-                }
-            }
+        if let Some((error, file)) = read.err().zip(state.file.as_ref()) {
+            tracing::error!(%error, file = %file.display(), "can't read the server's password file again: the previous password stays in use");
         }
         let (now, logged_at) = (env.now(), state.logged_at);
         if logged_at.is_none_or(|at| now.since(at) >= REFUSED_LOGIN_LOG_EVERY) {

@@ -6,6 +6,7 @@ use redoubt_tests::{
     DevCluster, Options, RawClient, Server, assert_catches, ensure, eventually, exec, query, stock_server,
     try_connect_as, try_exec, try_query, wait_equal, words_of,
 };
+use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -254,6 +255,32 @@ fn catches_a_client_that_is_left_with_the_proxys_login() {
         "an_unauthenticated_client_gets_the_plain_servers_replies",
         "client_has_the_proxys_login",
     );
+}
+
+#[tokio::test]
+async fn after_sighup_the_proxy_never_sends_its_old_password() {
+    let cluster = start_without_proxy(Options::default()).await;
+    let cell = Cell::start(&cluster, Path::new("redis-server"), PROXY_PASSWORD, &[]).await;
+    write(&mut cell.client().await, "n", 1).await;
+    let mut direct = cell.direct().await;
+    exec(&mut direct, ("ACL", "SETUSER", "redoubt", ">new")).await;
+    std::fs::write(&cell.password_file, "new\n").expect("a file");
+    cell.proxy.signal(Signal::HUP);
+    cell.proxy.wait_for_log("SIGHUP", "panicked").await;
+    exec(
+        &mut direct,
+        ("ACL", "SETUSER", "redoubt", format!("<{PROXY_PASSWORD}")),
+    )
+    .await;
+
+    // The proxy must now log in again.
+    exec(&mut direct, ("CLIENT", "KILL", "USER", "redoubt")).await;
+    eventually("a write in the next session", PROMOTION_TIMEOUT, || async {
+        try_exec(&mut cell.client().await, ("INCR", "n")).await
+    })
+    .await;
+    let log = cell.proxy.log();
+    assert!(!log.contains("WRONGPASS"), "{log}");
 }
 
 #[tokio::test]

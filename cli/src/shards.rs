@@ -17,9 +17,6 @@ use redoubt_shards::split_shard_name;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{JournalName, Quota};
 
-/// The settings that a shard's server needs beyond those of any cell.
-pub(crate) const SERVER_FLAGS: &str = "--cluster-enabled yes --cluster-node-timeout 315360000000 --cluster-replica-no-failover yes --cluster-require-full-coverage no";
-
 /// Runs the subcommand.
 ///
 /// # Errors
@@ -118,11 +115,12 @@ async fn agrees(env: &Env, consent: Consent) -> Result<bool, Failure> {
 }
 
 fn explain_cells(shard: &JournalName) {
+    let flags = redoubt_config::cell::shard_lines("PORT").join(" --");
     output::note(&format!(
         "Start the cells of each new shard. Beyond its usual flags, a cell of {shard} needs:\n  \
          redoubt-replay --journal {shard} --listen 127.0.0.1:PORT\n  \
          redoubt-proxy --journal {shard} --shard-bus 127.0.0.1:PORT\n  \
-         redis-server --bind 127.0.0.1 --cluster-port PORT {SERVER_FLAGS}\n\
+         redis-server --bind 127.0.0.1 --{flags}\n\
          Use a different free port for each PORT. The server must have no replicaof."
     ));
 }

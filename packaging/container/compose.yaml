@@ -62,7 +62,9 @@ services:
   redis-a:
     image: docker.io/library/redis:8.2-bookworm
     restart: unless-stopped
-    command: redis-server --port 7201 --replicaof replay-a 7301 --appendonly no --repl-diskless-load on-empty-db
+    command: >-
+      redis-server --port 7201 --replicaof replay-a 7301 --appendonly no --propagation-error-behavior panic-on-replicas
+      --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db
     volumes: ["redis-a:/data"]
     depends_on: [replay-a]
   proxy-a:
@@ -82,7 +84,9 @@ services:
   redis-b:
     image: docker.io/library/redis:8.2-bookworm
     restart: unless-stopped
-    command: redis-server --port 7201 --replicaof replay-b 7301 --appendonly no --repl-diskless-load on-empty-db
+    command: >-
+      redis-server --port 7201 --replicaof replay-b 7301 --appendonly no --propagation-error-behavior panic-on-replicas
+      --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db
     volumes: ["redis-b:/data"]
     depends_on: [replay-b]
   proxy-b:

@@ -3,6 +3,7 @@
 use super::layout::{ComponentKind, ComponentSpec, endpoints};
 use super::paths::Paths;
 use crate::failure::Failure;
+use redoubt_config::cell::{Cell, Description};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
@@ -84,21 +85,20 @@ impl Programs {
         all: &[ComponentSpec],
         paths: &Paths,
     ) -> CommandLine {
-        // The address of a component in the same cell.
-        let address_in_cell = |kind: ComponentKind| {
-            all.iter()
-                .find(|p| p.kind == kind && p.cell == part.cell)
-                .map(ComponentSpec::address)
-                .unwrap_or_default()
-        };
         let journal = endpoints(all, part.region).join(",");
-        let redoubt_args = |flags: &[(&str, &str)]| {
-            let (address, metrics) = (part.address(), part.metrics_address());
-            let mut pairs = vec![("--name", part.name.as_str()), ("--listen", &address)];
-            pairs.extend(metrics.as_deref().map(|at| ("--metrics", at)));
-            let words = pairs.iter().chain(flags).flat_map(|(flag, value)| [flag, value]);
+        let redoubt_args = |flags: &[(&str, String)]| {
+            let mut pairs = vec![("name", part.name.clone())];
+            // The cell's description has the replay's address.
+            pairs.extend((part.kind != ComponentKind::Replay).then(|| ("listen", part.address())));
+            pairs.extend(part.metrics_address().map(|at| ("metrics", at)));
+            pairs.extend((part.kind != ComponentKind::Journal).then(|| ("endpoints", journal.clone())));
+            let words = pairs
+                .iter()
+                .chain(flags)
+                .flat_map(|(key, value)| [format!("--{key}"), value.clone()]);
             words.map(OsString::from).collect::<Vec<_>>()
         };
+        let cell = describe_cell(part, all);
         let (program, mut args) = match part.kind {
             ComponentKind::Journal => {
                 let mut args = redoubt_args(&[]);
@@ -110,32 +110,20 @@ impl Programs {
                 (&self.journal, args)
             }
             ComponentKind::Replay => {
-                let mut args = redoubt_args(&[("--endpoints", &journal)]);
+                let mut args = redoubt_args(&cell.replay);
                 args.extend(["--redis-server".into(), self.server.clone().into()]);
                 args.extend(["--fold-dir".into(), paths.component(&part.name).into()]);
                 (&self.replay, args)
             }
             ComponentKind::Proxy => {
-                let upstream = address_in_cell(ComponentKind::Master);
-                let replay = address_in_cell(ComponentKind::Replay);
-                let flags = [
-                    ("--upstream", &*upstream),
-                    ("--endpoints", &*journal),
-                    ("--replay", &*replay),
-                ];
-                let mut args = redoubt_args(&flags);
-                if let Some(port) = part.bus_port {
-                    args.extend(["--shard-bus".into(), format!("127.0.0.1:{port}").into()]);
-                } else if part.has_other_cells(all) {
+                let mut args = redoubt_args(&cell.proxy);
+                if part.bus_port.is_none() && part.has_other_cells(all) {
                     args.extend(["--sentinel".into(), part.sentinel_address().into()]);
                     args.extend(["--stale-reads".into(), part.stale_reads_address().into()]);
                 }
                 (&self.proxy, args)
             }
-            ComponentKind::Master | ComponentKind::Replica => (
-                &self.server,
-                server_args(part, &address_in_cell(ComponentKind::Replay), paths),
-            ),
+            ComponentKind::Master | ComponentKind::Replica => (&self.server, server_args(part, &cell, paths)),
         };
         if !part.kind.is_server() && !part.journal.is_default() {
             args.extend(["--journal".into(), part.journal.as_str().into()]);
@@ -152,6 +140,19 @@ impl Programs {
     }
 }
 
+/// Describes the cell of `part`. A plain replica takes the place of the cell's server. Paths are left out, because they may not be UTF-8.
+fn describe_cell(part: &ComponentSpec, all: &[ComponentSpec]) -> Description {
+    let in_cell = |kind: ComponentKind| all.iter().find(|p| p.kind == kind && p.cell == part.cell);
+    let server = Some(part)
+        .filter(|part| part.kind.is_server())
+        .or(in_cell(ComponentKind::Master));
+    let port = |part: Option<&ComponentSpec>| part.map_or(0, |part| part.port.into());
+    let bus_port = |part: Option<&ComponentSpec>| part?.bus_port.map(u32::from);
+    let mut cell = Cell::new("127.0.0.1", port(server), port(in_cell(ComponentKind::Replay)));
+    cell.shard_buses = bus_port(in_cell(ComponentKind::Proxy)).zip(bus_port(server));
+    cell.describe()
+}
+
 /// Returns the arguments that only the programs of a read replica get.
 fn read_replica_args(part: &ComponentSpec) -> &'static [&'static str] {
     match part.kind {
@@ -166,29 +167,17 @@ fn read_replica_args(part: &ComponentSpec) -> &'static [&'static str] {
 /// Returns a server's arguments. All settings are on the command line, so CONFIG REWRITE has no file in which to save a promotion to
 /// master. A server therefore always boots as a replica of its cell's `redoubt-replay`.
 ///
-/// The settings for saving RDB files keep Redis' defaults. The append-only file is off, because the journal replaces it. A replica that
-/// skipped a command of the journal would diverge silently. So a replica is configured to log the error and exit when it cannot apply a
-/// command (H17).
-fn server_args(part: &ComponentSpec, replay: &str, paths: &Paths) -> Vec<OsString> {
-    let (replay_host, replay_port) = replay.split_once(':').unwrap_or(("127.0.0.1", ""));
+/// The settings for saving RDB files keep Redis' defaults.
+fn server_args(part: &ComponentSpec, cell: &Description, paths: &Paths) -> Vec<OsString> {
+    let lines = cell
+        .server_defaults
+        .iter()
+        .chain(&cell.server)
+        .map(String::as_str);
     let mut args = Vec::new();
-    let mut set = |setting: &[&str]| args.extend(setting.iter().map(OsString::from));
-    set(&["--port", &part.port.to_string()]);
-    set(&["--bind", "127.0.0.1"]);
-    match part.bus_port {
-        // Cluster mode allows no `replicaof`, so the proxy makes the server a replica.
-        Some(port) => {
-            set(&["--cluster-port", &port.to_string()]);
-            set(&Vec::from_iter(crate::shards::SERVER_FLAGS.split(' ')));
-        }
-        None => set(&["--replicaof", replay_host, replay_port]),
+    for line in lines.chain(["enable-debug-command local", "daemonize no"]) {
+        args.extend(format!("--{line}").split(' ').map(OsString::from));
     }
-    set(&["--enable-debug-command", "local"]);
-    set(&["--appendonly", "no"]);
-    set(&["--repl-diskless-sync-delay", "0"]);
-    set(&["--repl-diskless-load", "on-empty-db"]);
-    set(&["--daemonize", "no"]);
-    set(&["--propagation-error-behavior", "panic-on-replicas"]);
     args.extend(["--dir".into(), paths.component(&part.name).into()]);
     args.extend(["--logfile".into(), paths.log(part).into()]);
     args
@@ -276,14 +265,14 @@ mod tests {
         assert_eq!(
             calls[5],
             format!(
-                "--name proxy-1 --listen 127.0.0.1:7000 --metrics 127.0.0.1:7001 --upstream 127.0.0.1:7201 \
-                 --endpoints {nodes} --replay 127.0.0.1:7301 --verbose"
+                "--name proxy-1 --listen 127.0.0.1:7000 --metrics 127.0.0.1:7001 --endpoints {nodes} \
+                 --upstream 127.0.0.1:7201 --replay 127.0.0.1:7301 --verbose"
             )
         );
         assert_eq!(
             calls[6],
             format!(
-                "--name replay-1 --listen 127.0.0.1:7301 --metrics 127.0.0.1:7002 --endpoints {nodes} \
+                "--name replay-1 --metrics 127.0.0.1:7002 --endpoints {nodes} --listen 127.0.0.1:7301 \
                  --redis-server /usr/bin/redis-server --fold-dir /d/replay-1"
             )
         );
@@ -310,9 +299,9 @@ mod tests {
             assert_eq!(
                 calls[at],
                 format!(
-                    "--port {port} --bind 127.0.0.1 --replicaof 127.0.0.1 7301 --enable-debug-command local \
-                     --appendonly no --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db --daemonize no \
-                     --propagation-error-behavior panic-on-replicas --dir /d/{name} --logfile /d/{name}/redis.log"
+                    "--repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db --port {port} --bind 127.0.0.1 \
+                     --replicaof 127.0.0.1 7301 --appendonly no --propagation-error-behavior panic-on-replicas \
+                     --enable-debug-command local --daemonize no --dir /d/{name} --logfile /d/{name}/redis.log"
                 )
             );
         }

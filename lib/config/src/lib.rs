@@ -13,6 +13,7 @@
 //! is automatically a key and a variable. This crate reads the file and passes each key to clap as an extra flag, unless a flag or a
 //! variable overrides that key. Each value is therefore parsed and checked in only one place.
 
+pub mod cell;
 mod file;
 mod keys;
 mod layers;

@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod tests;
 
+use redoubt_config::cell::{SYNC_AT_ONCE, password_lines};
 use redoubt_types::Zone;
 use redoubt_workload::{Cell, Kind, Options, ParsedWorkload, Server, Settings};
 use serde::{Deserialize, Serialize};
@@ -137,7 +138,7 @@ pub(crate) fn render(host: &Host, workload: &ParsedWorkload) -> Rendering {
 pub(crate) fn server_config(lines: &[String], passwords: &[String]) -> String {
     let mut text = lines.join("\n") + "\n";
     if let Some(password) = passwords.first().map(|password| quote(password)) {
-        text += &format!("requirepass {password}\nmasterauth {password}\n");
+        text += &(password_lines(&password).join("\n") + "\n");
     }
     if passwords.len() > 1 {
         let rules = Vec::from_iter(passwords.iter().map(|password| quote(&format!(">{password}"))));
@@ -163,59 +164,38 @@ struct Renderer<'a> {
 impl Renderer<'_> {
     fn add_cell(&mut self, cell: &Cell) {
         let (host, options, local, port) = (self.host, self.options, self.loopback(), cell.server.port);
-        let address_at = |ip, offset| SocketAddr::new(ip, port + offset).to_string();
-        let [upstream, replay] = [1, 2].map(|offset| address_at(local.into(), offset));
-        let [advertise, metrics, peer] = [0, 3, 4].map(|offset| address_at(host.ip, offset));
-        let mut agent_settings = vec![format!("port {}", port + 1), format!("bind {local}")];
-        agent_settings.extend(options.replication_directives(port, local, (port + 2).into()));
-        agent_settings.extend([
-            // The replay connects to this address to check a new base.
-            format!("replica-announce-ip {local}"),
-            "appendonly no".to_owned(),
-        ]);
-        self.add_server(&cell.server, &["repl-diskless-load on-empty-db"], &agent_settings);
+        let address_at = |offset| Some(SocketAddr::new(host.ip, port + offset).to_string());
+        let mut own = options.cell_at(port, local);
+        own.server_announce = Some(local.to_string());
+        (own.advertise, own.metrics) = (address_at(0), address_at(3));
+        own.peer_listen = address_at(4).filter(|_| !host.tls.is_empty());
+        (own.compact_dir, own.aside_dir) = (Some(self.data.to_owned()), Some(self.data.to_owned()));
+        own.server_program = Some(self.server_program());
+        own.password_file = cell.server.secret.as_ref().map(|name| self.secret_file(name));
+        if !cell.replay.contains_key("redis-module") {
+            own.modules.extend(cell.server.modules().map(str::to_owned));
+        }
+        let own = own.describe();
+        self.add_server(&cell.server, &own.server_defaults, &own.server);
 
-        let secret = self.rendering.secret.clone();
-        let (endpoints, program) = (cell.server.endpoints.join(","), self.server_program());
+        let endpoints = cell.server.endpoints.join(",");
         let shared = [
             ("name", host.name.as_str()),
             ("journal", self.name),
             ("endpoints", &endpoints),
         ];
-
         let mut agent_settings = shared.to_vec();
-        agent_settings.extend([
-            ("listen", replay.as_str()),
-            ("compact-dir", self.data),
-            ("redis-server", &program),
-        ]);
-        agent_settings.extend(secret.as_deref().map(|file| ("replica-password-file", file)));
-        agent_settings.extend(secret.as_deref().map(|file| ("listen-password-file", file)));
-        if !cell.replay.contains_key("redis-module") {
-            agent_settings.extend(cell.server.modules().map(|path| ("redis-module", path)));
-        }
+        agent_settings.extend(own.replay.iter().map(|(flag, value)| (*flag, value.as_str())));
         self.add_program(Role::Replay, &agent_settings, &cell.replay);
 
         let client_ip = self.client_ip(&cell.server);
         let client_address = |port| SocketAddr::new(client_ip, port).to_string();
         let tls_secret = options.tls_secret.as_deref().unwrap_or_default();
-        let tls_dir = format!("{}/{tls_secret}", host.secrets_dir);
+        let tls_dir = self.secret_file(tls_secret);
         let listeners = options.listener_flags(port, client_address, &tls_dir);
         let mut agent_settings = shared.to_vec();
-        agent_settings.extend(listeners.iter().map(|(flag, value)| (*flag, value.as_str())));
-        agent_settings.extend([
-            ("advertise", advertise.as_str()),
-            ("upstream", &upstream),
-            ("replay", &replay),
-            ("metrics", &metrics),
-            ("aside-dir", self.data),
-        ]);
-        agent_settings.extend(secret.as_deref().map(|file| ("upstream-password-file", file)));
-        if !host.tls.is_empty() {
-            agent_settings.push(("peer-listen", &peer));
-        }
-        let shard_bus = options.shard_bus(port, local);
-        agent_settings.extend(shard_bus.as_deref().map(|address| ("shard-bus", address)));
+        let flags = listeners.iter().chain(&own.proxy);
+        agent_settings.extend(flags.map(|(flag, value)| (*flag, value.as_str())));
         self.add_program(Role::Proxy, &agent_settings, &cell.proxy);
     }
 
@@ -242,28 +222,30 @@ impl Renderer<'_> {
             format!("replica-announce-ip {}", self.host.ip),
             "appendonly yes".to_owned(),
         ];
-        self.add_server(server, &[], &agent_settings);
+        self.add_server(server, &[SYNC_AT_ONCE.to_owned()], &agent_settings);
     }
 
-    fn add_server(&mut self, server: &Server, defaults: &[&str], agent_settings: &[String]) {
+    fn add_server(&mut self, server: &Server, defaults: &[String], agent_settings: &[String]) {
         let host = self.host;
         // In redis.conf the last line wins, so the description can override `defaults`, but not `agent_settings` or `fixed`.
-        let defaults = ["repl-diskless-sync-delay 0"].iter().chain(defaults);
-        let defaults = Vec::from_iter(defaults.map(|&line| line.to_owned()));
         let fixed = [
             "protected-mode no".to_owned(),
             format!("dir {}", quote(self.data)),
         ];
         let invocation = Invocation {
             command: vec![self.server_program(), format!("{}/{SERVER_CONFIG}", self.dir)],
-            config: [&defaults[..], &server.directives(), agent_settings, &fixed].concat(),
+            config: [defaults, &server.directives(), agent_settings, &fixed].concat(),
         };
         self.rendering.processes.insert(Role::Server, invocation);
         self.rendering.address = Some(SocketAddr::new(host.ip, server.port).to_string());
-        let (options, file) = (self.options, |name| format!("{}/{name}", host.secrets_dir));
-        self.rendering.secret = server.secret.clone().map(file);
-        self.rendering.second_secret = options.second_secret.clone().map(file);
+        let options = self.options;
+        self.rendering.secret = server.secret.as_ref().map(|name| self.secret_file(name));
+        self.rendering.second_secret = options.second_secret.as_ref().map(|name| self.secret_file(name));
         self.rendering.restart.clone_from(&options.restart);
+    }
+
+    fn secret_file(&self, name: &str) -> String {
+        format!("{}/{name}", self.host.secrets_dir)
     }
 
     fn server_program(&self) -> String {

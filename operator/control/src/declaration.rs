@@ -123,9 +123,7 @@ impl Instance {
         if self.restore.is_some() {
             // The journal does not say which modules and databases the restored data needs. A server that lacks one must stop. Otherwise it
             // would skip those keys, and could serve the rest after a restart.
-            server
-                .config
-                .push("propagation-error-behavior panic-on-replicas".to_owned());
+            server.config.push(redoubt_config::cell::STOP_AT_ERROR.to_owned());
         }
         let kind = if self.journal {
             Kind::Cell(Cell {

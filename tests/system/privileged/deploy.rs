@@ -5,6 +5,7 @@
 mod chart;
 mod compose;
 mod containers;
+mod description;
 pub(crate) mod lan;
 mod readiness;
 mod site;

@@ -7,6 +7,7 @@ use crate::group::Group;
 use crate::objects::{DATA_VOLUME, WORKLOAD_LABEL, WorkloadPart, labels};
 use crate::resource::WorkloadSpec;
 use crate::{AntiAffinity, KubernetesConfig, Requirements, TlsKeys};
+use redoubt_config::cell::{Description, SYNC_AT_ONCE};
 use redoubt_workload::{Cell, Kind, Options, Server, Settings, Version};
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;
@@ -85,12 +86,16 @@ pub(crate) fn template(group: Group, config: &KubernetesConfig, spec: &WorkloadS
             Group::ReadReplicas => options.read_replica(cell, |port| pod.listen_address(port.into())),
         };
         // Kubernetes stops the sidecars after the proxy, in reverse order. So the server runs until the proxy has sent all replies.
-        let mut sidecars = [pod.replay(cell)?, pod.cell_server()];
+        let own = pod.describe(cell);
+        let mut sidecars = [
+            pod.replay(cell, &own)?,
+            pod.stock_server(&own.server_defaults, &own.server),
+        ];
         for sidecar in &mut sidecars {
             sidecar["restartPolicy"] = json!("Always");
         }
         body["initContainers"] = json!(sidecars);
-        body["containers"] = json!([pod.proxy(cell)?]);
+        body["containers"] = json!([pod.proxy(cell, &own)?]);
     } else {
         body["containers"] = json!([pod.plain_server()]);
     }
@@ -139,8 +144,6 @@ fn with_version(config: &KubernetesConfig, version: Option<Version>) -> Result<K
 /// others run on hosts. So a cell uses the same ports in a Pod as it would on a host.
 enum Port {
     Proxy = 0,
-    Server = 1,
-    Replay = 2,
     Metrics = 3,
     Peer = 4,
 }
@@ -154,35 +157,43 @@ struct PodBuilder<'a> {
 }
 
 impl PodBuilder<'_> {
-    fn proxy(&self, cell: &Cell) -> Result<Value, Error> {
+    fn describe(&self, cell: &Cell) -> Description {
         let service = WorkloadPart::HeadlessService.name(self.group, &self.spec.workload.name);
         let host = match &self.config.peer_domain {
             Some(domain) => format!("$(POD).{service}.{}.svc.{domain}", self.config.namespace),
             None if self.config.ipv6 => "[$(POD_IP)]".to_owned(),
             None => "$(POD_IP)".to_owned(),
         };
+        let mut own = self.options.cell_at(self.server.port, Ipv4Addr::LOCALHOST);
+        own.advertise = Some(format!("{host}:{}", self.port(Port::Proxy)));
+        own.metrics = Some(self.listen_address(self.port(Port::Metrics)));
+        let has_peers = self.tls_secret().is_some() && self.config.peer_domain.is_some();
+        own.peer_listen = has_peers.then(|| self.listen_address(self.port(Port::Peer)));
+        (own.compact_dir, own.aside_dir) = (Some(DATA_DIR.to_owned()), Some(DATA_DIR.to_owned()));
+        own.server_program = Some(escape_dollars(self.server_command()));
+        own.password_file = self.server.secret.as_ref().map(|_| password_file());
+        if !cell.replay.contains_key("redis-module") {
+            own.modules.extend(self.server.modules().map(escape_dollars));
+        }
+        own.describe()
+    }
+
+    fn proxy(&self, cell: &Cell, own: &Description) -> Result<Value, Error> {
         let address = |port: u16| self.listen_address(port.into());
         let mut flags = self
             .options
             .listener_flags(self.server.port, address, CLIENT_TLS_DIR);
-        flags.extend([
-            ("advertise", format!("{host}:{}", self.port(Port::Proxy))),
-            ("upstream", format!("127.0.0.1:{}", self.port(Port::Server))),
-            ("replay", format!("127.0.0.1:{}", self.port(Port::Replay))),
-            ("metrics", self.listen_address(self.port(Port::Metrics))),
-            ("aside-dir", DATA_DIR.to_owned()),
-        ]);
-        if self.tls_secret().is_some() && self.config.peer_domain.is_some() {
-            flags.push(("peer-listen", self.listen_address(self.port(Port::Peer))));
-        } else if self.options.tls_secret.is_some() {
+        flags.extend(own.proxy.iter().cloned());
+        let position = |name: &str| flags.iter().position(|(key, _)| *key == name);
+        let (peer_listen, password) = (position("peer-listen"), position("upstream-password-file"));
+        if let Some((peer_listen, password)) = peer_listen.zip(password) {
+            // Running Pods have this order, and another would restart them.
+            flags.swap(peer_listen, password);
+        }
+        if peer_listen.is_none() && self.options.tls_secret.is_some() {
             let why = "the instance sets `tls-secret`, so its cells reach each other only with TLS: set the cluster's `tls-secret` and `peer-domain`";
             return Err(Error::Refused(why.to_owned()));
         }
-        if self.server.secret.is_some() {
-            flags.push(("upstream-password-file", password_file()));
-        }
-        let shard_bus = self.options.shard_bus(self.server.port, Ipv4Addr::LOCALHOST);
-        flags.extend(shard_bus.map(|address| ("shard-bus", address)));
         let mut proxy = self.program("proxy", &self.config.resources.proxy, flags, &cell.proxy)?;
         // The Services lead to the port `redis`, so a read replica gives that name to its port for reads.
         let is_read_replica = self.group == Group::ReadReplicas;
@@ -210,28 +221,17 @@ impl PodBuilder<'_> {
         Ok(proxy)
     }
 
-    fn replay(&self, cell: &Cell) -> Result<Value, Error> {
-        let mut flags = vec![
-            ("listen", format!("127.0.0.1:{}", self.port(Port::Replay))),
-            ("compact-dir", DATA_DIR.to_owned()),
-            ("redis-server", escape_dollars(self.server_command())),
-        ];
-        if self.server.secret.is_some() {
-            flags.push(("replica-password-file", password_file()));
-        }
-        if !cell.replay.contains_key("redis-module") {
-            // The replay starts its own server to build a base. That server needs the same modules as the cell's server.
-            let modules = self.server.modules();
-            flags.extend(modules.map(|path| ("redis-module", escape_dollars(path))));
-        }
+    fn replay(&self, cell: &Cell, own: &Description) -> Result<Value, Error> {
+        let settings = own.replay.iter().cloned();
+        let (listen_password, flags): (Vec<_>, _) =
+            settings.partition(|(key, _)| *key == "listen-password-file");
         let mut replay = self.program("replay", &self.config.resources.replay, flags, &cell.replay)?;
-        if self.server.secret.is_some()
+        if let Some((_, file)) = listen_password.first()
             && let Some(variables) = replay["env"].as_array_mut()
         {
             // Pass this setting as an environment variable. The image of an earlier release ignores an unknown variable, but would refuse
             // an unknown flag.
-            variables
-                .push(json!({ "name": "REDOUBT_REPLAY_LISTEN_PASSWORD_FILE", "value": password_file() }));
+            variables.push(json!({ "name": "REDOUBT_REPLAY_LISTEN_PASSWORD_FILE", "value": file }));
         }
         if let Some(secret) = &self.config.replay_env_secret {
             replay["envFrom"] = json!([{ "secretRef": { "name": secret } }]);
@@ -279,19 +279,6 @@ impl PodBuilder<'_> {
         Ok(self.container(name, &command, requirements, mounts))
     }
 
-    fn cell_server(&self) -> Value {
-        let port = format!("port {}", self.port(Port::Server));
-        let replication = self.options.replication_directives(
-            self.server.port,
-            Ipv4Addr::LOCALHOST,
-            self.port(Port::Replay),
-        );
-        let mut lines = vec![port.as_str(), "bind 127.0.0.1"];
-        lines.extend(replication.iter().map(String::as_str));
-        lines.push("appendonly no");
-        self.stock_server(&["repl-diskless-load on-empty-db"], &lines)
-    }
-
     fn plain_server(&self) -> Value {
         let bind = if self.config.ipv6 {
             "bind 0.0.0.0 ::"
@@ -299,9 +286,9 @@ impl PodBuilder<'_> {
             "bind 0.0.0.0"
         };
         let mut server = self.stock_server(
-            &[],
+            &[SYNC_AT_ONCE.to_owned()],
             &[
-                &format!("port {}", self.server.port),
+                format!("port {}", self.server.port).as_str(),
                 bind,
                 "protected-mode no",
                 // Nothing listens on port 0, so the server stays an unconnected replica until the operator gives it a role.
@@ -310,7 +297,8 @@ impl PodBuilder<'_> {
                 // a different address.
                 "replica-announce-ip $(POD_IP)",
                 "appendonly yes",
-            ],
+            ]
+            .map(str::to_owned),
         );
         server["ports"] = json!([{ "name": "redis", "containerPort": self.server.port }]);
         server["readinessProbe"] = json!({ "tcpSocket": { "port": "redis" }, "periodSeconds": 2 });
@@ -318,17 +306,17 @@ impl PodBuilder<'_> {
     }
 
     /// Returns the server's container. In redis.conf, a later line overrides an earlier one. Of the operator's lines, only
-    /// `repl-diskless-sync-delay` and `defaults` come before the user's lines. So the user can override those settings, but none of the
+    /// `defaults` come before the user's lines. So the user can override those settings, but none of the
     /// operator's other settings.
-    fn stock_server(&self, defaults: &[&str], lines: &[&str]) -> Value {
+    fn stock_server(&self, defaults: &[String], lines: &[String]) -> Value {
         let has_second = self.options.second_secret.is_some();
         let add_second = if has_second { ADD_SECOND_PASSWORD } else { "" };
         let script = [WRITE_CONFIG, add_second, EXECUTE_SERVER].concat();
         let mut command = ["sh", "-ec", &script, self.server_command()]
             .map(escape_dollars)
             .to_vec();
-        command.extend([password_file(), "repl-diskless-sync-delay 0".to_owned()]);
-        command.extend(defaults.iter().map(|&line| line.to_owned()));
+        command.push(password_file());
+        command.extend_from_slice(defaults);
         // The comment changes the template's checksum.
         let restart = self
             .options
@@ -337,7 +325,7 @@ impl PodBuilder<'_> {
             .map(|text| format!("# restart: {text}"));
         let declared = self.server.directives().into_iter().chain(restart);
         command.extend(declared.map(|line| escape_dollars(&line)));
-        command.extend(lines.iter().map(|&line| line.to_owned()));
+        command.extend_from_slice(lines);
         command.push(format!("dir {DATA_DIR}"));
         let mounts = vec![json!({ "name": "run", "mountPath": "/run/redoubt" })];
         let mut server = self.container("server", &command, &self.config.resources.server, mounts);

@@ -3,6 +3,7 @@
 //! It has two more ports after the [`Cell::PORTS`]: the cluster bus of the proxy, and that of the server. Both are on loopback (S1).
 
 use crate::{Cell, Options};
+use redoubt_config::cell;
 use std::net::Ipv4Addr;
 
 impl Options {
@@ -19,17 +20,20 @@ impl Options {
     /// Returns the lines of redis.conf with which a cell's server becomes a replica of its replay. A server in cluster mode refuses
     /// `replicaof`, so its proxy makes it a replica. `port` is the cell's first port.
     pub fn replication_directives(&self, port: u16, loopback: Ipv4Addr, replay_port: u32) -> Vec<String> {
-        if !self.shard {
-            return vec![format!("replicaof {loopback} {replay_port}")];
-        }
-        vec![
-            "cluster-enabled yes".to_owned(),
-            format!("cluster-port {}", proxy_bus_port(port) + 1),
-            // Ten years, so that the stand-in never times out (S2).
-            "cluster-node-timeout 315360000000".to_owned(),
-            "cluster-replica-no-failover yes".to_owned(),
-            "cluster-require-full-coverage no".to_owned(),
-        ]
+        let mut cell = self.cell_at(port, loopback);
+        cell.replica_of.1 = replay_port;
+        cell.replication_lines()
+    }
+
+    /// Returns the description of a cell whose first port is `port`. A site adds its addresses and paths.
+    pub fn cell_at(&self, port: u16, loopback: Ipv4Addr) -> cell::Cell {
+        let mut cell = cell::Cell::new(loopback, u32::from(port) + 1, u32::from(port) + 2);
+        cell.shard_buses = self
+            .shard
+            .then(|| (proxy_bus_port(port), proxy_bus_port(port) + 1));
+        // A new line would restart every running cell. So only a restored instance gets this one, from its declaration.
+        cell.stops_at_error = false;
+        cell
     }
 }
 

@@ -180,6 +180,10 @@ spec:
             - "7301"
             - --appendonly
             - "no"
+            - --propagation-error-behavior
+            - panic-on-replicas
+            - --repl-diskless-sync-delay
+            - "0"
             - --repl-diskless-load
             - on-empty-db
             - --dir

@@ -32,7 +32,7 @@ fn render(install: &Block, values: &str) -> String {
     run_command(Command::new("sh").args(["-ec", &line]).current_dir(repository()))
 }
 
-fn resources(install: &Block, values: &str) -> Vec<Value> {
+pub(super) fn resources(install: &Block, values: &str) -> Vec<Value> {
     let rendered = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&rendered, render(install, values)).unwrap();
     documents(rendered.path())

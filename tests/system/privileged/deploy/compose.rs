@@ -5,7 +5,7 @@ use super::elements;
 use crate::privileged::packages::page::Page;
 use crate::privileged::packages::repository;
 
-const FILE: &str = "packaging/container/compose.yaml";
+pub(super) const FILE: &str = "packaging/container/compose.yaml";
 
 #[test]
 fn the_file_passes_the_schema_and_a_wrong_field_does_not() {

@@ -6,6 +6,9 @@
 //! On a host, [`install`] reads a [`folder`], checks the [`machine`], and applies the [`changes`]. Then [`membership`] decides whether the
 //! nodes must form a cluster, and [`wait`] watches the verdict.
 //!
+//! [`passwords`] tracks the changes of the administrator's password, and [`rotation`] applies one on a host. [`server_lines`] reads the
+//! lines that all servers must share.
+//!
 //! No unit ever bootstraps: hosts that have all lost their disks must not return by themselves as an empty cluster.
 
 mod changes;
@@ -16,8 +19,11 @@ mod host;
 mod install;
 mod machine;
 mod membership;
+mod passwords;
 mod plan;
 mod regions;
+mod rotation;
+mod server_lines;
 mod steps;
 mod wait;
 
@@ -74,5 +80,10 @@ fn write(env: &Env, path: &Path, args: &Setup) -> Result<String, Failure> {
     let other = choices.other_region.as_ref().filter(|_| concerns_other_region);
     let mut further = Vec::from_iter(last.and_then(|last| steps::matching_sentinels(last, choices)));
     further.extend(other.map(|other| steps::pairing_again(path, other)));
-    Ok(steps::after_writing(path, last, choices, &changed, further))
+    further.extend(steps::matching_secrets(path, choices, args));
+    if draft.secrets.former_passwords.accepted().is_some() {
+        further.push(steps::dropping_the_old_password(path));
+    }
+    let steps = steps::after_writing(path, last, choices, &changed, further);
+    Ok(draft.describe_server_lines(args) + &steps)
 }

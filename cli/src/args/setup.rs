@@ -28,6 +28,10 @@ pub(crate) struct Setup {
     /// The server's program on the hosts: redis-server, valkey-server or an absolute path [default: redis-server].
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) server: Option<String>,
+    /// A server's configuration, such as the old master's redis.conf. Every server gets its `databases`, `rename-command` and `loadmodule`
+    /// lines, and no other. `none` forgets them.
+    #[arg(long, value_name = "FILE|none")]
+    pub(crate) server_config: Option<PathBuf>,
     /// The master's name for Sentinel clients [default: mymaster].
     #[arg(long, value_name = "NAME")]
     pub(crate) sentinel_master: Option<String>,
@@ -46,6 +50,12 @@ pub(crate) struct Setup {
     /// Give the servers no password. Anyone who reaches a host can then read and write.
     #[arg(long, conflicts_with_all = ["password_file", "user"])]
     pub(crate) no_password: bool,
+    /// Give the administrator a new password: a random one, or that of --password-file. The old one works until --drop-old-password.
+    #[arg(long, conflicts_with_all = ["no_password", "mirror_of"])]
+    pub(crate) change_password: bool,
+    /// Finish --change-password: the servers refuse the old password.
+    #[arg(long, conflicts_with_all = ["change_password", "no_password", "mirror_of"])]
+    pub(crate) drop_old_password: bool,
     /// Prepare the move from this running master. It needs that master's --password-file, or --no-password. `none` ends the move.
     #[arg(long, value_name = "HOST:PORT|none")]
     pub(crate) adopt: Option<String>,
@@ -61,7 +71,8 @@ pub(crate) struct Setup {
         value_name = "FOLDER",
         conflicts_with_all = [
             "dir", "hosts", "archive", "archive_env", "no_archive", "cells", "server", "sentinel_master", "plain", "no_plain",
-            "password_file", "user", "no_password", "adopt", "mirror_of", "renew",
+            "password_file", "user", "no_password", "adopt", "mirror_of", "renew", "server_config", "change_password",
+            "drop_old_password",
         ]
     )]
     pub(crate) install: Option<PathBuf>,

@@ -2,7 +2,10 @@
 //! module is pure.
 
 use super::choices::APP_USER;
-use super::plan::{ARCHIVE_ENV, CA, CONFIG, ETC, PASSWORD, SERVER_CONFIG, TOKEN, Texts, Unit, drop_in};
+use super::passwords::FormerPasswords;
+use super::plan::{
+    ARCHIVE_ENV, CA, CONFIG, ETC, FORMER_PASSWORDS, PASSWORD, SERVER_CONFIG, TOKEN, Texts, Unit, drop_in,
+};
 
 #[cfg(test)]
 mod tests;
@@ -34,12 +37,21 @@ pub(super) fn check(installed: &Texts, new: &Texts, may_replace: bool) -> Result
             ));
         }
     }
+    let (old_steps, new_steps) = (former_passwords(installed).steps(), former_passwords(new).steps());
+    if new_steps < old_steps {
+        return Err(
+            "the folder is older than this host's last change of the password: run `redoubt setup DIR` again, and copy the new folder. If \
+             DIR is an old copy, first put this host's /etc/redoubt/secrets/password and former-passwords into DIR/admin"
+                .to_owned(),
+        );
+    }
     if let Some(old) = installed.get(PASSWORD)
         && new.get(PASSWORD) != Some(old)
+        && !former_passwords(new).contains(old.trim_end_matches('\n'))
     {
         let path = installed_path(PASSWORD);
         return Err(format!(
-            "{path} is another password, which is never overwritten. {other_deployment}"
+            "{path} is another password, which only `redoubt setup DIR --change-password` replaces. {other_deployment}"
         ));
     }
     let differs = |name: &&String| {
@@ -56,6 +68,25 @@ pub(super) fn check(installed: &Texts, new: &Texts, may_replace: bool) -> Result
             differing.join(", ")
         )),
     }
+}
+
+/// A damaged file counts as none, so that a folder can replace it.
+fn former_passwords(files: &Texts) -> FormerPasswords {
+    let text = files.get(FORMER_PASSWORDS).map_or("", String::as_str);
+    FormerPasswords::parse(text).unwrap_or_default()
+}
+
+/// Whether a running server gets the change of this line by a command.
+fn is_login(line: &str) -> bool {
+    ["user ", "requirepass ", "masterauth "]
+        .iter()
+        .any(|name| line.starts_with(name))
+}
+
+/// Whether the server's users or lines change. The cells then differ until each host has its new folder.
+pub(super) fn makes_cells_differ(installed: &Texts, new: &Texts) -> bool {
+    let texts = installed.get(SERVER_CONFIG).zip(new.get(SERVER_CONFIG));
+    texts.is_some_and(|(old, new)| is_outdated(old, new))
 }
 
 /// Whether a configuration is the package's sample, of any release. The sample sets only the paths of the certificates.
@@ -98,7 +129,14 @@ pub(super) fn settings(unit: Unit, files: &Texts) -> Vec<&str> {
         Unit::Server => ("", &[], SERVER_CONFIG),
     };
     let mut found = Vec::from_iter(lines(&drop_in(unit.name())));
-    found.extend(lines(other_file).filter(|line| !is_app_user(line)));
+    found.extend(lines(other_file).filter(|line| !is_login(line)));
+    // A running replay would still admit replicas with the old password.
+    found.extend(
+        files
+            .get(PASSWORD)
+            .filter(|_| unit == Unit::Replay)
+            .map(String::as_str),
+    );
     // The shared keys come before the first table. The server does not read this file.
     let mut applies = unit != Unit::Server;
     for line in lines(CONFIG) {
@@ -108,5 +146,7 @@ pub(super) fn settings(unit: Unit, files: &Texts) -> Vec<&str> {
             found.push(line);
         }
     }
+    // Releases write the lines in different orders. Only the order of lines with the same name matters.
+    found.sort_by_key(|line| line.split([' ', '=']).next());
     found
 }

@@ -31,6 +31,12 @@ pub(super) struct Choices {
     began_with_adoption: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) other_region: Option<OtherRegion>,
+    /// Whether the directory has a file with the lines that all servers share.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_server_lines: bool,
+    /// Whether the directory and each folder have a file of former passwords.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_former_passwords: bool,
 }
 
 /// The other deployment of a pair, at the time of the last `--mirror-of`.
@@ -74,6 +80,8 @@ impl Choices {
             adopt: None,
             began_with_adoption: adopt.is_some(),
             other_region: None,
+            has_server_lines: false,
+            has_former_passwords: false,
         });
         choices.other_region.take_if(|_| args.mirror_of.is_some());
         if !args.hosts.is_empty() {
@@ -93,9 +101,10 @@ impl Choices {
         choices.check_hosts()?;
         choices.check_archive(args, last.is_none())?;
         choices.check_login(args, last.is_none())?;
+        choices.check_password_change(args, last.is_none())?;
         check_word("--sentinel-master", &choices.sentinel_master)?;
         if !["redis-server", "valkey-server"].contains(&choices.server.as_str()) {
-            check_path("--server", &choices.server, "redis-server, valkey-server")?;
+            check_path("--server", &choices.server, Some("redis-server, valkey-server"))?;
         }
         Ok(choices)
     }
@@ -135,7 +144,7 @@ impl Choices {
         }
         let stores = "s3://bucket/path, gs://bucket/path, az://container/path";
         match (self.archive_directory(), &self.archive) {
-            (Some(directory), _) => check_path("--archive", directory, stores),
+            (Some(directory), _) => check_path("--archive", directory, Some(stores)),
             (None, Some(url)) if url.starts_with("memory:") => Err(format!(
                 "--archive {url} keeps nothing: write {stores} or an absolute path"
             )),
@@ -177,6 +186,25 @@ impl Choices {
             ));
         }
         check_word("--user", user)
+    }
+
+    fn check_password_change(&self, args: &Setup, is_first_run: bool) -> Result<(), String> {
+        let flag = match (args.change_password, args.drop_old_password) {
+            (true, _) => "--change-password",
+            (_, true) => "--drop-old-password",
+            _ => return Ok(()),
+        };
+        if is_first_run || self.user.is_none() {
+            return Err(format!(
+                "this deployment has no password to change: leave out {flag}"
+            ));
+        }
+        match &self.adopt {
+            Some(old) => Err(format!(
+                "{flag} can't change the old master {old}: finish the move first, with `--adopt none` (docs/guides/sentinel.md)"
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Returns the hosts that run a cell.
@@ -230,11 +258,14 @@ fn check_word(flag: &str, word: &str) -> Result<(), String> {
 }
 
 /// Checks a path that a unit must reach. It goes into the unit's drop-in without quotes. `alternatives` are the flag's other values.
-fn check_path(flag: &str, path: &str, alternatives: &str) -> Result<(), String> {
+pub(super) fn check_path(flag: &str, path: &str, alternatives: Option<&str>) -> Result<(), String> {
+    let alternatives = alternatives
+        .map(|values| format!("{values} or "))
+        .unwrap_or_default();
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-_.+".contains(&byte);
     if !path.starts_with('/') || !path.bytes().all(is_plain) || path.split('/').any(|part| part == "..") {
         return Err(format!(
-            "{flag} {path:?} can't be used on the hosts: write {alternatives} or an absolute path of letters, digits and /-_.+"
+            "{flag} {path:?} can't be used on the hosts: write {alternatives}an absolute path of letters, digits and /-_.+"
         ));
     }
     match HIDDEN_DIRECTORIES

@@ -2,18 +2,22 @@
 //! nothing.
 //!
 //! Only the first run makes the authority and the passwords. A later run fails if one is missing, because the hosts would refuse a new one.
+//! Only `--change-password` replaces the administrator's password.
 
 use super::changes::is_outdated;
 use super::choices::Choices;
 use super::folder::{BOOTSTRAP, CERTIFICATES, MANIFEST, Manifest};
 use super::host::Host;
+use super::passwords::FormerPasswords;
 use super::plan::{self, ARCHIVE_ENV, CA, CONFIG, REMOTE, SERVER_CONFIG, Secrets, Texts};
+use super::server_lines;
 use crate::args::Setup;
 use crate::failure::Failure;
 use crate::{archive, certs};
 use redoubt_archive::Archive;
 use redoubt_env::Env;
 use redoubt_env::files::{if_found, read_password, remove_if_present};
+use redoubt_resp::configuration::Lines;
 use redoubt_security::{Authority, Role, Subject};
 use serde::Serialize;
 use std::path::Path;
@@ -21,7 +25,9 @@ use std::path::Path;
 const ADMIN: &str = "admin";
 const CHOICES: &str = "admin/setup.json";
 const AUTHORITY: &str = "admin/ca.pem";
-const PASSWORD: &str = "admin/password";
+pub(super) const PASSWORD: &str = "admin/password";
+const FORMER_PASSWORDS: &str = "admin/former-passwords";
+pub(super) const SERVER_LINES: &str = "admin/server-lines.conf";
 const TOKEN: &str = "admin/metrics-token";
 const VARIABLES: &str = "admin/archive.env";
 const APP_PASSWORD: &str = "clients/password";
@@ -46,7 +52,8 @@ pub(super) struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    /// Reads the directory, and applies `args`. A new mirror gets the passwords of its `source`.
+    /// Reads the directory, and applies `args`. A new mirror gets the passwords of its `source`. A mirror without server lines gets
+    /// the source's.
     pub(super) fn read(
         env: &'a Env,
         path: &'a Path,
@@ -55,17 +62,29 @@ impl<'a> Draft<'a> {
     ) -> Result<Draft<'a>, Failure> {
         let dir = Directory { env, path };
         let last = dir.last_choices(args)?;
-        let choices =
+        let mut choices =
             Choices::merge(last.as_ref(), source.map(|it| &it.choices), args).map_err(Failure::failed)?;
         let mut secrets = dir.secrets(&choices, args, last.is_none())?;
         if last.is_some() {
             certs::read(env, &path.join(AUTHORITY))?;
         } else if let Some(source) = source {
             secrets.app_password.clone_from(&source.secrets.app_password);
+            secrets
+                .former_passwords
+                .clone_from(&source.secrets.former_passwords);
             if args.password_file.is_none() {
                 secrets.password.clone_from(&source.secrets.password);
             }
         }
+        secrets.server_lines = match (&args.server_config, &last, source) {
+            (Some(file), ..) if file.as_os_str() == server_lines::NONE => Lines::default(),
+            (Some(file), ..) => server_lines::read(env, file)?,
+            (None, Some(last), _) if last.has_server_lines => dir.parse(SERVER_LINES, Lines::parse)?,
+            (None, _, Some(source)) => source.secrets.server_lines.clone(),
+            (None, _, None) => Lines::default(),
+        };
+        choices.has_server_lines = !secrets.server_lines.is_empty();
+        choices.has_former_passwords = secrets.former_passwords.steps() > 0;
         let absolute = std::path::absolute(path).map_err(Failure::at("find", path))?;
         let not_text = || {
             Failure::failed(format!(
@@ -89,6 +108,12 @@ impl<'a> Draft<'a> {
 
     pub(super) fn path(&self) -> &Path {
         self.dir.path
+    }
+
+    /// Says which lines `--server-config` has given the servers.
+    pub(super) fn describe_server_lines(&self, args: &Setup) -> String {
+        let describe = |file: &Path| server_lines::describe(file, &self.secrets.server_lines);
+        args.server_config.as_deref().map(describe).unwrap_or_default()
     }
 
     /// Returns the authority and its certificate. The first run makes them, and stores the passwords.
@@ -115,7 +140,20 @@ pub(super) fn write(draft: &Draft<'_>, should_renew: bool) -> Result<Vec<Host>, 
     } = draft;
     let (env, admin, (authority, ca)) = (dir.env, format!("{absolute}/{ADMIN}"), draft.authority()?);
 
+    if choices.has_former_passwords {
+        // In the other order, an interruption would lose the old password's hash, which the hosts need.
+        for (name, text) in [
+            (FORMER_PASSWORDS, secrets.former_passwords.to_string()),
+            (PASSWORD, format!("{}\n", secrets.password)),
+        ] {
+            dir.store(&Texts::from([(name.to_owned(), text)]))?;
+        }
+    }
+
     let mut files = plan::other_files(choices, &admin);
+    if choices.has_server_lines {
+        files.insert(SERVER_LINES.to_owned(), secrets.server_lines.to_string());
+    }
     // Some clients' libraries can't read the revocation lists that follow the certificate.
     let without_lists =
         [&ca, &secrets.remote[0]].map(|ca| ca.split("-----BEGIN X509 CRL").next().unwrap_or_default());
@@ -170,6 +208,10 @@ pub(super) fn write(draft: &Draft<'_>, should_renew: bool) -> Result<Vec<Host>, 
     dir.remove_unused_secrets(choices, &files)?;
     // The choices come last. If the run is interrupted, the same command then finds the same changes of the hosts.
     dir.store(&Texts::from([(CHOICES.to_owned(), to_json(choices)?)]))?;
+    if !choices.has_server_lines {
+        let path = dir.path.join(SERVER_LINES);
+        remove_if_present(env.files().as_ref(), &path).map_err(Failure::at("remove", &path))?;
+    }
     Ok(changed)
 }
 
@@ -205,25 +247,52 @@ impl Directory<'_> {
     fn secrets(&self, choices: &Choices, args: &Setup, is_first_run: bool) -> Result<Secrets, Failure> {
         let read =
             |path: &Path| read_password(self.env.files().as_ref(), path).map_err(Failure::at("read", path));
+        let make = || String::from_iter(self.env.random_bytes::<24>().map(|byte| format!("{byte:02x}")));
         let keep_or_make = |name: &str, is_needed: bool| match is_first_run {
             _ if !is_needed => Ok(String::new()),
-            true => Ok(String::from_iter(
-                self.env.random_bytes::<24>().map(|byte| format!("{byte:02x}")),
-            )),
+            true => Ok(make()),
             false => read(&self.path.join(name))
                 .map_err(|e| e.with_message(format!("{e}: restore it from a copy"))),
         };
         let mut password = keep_or_make(PASSWORD, choices.user.is_some())?;
-        if let Some(file) = &args.password_file {
-            let given = read(file)?;
+        let given = args.password_file.as_deref().map(read).transpose()?;
+        let mut former = FormerPasswords::default();
+        if !is_first_run && (choices.has_former_passwords || self.path.join(FORMER_PASSWORDS).exists()) {
+            former = self.parse(FORMER_PASSWORDS, FormerPasswords::parse)?;
+        }
+        let (shown, is_interrupted) = (self.path.display(), former.is_interrupted(&password));
+        if args.change_password && (former.accepted().is_none() || is_interrupted) {
+            if given.as_ref() == Some(&password) {
+                return Err(Failure::failed(
+                    "--password-file has the current password: write the new one into that file, or leave it out to get a random one",
+                ));
+            }
+            former.begin_change(&password);
+            password = given.unwrap_or_else(make);
+        } else if is_interrupted {
+            return Err(Failure::failed(format!(
+                "a change of the password was interrupted: repeat `redoubt setup {shown} --change-password`"
+            )));
+        } else if let Some((given, file)) = given.zip(args.password_file.as_ref()) {
             if !is_first_run && given != password {
+                let remedy = match former.accepted() {
+                    Some(_) => "finish the last change with --drop-old-password, before you begin another",
+                    None => "add --change-password to replace that, or leave out --password-file",
+                };
+                let file = file.display();
                 return Err(Failure::failed(format!(
-                    "{} has another password than {}, and a later run never changes it: leave out --password-file",
-                    file.display(),
-                    self.path.join(PASSWORD).display()
+                    "{file} has another password than {shown}/{PASSWORD}: {remedy}"
                 )));
             }
             password = given;
+        }
+        if args.drop_old_password {
+            if former.steps() == 0 {
+                return Err(Failure::failed(format!(
+                    "this deployment has only one password: begin with `redoubt setup {shown} --change-password`"
+                )));
+            }
+            former.finish_change();
         }
         let [ca, cert, key] = REMOTE.map(|name| match choices.other_region {
             Some(_) => certs::read(self.env, &self.path.join(ADMIN).join(name)),
@@ -232,6 +301,8 @@ impl Directory<'_> {
         Ok(Secrets {
             remote: [ca?, cert?, key?],
             password,
+            former_passwords: former,
+            server_lines: Lines::default(),
             app_password: keep_or_make(APP_PASSWORD, choices.has_app_user())?,
             metrics_token: keep_or_make(TOKEN, true)?,
             archive_variables: self.archive_variables(choices, args)?,
@@ -261,6 +332,13 @@ impl Directory<'_> {
             )));
         }
         Ok(variables)
+    }
+
+    /// Reads a file that an earlier run has stored.
+    fn parse<T>(&self, name: &str, parse: fn(&str) -> Result<T, String>) -> Result<T, Failure> {
+        let (path, remedy) = (self.path.join(name), "restore it from a copy");
+        let text = certs::read(self.env, &path).map_err(|e| e.with_message(format!("{e}: {remedy}")))?;
+        parse(&text).map_err(|why| Failure::failed(format!("{}: {why}: {remedy}", path.display())))
     }
 
     fn read(&self, name: &str) -> Option<String> {

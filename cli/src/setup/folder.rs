@@ -2,7 +2,8 @@
 
 use super::choices::Choices;
 use super::host::Host;
-use super::plan::{self, ARCHIVE_ENV, CA, PASSWORD, Secrets, TOKEN, Texts, Unit};
+use super::passwords::FormerPasswords;
+use super::plan::{self, ARCHIVE_ENV, CA, FORMER_PASSWORDS, PASSWORD, Secrets, TOKEN, Texts, Unit};
 use crate::failure::Failure;
 use crate::{archive, certs};
 use redoubt_archive::Archive;
@@ -21,9 +22,10 @@ pub(super) const MANIFEST: &str = "setup.json";
 /// The folder of each installed certificate, and its role.
 pub(super) const CERTIFICATES: [(&str, Role); 3] = [
     ("tls/node", Role::Node),
-    ("tls/writer", Role::Writer),
+    (WRITER, Role::Writer),
     (READER, Role::Reader),
 ];
+pub(super) const WRITER: &str = "tls/writer";
 pub(super) const READER: &str = "tls/reader";
 /// The folder of the `admin` certificate that forms the cluster. It is never installed.
 pub(super) const BOOTSTRAP: &str = "bootstrap";
@@ -45,6 +47,7 @@ pub(super) struct Folder {
     pub(super) manifest: Manifest,
     /// The files to install.
     pub(super) files: Texts,
+    pub(super) former_passwords: FormerPasswords,
     /// The archive, if it is in an object store.
     pub(super) store: Option<Archive>,
 }
@@ -81,6 +84,13 @@ impl Folder {
             let password = read_password(env.files().as_ref(), &file);
             password.map_err(Failure::at("read", &file)).map_err(incomplete)?;
         }
+        let former_passwords = FormerPasswords::parse(files.get(FORMER_PASSWORDS).map_or("", String::as_str));
+        let former_passwords = former_passwords.map_err(|why| {
+            incomplete(Failure::failed(format!(
+                "{}: {why}",
+                path.join(FORMER_PASSWORDS).display()
+            )))
+        })?;
         let store = match choices.archive.as_ref().filter(|_| choices.has_object_store()) {
             Some(url) => Some(archive::at_with(
                 url,
@@ -92,6 +102,7 @@ impl Folder {
             path: path.to_owned(),
             manifest,
             files,
+            former_passwords,
             store,
         })
     }

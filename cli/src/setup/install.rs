@@ -6,7 +6,8 @@ use super::folder::{BOOTSTRAP, CERTIFICATES, Folder, Manifest};
 use super::host::listed;
 use super::machine::{self, Machine, systemctl};
 use super::membership::Membership;
-use super::plan::{self, CA, NODE_PORT, TARGET, Texts, Unit};
+use super::plan::{self, CA, NODE_PORT, SERVER_CONFIG, TARGET, Texts, Unit};
+use super::rotation::Rotation;
 use super::steps;
 use super::wait::Watch;
 use crate::args::Journal;
@@ -38,7 +39,12 @@ pub(super) async fn run(env: &Env, path: &Path, may_replace: bool, timeout: Dura
     let is_update = changes::check(&installed, &folder.files, may_replace).map_err(Failure::failed)?;
     machine.check_programs(&folder).await?;
     machine.check_ports(&folder, &installed).await?;
-    let watch = Watch::new(env, &folder, timeout)?;
+    let mut watch = Watch::new(env, &folder, timeout)?;
+    // A new host's server starts with the right passwords.
+    let rotation = Rotation::of(env, &folder).filter(|_| installed.contains_key(CA));
+    // A repeated command finds no changed file, but other hosts may still lack the password.
+    let is_repeated = !is_update && may_replace && rotation.is_some();
+    watch.cells_may_differ = is_repeated || changes::makes_cells_differ(&installed, &folder.files);
     // An installed host may be the first to replace expired certificates.
     if !installed.contains_key(CA) {
         watch.refuse_strangers("nothing was changed").await?;
@@ -52,12 +58,13 @@ pub(super) async fn run(env: &Env, path: &Path, may_replace: bool, timeout: Dura
             machine.prepare_archive(directory).await?;
         }
     }
-    let before = if is_update {
+    let before = if is_update || is_repeated {
         Some(watch.level().await)
     } else {
         None
     };
-    let started = env.timeout(timeout, apply(&machine, &folder, &installed)).await;
+    let applying = apply(&machine, &folder, &installed, rotation.as_ref());
+    let started = env.timeout(timeout, applying).await;
     started.map_err(|_| {
         Failure::unavailable(format!(
             "the services have not started after {}: read `systemctl status 'redoubt-*'`, and repeat this command",
@@ -66,6 +73,9 @@ pub(super) async fn run(env: &Env, path: &Path, may_replace: bool, timeout: Dura
     })??;
     let outcome = join(env, &folder, &watch, before, env.now()).await?;
     output::line(&outcome);
+    if let Some(rotation) = &rotation {
+        rotation.settle_in_journal(&folder).await?;
+    }
     output::line(&format!(
         "The copy {} holds secrets, and the services don't need it. Delete it once the deployment runs.",
         path.display()
@@ -87,11 +97,27 @@ async fn check_store(env: &Env, store: &Archive) -> Result<(), Failure> {
 }
 
 /// Installs the files, and starts the host's units.
-async fn apply(machine: &Machine<'_>, folder: &Folder, installed: &Texts) -> Result<(), Failure> {
+async fn apply(
+    machine: &Machine<'_>,
+    folder: &Folder,
+    installed: &Texts,
+    rotation: Option<&Rotation<'_>>,
+) -> Result<(), Failure> {
     let names = |units: &[Unit]| Vec::from_iter(units.iter().map(|unit| unit.name()));
+    let mut outdated = changes::units_to_stop(installed, &folder.files, folder.units());
+    let keeps_server = installed.contains_key(SERVER_CONFIG) && !outdated.contains(&Unit::Server);
+    let mut rotation = rotation.filter(|_| keeps_server);
+    if let Some(running) = rotation
+        && let Err(cause) = running.add_to_server(installed).await
+    {
+        output::note(&format!(
+            "  the server must start again to get its passwords: {cause}"
+        ));
+        outdated.extend([Unit::Server, Unit::Proxy]);
+        rotation = None;
+    }
     // Stop before writing. If the command were interrupted in the other order, its next run would see no change, and leave a unit
     // running with its old settings.
-    let outdated = changes::units_to_stop(installed, &folder.files, folder.units());
     if !outdated.is_empty() {
         systemctl("stop", &names(&outdated)).await?;
     }
@@ -100,6 +126,14 @@ async fn apply(machine: &Machine<'_>, folder: &Folder, installed: &Texts) -> Res
     systemctl("enable", &[TARGET]).await?;
     let units = names(folder.units());
     systemctl("start", &[&units[..], &[TARGET]].concat()).await?;
+    if let Some(rotation) = rotation {
+        systemctl("reload", &[Unit::Proxy.name()]).await?;
+        rotation.settle_on_server().await.map_err(|cause| {
+            Failure::unavailable(format!(
+                "the files are installed, but the server may still accept a former password: {cause}. Repeat this command"
+            ))
+        })?;
+    }
     output::line(&format!("{} runs {}", folder.manifest.host, units.join(", ")));
     Ok(())
 }
@@ -153,7 +187,13 @@ async fn join(
     }
     if let Some(before) = before {
         let level = watch.until_as_well_as(before, started).await?;
-        return Ok(format!("The new files are in use, and the verdict is {level}."));
+        let remark = match watch.cells_may_differ && level > before {
+            true => " The cells differ until every host has its new folder.",
+            false => "",
+        };
+        return Ok(format!(
+            "The new files are in use, and the verdict is {level}.{remark}"
+        ));
     }
     if let Some((old, first)) = choices.adopt.as_ref().zip(choices.hosts.first())
         && !watch.has_been_served().await

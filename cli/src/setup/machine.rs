@@ -3,17 +3,21 @@
 use super::changes::{self, installed_path};
 use super::folder::Folder;
 use super::host::Host;
-use super::plan::{ARCHIVE_ENV, CONFIG, ETC, PASSWORD, TARGET, Texts, Unit};
+use super::plan::{
+    ARCHIVE_ENV, CONFIG, ETC, FORMER_PASSWORDS, OWN_LINES, PASSWORD, SERVER_CONFIG, TARGET, Texts, Unit,
+};
 use crate::failure::Failure;
 use crate::{output, small_files};
 use redoubt_env::Env;
 use redoubt_env::files::{if_found, write_private};
+use redoubt_resp::configuration::Lines;
 use std::fs::{Permissions, set_permissions};
 use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::process::Stdio;
+use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 /// The services' user.
@@ -136,10 +140,10 @@ impl<'a> Machine<'a> {
         command
     }
 
-    /// Returns the installed files that `new` would replace, and the installed password in any case.
+    /// Returns the installed files that `new` would replace, and the installed passwords in any case.
     pub(super) fn installed(&self, new: &Texts) -> Result<Texts, Failure> {
         let mut installed = Texts::new();
-        for name in new.keys().map(String::as_str).chain([PASSWORD]) {
+        for name in new.keys().map(String::as_str).chain([PASSWORD, FORMER_PASSWORDS]) {
             let path = installed_path(name);
             let text = if_found(small_files::read_text(
                 self.env.files().as_ref(),
@@ -162,6 +166,9 @@ impl<'a> Machine<'a> {
                 Unit::Proxy => "/usr/bin/redoubt-proxy",
                 Unit::Server => {
                     self.check_server(&folder.manifest.choices.server).await?;
+                    if folder.manifest.choices.has_server_lines {
+                        self.check_server_lines(folder).await?;
+                    }
                     continue;
                 }
             };
@@ -191,6 +198,67 @@ impl<'a> Machine<'a> {
                 "`{program} --version` prints {printed:?}: {remedy}"
             ))),
         }
+    }
+
+    /// Checks that the server would start with the lines of `--server-config`, and with the host's own lines.
+    async fn check_server_lines(&self, folder: &Folder) -> Result<(), Failure> {
+        const LAST_LINE: &str = "port redoubt-check";
+        let (program, text) = (&folder.manifest.choices.server, &folder.files[SERVER_CONFIG]);
+        // The server stops at the first line that it refuses, before it opens a port. Its directory may not exist yet.
+        let lines = text.lines().filter(|line| !line.starts_with("dir "));
+        let input = String::from_iter(lines.chain([LAST_LINE]).map(|line| format!("{line}\n")));
+        let trial = async {
+            let mut command = self.command_as_service(program);
+            command.arg("-").stdin(Stdio::piped()).stdout(Stdio::null());
+            let mut server = command.stderr(Stdio::piped()).spawn()?;
+            if let Some(mut stdin) = server.stdin.take() {
+                stdin.write_all(input.as_bytes()).await?;
+            }
+            server.wait_with_output().await
+        };
+        let ended = trial
+            .await
+            .map_err(|e| Failure::io(format_args!("run {program}"), &e))?;
+        let complaint = String::from_utf8_lossy(&ended.stderr);
+        let repeated = format!("If a file in {OWN_LINES} has the same line, remove it there");
+        if !complaint.contains(LAST_LINE) {
+            // Only the line's first words are no secret.
+            let line = complaint.lines().find_map(|line| line.strip_prefix(">>> '"));
+            let count = line.map_or(0, |line| if line.starts_with("rename-command") { 2 } else { 1 });
+            let words = Vec::from_iter(line.unwrap_or_default().split(' ').take(count)).join(" ");
+            return Err(Failure::failed(format!(
+                "{program} refuses the line `{words} …`: {}. {repeated}. Otherwise correct it with `redoubt setup DIR --server-config FILE`",
+                complaint.trim().lines().last().unwrap_or_default()
+            )));
+        }
+        let mut own_modules = Vec::new();
+        let names = if_found(self.env.files().list(Path::new(OWN_LINES)));
+        for name in names
+            .map_err(Failure::at("list", Path::new(OWN_LINES)))?
+            .unwrap_or_default()
+        {
+            let file = Path::new(OWN_LINES).join(name);
+            if file.extension().is_some_and(|extension| extension == "conf") {
+                let lines = redoubt_proxy::configuration::read_file(self.env, &file);
+                own_modules.extend(lines.map_err(Failure::at("read", &file))?.module_paths());
+            }
+        }
+        for module in Lines::parse(text).map_err(Failure::failed)?.module_paths() {
+            if own_modules.contains(&module) {
+                return Err(Failure::failed(format!(
+                    "the server would load {module} twice. {repeated}"
+                )));
+            }
+            if run(self.command_as_service("test").args(["-r", &module]))
+                .await
+                .is_err()
+            {
+                return Err(Failure::failed(format!(
+                    "the user {USER} can't read the module {module}: install it on this host"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that each port is free, or belongs to the unit that needs it.
@@ -251,9 +319,8 @@ impl<'a> Machine<'a> {
 
     /// Installs the files. Only root can change them.
     pub(super) fn write(&self, files: &Texts) -> Result<(), Failure> {
-        let extra = format!("{ETC}/server.d");
-        self.make_folder(Path::new(&extra))
-            .map_err(Failure::at("make", Path::new(&extra)))?;
+        self.make_folder(Path::new(OWN_LINES))
+            .map_err(Failure::at("make", Path::new(OWN_LINES)))?;
         for (name, text) in files {
             let path = installed_path(name);
             self.write_file(name, &path, text)

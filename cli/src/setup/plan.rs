@@ -1,7 +1,10 @@
 //! Turns the choices into the text of each file. This module is pure, and signs no certificate.
 
-use super::choices::{APP_USER, Choices};
+use super::choices::{APP_USER, Choices, DEFAULT_USER};
 use super::host::Host;
+use super::passwords::FormerPasswords;
+use redoubt_config::cell::{self, Cell, Description};
+use redoubt_resp::configuration::Lines;
 use std::collections::BTreeMap;
 
 /// Each file's text, by its path in a folder.
@@ -11,11 +14,14 @@ pub(super) type Texts = BTreeMap<String, String>;
 pub(super) const ETC: &str = "/etc/redoubt";
 pub(super) const CONFIG: &str = "redoubt.toml";
 pub(super) const SERVER_CONFIG: &str = "server.conf";
+/// The folder of a host's own lines for its server.
+pub(super) const OWN_LINES: &str = "/etc/redoubt/server.d";
 pub(super) const ARCHIVE_ENV: &str = "archive.env";
 pub(super) const CA: &str = "tls/ca.pem";
 /// The other region's authority, and the certificate and key with which the nodes read that region.
 pub(super) const REMOTE: [&str; 3] = ["tls/remote/ca.pem", "tls/remote/cert.pem", "tls/remote/key.pem"];
 pub(super) const PASSWORD: &str = "secrets/password";
+pub(super) const FORMER_PASSWORDS: &str = "secrets/former-passwords";
 pub(super) const TOKEN: &str = "secrets/metrics-token";
 pub(super) const TARGET: &str = "redoubt.target";
 
@@ -104,6 +110,9 @@ impl Unit {
 pub(super) struct Secrets {
     /// The password with which Redoubt logs in to the servers. It is unused if the choices name no user.
     pub(super) password: String,
+    pub(super) former_passwords: FormerPasswords,
+    /// The lines that all servers share. They hold the new names of renamed commands.
+    pub(super) server_lines: Lines,
     pub(super) app_password: String,
     pub(super) metrics_token: String,
     pub(super) archive_variables: Vec<(String, String)>,
@@ -124,14 +133,18 @@ pub(super) fn endpoints(choices: &Choices) -> Vec<String> {
 pub(super) fn host_files(choices: &Choices, secrets: &Secrets, host: &Host) -> Texts {
     let units = Unit::of(choices, host);
     let names = Vec::from_iter(units.iter().map(|unit| unit.name())).join(" ");
+    let cell = describe_cell(choices, secrets, host);
     let mut files = Texts::from([
-        (CONFIG.to_owned(), config(choices, host)),
+        (CONFIG.to_owned(), config(choices, host, &cell)),
         (TOKEN.to_owned(), format!("{}\n", secrets.metrics_token)),
         (drop_in(TARGET), format!("{HEADER}[Unit]\nWants={names}\n")),
         (drop_in(Unit::Ui.name()), ui_drop_in(choices, host)),
     ]);
     if choices.user.is_some() {
         files.insert(PASSWORD.to_owned(), format!("{}\n", secrets.password));
+    }
+    if choices.has_former_passwords {
+        files.insert(FORMER_PASSWORDS.to_owned(), secrets.former_passwords.to_string());
     }
     if choices.other_region.is_some() {
         files.extend(REMOTE.map(str::to_owned).into_iter().zip(secrets.remote.clone()));
@@ -149,7 +162,7 @@ pub(super) fn host_files(choices: &Choices, secrets: &Secrets, host: &Host) -> T
             format!("[Unit]\nAfter=remote-fs.target\n\n[Service]\nReadWritePaths=-{directory}\n")
         });
         files.extend([
-            (SERVER_CONFIG.to_owned(), server_config(choices, secrets)),
+            (SERVER_CONFIG.to_owned(), server_config(choices, secrets, &cell)),
             (drop_in(Unit::Server.name()), command_drop_in(&command)),
             (
                 drop_in(Unit::Replay.name()),
@@ -217,7 +230,12 @@ fn loopback(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-fn config(choices: &Choices, host: &Host) -> String {
+/// Returns the address of a host's own server.
+pub(super) fn server_address() -> String {
+    loopback(SERVER_PORT)
+}
+
+fn config(choices: &Choices, host: &Host, cell: &Description) -> String {
     let mut parts = vec![
         HEADER.to_owned(),
         "# To change a key, set its variable with `systemctl edit UNIT`.\n".to_owned(),
@@ -242,34 +260,53 @@ fn config(choices: &Choices, host: &Host) -> String {
         parts.extend(files.map(|(name, file)| key(name, &format!("{ETC}/{file}"))));
     }
     if choices.cells().contains(host) {
-        parts.extend(replay_table(choices, host));
-        parts.extend(proxy_table(choices, host));
+        parts.extend(replay_table(choices, host, cell));
+        parts.extend(proxy_table(choices, host, cell));
     }
     parts.concat()
 }
 
-/// Returns the running master that the proxy of `host` uses instead of its own server.
-fn old_master(choices: &Choices, host: &Host) -> Option<String> {
-    choices
+fn describe_cell(choices: &Choices, secrets: &Secrets, host: &Host) -> Description {
+    let mut cell = Cell::new("127.0.0.1", SERVER_PORT.into(), REPLAY_PORT.into());
+    // The first host's proxy uses the old master instead of its own server.
+    if let Some(old) = choices
         .adopt
         .clone()
         .filter(|_| choices.hosts.first() == Some(host))
+    {
+        cell.upstream = old;
+        // After the handover, the old master follows this replay from its own host. REPLICAOF takes no brackets.
+        cell.replay_listen = wildcard(host, REPLAY_PORT);
+        cell.replay = format!("{host}:{REPLAY_PORT}");
+    }
+    // Plain Sentinel clients get this address as the master's. TLS clients get its host, with the TLS port.
+    cell.advertise = Some(host.at(if choices.plain { PLAIN.clients } else { TLS.clients }));
+    cell.metrics = Some(wildcard(host, PROXY_METRICS_PORT));
+    cell.peer_listen = Some(wildcard(host, PEER_PORT));
+    cell.password_file = choices.user.as_ref().map(|_| format!("{ETC}/{PASSWORD}"));
+    cell.user = choices.own_user().map(str::to_owned);
+    cell.modules = secrets.server_lines.module_paths();
+    cell.describe()
 }
 
-fn replay_table(choices: &Choices, host: &Host) -> Vec<String> {
-    // After the handover, the old master follows this replay from its own host.
-    let listen = old_master(choices, host).map_or(loopback(REPLAY_PORT), |_| wildcard(host, REPLAY_PORT));
+/// Formats settings. A repeated key becomes a list.
+fn keys(settings: &cell::Settings) -> String {
+    String::from_iter(settings.chunk_by(|a, b| a.0 == b.0).map(|same| match same {
+        [(name, value)] => key(name, value),
+        _ => {
+            let values = serde_json::Value::from_iter(same.iter().map(|(_, value)| value.as_str()));
+            format!("{} = {values}\n", same[0].0)
+        }
+    }))
+}
+
+fn replay_table(choices: &Choices, host: &Host, cell: &Description) -> Vec<String> {
     let mut table = vec![
         "\n[replay]\n".to_owned(),
         key("name", &format!("replay-{host}")),
-        key("listen", &listen),
+        keys(&cell.replay),
         key("metrics", &wildcard(host, REPLAY_METRICS_PORT)),
     ];
-    if choices.user.is_some() {
-        let names = ["listen-password-file", "replica-password-file"];
-        table.extend(names.map(|name| key(name, &format!("{ETC}/{PASSWORD}"))));
-    }
-    table.extend(choices.own_user().map(|user| key("replica-user", user)));
     if let Some(url) = &choices.archive {
         table.extend([
             key("archive", url),
@@ -280,24 +317,13 @@ fn replay_table(choices: &Choices, host: &Host) -> Vec<String> {
     table
 }
 
-fn proxy_table(choices: &Choices, host: &Host) -> Vec<String> {
+fn proxy_table(choices: &Choices, host: &Host, cell: &Description) -> Vec<String> {
     let port = |name: &str, port: u16| key(name, &wildcard(host, port));
-    let (upstream, replay) = match old_master(choices, host) {
-        // The replay's address goes into REPLICAOF, which takes no brackets.
-        Some(old) => (old, format!("{host}:{REPLAY_PORT}")),
-        None => (loopback(SERVER_PORT), loopback(REPLAY_PORT)),
-    };
-    // Plain Sentinel clients get this address as the master's. TLS clients get its host, with the TLS port.
-    let advertised = if choices.plain { PLAIN.clients } else { TLS.clients };
     let mut table = vec![
         "\n[proxy]\n".to_owned(),
         key("name", host.as_str()),
         key("zone", &host.zone()),
-        key("advertise", &host.at(advertised)),
-        key("upstream", &upstream),
-        key("replay", &replay),
-        port("peer-listen", PEER_PORT),
-        port("metrics", PROXY_METRICS_PORT),
+        keys(&cell.proxy),
         key("sentinel-master", &choices.sentinel_master),
         "stale-reads-max-ms = 0\n".to_owned(),
         certificate_keys("tls", &format!("{ETC}/tls/writer")),
@@ -313,55 +339,64 @@ fn proxy_table(choices: &Choices, host: &Host) -> Vec<String> {
         ]),
         false => table.push(key("listen", &loopback(PLAIN.clients))),
     }
-    if choices.user.is_some() {
-        table.push(key("upstream-password-file", &format!("{ETC}/{PASSWORD}")));
-    }
-    table.extend(choices.own_user().map(|user| key("upstream-user", user)));
     if choices.awaits_dataset() {
         table.push("wait-for-adoption = true\n".to_owned());
     }
     table
 }
 
-fn server_config(choices: &Choices, secrets: &Secrets) -> String {
+fn server_config(choices: &Choices, secrets: &Secrets, cell: &Description) -> String {
     let quoted = |text: &str| {
         let mut out = String::new();
         crate::quote::quote(text.as_bytes(), &mut out);
         out
     };
-    let user = |name: &str, password: &str, commands: &str| {
-        let rule = quoted(&format!(">{password}"));
-        format!("user {} on {rule} ~* &* {commands}\n", quoted(name))
+    let user = |name: &str, old: Option<&str>, password: &str, commands: &str| {
+        let (old, rule) = (
+            old.map(|hash| format!("\"#{hash}\" ")),
+            quoted(&format!(">{password}")),
+        );
+        format!(
+            "user {} on {}{rule} ~* &* {commands}\n",
+            quoted(name),
+            old.unwrap_or_default()
+        )
     };
     let mut text = format!(
         "{HEADER}\
-         # Send parameters to a proxy with CONFIG SET. Put other lines, such as `loadmodule`, into these files:\n\
-         include {ETC}/server.d/*.conf\n\
-         \n\
-         bind 127.0.0.1\n\
-         port {SERVER_PORT}\n\
-         dir /var/lib/redoubt/server\n\
+         # Send parameters to a proxy with CONFIG SET. Give `databases`, `rename-command` and `loadmodule` to `redoubt setup --server-config`.\n\
+         # Put other lines into these files:\n\
+         include {OWN_LINES}/*.conf\n\
          \n\
          # The server always starts as a replica. Only the proxy promotes it.\n\
-         replicaof 127.0.0.1 {REPLAY_PORT}\n\
-         propagation-error-behavior panic-on-replicas\n\
-         repl-diskless-sync-delay 0\n\
-         repl-diskless-load on-empty-db\n\
+         {}\n\
+         dir /var/lib/redoubt/server\n\
          \n\
          # The journal holds the data. The server keeps no file, so it can't load old data at its next start.\n\
          save \"\"\n\
-         appendonly no\n\
-         rdb-del-sync-files yes\n"
+         rdb-del-sync-files yes\n",
+        [&cell.server_defaults[..], &cell.server].concat().join("\n")
     );
-    if choices.user.is_some() {
-        text += &format!("\nrequirepass {0}\nmasterauth {0}\n", quoted(&secrets.password));
+    if !secrets.server_lines.is_empty() {
+        let lines = secrets.server_lines.to_string();
+        text += &format!(
+            "\n# All servers must have the same such lines.\n{}\n",
+            lines.trim_end()
+        );
     }
-    if let Some(name) = choices.own_user() {
-        text += &user(name, &secrets.password, "+@all");
+    let old = secrets.former_passwords.accepted();
+    if choices.user.is_some() {
+        text += &format!(
+            "\n{}\n",
+            cell::password_lines(&quoted(&secrets.password)).join("\n")
+        );
+    }
+    for name in old.map(|_| DEFAULT_USER).into_iter().chain(choices.own_user()) {
+        text += &user(name, old, &secrets.password, "+@all");
     }
     if choices.has_app_user() {
         // `CONFIG GET` would show `masterauth`. Sentinel clients need `ROLE`.
-        text += &user(APP_USER, &secrets.app_password, "+@all -@admin +role");
+        text += &user(APP_USER, None, &secrets.app_password, "+@all -@admin +role");
     }
     text
 }

@@ -26,13 +26,8 @@ pub(super) fn write(env: &Env, path: &Path, source_path: &Path, args: &Setup) ->
     let changed = directory::write(&mirror, args.renew)?;
     directory::write(&source, false)?;
     let further = steps::pairing(path, &mirror.choices, source_path, &source.choices);
-    Ok(steps::after_writing(
-        path,
-        mirror.last.as_ref(),
-        &mirror.choices,
-        &changed,
-        further,
-    ))
+    let steps = steps::after_writing(path, mirror.last.as_ref(), &mirror.choices, &changed, further);
+    Ok(mirror.describe_server_lines(args) + &steps)
 }
 
 fn check(mirror: &Draft<'_>, source: &Draft<'_>) -> Result<(), String> {
@@ -58,7 +53,8 @@ fn check(mirror: &Draft<'_>, source: &Draft<'_>) -> Result<(), String> {
     }
     if (&own.user, &mirror.secrets.password) != (&other.user, &source.secrets.password) {
         return Err(format!(
-            "a mirror needs the user and password of {shown}: choose a new directory, and leave out --password-file"
+            "a mirror needs the user and password of {shown}: choose a new directory, and leave out --password-file. If only one \
+             region has changed its password, repeat that change in the other"
         ));
     }
     if mirror.secrets.app_password != source.secrets.app_password {

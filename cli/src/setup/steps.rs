@@ -1,9 +1,11 @@
 //! Words the steps that are left to the administrator. This module is pure.
 
 use super::choices::{Choices, OtherRegion};
+use super::directory;
 use super::folder::{BOOTSTRAP, CERTIFICATES};
 use super::host::{Host, listed};
 use super::plan::{self, CA, CONFIG, ETC, NODE_PORT, PAGE_PORT, PASSWORD, PEER_PORT, PLAIN, TLS, TOKEN};
+use crate::args::Setup;
 use crate::quote::shell_word;
 use std::path::Path;
 
@@ -186,6 +188,35 @@ pub(super) fn matching_sentinels(last: &Choices, choices: &Choices) -> Option<St
         "Sentinel clients can follow a switch only if both regions have this change. Unless the other region has it, run:",
         [format!("redoubt setup {other} --sentinel-master {} {plain}", shell_word(name))],
     ))
+}
+
+/// Returns the step that repeats a change of the password or of the servers' lines in the other region.
+pub(super) fn matching_secrets(path: &Path, choices: &Choices, args: &Setup) -> Option<String> {
+    let other = shell_word(&choices.other_region.as_ref()?.dir);
+    let file = |name: &str| shell_word(&*path.join(name).to_string_lossy());
+    let mut flags = String::new();
+    if args.change_password {
+        flags += &format!(" --change-password --password-file {}", file(directory::PASSWORD));
+    }
+    if args.drop_old_password {
+        flags += " --drop-old-password";
+    }
+    if args.server_config.is_some() {
+        let lines = choices.has_server_lines.then(|| file(directory::SERVER_LINES));
+        flags += &format!(" --server-config {}", lines.as_deref().unwrap_or("none"));
+    }
+    let sentence = "Both regions need this change. Unless the other region has it, run this, and install that region's folders too:";
+    (!flags.is_empty()).then(|| step(sentence, [format!("redoubt setup {other}{flags}")]))
+}
+
+/// Returns the step that finishes a change of the administrator's password.
+pub(super) fn dropping_the_old_password(path: &Path) -> String {
+    let sentence = format!(
+        "Once every host has its folder, the new password in {} works, and so does the old one. When no client uses the old one, run:",
+        path.join(directory::PASSWORD).display()
+    );
+    let dir = shell_word(&*path.to_string_lossy());
+    step(&sentence, [format!("redoubt setup {dir} --drop-old-password")])
 }
 
 pub(super) fn pairing_again(path: &Path, other: &OtherRegion) -> String {

@@ -28,6 +28,8 @@ pub(super) struct Watch<'a> {
     host: &'a Host,
     choices: &'a Choices,
     timeout: Duration,
+    /// Whether this host's server has just got users or lines that other hosts may still lack. Those may then be unfit too.
+    pub(super) cells_may_differ: bool,
 }
 
 impl<'a> Watch<'a> {
@@ -46,6 +48,7 @@ impl<'a> Watch<'a> {
             host: &folder.manifest.host,
             choices,
             timeout,
+            cells_may_differ: false,
         })
     }
 
@@ -157,7 +160,8 @@ impl<'a> Watch<'a> {
             let is_back = leader(&self.responses().await).is_some_and(|leader| self.is_back(leader, elapsed));
             // The verdict comes second, so that it includes the reports that show this host as back.
             let survey = self.survey().await;
-            match survey.level <= before && (is_back || before == Level::Down) {
+            let is_expected = self.cells_may_differ && survey.level == Level::Degraded;
+            match (survey.level <= before || is_expected) && (is_back || before == Level::Down) {
                 true => Ok(survey.level),
                 false if is_back => Err(describe(&survey)),
                 false => Err(format!(

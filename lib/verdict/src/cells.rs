@@ -339,7 +339,8 @@ fn differing_settings(
             .find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
         match (name, wanted) {
             ("users", _) => "Send the `ACL SETUSER` or `ACL DELUSER` of each differing user to a proxy. To find those \
-                             users, compare `ACL LIST` at each server. The proxy's own user must be in every server's configuration."
+                             users, compare `ACL LIST` at each server. The proxy's own user must be in every server's configuration. \
+                             After a change of the administrator's password, run `redoubt setup --install FOLDER --replace` on each host."
                 .to_owned(),
             // The serving cell's value may be the cause of its fault.
             _ if serving.warning(Topic::WritesFail).is_some() => {

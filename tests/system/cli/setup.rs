@@ -1,5 +1,6 @@
 //! Tests the files that `redoubt setup` writes, and the checks of `--install` that need no root. `privileged/three_hosts.rs` installs them.
 
+use redis::aio::MultiplexedConnection;
 use redoubt_security::Caller;
 use redoubt_test_server::ServerProcess;
 use redoubt_tests::{
@@ -324,10 +325,8 @@ fn every_program_accepts_the_files_for_names_and_addresses() {
     assert_contains(&desk.read("v6/2001:db8::1/redoubt.toml"), &expected);
 }
 
-#[tokio::test]
-async fn a_server_starts_as_a_replica_and_hides_its_password_from_applications() {
-    let desk = Desk::new();
-    desk.setup("prod a b c --no-archive --password-file password --user ops");
+/// Starts a server with the file of the host `a`.
+fn start_server(desk: &Desk) -> ServerProcess {
     // The harness chooses the port and the directory, so the file must not.
     let config = desk
         .read("prod/a/server.conf")
@@ -338,13 +337,185 @@ async fn a_server_starts_as_a_replica_and_hides_its_password_from_applications()
         .filter(|line| !line.starts_with("port ") && !line.starts_with("dir "));
     desk.write("server.conf", &Vec::from_iter(lines).join("\n"));
     let file = desk.0.path().join("server.conf");
-    let server = ServerProcess::spawn(REDIS_SERVER, &[Path::new("--include"), file.as_path()], None);
+    ServerProcess::spawn(REDIS_SERVER, &[Path::new("--include"), file.as_path()], None)
+}
 
-    let log_in = async |user: &str, password: &str| {
-        let password = String::from_iter(password.bytes().map(|byte| format!("%{byte:02x}")));
-        let connect = || try_connect_as(server.port, user, &password);
-        eventually(&format!("a login as {user}"), Duration::from_secs(30), connect).await
-    };
+async fn log_in_at(server: &ServerProcess, user: &str, password: &str) -> MultiplexedConnection {
+    let password = String::from_iter(password.bytes().map(|byte| format!("%{byte:02x}")));
+    let connect = || try_connect_as(server.port, user, &password);
+    eventually(&format!("a login as {user}"), Duration::from_secs(30), connect).await
+}
+
+#[tokio::test]
+async fn the_administrators_password_changes_in_two_steps() {
+    let desk = Desk::new();
+    desk.setup("prod a b c --no-archive --adopt old:6379 --password-file password --user ops");
+    desk.assert_refused("prod --change-password", "finish the move first");
+    desk.setup("prod --adopt none");
+    desk.assert_refused("prod --drop-old-password", "only one password");
+    desk.assert_refused(
+        "prod --change-password --password-file password",
+        "the current password",
+    );
+    desk.assert_refused(
+        "new a b c --no-archive --change-password",
+        "no password to change",
+    );
+
+    let printed = desk.setup("prod --change-password");
+    assert_contains(
+        &printed,
+        &["--install c --replace", "redoubt setup prod --drop-old-password"],
+    );
+    let new = desk.read("prod/admin/password").trim().to_owned();
+    assert!(new != PASSWORD && !printed.contains(&new), "{printed}");
+    assert_contains(&desk.setup("prod --change-password"), &["No setting has changed"]);
+    desk.assert_refused(
+        "prod --change-password --password-file password",
+        "finish the last change",
+    );
+
+    for (flag, accepts_old) in [
+        ("", true),
+        ("--drop-old-password", false),
+        ("--drop-old-password", false),
+    ] {
+        desk.setup(&format!("prod {flag}"));
+        assert_eq!(desk.read("prod/c/secrets/password").trim(), new);
+        let server = start_server(&desk);
+        for user in ["default", "ops"] {
+            let mut client = log_in_at(&server, user, &new).await;
+            let masterauth = try_query::<Vec<String>>(&mut client, &["CONFIG", "GET", "masterauth"]).await;
+            assert_eq!(masterauth.unwrap()[1], new);
+            let login = try_exec(&mut client, &["AUTH", user, PASSWORD]).await;
+            assert_eq!(login.is_ok(), accepts_old, "{user} after {flag:?}");
+        }
+    }
+}
+
+#[test]
+fn an_interrupted_change_of_the_password_can_be_repeated() {
+    let desk = Desk::new();
+    desk.setup("prod a b c --no-archive");
+    let before = desk.files();
+    desk.setup("prod --change-password");
+    let former = desk.read("prod/admin/former-passwords");
+    for name in ["prod/admin/password", "prod/admin/setup.json"] {
+        desk.write(name, &before[name]);
+    }
+    desk.assert_refused("prod --drop-old-password", "was interrupted");
+    desk.setup("prod --change-password --password-file password");
+    assert_eq!(desk.read("prod/a/secrets/former-passwords"), former);
+    assert_eq!(desk.read("prod/a/secrets/password"), format!("{PASSWORD}\n"));
+}
+
+#[test]
+fn a_mirror_follows_its_sources_password_and_lines() {
+    let desk = Desk::new();
+    desk.write("redis.conf", "databases 32\n");
+    desk.setup("east a b c --no-archive --server-config redis.conf");
+    desk.setup("east --change-password");
+    desk.setup("west d e f --no-archive --mirror-of east");
+    assert_eq!(desk.read("west/d/server.conf"), desk.read("east/a/server.conf"));
+
+    desk.write("redis.conf", "databases 64\n");
+    for flags in [
+        "--drop-old-password",
+        "--change-password --server-config redis.conf",
+        "--server-config none",
+    ] {
+        let printed = desk.setup(&format!("east {flags}"));
+        succeeded(desk.try_run(printed.lines().find(|line| line.contains("/west --")).unwrap()));
+        assert_eq!(
+            desk.read("west/d/server.conf"),
+            desk.read("east/a/server.conf"),
+            "{flags}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_lines_that_must_match_reach_every_host_until_they_are_forgotten() {
+    let desk = Desk::new();
+    let included = desk.0.path().join("commands.conf");
+    desk.write(
+        "commands.conf",
+        "rename-command FLUSHDB \"new name\"\nrename-command FLUSHALL \"\"\n",
+    );
+    desk.write(
+        "redis.conf",
+        &format!(
+            "port 6379\nrequirepass other\ndatabases 32\ninclude {}\n",
+            included.display()
+        ),
+    );
+    let printed = desk.setup("prod a b c --no-archive --password-file password --server-config redis.conf");
+    assert_contains(
+        &printed.to_lowercase(),
+        &[
+            "databases 32",
+            "rename-command flushdb",
+            "rename-command flushall",
+        ],
+    );
+    assert!(
+        !printed.contains("new name") && !desk.read("prod/a/setup.json").contains("new name"),
+        "{printed}"
+    );
+
+    desk.write("redis.conf", "");
+    desk.setup("prod a b d");
+    assert_eq!(desk.read("prod/d/server.conf"), desk.read("prod/a/server.conf"));
+    let server = start_server(&desk);
+    let mut client = log_in_at(&server, "default", PASSWORD).await;
+    try_exec(&mut client, &["SELECT", "31"]).await.unwrap();
+    for (command, code) in [("new name", "READONLY"), ("FLUSHDB", "ERR"), ("FLUSHALL", "ERR")] {
+        assert_eq!(
+            try_exec(&mut client, &[command]).await.unwrap_err().code(),
+            Some(code)
+        );
+    }
+
+    for (lines, cause) in [
+        ("rename-command INFO x", "INFO"),
+        ("loadmodule m.so", "absolute path"),
+        ("loadmodule /root/m.so", "can't see"),
+    ] {
+        desk.write("redis.conf", lines);
+        desk.assert_refused("prod --server-config redis.conf", cause);
+    }
+    desk.assert_refused("prod --server-config missing", "missing");
+    for modules in [r#""/a.so""#, r#"["/a.so","/b.so"]"#] {
+        let second = if modules.contains("/b.so") {
+            "loadmodule /b.so\n"
+        } else {
+            ""
+        };
+        desk.write("redis.conf", &format!("loadmodule /a.so argument\n{second}"));
+        assert_contains(
+            &desk.setup("prod --server-config redis.conf"),
+            &["--install d --replace"],
+        );
+        assert_contains(
+            &desk.read("prod/d/redoubt.toml"),
+            &[&format!("redis-module = {modules}\n")],
+        );
+        succeeded(desk.try_run("redoubt-replay --check-config --config prod/d/redoubt.toml"));
+    }
+
+    std::fs::remove_file(desk.0.path().join("prod/admin/server-lines.conf")).unwrap();
+    desk.assert_refused("prod", "restore it from a copy");
+    desk.setup("prod --server-config none");
+    assert_contains(&desk.setup("prod"), &["No setting has changed"]);
+    assert!(!desk.read("prod/a/server.conf").contains("a.so"));
+}
+
+#[tokio::test]
+async fn a_server_starts_as_a_replica_and_hides_its_password_from_applications() {
+    let desk = Desk::new();
+    desk.setup("prod a b c --no-archive --password-file password --user ops");
+    let server = start_server(&desk);
+    let log_in = async |user: &str, password: &str| log_in_at(&server, user, password).await;
     for user in ["default", "ops"] {
         let masterauth = try_query::<Vec<String>>(
             &mut log_in(user, PASSWORD).await,

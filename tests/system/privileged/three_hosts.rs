@@ -5,6 +5,7 @@
 
 mod deployment;
 mod from_sentinel;
+mod passwords;
 mod recipes;
 mod site;
 mod store;
@@ -68,6 +69,16 @@ async fn no_fault_and_no_routine_change_loses_a_write() {
     deployment.hand_over_to("c.example").await;
     deployment.assert_refused(&old_password);
     recipes::two_hosts_are_lost(&mut deployment, Survivor::Serves).await;
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn the_administrators_password_and_the_servers_lines_change_under_load() {
+    let mut deployment = Deployment::as_in_the_manual(Naming::Names).await;
+    deployment.add_server_lines().await;
+    let admin = deployment.site.admin();
+    deployment.writer.set_options(admin, passwords::ADMIN_LOGIN);
+    passwords::change_while_a_host_is_off(&mut deployment).await;
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use crate::setup::choices::Choices;
 use crate::setup::host::Host;
 use crate::setup::plan::{self, Secrets};
 use clap::{Args, FromArgMatches};
+use redoubt_resp::configuration::Lines;
 
 const AUTHORITY: &str = "-----BEGIN CERTIFICATE-----\nours\n-----END CERTIFICATE-----\n";
 
@@ -47,6 +48,61 @@ fn only_the_units_whose_settings_change_are_stopped() {
     };
     let (new, wanted) = planned(&[FIRST], &rotated);
     assert_eq!(units_to_stop(&installed, &new, wanted), [Replay]);
+}
+
+#[test]
+fn other_lines_restart_the_server_but_another_order_does_not() {
+    let with = |lines: &str| {
+        let secrets = Secrets {
+            server_lines: Lines::parse(lines).unwrap(),
+            ..Secrets::default()
+        };
+        planned(&[FIRST], &secrets).0
+    };
+    let stopped = |old: &Texts, new: &Texts| units_to_stop(old, new, &Unit::ALL);
+    for (old, new) in [
+        ("", "databases 32"),
+        ("rename-command SWAPDB a", "rename-command SWAPDB b"),
+    ] {
+        assert_eq!(stopped(&with(old), &with(new)), [Unit::Server, Unit::Proxy]);
+        assert!(makes_cells_differ(&with(old), &with(new)));
+    }
+    assert_eq!(
+        stopped(&with(""), &with("loadmodule /m.so")),
+        [Unit::Replay, Unit::Server, Unit::Proxy]
+    );
+    let mut reversed = with("");
+    let text = Vec::from_iter(reversed[SERVER_CONFIG].lines().rev()).join("\n");
+    reversed.insert(SERVER_CONFIG.to_owned(), text);
+    assert_eq!(stopped(&reversed, &with("")), []);
+}
+
+#[test]
+fn a_host_may_skip_steps_of_a_passwords_change_but_never_go_back() {
+    let (mut secrets, mut folders) = (Secrets::default(), Vec::new());
+    let mut record = |secrets: &Secrets| {
+        let (mut files, _) = planned(&[FIRST], secrets);
+        files.insert(FORMER_PASSWORDS.to_owned(), secrets.former_passwords.to_string());
+        folders.push(files);
+    };
+    secrets.password = "first".to_owned();
+    record(&secrets);
+    for new in ["#second", "#third"] {
+        secrets.former_passwords.begin_change(&secrets.password);
+        secrets.password = new.to_owned();
+        record(&secrets);
+        secrets.former_passwords.finish_change();
+        record(&secrets);
+    }
+    for (index, old) in folders.iter().enumerate() {
+        for new in &folders[index + 1..] {
+            assert_eq!(check(old, new, true), Ok(true));
+            assert!(check(old, new, false).unwrap_err().contains("--replace"));
+            assert!(check(new, old, true).unwrap_err().contains("the folder is older"));
+            let replay = (old[PASSWORD] != new[PASSWORD]).then_some(Unit::Replay);
+            assert_eq!(units_to_stop(old, new, &Unit::ALL), Vec::from_iter(replay));
+        }
+    }
 }
 
 #[test]

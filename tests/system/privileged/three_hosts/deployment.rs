@@ -5,16 +5,28 @@ use crate::privileged::deploy::elements;
 use crate::privileged::deploy::writer::Writer;
 use crate::privileged::packages::SOON;
 use crate::privileged::packages::page::{Block, Page};
-use redoubt_tests::{assert_contains, ensure, eventually};
+use redoubt_tests::{assert_contains, bloom_module, ensure, eventually};
 
 const INSTALL: &str = "Three hosts";
 const CONNECT: &str = "Connecting applications";
 const ADMINISTER: &str = "Logging in as the administrator";
-const PASSWORD: &str = "Changing the applications' password";
+pub(super) const PASSWORD: &str = "Changing the applications' password";
+pub(super) const ADMIN_PASSWORD: &str = "Changing the administrator's password";
+const SERVER_LINES: &str = "Databases, renamed commands and modules";
 const RENEW: &str = "Renewing the certificates";
 const ADD: &str = "Adding hosts";
 const MIRROR: &str = "A second region";
-pub(super) const HEADINGS: [&str; 7] = [INSTALL, CONNECT, ADMINISTER, PASSWORD, RENEW, ADD, MIRROR];
+pub(super) const HEADINGS: [&str; 9] = [
+    INSTALL,
+    CONNECT,
+    ADMINISTER,
+    PASSWORD,
+    ADMIN_PASSWORD,
+    SERVER_LINES,
+    RENEW,
+    ADD,
+    MIRROR,
+];
 
 /// The flags of the page's first command.
 pub(super) const ARCHIVE_FLAGS: &str = "--archive s3://backups/redis --archive-env keys.env";
@@ -30,7 +42,7 @@ pub(super) struct Deployment {
     written_hosts: Vec<&'static str>,
 }
 
-fn blocks<const N: usize>(heading: &str) -> [Block; N] {
+pub(super) fn blocks<const N: usize>(heading: &str) -> [Block; N] {
     Page::read("deploy.md").take(heading)
 }
 
@@ -53,9 +65,14 @@ impl Deployment {
             site.host(name)
                 .run("redoubt health && systemctl is-active redis-server");
         }
+        Deployment::start_writing(site, APP_LOGIN, cells).await
+    }
+
+    /// Starts the writer on a running deployment. `login` has its options of redis-cli.
+    pub(super) async fn start_writing(site: Site, login: &str, cells: &[&'static str]) -> Deployment {
         let addresses: Vec<_> = cells.iter().map(|name| site.localize(name)).collect();
         let deployment = Deployment {
-            writer: Writer::start(site.admin(), APP_LOGIN, &addresses),
+            writer: Writer::start(site.admin(), login, &addresses),
             site,
             cells: cells.to_vec(),
             written_hosts: cells.to_vec(),
@@ -244,7 +261,53 @@ impl Deployment {
     pub(super) fn reset_the_password(&self) {
         let [_add, remove] = blocks(PASSWORD);
         assert_eq!(self.site.run_block(&remove), "OK");
+        self.use_the_applications_login();
+    }
+
+    pub(super) fn use_the_applications_login(&self) {
         self.writer.set_options(self.site.admin(), APP_LOGIN);
+    }
+
+    /// Gives the running servers more databases, a module and a disabled command.
+    pub(super) async fn add_server_lines(&self) {
+        let ([plan], host) = (blocks(SERVER_LINES), self.site.host(HOSTS[0]));
+        let lines = "databases 32\nloadmodule /opt/module.so\nrename-command SWAPDB \"\"\n";
+        self.site.admin().write("/root/redis.conf", lines);
+        self.site.run_block(&plan);
+        let assert_refused = |cause: &str| {
+            let (before, line) = (
+                self.processes(),
+                "scp -r admin.example:prod/a.example . && redoubt setup --install a.example --replace",
+            );
+            let (is_installed, printed) = host.try_run(line);
+            assert!(!is_installed && printed.contains(cause), "{printed}");
+            assert_eq!(self.processes(), before);
+        };
+        assert_refused("can't read the module /opt/module.so");
+        for (line, cause) in [
+            ("loadmodule /opt/module.so", "would load /opt/module.so twice"),
+            (
+                "rename-command SWAPDB other",
+                "refuses the line `rename-command SWAPDB",
+            ),
+        ] {
+            host.run(&format!(
+                "echo {line} > /etc/redoubt/server.d/own.conf && chmod 644 /etc/redoubt/server.d/own.conf"
+            ));
+            assert_refused(cause);
+        }
+        host.run("rm /etc/redoubt/server.d/own.conf");
+        for name in HOSTS {
+            let host = self.site.host(name);
+            std::fs::copy(bloom_module(), host.path("/root/module.so")).unwrap();
+            host.run("install -D -m 755 module.so /opt/module.so");
+        }
+        self.install_changed_folders(&HOSTS);
+        self.assert_whole().await;
+        assert_eq!(self.administer("-n 31 set high 1"), "OK");
+        assert_eq!(self.administer("bf.add filter item"), "1");
+        assert_contains(&self.administer("swapdb 1 2"), &["unknown command"]);
+        self.redoubt("compact");
     }
 
     pub(super) fn assert_refused(&self, password: &str) {

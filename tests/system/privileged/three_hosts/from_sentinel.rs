@@ -1,15 +1,19 @@
 //! A reader who follows docs/guides/sentinel.md moves from Sentinel and back, while redis-py and ioredis keep writing.
 //!
 //! Each run boots up to five machines, installs the package on four, and takes about a minute. Each prints the longest pause of both libraries.
+//! The old master has a memory limit, 32 databases, a renamed and a disabled command.
 
 mod application;
 mod old_deployment;
 
+use super::deployment::Deployment;
+use super::passwords::{self, ADMIN_LOGIN};
+use super::recipes;
 use super::site::{HOSTS, Naming, Site};
 use crate::privileged::packages::SOON;
 use crate::privileged::packages::page::{Block, Page};
 use application::Application;
-use old_deployment::MASTER;
+use old_deployment::{MASTER, RENAMED};
 use redoubt_tests::{assert_contains, ensure, eventually};
 
 const SET_UP: &str = "1. Set up";
@@ -42,6 +46,8 @@ struct Move {
     old_hosts: [&'static str; 3],
     /// The host of the master that the Sentinels name.
     master: &'static str,
+    /// The user with which Redoubt logs in, unless that is `default`.
+    user: Option<&'static str>,
 }
 
 fn page() -> Page {
@@ -55,8 +61,12 @@ fn blocks<const N: usize>(heading: &str) -> [Block; N] {
 impl Move {
     /// Follows the guide up to the end of the handover.
     async fn until_handed_over(master: &'static str, death: Death) -> Move {
+        Move::until_handed_over_as(None, master, death).await
+    }
+
+    async fn until_handed_over_as(user: Option<&'static str>, master: &'static str, death: Death) -> Move {
         let mut site = Site::boot(Naming::Ipv4).await;
-        let old_hosts = old_deployment::start(&mut site, master).await;
+        let old_hosts = old_deployment::start(&mut site, master, user).await;
         let libraries = [("redis-py", "move_redis_py.py"), ("ioredis", "move_ioredis.cjs")];
         let mut run = Move {
             applications: libraries.map(|(library, file)| Application::start(library, file, site.admin())),
@@ -64,6 +74,7 @@ impl Move {
             death,
             old_hosts,
             master,
+            user,
         };
         run.use_old_sentinels().await;
         run.set_up("");
@@ -82,6 +93,7 @@ impl Move {
         run.site.wait_until_well(2).await;
         run.reach(Death::FailoversStopped);
         run.move_the_applications().await;
+        old_deployment::use_the_renamed_command(&run.site, HOSTS[1], 7000);
 
         let [stop_sentinels, hand_over] = blocks(HAND_OVER);
         run.on_old_hosts(&stop_sentinels);
@@ -92,6 +104,7 @@ impl Move {
         run.reach(Death::HandedOver);
         run.wait_for_writes().await;
         assert_ne!(run.site.serving_host().await, HOSTS[0]);
+        old_deployment::use_the_renamed_command(&run.site, HOSTS[1], 7000);
         run
     }
 
@@ -118,7 +131,11 @@ impl Move {
     }
 
     fn with_master(&self, block: &Block) -> Block {
-        block.replace_example(MASTER, self.master)
+        let block = block.replace_example(MASTER, self.master);
+        match self.user {
+            Some(user) => block.replace_example("--password-file", &format!("--user {user} --password-file")),
+            None => block,
+        }
     }
 
     fn list_of(&self, hosts: [&str; 3], port: u16) -> String {
@@ -141,7 +158,9 @@ impl Move {
 
     fn set_up(&self, install_flags: &str) {
         let [plan, install] = blocks(SET_UP);
-        self.site.run_block(&self.with_master(&plan));
+        let printed = self.site.run_block(&self.with_master(&plan));
+        assert_contains(&printed, &["databases 32"]);
+        assert!(!printed.contains(RENAMED), "{printed}");
         let install = install.with_text(format!("{} {install_flags}", install.text));
         let (site, install) = (&self.site, &install);
         std::thread::scope(|scope| {
@@ -213,7 +232,7 @@ impl Move {
         self.site.host(check.place()).try_run(&line)
     }
 
-    async fn finish(mut self) {
+    async fn finish(mut self) -> Move {
         let [plan, install, stop_servers] = blocks(FINISH);
         self.site.run_block(&plan);
         self.site.run_block(&install);
@@ -222,6 +241,7 @@ impl Move {
         self.wait_for_writes().await;
         self.assert_kept(HOSTS[0], 7000);
         self.print_pauses("to the end");
+        self
     }
 
     /// Asserts that a server or proxy has the users, the parameters, and the writes that a proxy has acknowledged. It must have all writes
@@ -237,6 +257,9 @@ impl Move {
         }
         // A stock replica gets no change of its master's users and parameters.
         old_deployment::assert_settings(&self.site, host, port, self.has_first_master());
+        old_deployment::assert_databases_and_commands(|command| {
+            old_deployment::ask(&self.site, host, port, command)
+        });
     }
 
     fn print_pauses(&self, course: &str) {
@@ -266,6 +289,47 @@ async fn applications_move_from_sentinel_and_back_without_losing_a_write() {
     run.wait_for_writes().await;
     run.assert_kept(MASTER, 6379);
     run.print_pauses("there and back");
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make from-sentinel` runs it"]
+async fn the_moved_deployment_changes_its_password_replaces_a_host_and_outlives_all_hosts() {
+    let Move {
+        mut applications,
+        site,
+        ..
+    } = Move::until_handed_over(MASTER, Death::Never).await.finish().await;
+    let mut deployment = Deployment::start_writing(site, ADMIN_LOGIN, &HOSTS).await;
+    let old_password = passwords::change_with_a_replaced_host(&mut deployment).await;
+    passwords::give_applications_their_own_user(&deployment).await;
+    for command in ["set flushed 1", RENAMED] {
+        assert_eq!(deployment.administer(&format!("-n 21 {command}")), "OK");
+    }
+    for application in &mut applications {
+        application.wait_for_writes().await;
+    }
+    let applications = applications.map(Application::stop);
+
+    recipes::all_hosts_are_lost(&mut deployment).await;
+    for application in &applications {
+        application.assert_kept(
+            &deployment.administer(&format!("smembers {}", application.library)),
+            true,
+        );
+    }
+    old_deployment::assert_databases_and_commands(|command| deployment.administer(command));
+    assert_eq!(deployment.administer(&format!("-n 21 {RENAMED}")), "OK");
+    passwords::assert_refused(&deployment, &old_password);
+}
+
+/// The journal's copy of `default` then overrides the servers' files.
+#[tokio::test]
+#[ignore = "takes minutes: `make from-sentinel` runs it"]
+async fn the_password_also_changes_if_redoubt_has_its_own_user() {
+    let run = Move::until_handed_over_as(Some("ops"), MASTER, Death::Never).await;
+    let site = run.finish().await.site;
+    let mut deployment = Deployment::start_writing(site, ADMIN_LOGIN, &HOSTS).await;
+    passwords::change_while_a_host_is_off(&mut deployment).await;
 }
 
 #[test]

@@ -340,7 +340,7 @@ async fn wait_until_settings_are_archived(deployment: &Deployment) {
     let cluster = status.await["cluster"].as_str().unwrap().to_owned();
     let export = format!("redoubt settings export --archive s3://backups/redis --cluster {cluster} archived");
     let line = site.localize(&format!(
-        "rm -f archived; {export} >/dev/null && grep -aq maxmemory archived && echo archived"
+        "rm -f archived; {export} >/dev/null && grep -aq 1073741824 archived && echo archived"
     ));
     site.host("a.example").wait_for_output(&line, "archived").await;
 }

@@ -18,7 +18,8 @@ const WRITES_RESUME_WITHIN: Duration = Duration::from_secs(60);
 pub(super) struct Application {
     /// The library's name, which is also the set's key.
     pub(super) library: &'static str,
-    program: ClientProgram,
+    /// `None` once it has stopped.
+    program: Option<ClientProgram>,
     sentinels: String,
     last_before_move: u64,
     last: u64,
@@ -38,7 +39,7 @@ impl Application {
         };
         Application {
             library,
-            program: std::thread::scope(|scope| scope.spawn(start).join().unwrap()),
+            program: Some(std::thread::scope(|scope| scope.spawn(start).join().unwrap())),
             sentinels: String::new(),
             last_before_move: 0,
             last: 0,
@@ -53,10 +54,18 @@ impl Application {
     }
 
     pub(super) async fn wait_for_writes(&mut self) {
-        self.program.input(&self.sentinels).await;
-        let line = self.program.next_line(WRITES_RESUME_WITHIN).await.unwrap();
+        let program = self.program.as_mut().unwrap();
+        program.input(&self.sentinels).await;
+        let line = program.next_line(WRITES_RESUME_WITHIN).await.unwrap();
         let numbers = Vec::from_iter(line.split(' ').map(|number| number.parse::<u64>().unwrap()));
         [self.last_before_move, self.last, self.longest_pause_ms] = <[u64; 3]>::try_from(numbers).unwrap();
+    }
+
+    pub(super) fn stop(self) -> Application {
+        Application {
+            program: None,
+            ..self
+        }
     }
 
     /// Asserts that `members`, a reply to `SMEMBERS`, has every number that was acknowledged under the current list. With `all`, it must

@@ -11,6 +11,8 @@ pub(super) const MASTER_NAME: &str = "orders";
 pub(super) const APP_USER: &str = "shop";
 pub(super) const APP_PASSWORD: &str = "shop-secret";
 const PASSWORD: &str = "old-secret";
+/// The new name of `FLUSHDB`.
+pub(super) const RENAMED: &str = "FLUSHDB_x7";
 
 /// The test's system lacks the package redis-sentinel.
 const SENTINEL_UNIT: &str = "[Service]
@@ -19,8 +21,12 @@ ExecStart=/usr/bin/redis-server /etc/redis/sentinel.conf --sentinel
 WantedBy=multi-user.target
 ";
 
-/// Returns the old hosts. The first one runs the master.
-pub(super) async fn start(site: &mut Site, master_host: &'static str) -> [&'static str; 3] {
+/// Returns the old hosts. The first one runs the master. A further `user` gets the password of `default`.
+pub(super) async fn start(
+    site: &mut Site,
+    master_host: &'static str,
+    user: Option<&str>,
+) -> [&'static str; 3] {
     if !site.running().contains(&master_host) {
         site.power_on(&[master_host]);
     }
@@ -30,8 +36,10 @@ pub(super) async fn start(site: &mut Site, master_host: &'static str) -> [&'stat
     for name in hosts {
         let mut config = format!(
             "bind 0.0.0.0\nrequirepass {PASSWORD}\nmasterauth {PASSWORD}\nrepl-diskless-sync-delay 0\nmin-replicas-to-write 1\n\
-             replica-priority 50\nsave 900 1\nmaxmemory 200mb\nuser {APP_USER} on >{APP_PASSWORD} ~* &* +@all -@admin\n"
+             replica-priority 50\nsave 900 1\nmaxmemory 200mb\nuser {APP_USER} on >{APP_PASSWORD} ~* &* +@all -@admin\n\
+             databases 32\nrename-command FLUSHDB {RENAMED}\nrename-command FLUSHALL \"\"\n"
         );
+        config.extend(user.map(|user| format!("user {user} on >{PASSWORD} ~* &* +@all\n")));
         if name != master_host {
             config += &format!("replicaof {master} 6379\n");
         }
@@ -39,6 +47,8 @@ pub(super) async fn start(site: &mut Site, master_host: &'static str) -> [&'stat
         site.host(name)
             .run("cat more.conf >> /etc/redis/redis.conf && systemctl restart redis-server");
     }
+    let config = site.host(master_host).run("cat /etc/redis/redis.conf");
+    site.admin().write("/root/old.conf", &config);
     // No file has this user or this parameter.
     ask(
         site,
@@ -54,6 +64,8 @@ pub(super) async fn start(site: &mut Site, master_host: &'static str) -> [&'stat
     );
     let online = format!("REDISCLI_AUTH={PASSWORD} redis-cli info replication | grep -c state=online");
     site.host(master_host).wait_for_output(&online, "2").await;
+    assert_eq!(ask(site, master_host, 6379, "-n 20 set high kept"), "OK");
+    use_the_renamed_command(site, master_host, 6379);
     let config = format!(
         "protected-mode no\nsentinel monitor {MASTER_NAME} {master} 6379 2\nsentinel auth-pass {MASTER_NAME} {PASSWORD}\n\
          sentinel down-after-milliseconds {MASTER_NAME} 3000\nsentinel failover-timeout {MASTER_NAME} 5000\n"
@@ -78,6 +90,22 @@ pub(super) fn ask(site: &Site, host: &str, port: u16, command: &str) -> String {
     site.admin().run(&format!(
         "REDISCLI_AUTH={PASSWORD} redis-cli -h {host} -p {port} {command}"
     ))
+}
+
+/// Fills a database, and empties it with the renamed command.
+pub(super) fn use_the_renamed_command(site: &Site, host: &str, port: u16) {
+    for command in ["set flushed 1", RENAMED] {
+        assert_eq!(ask(site, host, port, &format!("-n 21 {command}")), "OK");
+    }
+}
+
+/// Asserts that the server behind `ask` has the old master's databases and commands.
+pub(super) fn assert_databases_and_commands(ask: impl Fn(&str) -> String) {
+    assert_eq!(ask("-n 20 get high"), "kept");
+    assert_eq!(ask("-n 21 dbsize"), "0");
+    for command in ["flushdb", "flushall"] {
+        assert_contains(&ask(command), &["unknown command"]);
+    }
 }
 
 /// Waits until the Sentinels have replaced their master, and returns the new master's host.

@@ -235,12 +235,15 @@ impl Move {
     async fn finish(mut self) -> Move {
         let [plan, install, stop_servers] = blocks(FINISH);
         self.site.run_block(&plan);
-        self.site.run_block(&install);
+        self.site.run_block_on(&install, &HOSTS);
         self.on_old_hosts(&stop_servers);
         self.site.wait_until_well(2).await;
         self.wait_for_writes().await;
         self.assert_kept(HOSTS[0], 7000);
         self.print_pauses("to the end");
+        if self.is_master_alive() && !HOSTS.contains(&self.master) {
+            self.site.lose(&[self.master]);
+        }
         self
     }
 

@@ -41,7 +41,7 @@ CALM_MINUTES ?= 30
 # How many handovers `make handovers` makes.
 VIP_HANDOVERS ?= 50
 # The commit that `make upgrade` starts from, and whose exported Rust items `make exports` requires. FROM and EXPORTS_FROM are older names.
-LAST_RELEASE ?= $(or $(FROM),$(EXPORTS_FROM),cdc499cc)
+LAST_RELEASE ?= $(or $(FROM),$(EXPORTS_FROM),0c835f90)
 # The commit that `make record-release` records.
 RELEASE ?= HEAD
 # How long `make simulate` runs new seeds, the one seed that it repeats instead, and the kinds of fault that it is limited to.

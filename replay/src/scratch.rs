@@ -406,12 +406,18 @@ impl WorkDir {
     /// Creates a new directory below `parent`.
     pub(crate) fn create(env: &Env, parent: &Path) -> io::Result<Self> {
         let files = env.files();
-        let path = parent.join(format!("{PREFIX}{:016x}", env.random_nonzero()));
-        files.create_dir(&path)?;
-        let lock = files.make_private(&path).and_then(|()| files.lock_dir(&path));
-        let _lock = lock.inspect_err(|_| remove(env, &path))?;
-        let env = env.clone();
-        Ok(WorkDir { env, path, _lock })
+        loop {
+            let path = parent.join(format!("{PREFIX}{:016x}", env.random_nonzero()));
+            files.create_dir(&path)?;
+            let lock = files.lock_dir(&path);
+            let lock = lock.and_then(|lock| files.make_private(&path).map(|()| lock));
+            let env = env.clone();
+            match lock.inspect_err(|_| remove(&env, &path)) {
+                // Another process has taken the unlocked directory for an orphan.
+                Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::WouldBlock) => {}
+                lock => return lock.map(|_lock| WorkDir { env, path, _lock }),
+            }
+        }
     }
 }
 

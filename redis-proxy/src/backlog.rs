@@ -162,9 +162,10 @@ impl Backlog {
         };
         let (size, share) = (self.parameters.size, limit / LIMIT_DIVISOR);
         let unused = limit.saturating_sub(self.used);
-        // An adopted master gets a quarter of its unused memory, and keeps that size until it is half. So the size changes seldom.
+        // An adopted master gets a quarter of its unused memory, and keeps that size while it is an eighth to a half. So the size changes
+        // seldom.
         let spare = match self.is_adopted {
-            true if self.has_spare_memory() && size <= unused / 2 => size,
+            true if self.has_spare_memory() && (unused / 8..=unused / 2).contains(&size) => size,
             true => unused / 4,
             false => 0,
         };

@@ -79,13 +79,20 @@ fn a_replica_is_only_shrunk_and_an_adoption_only_raises() {
 fn an_adopted_master_lends_unused_memory_until_its_data_needs_it() {
     let mut backlog = server(100, 1, STOCK_TTL);
     backlog.is_adopted = true;
-    let sizes = [20, 60, 64, 99].map(|used| {
+    let sizes = [20, 60, 64, 99, 90, 20].map(|used| {
         backlog.used = used * MIB;
         (fit(&mut backlog, 100), backlog.has_spare_memory())
     });
     assert_eq!(
         sizes,
-        [(20 * KIB, true), (20 * KIB, true), (9 * KIB, true), (1600, false)]
+        [
+            (20 * KIB, true),
+            (20 * KIB, true),
+            (9 * KIB, true),
+            (1600, false),
+            (2560, true),
+            (20 * KIB, true)
+        ]
     );
 }
 

@@ -7,7 +7,7 @@ use crate::leader::{Leader, LeaderView, SILENT_PROXY, reason_of};
 use crate::output;
 use redoubt_client::{Cell, Client, Writer, WriterError};
 use redoubt_env::Env;
-use redoubt_resp::configuration::Difference;
+use redoubt_resp::configuration::{Difference, Lines};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_verdict::hand_over_refusal;
 use std::time::Duration;
@@ -16,6 +16,8 @@ use std::time::Duration;
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long the leader may take to learn of a cell, if the cell has just started or the leader was just elected.
 const CELL_DISCOVERY_WAIT: Duration = Duration::from_secs(2);
+/// How long a cell may take to report its settings after a start or a change.
+pub(crate) const SETTINGS_WAIT: Duration = Duration::from_secs(8);
 /// The leader forgets a handover that has not begun within this time. Until then, the writer may still withdraw a refusal.
 const PLAN_EXPIRY: Duration = Duration::from_secs(6);
 /// The pause between attempts.
@@ -28,6 +30,8 @@ struct Handover<'a> {
     /// The writer at the start of the command.
     before: Writer,
     accepts_missing_lines: bool,
+    /// The `rename-command` lines in the journal, as a cell would report them.
+    recorded_renames: Vec<String>,
 }
 
 /// Hands the writer's role over to the cell `to`, and waits until the new writer serves. If `to` is `None`, the cell that is nearest to the
@@ -44,7 +48,9 @@ pub(crate) async fn run(
     let (leader, client) = (Leader::new(env, &journal), crate::connect::client(env, journal));
     let described = client.describe(REQUEST_TIMEOUT).await;
     let described = described.map_err(|e| Failure::from_client_error("can't start the handover", &e))?;
+    let mut settings = client.settings(RPC_DEADLINE).await.unwrap_or_default();
     let handover = Handover {
+        recorded_renames: Vec::from_iter(Lines::take_from(&mut settings).renames.report()),
         env,
         client,
         leader,
@@ -91,7 +97,15 @@ impl Handover<'_> {
                     Err(e) => return Err(Failure::unavailable(format!("can't start the handover: {e}"))),
                 },
             };
-            if env.now().since(*first_refused.get_or_insert(env.now())) >= CELL_DISCOVERY_WAIT {
+            let is_unsettled = view
+                .iter()
+                .flat_map(|view| &view.cells)
+                .any(|cell| cell.settings.is_empty());
+            let wait = match is_unsettled && !self.recorded_renames.is_empty() {
+                true => SETTINGS_WAIT,
+                false => CELL_DISCOVERY_WAIT,
+            };
+            if env.now().since(*first_refused.get_or_insert(env.now())) >= wait {
                 return Err(refused);
             }
             env.sleep(RETRY_PAUSE).await;
@@ -106,12 +120,15 @@ impl Handover<'_> {
         else {
             return Ok(to);
         };
-        let missing = |cell: &Cell| match cell.settings.is_empty() {
-            true => Vec::new(),
-            false => {
-                let difference = Difference::of(&master.settings, &cell.settings);
-                [difference.missing, difference.unconfirmed].concat()
-            }
+        // A cell reports no settings for some seconds after a start or a change.
+        let wanted = if master.settings.is_empty() {
+            &self.recorded_renames
+        } else {
+            &master.settings
+        };
+        let missing = |cell: &Cell| {
+            let difference = Difference::of(wanted, &cell.settings);
+            [difference.missing, difference.unconfirmed].concat()
         };
         let standbys = view
             .cells
@@ -127,7 +144,7 @@ impl Handover<'_> {
             (None, _) => Ok(to),
             (Some(_), Some(cell)) => Ok(Some(&cell.name)),
             (Some(cell), None) => Err(Failure::failed(format!(
-                "{} lacks these lines of the serving server's configuration: {}. Add them, and restart its server: `redoubt settings lines` \
+                "{} does not report these lines of the serving server's configuration: {}. Add them, and restart its server: `redoubt settings lines` \
                  prints them. To give them up, pass --accept-missing-lines",
                 cell.name,
                 Difference::list(&missing(cell))

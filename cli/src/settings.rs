@@ -41,9 +41,11 @@ pub(crate) async fn run(env: &Env, command: SettingsCommand) -> Result<(), Failu
             IS_ON.to_owned()
         }
         SettingsCommand::Off { journal } => {
+            let mut had_new_names = false;
             let off = |settings: &mut Settings| {
                 // A proxy warns of lost changes until the journal has stored a decision.
                 let must_store = settings.is_on || settings.revision == 0;
+                had_new_names |= Lines::take_from(settings).renames.known().next().is_some();
                 (settings.is_on, settings.entries) = (false, Vec::new());
                 must_store
             };
@@ -52,6 +54,11 @@ pub(crate) async fn run(env: &Env, command: SettingsCommand) -> Result<(), Failu
                 .change_settings(None, REQUEST_TIMEOUT, off)
                 .await
                 .map_err(failure)?;
+            if had_new_names {
+                output::note(
+                    "warning: compactions and restores now fail if a client uses a renamed command that writes",
+                );
+            }
             IS_OFF.to_owned()
         }
         SettingsCommand::Forget { journal, kind, name } => {
@@ -60,7 +67,9 @@ pub(crate) async fn run(env: &Env, command: SettingsCommand) -> Result<(), Failu
                 SettingKind::Parameter => SettingName::Parameter(name.to_ascii_lowercase().into()),
             };
             let mut was_kept = false;
-            let forget = |settings: &mut Settings| was_kept |= settings.forget(&name).is_some();
+            let forget = |settings: &mut Settings| {
+                was_kept |= name != Lines::setting_name() && settings.forget(&name).is_some()
+            };
             change(env, journal, forget).await?;
             if !was_kept {
                 return Err(Failure::failed(format!(
@@ -128,6 +137,18 @@ async fn learn_names(env: &Env, source: Source, file: &Path) -> Result<Settings,
         }
     };
     let settings = change(env, source.journal(), learn).await?;
+    let recorded = Lines::from_setting(settings.get(&Lines::setting_name())).renames;
+    if let Some((command, _)) = given
+        .renames
+        .known()
+        .find(|given| recorded.known().all(|it| it != *given))
+    {
+        return Err(Failure::failed(format!(
+            "no serving cell has recorded the `rename-command` line of {command} in {}. Pass the serving server's file, run `redoubt \
+             settings on`, and allow the proxy's user COMMAND",
+            file.display()
+        )));
+    }
     if !lacking.is_empty() {
         return Err(Failure::failed(format!(
             "{} has no `rename-command` line for {}: pass the configuration file of the serving server",

@@ -306,6 +306,8 @@ impl Adopter<'_> {
             // The server never had a replica, so it has not counted its offset until now. In a journal, offset 0 means that nothing was
             // written, so the base can't be at offset 0. Advance the offset with a write that changes no data, and request a new snapshot.
             drop(snapshot);
+            // The server's `timeout` may have closed the idle connection meanwhile.
+            server.inspect().await.map_err(server_error)?;
             server.write_no_op().await.map_err(server_error)?;
             snapshot = request_snapshot().await?;
         }

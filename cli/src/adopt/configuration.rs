@@ -1,8 +1,9 @@
 //! Compares a server's configuration with that of the cells, before an adoption changes anything.
 
 use super::server::{ask, ask_for_text, connect};
-use crate::connect::REQUEST_TIMEOUT;
+use crate::failover::SETTINGS_WAIT;
 use crate::failure::Failure;
+use crate::leader::reason_of;
 use crate::output;
 use redoubt_client::{Cell, Client};
 use redoubt_env::Env;
@@ -11,7 +12,9 @@ use redoubt_proxy::upstream::{Control, Upstream};
 use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_resp::configuration::{Class, Difference, Lines, Parameter, class_of};
 use redoubt_resp::info::{Flavor, parse_info, parse_server};
+use redoubt_shards::split_shard_name;
 use redoubt_types::Offset;
+use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_verdict::{ADD_LINES, is_silent};
 use std::collections::BTreeMap;
 use std::io;
@@ -20,14 +23,15 @@ use std::time::Duration;
 
 /// The configuration of a cell's server on a host of `redoubt setup`.
 const SETUP_FILE: &str = "/etc/redoubt/server.conf";
-/// A cell reports no settings for a few seconds after its server has started or changed.
-const REPORT_WAIT_MAX: Duration = Duration::from_secs(8);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The facts that a server tells about its configuration.
 struct Found {
     lines: Lines,
     capabilities: ServerCapabilities,
+    is_in_cluster_mode: bool,
+    /// Why the server does not list its commands.
+    hidden_commands: Option<io::Error>,
     notes: Vec<String>,
 }
 
@@ -45,11 +49,9 @@ pub(crate) async fn check(
     let given = file.map(|file| read_file(env, file).map_err(Failure::at("read", file)));
     let mut sources = Vec::from_iter(given.transpose()?);
     sources.extend(read_file(env, Path::new(SETUP_FILE)));
-    let journal = client.describe(REQUEST_TIMEOUT).await;
+    let (journal, mut settings) = tokio::join!(client.describe(RPC_DEADLINE), client.settings(RPC_DEADLINE));
     let has_begun = journal.is_ok_and(|it| it.position.tail > Offset::ZERO || it.writer.session.is_some());
-    if has_begun && let Ok(mut settings) = client.settings(REQUEST_TIMEOUT).await {
-        sources.push(Lines::take_from(&mut settings));
-    }
+    sources.extend(settings.as_mut().map(Lines::take_from));
     let address = upstream.address();
     let found = async { read(env, &mut connect(env, upstream).await?, &sources).await };
     let found = found.await.map_err(|error| {
@@ -65,10 +67,27 @@ pub(crate) async fn check(
         return Ok(found.lines);
     }
     let refuse = |why: String| Err(Failure::failed(format!("nothing was adopted: {why}")));
+    if found.is_in_cluster_mode && split_shard_name(client.journal()).is_none() {
+        return refuse(format!(
+            "{address} has `cluster-enabled yes`, so only a shard can follow it: run `redoubt shards adopt NAME {address}`"
+        ));
+    }
     if let Some(why) = found.lines.unusable() {
         return refuse(format!(
             "in the configuration of {address}, {why}. Remove that line, and restart the server. An ACL can deny the command to clients \
              instead"
+        ));
+    }
+    if let Some(error) = &found.hidden_commands {
+        return refuse(format!(
+            "can't tell whether {address} has `rename-command` lines, which every other server would need: {error}. Allow the user \
+             COMMAND, and remove any such line for that command"
+        ));
+    }
+    let is_off = settings.is_ok_and(|settings| settings.revision > 0 && !settings.is_on);
+    if !is_off && found.lines.renames.iter().any(|(command, _)| command == "ACL") {
+        return refuse(format!(
+            "{address} has a `rename-command` line for ACL, so the journal can't keep its users. Remove that line, and restart the server"
         ));
     }
     let unknown = found.lines.renames.unknown();
@@ -79,7 +98,7 @@ pub(crate) async fn check(
             unknown.join(", ")
         ));
     }
-    let cells = running_cells(env, client).await;
+    let cells = running_cells(env, client, !found.lines.is_empty()).await;
     let differences = Vec::from_iter(cells.iter().filter_map(|cell| describe_difference(&found, cell)));
     if !differences.is_empty() {
         return refuse(format!(
@@ -114,27 +133,23 @@ async fn read(env: &Env, control: &mut Control, sources: &[Lines]) -> io::Result
         .flat_map(|it| it.chunks_exact(2));
     let parameters = BTreeMap::from_iter(pairs.filter_map(|pair| pair[0].as_str().zip(pair[1].as_str())));
     let modules = parse_info(info.as_bytes()).modules();
-    let mut notes = notes(&parameters, server.flavor == Flavor::Valkey);
-    if let Err(error) = ask(control, &["COMMAND", "COUNT"]).await {
-        notes.push(format!(
-            "warning: can't tell whether the server has `rename-command` lines, which every other server would need: {error}"
-        ));
-    }
     Ok(Some(Found {
         capabilities: ServerCapabilities::new(&server, lines.databases(), modules),
-        notes,
+        is_in_cluster_mode: parse_info(info.as_bytes()).get("cluster_enabled") == Some("1"),
+        hidden_commands: ask(control, &["COMMAND", "COUNT"]).await.err(),
+        notes: notes(&parameters, server.flavor == Flavor::Valkey),
         lines,
     }))
 }
 
-/// Returns the reports of the running cells.
-async fn running_cells(env: &Env, client: &Client) -> Vec<Cell> {
-    let until = env.now().plus(REPORT_WAIT_MAX);
+/// Returns the reports of the running cells. With `needs_all`, it also waits for the cells whose servers don't answer yet.
+async fn running_cells(env: &Env, client: &Client, needs_all: bool) -> Vec<Cell> {
+    let until = env.now().plus(SETTINGS_WAIT);
     loop {
         let statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
         let reports = statuses.flat_map(|status| status.cells);
         let cells = Vec::from_iter(reports.filter(|(_, age)| !is_silent(*age)).map(|(cell, _)| cell));
-        let is_pending = |cell: &Cell| !cell.server.is_empty() && cell.settings.is_empty();
+        let is_pending = |cell: &Cell| (needs_all || !cell.server.is_empty()) && cell.settings.is_empty();
         if !cells.iter().any(is_pending) || env.now() >= until {
             return cells;
         }
@@ -144,6 +159,13 @@ async fn running_cells(env: &Env, client: &Client) -> Vec<Cell> {
 
 /// Returns a line for each way in which the cell's server could not follow the found server.
 fn describe_difference(found: &Found, cell: &Cell) -> Option<String> {
+    if cell.settings.is_empty() && !found.lines.is_empty() {
+        return Some(format!(
+            "  cell {} has not reported its server's configuration{}\n",
+            cell.name,
+            reason_of(cell)
+        ));
+    }
     let mut master = vec![format!("databases={}", found.lines.databases())];
     master.extend(found.lines.renames.report());
     let mut difference = Difference::of(&master, &cell.settings);
@@ -197,6 +219,9 @@ fn notes(parameters: &BTreeMap<&str, &str>, is_valkey: bool) -> Vec<String> {
              changed one, send its CONFIG SET to the proxy after the adoption",
             unknown.join(", ")
         ));
+    }
+    if !matches!(value("cluster-databases"), "" | "1") {
+        notes.push("the other servers don't get cluster-databases, which has no effect on a cell".to_owned());
     }
     if value("notify-keyspace-events").contains('A') {
         notes.push(

@@ -71,7 +71,9 @@ impl ServerObservation {
 pub(super) fn still_master() -> String {
     with_remedy(
         "its server was the master, and is not a replica yet",
-        &format!("Wait a few seconds. If this lasts: {START_EMPTY}"),
+        &format!(
+            "Wait a few seconds. During an adoption, keep the server, and read its proxy's log. Otherwise, if this lasts: {START_EMPTY}"
+        ),
     )
 }
 

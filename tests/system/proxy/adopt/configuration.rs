@@ -9,8 +9,8 @@ use redoubt_proxy::upstream::Control;
 use redoubt_resp::configuration::Parameter;
 use redoubt_test_server::ServerProcess;
 use redoubt_tests::{
-    Program, REDIS_SERVER, Server, assert_contains, connect, ensure, eventually, free_port, query, redoubt,
-    run_commands, stock_server, try_connect, try_query, words_of,
+    Program, REDIS_SERVER, Server, assert_contains, connect, ensure, eventually, free_address, free_port,
+    query, redoubt, run_commands, stock_server, try_connect, try_query, words_of,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -90,7 +90,7 @@ impl Journal {
     }
 }
 
-/// The test takes about 15 s, because it follows one dataset from its adoption to its restore.
+/// The test takes about 30 s, because it follows one dataset from its adoption to its restore.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lines_that_must_match_reach_standbys_compactions_and_restores() {
     let archive = tempfile::tempdir().unwrap();
@@ -116,6 +116,12 @@ async fn the_lines_that_must_match_reach_standbys_compactions_and_restores() {
 
     standby.respawn(&journal.arguments(&journal.cell_lines(LINES)));
     journal.wait_for_report("b", "32 databases").await;
+    let silent = journal.proxy_at(&free_address(), "c", &["--wait-for-adoption"]).0;
+    journal.wait_for_report("c", "").await;
+    journal
+        .wait_for(&adopt, 1, &["cell c has not reported its server's configuration"])
+        .await;
+    silent.stop().await;
     let (code, text) = journal.run(&adopt).await;
     assert!(
         code == 0 && text.contains(RENAMED) && !text.contains("FLUSHDB_x7"),
@@ -203,6 +209,24 @@ async fn a_standby_without_the_masters_lines_is_named_before_and_after_it_crashe
     journal
         .wait_for("failover", 1, &[DISABLED, "--accept-missing-lines"])
         .await;
+    // After a change, the cells report no settings for 2 s.
+    run_commands(&mut client, "CONFIG SET timeout 300").await;
+    eventually("a report without settings", SOON, || async {
+        let statuses = journal
+            .client()
+            .status()
+            .await
+            .into_iter()
+            .flat_map(|(_, status)| status);
+        ensure(
+            statuses
+                .flat_map(|status| status.cells)
+                .any(|(cell, _)| cell.settings.is_empty()),
+            "none",
+        )
+    })
+    .await;
+    assert_eq!(journal.run("failover").await.0, 1);
     run_commands(&mut client, "SET gone 1|FLUSHDB_x7").await;
     let port = standby.port;
     eventually("the standby crashes", SOON, || async {
@@ -260,15 +284,30 @@ async fn a_server_may_restart_with_more_databases() {
     run_commands(&mut client, "SELECT 20|SET high 1").await;
 }
 
-#[tokio::test]
-async fn an_adoption_refuses_a_server_without_a_command_that_redoubt_needs() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_closes_idle_connections_is_adopted() {
     let journal = Journal::start().await;
-    for (line, named) in [("CONFIG ''", "disables CONFIG"), ("EVAL run", "renames EVAL")] {
-        let server = ServerProcess::start(
-            REDIS_SERVER,
-            &journal.arguments(&format!("rename-command {line}")),
-            None,
-        );
+    let old = ServerProcess::start(
+        REDIS_SERVER,
+        &journal.arguments("timeout 1\nrepl-diskless-sync-delay 3"),
+        None,
+    );
+    let _proxy = journal.proxy_of(&old, "a", &[]);
+    let (code, text) = journal.run(&journal.adopt_command(&old)).await;
+    assert_eq!(code, 0, "{text}");
+}
+
+#[tokio::test]
+async fn an_adoption_refuses_a_configuration_that_no_cell_can_have() {
+    let journal = Journal::start().await;
+    for (line, named) in [
+        ("rename-command CONFIG ''", "disables CONFIG"),
+        ("rename-command EVAL run", "renames EVAL"),
+        ("rename-command ACL ''", "line for ACL"),
+        ("rename-command COMMAND ''", "can't tell"),
+        ("cluster-enabled yes", "redoubt shards adopt"),
+    ] {
+        let server = ServerProcess::start(REDIS_SERVER, &journal.arguments(line), None);
         let (code, text) = journal.run(&journal.adopt_command(&server)).await;
         assert!(code == 1 && text.contains(named), "{text}");
     }

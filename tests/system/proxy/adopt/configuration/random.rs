@@ -1,7 +1,7 @@
 //! Adopts servers with random configurations, hands over, compacts and restores. The adoption must name a parameter before it changes
 //! anything, or else the new master and the restored server must equal a stock server with the same file.
 //!
-//! CI runs one round for each server. `make configurations` goes on until each parameter has had its turn.
+//! CI runs one round for each server, which takes about 15 s. `make configurations` goes on until each parameter has had its turn.
 
 mod values;
 
@@ -14,12 +14,14 @@ use redoubt_tests::{
     REDIS_SERVER, Random, config_set, env_number, env_seed, eventually, stock_server, try_connect_as,
     try_query, words_of,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use values::{PASSWORD, Values};
 
 /// The parameters and directives in one round.
 const AT_ONCE: usize = 5;
+/// A round waits most of the time.
+const ROUNDS_AT_ONCE: usize = 2;
 /// `KEY` differs between the three times at which a round writes.
 const WRITES: &str = "SET KEY:string 1 PXAT 4000000000000|APPEND KEY:string abc|RPUSH KEY:list a b c d e|SADD KEY:set 1 2 3|\
                       HSET KEY:hash f 1 g 2|ZADD KEY:zset 1 a 2 b|XADD KEY:stream 1-1 f 1|XADD KEY:stream MAXLEN ~ 1 1-2 f 2|\
@@ -50,19 +52,24 @@ async fn run(program: &Path, participant: u64) {
     let (mut waiting, mut failed) = (values.names(), Vec::new());
     // This variable repeats a round, as in `CONFIGURATION='hz 1;timeout 1'`.
     let given = std::env::var("CONFIGURATION").ok();
-    for _ in 0..env_number("CONFIGURATION_ROUNDS").unwrap_or(1) {
-        let count = waiting.len().min(AT_ONCE);
-        let names = Vec::from_iter((0..count).map(|_| waiting.swap_remove(random.index(waiting.len()))));
-        if names.is_empty() {
-            break;
+    let (mut rounds_left, mut running) = (env_number("CONFIGURATION_ROUNDS").unwrap_or(1), VecDeque::new());
+    loop {
+        while rounds_left > 0 && !waiting.is_empty() && running.len() < ROUNDS_AT_ONCE {
+            rounds_left -= 1;
+            let count = waiting.len().min(AT_ONCE);
+            let names = Vec::from_iter((0..count).map(|_| waiting.swap_remove(random.index(waiting.len()))));
+            let file = match &given {
+                Some(lines) => lines.replace(';', "\n") + "\n",
+                None => values.draw_file(&names, &mut random).await,
+            };
+            let label = format!("{}: {}", program.display(), file.trim_end().replace('\n', ";"));
+            // A failed round must not hide the findings of later rounds.
+            running.push_back((names, label, tokio::spawn(round(program.to_owned(), file))));
         }
-        let file = match &given {
-            Some(lines) => lines.replace(';', "\n"),
-            None => values.draw_file(&names, &mut random).await,
+        let Some((names, label, round)) = running.pop_front() else {
+            break;
         };
-        let label = format!("{}: {}", program.display(), file.trim_end().replace('\n', ";"));
-        // A failed round must not hide the findings of later rounds.
-        match tokio::spawn(round(program.to_owned(), file)).await {
+        match round.await {
             Ok(Ok(named)) => println!("{label}: equal, except the named {named:?}"),
             Ok(Err(refused)) => {
                 println!("{label}: refused for {refused}");
@@ -109,7 +116,10 @@ async fn round(program: std::path::PathBuf, file: String) -> Result<Vec<String>,
     };
     let (stock, old) = (
         start(&file),
-        start(&(file.clone() + &with_password(format!("\nmasterauth {PASSWORD}")))),
+        start(&format!(
+            "repl-diskless-sync-delay 0\n{file}{}",
+            with_password(format!("masterauth {PASSWORD}"))
+        )),
     );
     let mut standby = start(&journal.cell_lines(&secured("")));
     let flags = login("upstream-password-file");
@@ -151,10 +161,12 @@ async fn round(program: std::path::PathBuf, file: String) -> Result<Vec<String>,
     );
     let (code, mut said) = journal.run(&adopt).await;
     if code != 0 {
-        assert!(said.contains("nothing was adopted"), "{said}");
         assert_eq!(parameters(old.port, password).await, before);
         if !said.contains("could not follow") {
-            let refused = names.iter().find(|name| is_named(&said, name));
+            let refused = names.iter().find(|name| match name.as_str() {
+                "replicaof" | "slaveof" => said.contains("it is a replica"),
+                name => said.contains("nothing was adopted") && is_named(&said, name),
+            });
             return Err(refused
                 .unwrap_or_else(|| panic!("no parameter is named: {said}"))
                 .clone());

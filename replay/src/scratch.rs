@@ -167,9 +167,10 @@ impl Process {
         })?;
         let linked = rdb.map_or(Ok(()), |rdb| std::fs::hard_link(rdb, dir.path.join(RDB)));
         // Every user of the host could read a new name among the arguments.
-        let written =
-            linked.and_then(|()| write_private(&dir.path.join(LINES), renames.to_string().as_bytes()));
-        let started = written.and_then(|()| Child::start(command(config, &dir.path, databases)));
+        let file = (!renames.is_empty()).then_some(LINES);
+        let write = |file| write_private(&dir.path.join(file), renames.to_string().as_bytes());
+        let written = linked.and_then(|()| file.map_or(Ok(()), write));
+        let started = written.and_then(|()| Child::start(command(config, &dir.path, file, databases)));
         let child = started.map_err(|source| ScratchError::Start {
             program: config.server.clone(),
             source,
@@ -364,11 +365,11 @@ fn check(rdb: &Summary, replid: ReplId, position: &StreamPosition) -> Result<(),
     Ok(())
 }
 
-fn command(config: &ScratchConfig, dir: &Path, databases: u64) -> Command {
+fn command(config: &ScratchConfig, dir: &Path, file: Option<&str>, databases: u64) -> Command {
     let mut command = Command::new(absolute_path(&config.server));
     command
         .current_dir(dir)
-        .arg(LINES)
+        .args(file)
         .args(["--port", "0", "--unixsocket", SOCKET, "--unixsocketperm", "700"])
         .args(["--dir", ".", "--dbfilename", RDB, "--logfile", LOG])
         .args(["--daemonize", "no", "--supervised", "no"])

@@ -9,6 +9,8 @@ run 'config set' '-p 7000' '-h 10.0.0.1'
 run 'settings list'
 printed '^user reports on .*#[0-9a-f]{64}'
 printed '^parameter maxmemory 4294967296$'
+run 'settings lines'
+printed '^# The servers have 16 databases'
 
 eventually says maxmemory redoubt settings list --archive s3://backups/redis
 run 'settings export'

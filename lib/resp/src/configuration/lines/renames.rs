@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 const SENT: &str = "AUTH CLIENT CONFIG INFO PING PSYNC REPLCONF REPLICAOF RESET";
 /// The commands that a master writes into its stream under their stock names, such as `DEL` for an expired key.
 const PROPAGATED: &str = "DEL EXEC HDEL HPEXPIREAT HSET HSETEX LMOVE LPOP MULTI PERSIST PEXPIREAT RPOP RPOPLPUSH SELECT SET SREM UNLINK \
-                          XCLAIM XGROUP ZPOPMAX ZPOPMIN";
+                          XCLAIM XGROUP ZADD ZPOPMAX ZPOPMIN";
 /// The commands of applications that the proxy must recognize. A server may disable them.
 const RECOGNIZED: &str = "ACL DISCARD EVAL EVAL_RO FUNCTION HELLO HGETEX HPERSIST MIGRATE MONITOR PSUBSCRIBE PUNSUBSCRIBE QUIT SCRIPT \
                           SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE UNSUBSCRIBE WAIT WAITAOF XADD";

@@ -14,7 +14,7 @@ use std::io;
 use std::path::Path;
 
 /// The commands that are checked if the user may not run `ACL CAT`. Every supported server has them.
-const OFTEN_DISABLED: &str = "BGREWRITEAOF BGSAVE DEBUG DEL EVAL EVALSHA FAILOVER FLUSHALL FLUSHDB FUNCTION KEYS MIGRATE MODULE MONITOR \
+const OFTEN_DISABLED: &str = "ACL BGREWRITEAOF BGSAVE DEBUG DEL EVAL EVALSHA FAILOVER FLUSHALL FLUSHDB FUNCTION KEYS MIGRATE MODULE MONITOR \
                               PEXPIRE RENAME RESTORE SAVE SCRIPT SHUTDOWN SLAVEOF SORT SPOP SREM SWAPDB SYNC";
 /// The modules that are a part of the server's program.
 const BUILT_IN: [&str; 2] = ["lua", "vectorset"];

@@ -14,6 +14,7 @@ import itertools
 import re
 import subprocess
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 PROGRAMS = ("redoubt", "redoubt-journal", "redoubt-proxy", "redoubt-replay")
@@ -86,17 +87,20 @@ def facts(bin_dir, source_dir):
 
 def breaks(released, bin_dir, source_dir):
     """Each released fact that no longer holds, with the reason."""
-    for fact in released:
+
+    def why_broken(fact):
         kind, _, rest = fact.partition(" ")
         name, _, claim = rest.partition(": ")
-        why = None
         if kind in CHECKS:
             command = Command(bin_dir, name)
-            why = command.refusal() or CHECKS[kind](command, claim)
-        elif kind == "reads" and claim not in _read_directly(Path(source_dir, name)):
-            why = "the crate no longer reads it"
-        if why:
-            yield fact, why
+            return command.refusal() or CHECKS[kind](command, claim)
+        if kind == "reads" and claim not in _read_directly(Path(source_dir, name)):
+            return "the crate no longer reads it"
+        return None
+
+    # Each fact starts a program, and each release adds hundreds of facts.
+    with ThreadPoolExecutor(4) as pool:
+        return [(fact, why) for fact, why in zip(released, pool.map(why_broken, released)) if why]
 
 
 def _check_accepts(command, claim):

@@ -7,17 +7,21 @@
 //! A client connects at one of the [`listeners`], where `proxy_protocol` reads a load balancer's header. `thread_choice` assigns the client
 //! to a thread, and [`client_limit`] gives the client a slot. The module `incoming` represents such a new client. `route` then passes the
 //! client to [`crate::forward`], or to the cell that currently serves clients. `thread_state` holds what the clients of one thread share.
-//! `port` accepts the connections of the Sentinel and stale-reads ports.
+//! `closing` gives a client its last replies. `port` accepts the connections of the Sentinel and stale-reads ports. `own_port` leads
+//! the latter's reads to the session.
 
 pub mod client_limit;
+pub(crate) mod closing;
 pub(crate) mod incoming;
 pub mod listeners;
+pub(crate) mod own_port;
 pub(crate) mod port;
 pub(crate) mod proxy_protocol;
 mod read_only;
 mod route;
 pub(crate) mod thread_choice;
 pub(crate) mod thread_state;
+mod virtual_ip;
 
 pub use thread_state::Options;
 
@@ -28,6 +32,7 @@ use crate::shard::ShardCell;
 use crate::standby::replica::Replica;
 use crate::standby::serving_cell::WriterLocation;
 use client_limit::ClientLimit;
+use closing::ClosingClients;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
 use redoubt_env::net::Listener;
@@ -38,6 +43,7 @@ use redoubt_types::warning::{Topic, Warning};
 use route::serve_client;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use thread_choice::ThreadLoads;
 use thread_state::{ThreadContext, drain_requested};
 use tokio::sync::{Semaphore, watch};
@@ -66,12 +72,21 @@ pub async fn serve(
         client_limit,
         env,
         draining,
-        (None, None),
+        CellParts::default(),
     )
     .await;
 }
 
-/// Works like [`serve`], for a cell that may belong to a shard. `replica` serves the clients of a shard's standby.
+/// The parts that only some cells have.
+#[derive(Default)]
+pub(crate) struct CellParts {
+    pub(crate) shard: Option<Arc<ShardCell>>,
+    /// Serves the clients of a shard's standby.
+    pub(crate) replica: Option<Arc<Replica>>,
+    pub(crate) has_virtual_ip: bool,
+}
+
+/// Works like [`serve`], for a cell with further parts.
 pub(crate) async fn serve_cell(
     mut listeners: Vec<listeners::ClientPort>,
     (serving, writer_location): (
@@ -82,8 +97,18 @@ pub(crate) async fn serve_cell(
     client_limit: ClientLimit,
     env: Env,
     draining: watch::Receiver<bool>,
-    (shard, replica): (Option<Arc<ShardCell>>, Option<Arc<Replica>>),
+    parts: CellParts,
 ) {
+    let may_have_virtual_ip = Arc::new(AtomicBool::new(parts.has_virtual_ip));
+    let _virtual_ip = parts.has_virtual_ip.then(|| {
+        let (serving, location) = (serving.clone(), writer_location.clone());
+        env.spawn(virtual_ip::follow(
+            env.clone(),
+            serving,
+            location,
+            Arc::clone(&may_have_virtual_ip),
+        ))
+    });
     let nonce = u128::from_le_bytes(env.random_bytes());
     let marker_prefix: Arc<str> = format!("REDOUBT-REFUSED-{nonce:032x}-").into();
     let dedicated_permits = Arc::new(Semaphore::new(options.own_max.min(Semaphore::MAX_PERMITS)));
@@ -99,7 +124,9 @@ pub(crate) async fn serve_cell(
             worker_sender: watch::Sender::new(None),
             dedicated_permits: Arc::clone(&dedicated_permits),
             log: Arc::clone(&log),
-            shard: shard.clone(),
+            shard: parts.shard.clone(),
+            may_have_virtual_ip: Arc::clone(&may_have_virtual_ip),
+            closing: ClosingClients::default(),
             env: env.clone(),
         });
         if options.shared {
@@ -124,7 +151,7 @@ pub(crate) async fn serve_cell(
                     let thread = thread_slot.thread();
                     if let Some(permit) = client_limit.try_admit(thread_slot) {
                         let arrival = IncomingClient { port, ..IncomingClient::new(conn, peer, permit) };
-                        let replica = replica.clone().map(|replica| (replica, thread));
+                        let replica = parts.replica.clone().map(|replica| (replica, thread));
                         clients.push(env.spawn_on(thread, serve_client(Arc::clone(&threads[thread]), replica, arrival)));
                     } else {
                         log.warn(format!("too many clients, so one was refused: {} are connected (--clients-max)", client_limit.taken()));

@@ -60,8 +60,9 @@ pub mod fuzz;
 #[cfg(test)]
 mod test_support;
 
-use accept::Options;
 use accept::client_limit::ClientLimit;
+use accept::own_port::OwnPort;
+use accept::{CellParts, Options};
 use config::{Arguments, ShardStandby, TakeoverPolicy};
 use metrics::MetricSources;
 use reader_ports::ReaderPorts;
@@ -78,7 +79,6 @@ use shard::ShardCell;
 use standby::health::Health;
 use standby::peer_tls::PeerPort;
 use standby::replica::{Replica, ReplicaCell};
-use standby::stale_reads;
 use std::sync::Arc;
 use takeover::Cell;
 use tokio::sync::watch;
@@ -108,6 +108,7 @@ async fn run_until(
         shard_standby,
         takeover,
         wait_for_adoption,
+        has_virtual_ip,
     }: Arguments,
     env: Env,
     stop: BoxFuture<'static, ()>,
@@ -153,7 +154,7 @@ async fn run_until(
             ports.limits(usize::MAX, 0),
         )
     };
-    let listeners = Vec::from_iter(
+    let mut listeners = Vec::from_iter(
         listeners
             .into_iter()
             .map(|(listener, kind)| (limited(listener), kind)),
@@ -185,12 +186,13 @@ async fn run_until(
     let mut journal = Client::new(env.clone(), nodes).in_zone(zone);
     let stale_readers = readers.stale_reads.is_some().then(|| config.take_stale_readers());
     let reads_are_current = stale_readers.is_some() && config.stale_reads_max_ms == 0;
-    let links_max = match stale_readers.filter(|_| reads_are_current) {
+    let links_max = match stale_readers {
         // Each such reader may also need a connection to the master.
-        Some(readers) => {
+        Some(readers) if reads_are_current => {
             config.own_max -= readers;
             2 * readers
         }
+        Some(readers) => readers,
         None => config.own_max,
     };
     let options = Options {
@@ -239,23 +241,26 @@ async fn run_until(
     let _slot_map = shard
         .clone()
         .map(|shard| env.spawn(async move { shard.follow_map().await }));
-    let replica = (reads_are_current || (shard.is_some() && !forwards)).then(|| {
+    let (drain, draining) = watch::channel(false);
+    let replica = (stale_readers.is_some() || (shard.is_some() && !forwards)).then(|| {
         let (cell, limit) = ((context(), cell_status.clone()), client_limit.clone());
-        Replica::start(ReplicaCell::new(
-            cell,
-            shard.clone(),
-            options.clone(),
-            limit,
-            links_max,
-        ))
+        let replica = ReplicaCell::new(cell, shard.clone(), options.clone(), limit, links_max);
+        Replica::start(match stale_readers {
+            Some(_) => {
+                let (own_port, listener) = OwnPort::open();
+                listeners.push((listener, accept::listeners::PortKind::Plain));
+                replica.with_stale_reads_port(own_port)
+            }
+            None => replica,
+        })
     });
-    let _stale_reads = readers.stale_reads.map(|listener| {
-        let limits = ports.limits(stale_readers.unwrap_or_default(), 0);
-        match replica.clone() {
-            Some(replica) => env.spawn(replica.serve_port(listener, limits)),
-            None => env.spawn(stale_reads::run(context(), cell_status.clone(), listener, limits)),
-        }
-    });
+    let _stale_reads = readers
+        .stale_reads
+        .zip(replica.clone())
+        .map(|(listener, replica)| {
+            let limits = ports.limits(stale_readers.unwrap_or_default(), 0);
+            env.spawn(replica.serve_port(listener, limits, draining.clone()))
+        });
     let health = Health {
         context: context(),
         cell_status: cell_status.clone(),
@@ -273,7 +278,12 @@ async fn run_until(
         None => None,
         Some(port) => Some(serve_metrics(&env, port, sources, health).await?),
     };
-    let (drain, draining) = watch::channel(false);
+    let readers_left = replica.clone();
+    let parts = CellParts {
+        replica: replica.filter(|_| shard.is_some()),
+        shard,
+        has_virtual_ip,
+    };
     let mut clients = env.spawn(accept::serve_cell(
         listeners,
         (current_session, cell_status.writer_location),
@@ -281,7 +291,7 @@ async fn run_until(
         client_limit,
         env.clone(),
         draining,
-        (shard, replica),
+        parts,
     ));
     let _status_task = env.spawn(report_service_status(env.clone(), cell_status.serving));
     env.notify_service_manager(ServiceState::Ready);
@@ -294,7 +304,13 @@ async fn run_until(
         drain.send_replace(true);
         // The cell keeps running during this wait, because the clients get their last replies only after the journal has committed the
         // effects.
-        if env.timeout(DRAIN_CLIENTS_MAX, &mut clients).await.is_err() {
+        let all_left = async {
+            (&mut clients).await;
+            if let Some(replica) = readers_left {
+                replica.wait_until_empty().await;
+            }
+        };
+        if env.timeout(DRAIN_CLIENTS_MAX, all_left).await.is_err() {
             tracing::warn!(
                 "some clients still wait for replies after {DRAIN_CLIENTS_MAX:?}: the proxy closes them, and stops"
             );

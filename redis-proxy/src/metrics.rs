@@ -104,7 +104,7 @@ impl MetricSources {
         let [here, at_master, rounds] = self.replica.as_ref().map_or([0; 3], |replica| replica.counts());
         page.counters(
             "standby_reads",
-            "Current reads that this cell got as a standby",
+            "Reads that this cell got as a replica",
             [("standby", here), ("master", at_master)]
                 .map(|(by, count)| (vec![("answered_by", by.to_owned())], count)),
         );
@@ -157,6 +157,12 @@ impl MetricSources {
             "held_clients",
             "Clients on dedicated connections whose replies wait for a commit",
             session.hold.waiting(),
+        );
+        let dedicated = session.counters.dedicated();
+        page.gauges(
+            "dedicated_clients",
+            "Clients that don't share a connection to the server",
+            dedicated.map(|(reason, count)| (vec![("reason", reason.to_owned())], count.into())),
         );
     }
 }

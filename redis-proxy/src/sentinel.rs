@@ -1,9 +1,9 @@
 //! Serves the ports that speak Sentinel's protocol, so that a Sentinel client finds the serving cell and the standbys.
 //!
-//! The module `poll` asks the journal's leader in the background, and `topology` keeps the result. So no request waits for a node. Each
-//! connection reads a `view` of the topology, which lists either the plain ports or the TLS ports. The connection's `session` answers
-//! commands from that view. The module `events` turns the differences between two views into events. Only this file, `poll` and `links` do
-//! I/O.
+//! The module `poll` asks the journal's leader in the background, and `topology` keeps the result. So a request waits for a node only just
+//! after the start. Each connection reads a `view` of the topology, which lists either the plain ports or the TLS ports. The connection's
+//! `session` answers commands from that view. The module `events` turns the differences between two views into events. Only this file,
+//! `poll` and `links` do I/O.
 
 mod events;
 pub(crate) mod glob;
@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, watch};
-use topology::Topology;
+use topology::{DOWN_AFTER, Topology};
 
 use view::PortKind;
 
@@ -55,14 +55,15 @@ struct SharedState {
 }
 
 impl SharedState {
-    /// Changes the topology. Wakes the connections only if the change may produce an event.
+    /// Changes the topology. Wakes the connections only if the change may produce an event, or ends their first wait.
     fn update(&self, change: impl FnOnce(&mut Topology, BootTime)) {
         self.topology.send_if_modified(|topology| {
-            let before = PortKind::ALL.map(|ports| (ports, topology.view(ports)));
+            let before =
+                PortKind::ALL.map(|ports| (ports, topology.view(ports), topology.is_informed(ports)));
             change(topology, self.env.now());
-            before
-                .iter()
-                .any(|(ports, view)| !view.has_same_states(&topology.view(*ports)))
+            before.iter().any(|(ports, view, was_informed)| {
+                !view.has_same_states(&topology.view(*ports)) || *was_informed != topology.is_informed(*ports)
+            })
         });
     }
 }
@@ -117,8 +118,14 @@ async fn serve(common: Arc<SharedState>, ports: PortKind, mut conn: Box<dyn Conn
     }
     let mut session = Session::new(common.last_client_id.fetch_add(1, Ordering::Relaxed) + 1);
     let mut topology = common.topology.subscribe();
-    let mut published = topology.borrow_and_update().view(ports);
     common.connected.notify_one();
+    // Some libraries give up when a Sentinel knows no such master, so a proxy that has just started lets its clients wait.
+    let patience = DOWN_AFTER.saturating_sub(common.env.now().since(common.started));
+    if !patience.is_zero() {
+        let informed = async { topology.wait_for(|it| it.is_informed(ports)).await.is_ok() };
+        let _may_know_no_master = common.env.timeout(patience, informed).await;
+    }
+    let mut published = topology.borrow_and_update().view(ports);
     loop {
         while let Some(command) = wire::take_command(&mut input).transpose() {
             let context = Context {

@@ -14,7 +14,6 @@ pub(crate) mod replay_check;
 pub(crate) mod replica;
 pub(crate) mod report;
 pub mod serving_cell;
-pub(crate) mod stale_reads;
 pub(crate) mod warnings;
 
 use crate::service::Service;

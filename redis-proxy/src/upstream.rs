@@ -16,6 +16,7 @@ pub(crate) mod pause_writes;
 pub mod protected_connections;
 pub mod server_bugs;
 pub(crate) mod stopped;
+pub(crate) mod unblock;
 pub(crate) mod writes;
 
 pub use crate::compat::in_upstream::*;

@@ -2,6 +2,7 @@
 
 use super::thread_choice::ThreadSlot;
 use crate::forward::reply_budget::{Budget, BudgetShare};
+use crate::session::Session;
 use redoubt_types::limits::REPLY_BYTES_MAX;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -18,9 +19,21 @@ pub(crate) struct ClientPermit {
 }
 
 impl ClientPermit {
-    /// Counts the client among a session's `clients`, unless the client is already counted.
-    pub(crate) fn enter(&mut self, clients: &watch::Sender<()>) {
-        self.session_guard.get_or_insert_with(|| clients.subscribe());
+    /// Counts the client among the session's clients, unless it is already counted. Returns `false` if a handover has begun, which may no
+    /// longer wait for this client. The client must then run no command.
+    #[must_use]
+    pub(crate) fn enter(&mut self, session: &Session) -> bool {
+        if self.session_guard.is_none() {
+            // A handover closes the session first and counts the clients second. So this order makes one of the two notice the other.
+            let guard = session.clients.subscribe();
+            self.session_guard = session.is_open().then_some(guard);
+        }
+        self.session_guard.is_some()
+    }
+
+    /// Records that the client needs nothing more from its session.
+    pub(super) fn leave_session(&mut self) {
+        self.session_guard = None;
     }
 }
 

@@ -19,6 +19,10 @@ pub(crate) struct IncomingClient {
     /// The client's address.
     pub(crate) peer: String,
     pub(crate) port: PortKind,
+    /// Whether a standby forwards the client.
+    pub(crate) is_forwarded: bool,
+    /// How often the client has come back from a dedicated connection.
+    pub(crate) returns: u8,
     /// The bytes that were read from the client and not forwarded.
     pub(crate) input: BytesMut,
     pub(crate) names: ClientNames,
@@ -34,6 +38,8 @@ impl IncomingClient {
             conn,
             peer,
             port: PortKind::Plain,
+            is_forwarded: false,
+            returns: 0,
             input: BytesMut::new(),
             names: ClientNames::default(),
             protocol: Protocol::default(),

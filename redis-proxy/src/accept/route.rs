@@ -2,8 +2,8 @@
 
 use super::incoming::IncomingClient;
 use super::listeners::PortKind;
-use super::read_only;
 use super::thread_state::{ThreadContext, drain_requested, other_serving_cell, wait_for_session};
+use super::{read_only, virtual_ip};
 use crate::forward::dedicated::serve_dedicated_only;
 use crate::shard::serve_if_link;
 use crate::standby::relay;
@@ -11,6 +11,7 @@ use crate::standby::replica::{Replica, ReplicaClient};
 use crate::standby::serving_cell::ServingCell;
 use crate::watched::wait_until;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Serves a client here, or forwards it to the serving cell. A shard's standby has a `replica`, which comes with this thread's number.
 pub(crate) async fn serve_client(
@@ -70,6 +71,9 @@ pub(crate) async fn serve_client(
             None => {
                 retry.succeeded();
                 serve_here(&common, arrival).await
+            }
+            Some(_) if common.may_have_virtual_ip.load(Ordering::Relaxed) => {
+                return common.env.sleep(virtual_ip::CLOSE_AFTER).await;
             }
             Some(cell) if has_first_bytes => {
                 relay::relay_client(&common, arrival, &cell, &mut failures, &mut retry).await

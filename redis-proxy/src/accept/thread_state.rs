@@ -1,6 +1,7 @@
 //! Holds the settings and the state that the clients of one thread share. It also lets those clients wait until a session opens or the
 //! proxy stops.
 
+use super::closing::ClosingClients;
 use super::incoming::IncomingClient;
 use crate::config::Config;
 use crate::session::Session;
@@ -12,6 +13,7 @@ use redoubt_env::Env;
 use redoubt_security::PacedLog;
 use redoubt_types::JournalName;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, watch};
 
@@ -77,11 +79,14 @@ pub(crate) struct ThreadContext {
     /// The rate-limited log for warnings that any client can cause.
     pub(crate) log: Arc<PacedLog>,
     pub(crate) shard: Option<Arc<ShardCell>>,
+    /// Whether this host may still have the virtual IP of the master.
+    pub(crate) may_have_virtual_ip: Arc<AtomicBool>,
+    pub(crate) closing: ClosingClients,
     pub(crate) env: Env,
 }
 
 /// Waits until `is_requested` is true, and the clients' bytes that have arrived by then can be read.
-async fn wait_for_request(env: Env, mut is_requested: watch::Receiver<bool>) {
+pub(crate) async fn wait_for_request(env: Env, mut is_requested: watch::Receiver<bool>) {
     wait_until(&mut is_requested, |is_requested| *is_requested).await;
     // Let the runtime poll the network. A timer fires only after such a poll. Yielding is not enough, because the caller may poll this
     // future again before the runtime polls the network.

@@ -36,6 +36,11 @@ pub struct Arguments {
     /// served the adopted server.
     #[arg(long, help_heading = None)]
     pub wait_for_adoption: bool,
+
+    /// Clients reach the master at a virtual IP (docs/automate/virtual-ip.md). After a handover, this cell forwards no client until that
+    /// address has moved.
+    #[arg(long, help_heading = None)]
+    pub has_virtual_ip: bool,
 }
 
 /// How the standby of a shard treats its clients.
@@ -75,6 +80,7 @@ impl Arguments {
             shard_standby: ShardStandby::Replica,
             takeover: TakeoverPolicy::Auto,
             wait_for_adoption: false,
+            has_virtual_ip: false,
         }
     }
 

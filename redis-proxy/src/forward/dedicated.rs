@@ -10,7 +10,7 @@
 //! a script keeps the server busy, so `while_busy` serves the client during that time.
 
 pub(crate) mod busy_client;
-mod client_state;
+pub(crate) mod client_state;
 pub(crate) mod connection;
 pub mod replies;
 pub mod requests;
@@ -25,7 +25,8 @@ use crate::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
 use crate::accept::thread_state::{ThreadContext, leave_requested, other_serving_cell, session_before_drain};
 use crate::session::Session;
 use crate::upstream::{Control, Proven};
-use connection::{Connection, ConnectionEnd};
+use client_state::ClientState;
+use connection::{Connection, Drain, Outcome};
 use redoubt_env::net::Conn;
 use replies::Replies;
 use requests::Requests;
@@ -161,6 +162,7 @@ async fn serve_proven(
     mut moved: RequestPosition,
     groups: Option<Arc<Groups>>,
 ) -> Option<IncomingClient> {
+    let client_id = proven.control.client_id();
     let mut upstream = match proven.control.into_idle_conn() {
         Ok(upstream) => upstream,
         Err(error) => {
@@ -173,7 +175,7 @@ async fn serve_proven(
         ..Identity::default()
     };
     let shareable = Arc::clone(&moved.shareable);
-    arrival.permit.enter(&session.clients);
+    arrival.permit.enter(&session).then_some(())?;
     loop {
         let requests = Requests::new(
             session.peers.for_port(arrival.port),
@@ -184,7 +186,7 @@ async fn serve_proven(
             moved.first,
             moved.shareable,
             arrival.names,
-            identity,
+            ClientState::after_sharing(identity, arrival.returns),
         );
         let replies = Replies::new(session.hold.waiter(), &common.marker_prefix);
         let mut replies = replies.with_unsent(moved.unsent_replies);
@@ -192,16 +194,24 @@ async fn serve_proven(
         let client = (arrival.conn, arrival.input);
         let search = groups.clone().map(GroupSearch::new);
         let connection = Connection::new(common, &session, client, upstream, requests, replies, search);
+        let connection = connection.with_drain(Drain::new(client_id, arrival.is_forwarded));
         let must_leave = leave_requested(common, &session);
-        let ended = connection.run(&mut arrival.permit.charge, must_leave).await;
-        match ended {
-            Err(ConnectionEnd::Dropped(why)) => {
-                tracing::debug!(arrival.peer, why, "closed a client's connection")
+        let returning = match connection.run(&mut arrival.permit.charge, must_leave).await {
+            Outcome::Shares(returning) => *returning,
+            Outcome::Closes(conn, released) => {
+                common.closing.close(&common.env, conn, released, arrival.permit);
+                return None;
             }
-            Err(ConnectionEnd::Evicted) => warn_of_eviction(&common.log, &arrival.peer),
-            Ok(_) | Err(ConnectionEnd::Delivered | ConnectionEnd::MayShare) => {}
-        }
-        let returning = ended.ok()?;
+            Outcome::Dropped(why) => {
+                tracing::debug!(arrival.peer, why, "closed a client's connection");
+                return None;
+            }
+            Outcome::Evicted => {
+                warn_of_eviction(&common.log, &arrival.peer);
+                return None;
+            }
+        };
+        arrival.returns = arrival.returns.saturating_add(1);
         (arrival.conn, arrival.input, arrival.names) = (returning.client, returning.input, returning.names);
         identity = returning.identity;
         arrival.protocol = identity.protocol;

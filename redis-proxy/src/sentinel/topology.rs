@@ -85,6 +85,20 @@ struct Master {
 }
 
 impl Master {
+    /// Returns the writer's cell, with the epoch of the newest session.
+    fn of_writer(writer: &Writer, now: BootTime) -> Option<Master> {
+        let (cell, session) = (writer.holder_address.as_ref()?, writer.session.as_ref()?);
+        Some(Master {
+            instance: Instance::new(Address::parse(cell)?, session.run_id.to_string(), now),
+            cell: cell.clone(),
+            holder: writer.holder,
+            tls: None,
+            epoch: session.epoch.get(),
+            not_serving_since: None,
+            odown_since: None,
+        })
+    }
+
     /// Takes the TLS port from the report of the proxy process that holds the lease. An earlier process of the same cell may have had
     /// another port.
     fn find_tls(&mut self, cells: &[(Cell, Duration)]) {
@@ -130,6 +144,8 @@ pub(super) struct Topology {
     /// When the current series of failed polls began.
     failing_since: Option<BootTime>,
     no_quorum: Option<String>,
+    /// Whether a poll has ended, or is overdue.
+    has_polled: bool,
 }
 
 impl Topology {
@@ -139,6 +155,15 @@ impl Topology {
             no_quorum: Some("no journal node has answered yet".to_owned()),
             ..Topology::default()
         }
+    }
+
+    /// Whether this Sentinel has learnt enough since its start to answer a client that uses this kind of ports.
+    pub(super) fn is_informed(&self, ports: PortKind) -> bool {
+        self.has_polled
+            && self
+                .master
+                .as_ref()
+                .is_some_and(|it| it.instance_for(ports).is_some())
     }
 
     /// Records the newest writer. `None` means that the journal was deleted. All addresses are then forgotten, since another journal's
@@ -156,25 +181,16 @@ impl Topology {
             .as_ref()
             .and_then(|master| master.holder.and(Some(master.epoch)));
         if writer.serves()
-            && let (Some(cell), Some(session)) = (&writer.holder_address, &writer.session)
-            && let Some(address) = Address::parse(cell)
-            && last_epoch.is_none_or(|last| last < session.epoch.get())
+            && let Some(master) = Master::of_writer(writer, now)
+            && last_epoch.is_none_or(|last| last < master.epoch)
         {
-            self.master = Some(Master {
-                instance: Instance::new(address, session.run_id.to_string(), now),
-                cell: cell.clone(),
-                holder: writer.holder,
-                tls: None,
-                epoch: session.epoch.get(),
-                not_serving_since: None,
-                odown_since: None,
-            });
             // Mark the new master's stale-reads port as down. The view hides that port while its cell is the master. When another cell
             // becomes the master, the port reappears, and it must stay down until its own cell has caught up.
             let replicas = self.replicas.iter_mut().flat_map(|peers| peers.0.values_mut());
             replicas
-                .filter(|peer| peer.cell == *cell)
+                .filter(|peer| peer.cell == master.cell)
                 .for_each(|peer| peer.instance.mark_down(now));
+            self.master = Some(master);
         }
         if let Some(master) = &mut self.master {
             master.find_tls(&self.cells);
@@ -183,8 +199,14 @@ impl Topology {
 
     /// Applies the result of a successful poll.
     pub(super) fn apply_report(&mut self, report: &LeaderReport, now: BootTime) {
-        (self.failing_since, self.no_quorum) = (None, None);
+        (self.failing_since, self.no_quorum, self.has_polled) = (None, None, true);
         self.cells.clone_from(&report.cells);
+        // A Sentinel that starts while no cell serves names the last writer, as the other Sentinels do. A mirror's last writer served before
+        // a switch, so it is not the last master.
+        if self.master.is_none() && report.region().is_none_or(|it| it.own.role.leads()) {
+            let epoch = report.writer.epoch.map_or(0, |epoch| epoch.get());
+            self.master = Master::of_writer(&report.writer, now).filter(|master| master.epoch <= epoch);
+        }
         self.set_writer(Some(&report.writer), now);
         match report.vitals.as_ref().and_then(remote_master) {
             Some(remote) => self.set_remote_master(remote, now),
@@ -328,7 +350,7 @@ impl Topology {
 
     /// Records that the poll that began at `started_at` has failed, or is overdue.
     pub(super) fn record_failed_poll(&mut self, why: String, started_at: BootTime, now: BootTime) {
-        self.leader = None;
+        (self.leader, self.has_polled) = (None, true);
         let has_lasted = now.since(*self.failing_since.get_or_insert(started_at)) >= DOWN_AFTER;
         if has_lasted || self.no_quorum.is_some() {
             self.no_quorum = Some(why);

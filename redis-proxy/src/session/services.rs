@@ -4,6 +4,7 @@ use crate::backlog::Backlog;
 use crate::hold::ServerCommands;
 use crate::settings::record::Recorder;
 use crate::shard::ShardSession;
+use crate::upstream::unblock::Unblocker;
 use std::sync::{Arc, Mutex, OnceLock};
 
 /// The optional parts of one session.
@@ -17,4 +18,5 @@ pub(crate) struct Services {
     pub(crate) server_commands: OnceLock<Arc<ServerCommands>>,
     /// The server's backlog at the last inspection.
     pub(crate) backlog: Arc<Mutex<Backlog>>,
+    pub(crate) unblocker: Unblocker,
 }

@@ -18,6 +18,8 @@ use std::time::Duration;
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(3);
 /// The default for a replica's allowed lag, in bytes. Under heavy load, about this amount of data is on its way to a replica at any time.
 const DEFAULT_LAG_BYTES: u64 = 1024 * 1024;
+/// How long a standby waits for the state of the writer's lease. A probe usually gives up after 1 s.
+const LEASE_DEADLINE: Duration = Duration::from_millis(300);
 
 /// The state that the health checks read.
 #[derive(Clone)]
@@ -78,12 +80,12 @@ impl Health {
         let outcome = match &*path {
             "/live" => Ok("the proxy runs".to_owned()),
             "/primary" | "/master" | "/leader" => self.primary(),
-            "/ready" if parameter(&query, "caught-up").is_none() => self.ready(),
+            "/ready" if parameter(&query, "caught-up").is_none() => self.ready().await,
             // A proxy of an earlier release answers `/ready?caught-up` like `/ready`. So a probe can use that URL with both old and new
             // proxies.
             "/caught-up" | "/ready" => {
                 match parameter(&query, "after").map_or(Ok(Duration::ZERO), redoubt_config::duration) {
-                    Ok(after) => self.caught_up(after),
+                    Ok(after) => self.caught_up(after).await,
                     Err(why) => return bad_request(&format!("after: {why}")),
                 }
             }
@@ -149,7 +151,7 @@ impl Health {
     }
 
     /// Whether a client that connects to this proxy is served, either by this cell or by the cell to which the proxy forwards it.
-    fn ready(&self) -> Result<String, String> {
+    async fn ready(&self) -> Result<String, String> {
         if self.serving_session().is_some() {
             return self.primary();
         }
@@ -159,13 +161,23 @@ impl Health {
         if let Some(outage) = &self.cell_status.leader.borrow().outage {
             return Err(format!("the serving cell reports that {outage}"));
         }
-        match self.cell_status.writer_location.borrow().other_serving_cell() {
-            Some(other) => Ok(format!(
-                "passes clients on to {} at {}",
-                other.cell, other.address
-            )),
-            None => Err(self.why_not_serving()),
+        let other = self.cell_status.writer_location.borrow().other_serving_cell();
+        let other = other.ok_or_else(|| self.why_not_serving())?;
+        if self.has_lease_expired().await {
+            return Err(format!("the lease of {} has expired", other.cell));
         }
+        Ok(format!(
+            "passes clients on to {} at {}",
+            other.cell, other.address
+        ))
+    }
+
+    /// Whether the leader confirms that the writer's lease has expired. No node pushes that fact. A journal that does not answer in time
+    /// proves nothing, so an election fails no probe.
+    async fn has_lease_expired(&self) -> bool {
+        let asked = self.context.client.describe_with_lease(LEASE_DEADLINE);
+        let answer = self.context.env.timeout(LEASE_DEADLINE, asked).await;
+        matches!(answer, Ok(Ok(journal)) if journal.writer.lease_remaining == Some(Duration::ZERO))
     }
 
     /// Whether a read replica can answer reads from its server.
@@ -182,7 +194,7 @@ impl Health {
     ///
     /// A standby must also have run for at least the duration `after`. Until then, DNS caches may still give other cells the address of the
     /// process that this standby has replaced.
-    fn caught_up(&self, after: Duration) -> Result<String, String> {
+    async fn caught_up(&self, after: Duration) -> Result<String, String> {
         if self.serving_session().is_some() {
             return self.primary();
         }
@@ -195,7 +207,10 @@ impl Health {
             .borrow()
             .why_read_only()
             .filter(|_| !self.cell_status.is_read_replica);
-        let ready = read_only.map_or_else(|| self.ready(), |why| Ok(why.to_owned()))?;
+        let ready = match read_only {
+            Some(why) => why.to_owned(),
+            None => self.ready().await?,
+        };
         if self.context.env.now().since(self.started) < after {
             return Err(format!(
                 "this standby has caught up, but its proxy started less than {after:?} ago"

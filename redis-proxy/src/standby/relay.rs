@@ -16,6 +16,7 @@
 //! A writer of an earlier release can't confirm a holder id. It can confirm only its journal's name, and only if that name is not
 //! `default`. The standby forwards clients to such a writer only while that writer keeps renewing its lease.
 
+use crate::accept::closing::{discard_input, linger};
 use crate::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
 use crate::accept::thread_state::{Options, ThreadContext, drain_requested};
 use crate::standby::holder;
@@ -117,6 +118,7 @@ pub(crate) async fn confirm_introduction(common: &ThreadContext, arrival: &mut I
     for introduction in std::iter::once(&holder_introduction).chain(&journal_introduction) {
         if begins_with(&mut arrival.conn, &mut arrival.input, introduction).await? {
             arrival.input.advance(introduction.len());
+            arrival.is_forwarded = true;
             return arrival.conn.write_all(CONFIRMED).await.ok();
         }
     }
@@ -172,17 +174,38 @@ pub(crate) async fn relay_client(
     };
     remote.write_all(&arrival.input).await.ok()?;
     arrival.conn.write_all(&early).await.ok()?;
-    let drained = async {
-        drain_requested(common).await;
-        env.sleep(LAST_REPLIES_WAIT).await;
+    tokio::select! {
+        biased;
+        () = copy_until_closed(common, &mut arrival.conn, &mut remote) => linger(env, &mut arrival.conn).await,
+        () = last_replies(env.clone(), location.clone(), to.clone()) => {}
+    }
+    None
+}
+
+/// Copies bytes both ways, until the serving cell has closed the connection or the client is gone.
+///
+/// A stopping proxy forwards no further command, and closes its sending side. The serving cell then answers every command that has run.
+async fn copy_until_closed(common: &ThreadContext, client: &mut Box<dyn Conn>, remote: &mut Box<dyn Conn>) {
+    let (mut commands, mut to_client) = tokio::io::split(client);
+    let (mut replies, mut to_remote) = tokio::io::split(remote);
+    let forwarding = async {
+        tokio::select! {
+            // The commands that have arrived go first, so that a pipeline stays whole.
+            biased;
+            // Replies may be on their way even after an error.
+            _ = tokio::io::copy(&mut commands, &mut to_remote) => {}
+            () = drain_requested(common) => if planted::on("standby_cuts_its_clients") { return },
+        }
+        drop(to_remote.shutdown().await);
+        // A client may read no reply until it has sent its whole pipeline.
+        drop(discard_input(&mut commands).await);
+        std::future::pending::<()>().await;
     };
     tokio::select! {
         biased;
-        _ = tokio::io::copy_bidirectional(&mut arrival.conn, &mut remote) => {}
-        () = last_replies(env.clone(), location.clone(), to.clone()) => {}
-        () = drained => {}
+        _ = tokio::io::copy(&mut replies, &mut to_client) => {}
+        () = forwarding => {}
     }
-    None
 }
 
 /// Works like [`connect_to_cell`] while `to` serves, and tells `retry` the result. The error is `Interrupted` if `to` may no longer serve.

@@ -1,19 +1,18 @@
-//! Answers clients as a replica does, and serves current reads from the standby's own server.
-//!
-//! This module serves the client port of a shard's standby, and the stale-reads port with `--stale-reads-max-ms 0`. A read takes this path:
+//! Answers clients as a replica does: at the client port of a shard's standby, and at the stale-reads port. A read takes this path:
 //!
 //! | module | step |
 //! |---|---|
 //! | `client`, `rare_events`, `requests` | Read the client's commands |
 //! | `commands`, `keys` | Decide whether this cell or the master answers, or the client is redirected |
 //! | `connection`, `transaction`, `queries` | Run the commands in the client's order |
-//! | `rounds` | Learn a tail that covers every write which was acknowledged before the read arrived (H33) |
-//! | `reader`, `watch_server`, `batch` | Wait until the server has that tail, and run the reads of many clients together |
+//! | `rounds` | For a current read, learn a tail that covers every write which was acknowledged before the read arrived (H33) |
+//! | `freshness` | For a read that may be old, know a tail that is at most `--stale-reads-max-ms` old |
+//! | `reader`, `watch_server`, `batch` | Check that the server has that tail, and run the reads of many clients together |
 //! | `expiry` | Find the replies that the server's clock has changed (H34) |
 //! | `links`, `link`, `subscriptions` | Keep the client's connections to the server and to the master |
 //!
-//! The master answers every read that this cell can't prove to be current. No write reaches the standby's server, which may become the
-//! master at any moment.
+//! The master answers every current read that this cell can't prove. A read that may be old gets `STALE` instead, except during a takeover.
+//! While this cell serves, its own session is the master. No write reaches the standby's server, which may become the master at any moment.
 
 mod batch;
 mod cell;
@@ -21,6 +20,7 @@ mod client;
 mod commands;
 mod connection;
 mod expiry;
+mod freshness;
 mod identity;
 mod keys;
 mod link;
@@ -37,7 +37,7 @@ mod watch_server;
 use crate::accept::listeners::PortKind;
 use crate::accept::port;
 use crate::accept::thread_choice::ThreadLoads;
-use crate::accept::thread_state::wait_for_session;
+use crate::accept::thread_state::{wait_for_request, wait_for_session};
 use bytes::BytesMut;
 pub(crate) use cell::ReplicaCell;
 use client::Client;
@@ -47,12 +47,12 @@ use reader::Reader;
 use redoubt_env::Task;
 use redoubt_env::net::{Conn, Listener};
 use redoubt_security::limits::PortLimits;
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// The reads that may wait for one thread's reader. Each client has at most one request there.
 const QUEUED_MAX: usize = 64 * 1024;
@@ -62,6 +62,8 @@ pub(crate) struct Replica {
     pub(crate) cell: Arc<ReplicaCell>,
     /// The reader of each thread.
     readers: Vec<mpsc::Sender<batch::Job>>,
+    /// Each client of the stale-reads port holds a receiver.
+    clients: watch::Sender<()>,
     _tasks: Vec<Task<()>>,
 }
 
@@ -81,10 +83,11 @@ impl Replica {
     /// Starts the tasks, which run until the result is dropped.
     pub(crate) fn start(cell: ReplicaCell) -> Arc<Self> {
         let (env, cell) = (cell.context.env.clone(), Arc::new(cell));
-        let mut tasks = vec![
-            env.spawn(Arc::clone(&cell.rounds).run(Arc::clone(&cell.context))),
-            env.spawn(Arc::clone(&cell).follow_commands()),
-        ];
+        let tails = match cell.freshness {
+            Some(_) => env.spawn(Arc::clone(&cell).follow_freshness()),
+            None => env.spawn(Arc::clone(&cell.rounds).run(Arc::clone(&cell.context))),
+        };
+        let mut tasks = vec![tails, env.spawn(Arc::clone(&cell).follow_commands())];
         let readers = Vec::from_iter((0..env.threads()).map(|thread| {
             let (reader, jobs) = mpsc::channel(QUEUED_MAX);
             tasks.push(env.spawn_on(thread, Reader::new(Arc::clone(&cell)).run(jobs)));
@@ -93,12 +96,23 @@ impl Replica {
         Arc::new(Replica {
             cell,
             readers,
+            clients: watch::Sender::default(),
             _tasks: tasks,
         })
     }
 
-    /// Serves the stale-reads port, for ever.
-    pub(crate) async fn serve_port(self: Arc<Self>, listener: Box<dyn Listener>, limits: PortLimits) {
+    /// Waits until the stale-reads port has no client.
+    pub(crate) async fn wait_until_empty(&self) {
+        self.clients.closed().await;
+    }
+
+    /// Serves the stale-reads port, for ever. Once `draining` is true, each client gets its outstanding replies, and is closed.
+    pub(crate) async fn serve_port(
+        self: Arc<Self>,
+        listener: Box<dyn Listener>,
+        limits: PortLimits,
+        draining: watch::Receiver<bool>,
+    ) {
         let env = &self.cell.context.env;
         let loads = ThreadLoads::new(env.threads(), self.cell.options.clients_per_thread);
         let serve_connection = |conn, peer| {
@@ -110,13 +124,17 @@ impl Replica {
                 port: PortKind::Plain,
                 thread: slot.thread(),
             };
-            let serving = env.spawn_on(
-                slot.thread(),
-                async move { replica.serve(arrival, pending()).await },
-            );
+            // A client that comes too late must not delay the stop.
+            let counted = (!*draining.borrow()).then(|| self.clients.subscribe());
+            let drains = wait_for_request(env.clone(), draining.clone());
+            let serving = counted
+                .as_ref()
+                .map(|_| env.spawn_on(slot.thread(), async move { replica.serve(arrival, drains).await }));
             async move {
-                let _slot = slot;
-                serving.await;
+                let _held = (slot, counted);
+                if let Some(serving) = serving {
+                    serving.await;
+                }
                 Ok(())
             }
         };
@@ -135,10 +153,11 @@ impl Replica {
             }
         };
         let env = self.cell.context.env.clone();
-        let client = Client::new(env, arrival.conn, arrival.input, self.cell.client_limit.share());
+        let events = poll_fn(|cx| Poll::Ready(RareEvents::of(cx))).await;
+        let charge = self.cell.client_limit.share();
+        let client = Client::new(env, arrival.conn, arrival.input, charge, Arc::clone(&events));
         let reader = self.readers[arrival.thread].clone();
         let connection = Connection::new(&self.cell, reader, client, &arrival.peer, arrival.port);
-        let events = poll_fn(|cx| Poll::Ready(RareEvents::of(cx))).await;
         let (mut drains, mut role_changes) = (Box::pin(drains), Box::pin(role_changes));
         let mut running = pin!(connection.run(&events));
         let ended = poll_fn(|cx| {

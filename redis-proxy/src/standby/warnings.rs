@@ -5,7 +5,7 @@
 
 use crate::config::Config;
 use crate::takeover::server::Server;
-use crate::upstream::{Control, OWN, Upstream};
+use crate::upstream::{Control, OWN, Upstream, unblock};
 use redoubt_env::Env;
 use redoubt_env::net::{UNIX, host_of, is_loopback};
 use redoubt_types::RunId;
@@ -29,6 +29,8 @@ pub(crate) struct Warnings {
     pub(crate) unreadable_rdb: Option<String>,
     /// The warning that the server's own snapshots fail.
     failing_snapshots: Option<String>,
+    /// The warning that the proxy's user may not run `CLIENT UNBLOCK`.
+    cannot_unblock: Option<String>,
     /// The warning about a master's `rename-command` lines.
     pub(super) harmful_lines: Option<String>,
 }
@@ -46,6 +48,7 @@ impl Warnings {
         let others = self.unreadable_rdb.iter().chain(&self.failing_snapshots);
         setting_warnings
             .chain(others)
+            .chain(&self.cannot_unblock)
             .chain(&self.harmful_lines)
             .cloned()
             .collect()
@@ -98,6 +101,11 @@ impl Audit {
     /// Checks the server, whose process is `run_id`, and logs each new warning.
     pub(crate) async fn run(&mut self, server: &mut Server, run_id: RunId) {
         let known = self.warnings.messages();
+        // Each check would show in the server's statistics, so only a refusal is checked again.
+        if self.is_new(run_id) || self.warnings.cannot_unblock.is_some() {
+            let refusal = server.refusal_to_unblock().await;
+            self.warnings.cannot_unblock = refusal.map(|error| unblock::warning(&error));
+        }
         if self.is_new(run_id) {
             let remedy = "Upgrade Redoubt on all hosts, or go back to the former server version.";
             self.warnings.unreadable_rdb = server.unreadable_rdb().await.map(|why| with_remedy(&why, remedy));

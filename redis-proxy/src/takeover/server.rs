@@ -8,6 +8,7 @@ use super::server_state::{MAJOR_MIN, Promotion, ServerState};
 use crate::backlog::{self, Backlog, Parameters};
 use crate::settings::summary;
 use crate::upstream::cause::{Cause, Diagnosis, HasCause};
+use crate::upstream::unblock;
 use crate::upstream::{Control, Upstream};
 use redoubt_env::{Env, planted};
 use redoubt_resp::info::{InfoError, parse_info, parse_replication, parse_server};
@@ -209,6 +210,20 @@ impl Server {
     pub(crate) async fn unreadable_rdb(&mut self) -> Option<String> {
         let dump = self.call("FUNCTION DUMP", &[]).await.ok()?;
         why_not_compactable(dump.as_bytes().unwrap_or_default())
+    }
+
+    /// Returns the error with which the server refuses `CLIENT UNBLOCK`, if it does. No connection has the id 0.
+    pub(crate) async fn refusal_to_unblock(&mut self) -> Option<String> {
+        let mut control = self.take_control().ok()?;
+        let reply = control
+            .call(&[b"CLIENT", b"UNBLOCK", b"0"], CALL_DEADLINE)
+            .await
+            .ok()?;
+        self.control = Some(control);
+        reply
+            .as_error()
+            .filter(|error| unblock::is_refusal(error))
+            .map(str::to_owned)
     }
 
     /// Makes the server write something to its stream that changes no data.

@@ -16,17 +16,18 @@ use crate::service::probe::Probe;
 use crate::session::{EndReason, Session};
 use crate::settings::apply::ServingGuard;
 use crate::settings::record::Recorder;
-use crate::upstream::{DEFAULT_USER, barrier, kill_scripts, pause_writes, stopped};
+use crate::upstream::{DEFAULT_USER, barrier, kill_scripts, pause_writes, stopped, unblock};
 use crate::watched::wait_until;
 use redoubt_client::AppendStart;
-use redoubt_env::Env;
-use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, PROVE_DEADLINE};
+use redoubt_env::{Env, planted};
+use redoubt_types::limits::{DRAIN_CLIENTS_MAX, ENTRY_PAYLOAD_BYTES_MAX, PROVE_DEADLINE};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::watch;
 
-/// How long a handover waits for the clients to get their outstanding replies. The time is enough for one commit and one ordinary command.
-const HAND_OVER_CLIENTS_MAX: Duration = Duration::from_millis(100);
+/// How long a cell that can't serve waits for its clients' outstanding replies. The time is enough for one commit and one ordinary command.
+const GIVE_WAY_CLIENTS_MAX: Duration = Duration::from_millis(100);
 
 impl Cell {
     /// Serves one session, from its beginning to its end.
@@ -128,6 +129,7 @@ impl Cell {
         let failing_max = context.config.release_deadline();
         let barriers = barrier::run(Arc::clone(&session), env.clone(), failing_max);
         let _barriers = env.spawn(barriers);
+        let _unblocker = env.spawn(unblock::run(Arc::clone(&session), env.clone()));
         let (client, holder) = (context.client.clone(), context.holder);
         let rounds = quorum_reads::run(Arc::clone(&session), env.clone(), client, holder);
         let _rounds = (context.config.reads == Reads::Quorum).then(|| env.spawn(rounds));
@@ -162,7 +164,13 @@ impl Cell {
             } else {
                 wait_until(&mut hand_over, |epoch| *epoch == Some(grant.epoch)).await;
             }
-            prepare_handover(&session, env, &self.has_paused_writes).await;
+            prepare_handover(
+                &session,
+                env,
+                self.signals.service.subscribe(),
+                &self.has_paused_writes,
+            )
+            .await;
         };
         let stop = async {
             tokio::select! {
@@ -183,16 +191,28 @@ impl Cell {
     }
 }
 
-/// Lets the clients leave, and pauses the server's writes, so that the server can follow its successor without a full sync.
-async fn prepare_handover(session: &Session, env: &Env, has_paused_writes: &AtomicBool) {
+/// Answers every command that has run. Then pauses the server's writes, so that the server can follow its successor without a full sync.
+async fn prepare_handover(
+    session: &Session,
+    env: &Env,
+    mut service: watch::Receiver<Service>,
+    has_paused_writes: &AtomicBool,
+) {
     tracing::info!(epoch = %session.epoch, "handing over to another cell");
     session.drain_clients();
-    // Limit the wait. A client that still has no reply at the deadline is blocked, and may wait for something that never happens.
-    let left = env.timeout(HAND_OVER_CLIENTS_MAX, session.clients.closed()).await;
-    tracing::debug!(
-        all = left.is_ok(),
-        "the handover has stopped waiting for clients to disconnect"
-    );
+    let gives_way = async {
+        wait_until(&mut service, |service| service.gives_way.is_some()).await;
+        env.sleep(GIVE_WAY_CLIENTS_MAX).await;
+    };
+    tokio::select! {
+        biased;
+        () = session.clients.closed() => {}
+        () = std::future::ready(()), if planted::on("handover_does_not_wait") => {}
+        () = gives_way => {}
+        () = env.sleep(DRAIN_CLIENTS_MAX) => tracing::warn!(
+            "some clients still wait for replies after {DRAIN_CLIENTS_MAX:?}: the proxy closes them, and hands over"
+        ),
+    }
     has_paused_writes.store(true, Ordering::Relaxed);
     if let Err(error) = pause_writes::pause_writes(session, env).await {
         tracing::info!(%error, "can't pause the server's writes: it may need a full sync after the handover");

@@ -172,6 +172,11 @@ impl Control {
         self.registered = Some(registered);
     }
 
+    /// Returns the connection's id at the server, if the connection is proven.
+    pub(crate) fn client_id(&self) -> Option<u64> {
+        self.registered.as_ref().map(|registered| registered.id)
+    }
+
     /// Whether the connection is still open and has received nothing. `cx` is woken when that changes.
     pub fn poll_is_idle(&mut self, cx: &mut Context<'_>) -> bool {
         pin!(self.server.conn.read_buf(&mut self.server.input))

@@ -88,7 +88,7 @@ struct Shared {
 #[derive(Debug)]
 pub struct Registered {
     peers: Peers,
-    id: u64,
+    pub(super) id: u64,
 }
 
 impl OwnConnection {

@@ -44,11 +44,7 @@ async fn a_read_of_a_replica_is_never_older_than_its_bound() {
         read.map(|_| conn).map_err(|e| e.to_string())
     })
     .await;
-    assert!(
-        send_command(master_port, &[b"GET", b"n"])
-            .await
-            .starts_with("-STALE this cell's server is the master")
-    );
+    assert_eq!(send_command(master_port, &[b"GET", b"n"]).await, "$1\r\n0\r\n");
     assert!(
         send_command(replica_port, &[b"SET", b"n", b"7"])
             .await
@@ -116,11 +112,10 @@ async fn a_subscriber_of_a_replica_gets_no_old_messages_and_may_go_on_reading() 
         cluster.port(&format!("proxy-{serving}")),
         port(&cluster, &standby),
     );
-    let refusal = send_command(port(&cluster, &serving), &[b"SUBSCRIBE", b"c"]).await;
-    assert!(
-        refusal.starts_with("-STALE this cell's server is the master"),
-        "{refusal}"
-    );
+    RawClient::connect(port(&cluster, &serving))
+        .await
+        .subscribe("other", SOON)
+        .await;
 
     // The standby's server gets this message only after the client has asked to subscribe.
     let replay = format!("replay-{standby}");

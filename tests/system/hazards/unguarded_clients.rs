@@ -37,7 +37,7 @@ async fn h27_sentinel_names_only_stale_reads_ports_and_promotion_closes_direct_c
     let mut forger = RawClient::connect(stale).await;
     forger.send(&[b"x\r\n+OK"]).await;
     forger
-        .expect_prefix("-ERR 'x  +OK' is not a read command", SOON)
+        .expect_prefix("-ERR unknown command 'x  +OK'", SOON)
         .await;
 
     let server = cluster.port(&standby.replace("proxy", "master"));

@@ -16,7 +16,7 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 const PASSWORD: &str = "of-the-default-user";
 const PROXY_PASSWORD: &str = "of-the-proxys-user";
 /// The ACL rules that docs/run/operations.md lists.
-const RIGHTS: &str = "+info +client|info +client|kill +config|get +config|set +command +replicaof +replconf +psync +ping \
+const RIGHTS: &str = "+info +client|info +client|kill +client|unblock +config|get +config|set +command +replicaof +replconf +psync +ping \
      +acl|list +acl|setuser +acl|deluser";
 
 /// A cell whose server has a password. The test starts this cell in addition to the cells that `redoubt dev up` starts.

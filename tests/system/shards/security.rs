@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(60);
 const RIGHTS: &str =
-    "+info +client|info +client|kill +config|get +config|set +command +replconf +psync +ping";
+    "+info +client|info +client|kill +client|unblock +config|get +config|set +command +replconf +psync +ping";
 
 fn rights_of_the_manual() -> &'static str {
     let mut spans = include_str!("../../../docs/setup/shards.md").split('`');

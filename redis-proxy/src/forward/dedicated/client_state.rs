@@ -1,16 +1,27 @@
 //! Tracks the state that keeps a client on a dedicated connection. This module does no I/O.
 //!
 //! A *plain* command is a command that a shared connection accepts. The client may return to a shared connection when two conditions hold.
-//! Its commands have left no state on the dedicated connection, and it has sent only plain commands for a while.
+//! Its commands have left no state on the dedicated connection, and it has sent only plain commands for a while. A client that
+//! has only *greeted* the server, as libraries do when they connect, need not wait that long.
 
-use super::requests::command_kind::{debugs_scripts, is_any, may_block};
+use super::requests::command_kind::{debugs_scripts, is_any, may_block, subscribes};
 use crate::forward::identity::{Identity, IdentityTracker, may_change_identity};
 use crate::rewrite::cursors::cursor_position;
+use crate::session::counters::DedicatedReason;
 use redoubt_resp::request::RequestHead;
+use redoubt_types::limits::IDENTITY_CHANGES_MAX;
+use std::collections::VecDeque;
 
 /// A client must send this many plain commands in a row before it returns to a shared connection. Without this rule, a client that often
 /// needs a dedicated connection would keep moving between the two kinds of connection.
 const PLAIN_STREAK: u32 = 16;
+/// A library may send its greeting in several steps, and return to sharing after each. A client that has returned this often is past its
+/// greeting.
+const GREETING_RETURNS_MAX: u8 = 4;
+/// The commands of greetings that are not plain.
+const GREETING_COMMANDS: &[&str] = &["auth", "client", "hello", "info", "readonly", "role", "select"];
+/// The subcommands of `CLIENT` that leave no state. A master ignores the capabilities of `CLIENT CAPA`.
+const STATELESS_CLIENT_COMMANDS: &[&str] = &["capa", "getname"];
 
 /// Commands that need a dedicated connection while they run, but leave no state on it. The blocking commands also leave no state, but are
 /// not listed here. MULTI and WATCH are tracked separately.
@@ -48,22 +59,26 @@ const STATELESS_COMMANDS: &[&str] = &[
 pub(crate) struct ClientState {
     multi: bool,
     watching: bool,
-    /// Whether the connection may have state that the proxy does not track. The proxy can't detect when such state ends.
-    has_untracked_state: bool,
+    /// Set if the connection may have state that the proxy does not track. The proxy can't detect when such state ends.
+    untracked_state: Option<DedicatedReason>,
+    /// The unanswered `CLIENT` commands, which leave state unless the server refuses them.
+    client_commands: VecDeque<(u64, DedicatedReason)>,
     /// Whether the connection's RESP version may have changed.
     sent_hello: bool,
     plain_streak: u32,
-    /// Whether the client has needed a dedicated connection for more than its first login.
-    is_past_login: bool,
+    /// Whether the client has sent a command of a greeting on this connection.
+    has_greeted: bool,
+    /// Whether the client has needed a dedicated connection for more than its greeting.
+    is_past_greeting: bool,
     /// The connection's login, database and RESP version.
     pub(crate) identity: IdentityTracker,
 }
 
 impl ClientState {
-    /// Starts the state of a client that leaves a shared connection with `identity`.
-    pub(crate) fn after_sharing(identity: Identity) -> Self {
+    /// Starts the state of a client that leaves a shared connection with `identity`. It has had a dedicated connection `returns` times.
+    pub(crate) fn after_sharing(identity: Identity, returns: u8) -> Self {
         ClientState {
-            is_past_login: !identity.is_anonymous(),
+            is_past_greeting: !identity.is_anonymous() || returns >= GREETING_RETURNS_MAX,
             identity: IdentityTracker::new(identity),
             ..ClientState::default()
         }
@@ -85,7 +100,7 @@ impl ClientState {
             if !self.multi {
                 self.identity.on_command(number, head, is_whole_array);
             } else if !changes_nothing {
-                self.has_untracked_state = true;
+                self.keep_dedicated(DedicatedReason::OtherState);
             }
         }
         if is_plain && is_whole_array {
@@ -96,7 +111,9 @@ impl ClientState {
         if is_plain {
             return;
         }
-        self.is_past_login |= !may_change_identity(head);
+        let greets = is_any(head, 0, GREETING_COMMANDS);
+        self.has_greeted |= greets && is_whole_array;
+        self.is_past_greeting |= !greets;
         let is = |word| head.is(0, word);
         let has_no_arguments = head.arg_count == 1;
         match () {
@@ -114,13 +131,58 @@ impl ClientState {
             // Inside a MULTI, UNWATCH is only queued.
             () if is("unwatch") && has_no_arguments => self.watching &= self.multi,
             () if is("multi") || is("discard") || is("unwatch") => {}
-            () if debugs_scripts(head) => self.has_untracked_state = true,
+            () if debugs_scripts(head) => self.keep_dedicated(DedicatedReason::OtherState),
+            () if is("client") => self.record_client_command(number, head),
+            () if subscribes(head) => self.keep_dedicated(DedicatedReason::Subscription),
             () if is("hello") => self.sent_hello = true,
             () if may_change_identity(head) => {}
             () if may_block(head) || is_any(head, 0, STATELESS_COMMANDS) => {}
             // A shard's scans are not plain.
             () if cursor_position(head).is_some() => {}
-            () => self.has_untracked_state = true,
+            () => self.keep_dedicated(DedicatedReason::OtherState),
+        }
+    }
+
+    fn record_client_command(&mut self, number: u64, head: &RequestHead) {
+        let reason = match head.is(1, "tracking") {
+            true => DedicatedReason::Tracking,
+            false => DedicatedReason::ClientCommand,
+        };
+        // A queued command gets no refusal yet, and `CLIENT REPLY` may get no reply.
+        if self.multi || head.is(1, "reply") || self.client_commands.len() >= IDENTITY_CHANGES_MAX {
+            self.keep_dedicated(reason);
+        } else if !is_any(head, 1, STATELESS_CLIENT_COMMANDS) {
+            self.client_commands.push_back((number, reason));
+        }
+    }
+
+    fn keep_dedicated(&mut self, reason: DedicatedReason) {
+        self.untracked_state.get_or_insert(reason);
+    }
+
+    /// Records the server's reply to command `number`.
+    pub(crate) fn on_reply(&mut self, number: u64, is_error: bool) {
+        self.identity.on_reply(number, is_error);
+        if let Some(&(next, reason)) = self.client_commands.front()
+            && next == number
+        {
+            self.client_commands.pop_front();
+            if !is_error {
+                self.keep_dedicated(reason);
+            }
+        }
+    }
+
+    /// Returns why the client does not share a connection.
+    pub(crate) fn why_dedicated(&self) -> DedicatedReason {
+        match self.untracked_state {
+            Some(reason) => reason,
+            None if self.multi || self.watching => DedicatedReason::Transaction,
+            None if self.identity.get().is_none() => DedicatedReason::Login,
+            None if self.may_share_again() && self.identity.get().is_some_and(|id| !id.is_anonymous()) => {
+                DedicatedReason::Login
+            }
+            None => DedicatedReason::RecentCommand,
         }
     }
 
@@ -137,15 +199,18 @@ impl ClientState {
     /// Whether the client may return to a shared connection once it is idle. The dedicated connection must have no state, and the client's
     /// last commands must have been plain.
     pub(crate) fn may_share_again(&self) -> bool {
-        self.plain_streak >= self.streak_min() && !self.multi && !self.watching && !self.has_untracked_state
+        let has_state = self.multi || self.watching || self.untracked_state.is_some();
+        self.plain_streak >= self.streak_min() && !has_state && self.client_commands.is_empty()
     }
 
-    /// Returns how many plain commands with small replies the client must send in a row before it shares. A login says nothing about the
-    /// later commands, so one is enough after a login.
+    /// Returns how many plain commands with small replies the client must send in a row before it shares. A greeting says nothing about
+    /// the later commands. After a login, one plain command shows that the login is complete.
     pub(crate) fn streak_min(&self) -> u32 {
-        let has_only_logged_in =
-            !self.is_past_login && self.identity.get().is_some_and(|id| !id.is_anonymous());
-        if has_only_logged_in { 1 } else { PLAIN_STREAK }
+        match self.identity.get() {
+            Some(identity) if !self.is_past_greeting && !identity.is_anonymous() => 1,
+            Some(_) if !self.is_past_greeting && self.has_greeted => 0,
+            _ => PLAIN_STREAK,
+        }
     }
 }
 
@@ -154,10 +219,11 @@ mod tests {
     use super::*;
     use crate::test_support::head;
 
+    /// The server refuses the commands that begin with `-`.
     fn pass(state: &mut ClientState, words: &str) {
         let is_plain = matches!(words, "GET k");
-        state.record_command(0, &head(words), is_plain, true);
-        state.identity.on_reply(0, false);
+        state.record_command(0, &head(words.trim_start_matches('-')), is_plain, true);
+        state.on_reply(0, words.starts_with('-'));
     }
 
     fn may_share_after(words: &[&str]) -> bool {
@@ -168,19 +234,26 @@ mod tests {
     }
 
     #[test]
-    fn only_a_first_login_shortens_the_streak() {
+    fn only_a_greeting_shortens_the_streak() {
         let streak_after = |db, words: &[&str]| {
-            let mut state = ClientState::after_sharing(Identity {
+            let identity = Identity {
                 db,
                 ..Identity::default()
-            });
+            };
+            let mut state = ClientState::after_sharing(identity, 0);
             words.iter().for_each(|w| pass(&mut state, w));
             state.streak_min()
         };
         assert_eq!(streak_after(0, &["AUTH u pw", "SELECT 1", "GET k"]), 1);
         assert_eq!(streak_after(0, &["AUTH u pw", "BLPOP l 1"]), PLAIN_STREAK);
-        assert_eq!(streak_after(0, &["HELLO 3"]), PLAIN_STREAK);
+        assert_eq!(streak_after(0, &["AUTH u pw", "-CLIENT NO-EVICT on", "INFO"]), 1);
+        assert_eq!(streak_after(0, &["HELLO 3", "INFO"]), 0);
+        assert_eq!(streak_after(0, &["GET k"]), PLAIN_STREAK);
         assert_eq!(streak_after(1, &["SELECT 2"]), PLAIN_STREAK);
+
+        let mut poller = ClientState::after_sharing(Identity::default(), GREETING_RETURNS_MAX);
+        pass(&mut poller, "INFO");
+        assert_eq!(poller.streak_min(), PLAIN_STREAK);
     }
 
     #[test]
@@ -197,6 +270,7 @@ mod tests {
             &["AUTH u p", "SELECT 1"],
             &["HELLO 3 AUTH u p"],
             &["HELLO 3 SETNAME me"],
+            &["-CLIENT TRACKING on", "CLIENT GETNAME"],
         ] {
             assert!(may_share_after(words), "{words:?}");
         }
@@ -219,6 +293,8 @@ mod tests {
             &["RESET"],
             &["MULTI", "HELLO 3", "EXEC"],
             &["CLIENT REPLY OFF"],
+            &["CLIENT NO-TOUCH on"],
+            &["MULTI", "-CLIENT NO-TOUCH on", "EXEC"],
             &["MULTI", "AUTH u p", "EXEC"],
             &["WHO knows"],
         ] {

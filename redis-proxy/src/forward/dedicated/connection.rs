@@ -7,12 +7,16 @@
 //! Each round checks for the session's end, writes released replies, reads the server, writes to the server and reads the client, in that
 //! order. So the task finishes work in progress before it accepts new work.
 
+mod drain;
 mod parts;
 mod reading;
 mod waiting;
 
+pub(super) use drain::Drain;
+
 use super::replies::Replies;
 use super::requests::Requests;
+use crate::accept::closing::close_and_discard;
 use crate::accept::thread_state::ThreadContext;
 use crate::forward::identity::Identity;
 use crate::forward::reply_budget::BudgetShare;
@@ -21,6 +25,7 @@ use crate::forward::shared::{ClientNames, GroupSearch, Reservation};
 use crate::hold::{Cache, Outbox, Round};
 use crate::inspect::pause;
 use crate::rewrite::cursors::CursorTag;
+use crate::session::counters::DedicatedCount;
 use crate::session::{Lapse, Session};
 use crate::settings::record::ChangeWatch;
 use crate::watched::Watched;
@@ -29,29 +34,39 @@ use parts::{BarrierWait, Caching, Pauses};
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, Timer, planted};
 use redoubt_types::BootTime;
-use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MAX, CLIENT_READ_BYTES_MIN, CLIENT_ROUNDS_MAX};
+use redoubt_types::limits::{CLIENT_READ_BYTES_MAX, CLIENT_READ_BYTES_MIN, CLIENT_ROUNDS_MAX};
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite};
 
 /// When a connection has no pending replies, it frees its reply buffer if the buffer is larger than this.
 const IDLE_BUFFER_BYTES_MAX: usize = 4 * CLIENT_READ_BYTES_MIN;
 
-/// How a connection ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ConnectionEnd {
-    /// The server closed its side, and all its replies were delivered.
+/// Why a connection's loop has ended.
+enum ConnectionEnd {
+    /// The server has closed its side, and all its replies are released.
     Delivered,
     /// The connection is dropped at once, for this reason.
     Dropped(&'static str),
     /// The client's unread replies exceeded the memory budget.
     Evicted,
-    /// The client has all its replies and no longer needs a dedicated connection.
-    MayShare,
+    /// The client has all its replies and no longer needs a dedicated connection. It has a place in a group unless it is anonymous.
+    MayShare(Identity, Option<Reservation>),
+}
+
+/// The client's next step after its dedicated connection.
+pub(crate) enum Outcome {
+    Shares(Box<ReturningClient>),
+    /// The client must get these last replies, and be closed.
+    Closes(Box<dyn Conn>, BytesMut),
+    /// The client was dropped, for this reason.
+    Dropped(&'static str),
+    /// The client was dropped, because its unread replies exceeded the memory budget.
+    Evicted,
 }
 
 /// A client that no longer needs a dedicated connection.
@@ -102,8 +117,7 @@ pub(crate) struct Connection {
     /// When the client's requests began to wait.
     waiting_since: Option<BootTime>,
     deadline: Option<Timer>,
-    /// Set when draining begins. It limits the wait for blocked commands.
-    drain: Option<Timer>,
+    drain: Drain,
     /// Set once the client uses client-side caching.
     caching: Option<Caching>,
     /// When the client was last read.
@@ -120,8 +134,7 @@ pub(crate) struct Connection {
     settings: Option<Box<ChangeWatch>>,
     /// `None` if the client may join no group.
     group_search: Option<GroupSearch>,
-    /// Set when the client may leave: its identity, and its place in a group unless it is anonymous.
-    destination: Option<(Identity, Option<Reservation>)>,
+    count: DedicatedCount,
 }
 
 /// The purpose for which the proxy reads from the client.
@@ -170,6 +183,7 @@ impl Connection {
     ) -> Self {
         let env = common.env.clone();
         requests.unanswered = session.services.shard.get().map(|shard| shard.track_connection());
+        requests.holds_behind_blocked = true;
         requests.backlog = Some(Arc::clone(&session.services.backlog));
         requests.cursor_tag = session.services.shard.get().map(|_| CursorTag::of(session.epoch));
         Connection {
@@ -198,25 +212,21 @@ impl Connection {
             upstream_readable: true,
             last_line: None,
             deadline: None,
-            drain: None,
+            drain: Drain::default(),
             caching: None,
             barrier_wait: BarrierWait::default(),
             group_search,
-            destination: None,
+            count: session.counters.count_dedicated(),
         }
     }
 
+    pub(super) fn with_drain(self, drain: Drain) -> Self {
+        Connection { drain, ..self }
+    }
+
     /// Serves the client until the connection ends. Once `drains` is ready, the connection ends as soon as the client has the replies to
-    /// the commands that it has sent so far. If the client no longer needs a dedicated connection, this function returns the client, and
-    /// the caller continues to serve it.
-    ///
-    /// # Errors
-    /// When the connection has ended. The error says how.
-    pub(crate) async fn run(
-        mut self,
-        charge: &mut BudgetShare,
-        drains: impl Future<Output = ()>,
-    ) -> Result<ReturningClient, ConnectionEnd> {
+    /// the commands that it has sent so far.
+    pub(crate) async fn run(mut self, charge: &mut BudgetShare, drains: impl Future<Output = ()>) -> Outcome {
         let session = Arc::clone(&self.session);
         let mut drains = pin!(drains);
         let mut session_end = pin!(session.wait_end());
@@ -236,8 +246,8 @@ impl Connection {
                     "the client may have cached keys that are moving to another shard",
                 ));
             }
-            if self.drain.is_none() && drains.as_mut().poll(cx).is_ready() {
-                self.begin_drain(cx);
+            if !self.drain.is_leaving() && drains.as_mut().poll(cx).is_ready() {
+                self.begin_leaving(cx);
             }
             if charge.is_evicted() {
                 return Poll::Ready(ConnectionEnd::Evicted);
@@ -258,11 +268,10 @@ impl Connection {
             }
         })
         .await;
-        match ended {
-            ConnectionEnd::MayShare => {
-                let (identity, reservation) = self.destination.ok_or(ended)?;
+        let outcome = match ended {
+            ConnectionEnd::MayShare(identity, reservation) => {
                 let (names, sent_hello) = self.requests.into_names();
-                return Ok(ReturningClient {
+                return Outcome::Shares(Box::new(ReturningClient {
                     client: self.client,
                     input: self.input,
                     names,
@@ -270,35 +279,30 @@ impl Connection {
                     identity,
                     sent_hello,
                     reservation,
-                });
+                }));
             }
             ConnectionEnd::Delivered => {
                 if self.changes_functions {
                     session.hold.end_function_change_at_next_barrier();
                 }
-                drop(self.requests);
-                drop(self.upstream);
-                // The client gets no more invalidations, so the replies to other clients' writes must not wait for it.
-                drop(self.caching);
-                linger(&self.env, self.client).await;
+                return Outcome::Closes(self.client, self.replies.take_released());
             }
-            // The server may still execute the change, so wait until it has closed the connection. After a drain the session ends anyway.
-            ConnectionEnd::Dropped(_) | ConnectionEnd::Evicted
-                if self.changes_functions && self.drain.is_none() =>
-            {
-                charge.set(&Outbox::default(), 0, &self.env, || Waker::noop().clone());
-                let mut upstream = self.into_upstream();
-                tokio::select! {
-                    biased;
-                    _ = session.wait_end() => {}
-                    () = drains => {}
-                    // An error counts as the close, as in `read_upstream`.
-                    _ = close_and_discard(&mut upstream) => session.hold.end_function_change_at_next_barrier(),
-                }
+            ConnectionEnd::Dropped(why) => Outcome::Dropped(why),
+            ConnectionEnd::Evicted => Outcome::Evicted,
+        };
+        // The server may still execute the change, so wait until it has closed the connection. After a drain the session ends anyway.
+        if self.changes_functions && !self.drain.is_leaving() {
+            charge.set(&Outbox::default(), 0, &self.env, || Waker::noop().clone());
+            let mut upstream = self.into_upstream();
+            tokio::select! {
+                biased;
+                _ = session.wait_end() => {}
+                () = drains => {}
+                // An error counts as the close, as in `read_upstream`.
+                _ = close_and_discard(&mut upstream) => session.hold.end_function_change_at_next_barrier(),
             }
-            ConnectionEnd::Dropped(_) | ConnectionEnd::Evicted => {}
         }
-        Err(ended)
+        outcome
     }
 
     fn cache(&self) -> Option<&Cache> {
@@ -345,10 +349,11 @@ impl Connection {
                     return Poll::Ready(ended);
                 }
                 self.replies.shrink(IDLE_BUFFER_BYTES_MAX);
-                self.destination = self.find_destination();
-                if self.destination.is_some() {
-                    return Poll::Ready(ConnectionEnd::MayShare);
+                if let Some((identity, reservation)) = self.find_destination() {
+                    return Poll::Ready(ConnectionEnd::MayShare(identity, reservation));
                 }
+                self.count
+                    .set(self.requests.why_dedicated(self.replies.reply_count()));
                 break;
             }
             if round == CLIENT_ROUNDS_MAX {
@@ -407,6 +412,7 @@ impl Connection {
     /// Whether this connection is idle and the client no longer needs it.
     fn may_share_again(&self) -> bool {
         let quiet = self.client_read_side == ClientRead::Requests
+            && !self.drain.has_begun()
             && self.outbound.is_empty()
             && self.replies.is_empty();
         let small_replies = self.replies.small_reply_streak();
@@ -439,6 +445,12 @@ impl Connection {
                         "the client uses CLIENT TRACKING, and has used a slot that is moving to another shard",
                     ))
                 }
+                // A handover does not wait until the client has read its replies.
+                Poll::Pending
+                    if self.drain.is_leaving() && !self.upstream_readable && !self.replies.has_held() =>
+                {
+                    Step::Close(ConnectionEnd::Delivered)
+                }
                 Poll::Pending => Step::Idle,
             };
         }
@@ -464,8 +476,9 @@ impl Connection {
 
     /// Reads the server's replies and holds them.
     fn read_upstream(&mut self, cx: &mut Context<'_>) -> Step {
-        let has_space =
-            (self.replies.has_space() && !self.waits_for_budget) || planted::on("hold_without_bound");
+        // The replies of a leaving client can't wait in the server.
+        let has_space = self.replies.has_space() || self.drain.is_leaving();
+        let has_space = (has_space && !self.waits_for_budget) || planted::on("hold_without_bound");
         if !self.upstream_readable || !has_space {
             return Step::Idle;
         }
@@ -486,19 +499,28 @@ impl Connection {
                     self.pauses.propagation = Some(Box::pin(propagation));
                     self.pauses.delay = None;
                 }
+                self.drain.on_replies();
+                if self.replies.is_unblocked() {
+                    self.end_upstream();
+                }
                 Step::Progress
             }
             // Treat an error like a close: the replies before it stay valid.
             Poll::Ready(_) => {
-                self.upstream_readable = false;
-                self.replies.end_begun(self.env.now());
-                self.stop_requests(UpstreamWrite::Closed);
-                if let Some(line) = self.last_line.take() {
-                    self.replies.append_line(&line, self.env.now());
-                }
+                self.end_upstream();
                 Step::Progress
             }
             Poll::Pending => Step::Idle,
+        }
+    }
+
+    /// Takes no more bytes from the server, and sends it none.
+    fn end_upstream(&mut self) {
+        self.upstream_readable = false;
+        self.replies.end_begun(self.env.now());
+        self.stop_requests(UpstreamWrite::Closed);
+        if let Some(line) = self.last_line.take() {
+            self.replies.append_line(&line, self.env.now());
         }
     }
 
@@ -554,21 +576,6 @@ impl Connection {
         }
         Poll::Pending
     }
-}
-
-/// Closes a connection so that the client receives all written bytes. After the shutdown it reads and discards the client's input for a
-/// moment, because closing with unread input would reset the connection.
-pub(crate) async fn linger(env: &Env, mut client: Box<dyn Conn>) {
-    // The connection is closed whether or not this succeeds.
-    let _ = env.timeout(CLIENT_LINGER, close_and_discard(&mut client)).await;
-}
-
-/// Closes the write side, and discards all input until the peer closes too.
-async fn close_and_discard(conn: &mut Box<dyn Conn>) -> io::Result<()> {
-    conn.shutdown().await?;
-    let mut discarded = [0; 4096];
-    while conn.read(&mut discarded).await? > 0 {}
-    Ok(())
 }
 
 fn poll_read(

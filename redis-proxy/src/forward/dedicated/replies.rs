@@ -50,6 +50,10 @@ pub struct Replies {
     is_partly_held: bool,
     /// Whether the held start of the incoming reply shows that the reply is an invalidation.
     partial_invalidates: Option<Invalidates>,
+    /// The number of the blocked command that the proxy ends with `CLIENT UNBLOCK`.
+    unblocked_command: Option<u64>,
+    /// Whether the server has ended that command with an error.
+    is_unblocked: bool,
 }
 
 impl Replies {
@@ -71,6 +75,8 @@ impl Replies {
             frames: Vec::new(),
             is_partly_held: false,
             partial_invalidates: None,
+            unblocked_command: None,
+            is_unblocked: false,
         }
     }
 
@@ -204,6 +210,13 @@ impl Replies {
             })?;
         }
         self.partial_len = begun + self.outbox.incoming().len() - start - counted;
+        if self.unblocked_command == Some(self.reply_count)
+            && self.cut_unblock_error(start, &mut frames)
+            && frames.is_empty()
+        {
+            self.frames = frames;
+            return Ok(());
+        }
         if let Some(tagger) = &mut self.tagger
             && tagger.is_waiting()
         {
@@ -227,6 +240,41 @@ impl Replies {
         }
         self.frames = frames;
         Ok(())
+    }
+
+    /// Removes the last reply and the bytes after it, if that reply is the error of `CLIENT UNBLOCK`. Returns whether it is.
+    fn cut_unblock_error(&mut self, start: usize, frames: &mut Vec<FrameEnd>) -> bool {
+        let Some(last) = frames.iter().rposition(|frame| !frame.is_push()) else {
+            return false;
+        };
+        let begin = frames[..last].last().map_or(0, |frame| start + frame.end);
+        let is_whole = last > 0 || !self.is_partly_held;
+        self.is_unblocked = is_whole && self.outbox.incoming()[begin..].starts_with(b"-UNBLOCKED");
+        if self.is_unblocked {
+            self.outbox.rewrite(begin, |_, _| ());
+            frames.truncate(last);
+        }
+        self.is_unblocked
+    }
+
+    /// Keeps the error of `CLIENT UNBLOCK` from the client, if it is the reply to command `number`. No command may follow that one.
+    pub(super) fn drop_unblock_error(&mut self, number: u64) {
+        self.unblocked_command = Some(number);
+    }
+
+    /// Whether that error has arrived. The connection must then get no further bytes.
+    pub(super) fn is_unblocked(&self) -> bool {
+        self.is_unblocked
+    }
+
+    /// Whether some bytes are not released.
+    pub(super) fn has_held(&self) -> bool {
+        self.outbox.has_held()
+    }
+
+    /// Takes the bytes that were not written. All must be released.
+    pub(super) fn take_released(&mut self) -> BytesMut {
+        self.outbox.take_released()
     }
 
     /// Holds the incoming replies. `start` is the position at which the new bytes begin. `frames` gives the end of each reply, relative to

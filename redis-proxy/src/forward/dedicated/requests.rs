@@ -104,6 +104,8 @@ struct CommandCounts {
     last_whole_command: u64,
     /// The number of the last command that may block.
     last_blocking_command: u64,
+    /// The number of the last blocking command behind which the server may have further commands.
+    last_passed_command: u64,
     /// The number of the last reply.
     replies: u64,
     /// Whether replies can no longer be matched to commands.
@@ -124,6 +126,9 @@ struct WritePause {
 pub struct Requests {
     scanner: RequestScanner,
     pub(super) peers: Peers,
+    /// Whether commands wait here until an earlier blocking command has its reply. The server would run them once a drain has ended that
+    /// command. The caller must record the replies.
+    pub(super) holds_behind_blocked: bool,
     /// Whether the next command describes the cluster, and the caller was told to refresh the slot map first.
     has_asked_for_map: bool,
     /// The prefix of every marker's name.
@@ -181,6 +186,7 @@ impl Requests {
         Requests {
             scanner: RequestScanner::new(),
             peers,
+            holds_behind_blocked: false,
             has_asked_for_map: false,
             marker_prefix,
             route: Route::Forward,
@@ -277,6 +283,10 @@ impl Requests {
                     self.body_due = true;
                     self.route = Route::Drop;
                 }
+                Ok(Some(RequestEvent::Head(head))) if self.is_behind_blocked() => {
+                    self.first = Some(head);
+                    break;
+                }
                 Ok(Some(RequestEvent::Head(head))) => {
                     self.not_forwarded = self.why_not_forwarded(&head);
                     self.write_pause.stalled = self.not_forwarded.is_none() && self.is_held(&head);
@@ -326,8 +336,16 @@ impl Requests {
         self.changes_functions |= changes_functions(head);
         match reply_pattern(head) {
             ReplyPattern::AtOnce => {}
+            // The proxy answers a WAIT itself.
+            ReplyPattern::MayBlock if head.is(0, "wait") || head.is(0, "waitaof") => {}
             ReplyPattern::MayBlock => self.counts.last_blocking_command = self.counts.commands,
-            ReplyPattern::NoneOrMany => (self.counts.uncountable, self.unanswered) = (true, None),
+            ReplyPattern::NoneOrMany => {
+                // From now on, only a blocking command that is still unanswered counts as one.
+                if !self.counts.uncountable && !self.is_blocked(self.counts.replies) {
+                    self.counts.last_blocking_command = 0;
+                }
+                (self.counts.uncountable, self.unanswered) = (true, None);
+            }
         }
         if let Some(unanswered) = &mut self.unanswered {
             unanswered.on_command(self.counts.commands, head, || self.scanner.whole_head());

@@ -273,15 +273,15 @@ impl SharedClient {
         quiet && self.arrival.input.is_empty() && self.next.is_none() && self.scanner.at_boundary()
     }
 
-    /// Whether the client can now be closed or moved, as `after_replies` says.
-    pub(super) fn may_detach(&self) -> bool {
+    /// Whether the client can now be closed or moved, as `after_replies` says. A drain does not wait until the client has read its replies.
+    pub(super) fn may_detach(&self, is_draining: bool) -> bool {
         self.unanswered == 0
             && match self.after_replies {
                 AfterReplies::Stays => false,
-                AfterReplies::Ends => self.outbox.is_empty(),
+                AfterReplies::Ends if !is_draining => self.outbox.is_empty(),
                 // The move waits until all replies are released, which means that the proxy may write them to the client. Released replies
                 // that are still in the outbox move with the client.
-                AfterReplies::Moves(_) => !self.outbox.has_held(),
+                AfterReplies::Ends | AfterReplies::Moves(_) => !self.outbox.has_held(),
             }
     }
 }

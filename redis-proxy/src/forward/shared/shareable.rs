@@ -2,7 +2,7 @@
 //!
 //! The decision uses the server's command table (`COMMAND`, read when a session begins) and the command's head (its name and first
 //! arguments). A command is *plain* if it neither needs nor sets state on its connection, never blocks, and has exactly one reply. Plain
-//! commands may share a connection. An unknown command is not plain. This module does no I/O.
+//! commands may share a connection. An unknown command is not plain, except an unknown subcommand of `CLIENT`. This module does no I/O.
 
 use crate::forward::resp_version::is_plain_name;
 use crate::rewrite::cursors::cursor_position;
@@ -104,6 +104,11 @@ impl ShareableCommands {
         self.commands.is_empty() || self.users == Users::Nobody
     }
 
+    /// Whether the table was built from a server's commands.
+    pub(crate) fn knows_commands(&self) -> bool {
+        !self.commands.is_empty()
+    }
+
     /// Whether the server has this subcommand, given in lower case as `command|subcommand`.
     pub fn knows(&self, name: &str) -> bool {
         self.commands.contains(name)
@@ -122,6 +127,10 @@ impl ShareableCommands {
     pub(crate) fn anonymous_need(&self, head: &RequestHead) -> ConnectionNeed {
         let subcommand = (head.arg_count > 1).then(|| head.arg(1));
         let need = self.commands.get(head.name(), subcommand);
+        let need = need.or_else(|| {
+            self.is_unknown_client_command(head)
+                .then_some(ConnectionNeed::Plain)
+        });
         match need.unwrap_or(ConnectionNeed::Needs) {
             ConnectionNeed::Names if !is_valid_name_command(head) => ConnectionNeed::Needs,
             // The connection of anonymous clients is always in database 0.
@@ -134,6 +143,16 @@ impl ShareableCommands {
             ConnectionNeed::Quits if head.arg_count != 1 => ConnectionNeed::Needs,
             need => need,
         }
+    }
+
+    /// Whether a command that the table lacks is a subcommand of `CLIENT`. Libraries try such subcommands when they connect. The server
+    /// refuses them, so they leave no state. A server could find a known name in a word with other characters, such as a NUL.
+    fn is_unknown_client_command(&self, head: &RequestHead) -> bool {
+        let is_word = |arg: &[u8]| {
+            arg.iter()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
+        };
+        head.is(0, "client") && head.arg_count > 1 && is_word(head.arg(1)) && self.knows("client|setname")
     }
 }
 

@@ -225,7 +225,9 @@ impl Worker {
     }
 
     fn admit(&mut self, mut arrival: IncomingClient) {
-        arrival.permit.enter(&self.session.clients);
+        if !arrival.permit.enter(&self.session) {
+            return;
+        }
         if matches!(self.server.link, Link::Unopened) {
             // Connect at the first client, because not every session has clients of both RESP versions.
             self.server.open_link();

@@ -268,6 +268,37 @@ fn the_master_is_objectively_down_while_the_leader_knows_no_cell_that_serves() {
 }
 
 #[test]
+fn a_new_sentinel_names_a_writer_that_has_stopped() {
+    let mut history = History::new();
+    history.topology = Topology::new("a:3".to_owned());
+    history.report.writer.released = true;
+    history.push(history.report.writer.clone());
+    assert!(!history.topology.is_informed(PortKind::Plain));
+    history.poll(0);
+    assert!(
+        PortKind::ALL
+            .iter()
+            .all(|ports| history.topology.is_informed(*ports))
+    );
+    assert_eq!(
+        history.poll(3),
+        ["+sdown master m a 1", "+odown master m a 1 #quorum 1/1"]
+    );
+    assert_eq!(history.push(writer(2, 'b'))[0], "+switch-master m a 1 b 1");
+}
+
+#[test]
+fn a_new_sentinel_of_a_mirror_does_not_name_its_last_writer() {
+    let mut history = History::new();
+    history.topology = Topology::new("a:3".to_owned());
+    history.report.writer.released = true;
+    let vitals = history.report.vitals.get_or_insert_default();
+    vitals.region.get_or_insert_default().own.role = RegionRole::Mirror;
+    history.poll(0);
+    assert_eq!(history.topology.view(PortKind::Plain).master, None);
+}
+
+#[test]
 fn a_cell_that_reaches_no_quorum_calls_the_master_only_subjectively_down() {
     let mut history = History::new();
     let instances = ["master m a 1", "slave b:2 b 2 @ m a 1"];

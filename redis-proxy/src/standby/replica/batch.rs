@@ -32,6 +32,8 @@ pub(super) struct Reads {
     pub(super) replies: Vec<Bytes>,
     /// The master must answer the queries from this position on.
     pub(super) end: usize,
+    /// Whether the server's data was recent enough, even if there was no query.
+    pub(super) was_recent: bool,
 }
 
 impl Reads {
@@ -71,7 +73,7 @@ pub(super) async fn run(jobs: &mut [Job], may_probe: bool, now: BootTime) {
             for query in &reads.queries[reads.replies.len()..reads.end] {
                 match is_probed(query) {
                     true => encode_probed(&query.bytes, &query.keys, pipeline),
-                    false => pipeline.extend_from_slice(&query.bytes),
+                    false => query.encode(pipeline),
                 }
             }
         }
@@ -123,10 +125,11 @@ async fn receive(
             query.transaction,
             query.kind,
         );
+        let frame_count = query.frame_count();
         let server = &mut jobs[carrier].reads.server;
         let reply = match probe {
             Some(length) => receive_probed(server, transaction, length).await,
-            None => server.link.frame().await.map(Some),
+            None => receive_plain(server, frame_count).await.map(Some),
         };
         let reads = &mut jobs[job].reads;
         let has_evidence = |reply: &[u8]| {
@@ -144,6 +147,19 @@ async fn receive(
             Ok(None) | Err(_) => reads.end = at,
         }
     }
+}
+
+/// Returns the last of `frame_count` frames, or else the first error. The client has got `QUEUED` from this cell, so the reply to its `EXEC`
+/// must bring it that error.
+async fn receive_plain(server: &mut ServerLink, frame_count: usize) -> io::Result<Bytes> {
+    let mut reply = server.link.frame().await?;
+    for _ in 1..frame_count {
+        let next = server.link.frame().await?;
+        if !is_error(&reply) {
+            reply = next;
+        }
+    }
+    Ok(reply)
 }
 
 /// Returns the reply to a read with a probe of `probe_length` commands, or `None` if the master must answer.

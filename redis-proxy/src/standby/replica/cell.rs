@@ -1,8 +1,10 @@
 //! Holds the state that all clients of a replica share.
 
 use super::commands::{Commands, Query};
+use super::freshness::Freshness;
 use super::rounds::Rounds;
 use crate::accept::client_limit::ClientLimit;
+use crate::accept::own_port::OwnPort;
 use crate::accept::thread_state::Options;
 use crate::context::CellContext;
 use crate::settings::apply::{ApplyStatus, applied_on};
@@ -16,7 +18,7 @@ use redoubt_env::planted;
 use redoubt_resp::info::{Flavor, ServerInfo};
 use redoubt_resp::reply::Value;
 use redoubt_types::RunId;
-use redoubt_types::limits::PROVE_DEADLINE;
+use redoubt_types::limits::{PROVE_DEADLINE, RPC_DEADLINE};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,6 +27,8 @@ use tokio::sync::{Semaphore, watch};
 
 /// How long a read or a login waits for the server to catch up. The master answers it after that.
 pub(super) const CATCH_UP_MAX: Duration = Duration::from_millis(250);
+/// How long a new client without a login waits for the newest users, if its reads may be old.
+const ANONYMOUS_WAIT: Duration = Duration::from_millis(500);
 
 /// The commands of a server.
 pub(super) struct ServerCommands {
@@ -45,6 +49,10 @@ pub(crate) struct ReplicaCell {
     /// Limits the clients' connections to the server and to the master.
     pub(super) link_permits: Arc<Semaphore>,
     pub(super) rounds: Arc<Rounds>,
+    /// Set if the reads may be old. No rounds run then.
+    pub(super) freshness: Option<Freshness>,
+    /// Leads to this cell's session. Only a stale-reads port serves while its cell is the master.
+    pub(super) own_port: Option<OwnPort>,
     pub(super) server_commands: watch::Sender<Option<Arc<ServerCommands>>>,
     pub(super) reads_here: AtomicU64,
     pub(super) reads_at_master: AtomicU64,
@@ -67,9 +75,21 @@ impl ReplicaCell {
             client_limit,
             link_permits: Arc::new(Semaphore::new(links_max.min(Semaphore::MAX_PERMITS))),
             rounds: Arc::default(),
+            freshness: None,
+            own_port: None,
             server_commands: watch::Sender::new(None),
             reads_here: AtomicU64::new(0),
             reads_at_master: AtomicU64::new(0),
+        }
+    }
+
+    /// Makes the cell serve the stale-reads port, whose reads are current only with `--stale-reads-max-ms 0`.
+    pub(crate) fn with_stale_reads_port(self, own_port: OwnPort) -> Self {
+        let (age_max, now) = (self.context.config.stale_reads_max(), self.context.env.now());
+        ReplicaCell {
+            freshness: (!age_max.is_zero()).then(|| Freshness::new(age_max, now)),
+            own_port: Some(own_port),
+            ..self
         }
     }
 
@@ -90,8 +110,14 @@ impl ReplicaCell {
         wait_until(&mut self.status.writer_location.clone(), is_standby).await;
     }
 
+    /// Whether this cell's own session answers all commands.
     pub(super) fn is_master(&self) -> bool {
-        self.status.serving.borrow().is_some()
+        self.own_port.is_some() && self.status.serving.borrow().is_some()
+    }
+
+    /// Returns the bound of the reads' age, if the standby's server answers them within one.
+    pub(super) fn old_reads(&self) -> Option<&Freshness> {
+        self.freshness.as_ref().filter(|_| !self.is_master())
     }
 
     /// Whether this cell belongs to a shard whose journal does not exist.
@@ -130,11 +156,9 @@ impl ReplicaCell {
         }
         let mut statuses = self.status.settings.clone();
         let applied = async { statuses.wait_for(is_current).await.is_ok() };
-        self.context
-            .env
-            .timeout(CATCH_UP_MAX, applied)
-            .await
-            .unwrap_or(false)
+        // The master may not answer in place of a port whose reads may be old.
+        let wait = self.freshness.as_ref().map_or(CATCH_UP_MAX, |_| RPC_DEADLINE);
+        self.context.env.timeout(wait, applied).await.unwrap_or(false)
     }
 
     /// Whether the process `run_id` has every change of a user that was acknowledged before this call (H32).
@@ -142,10 +166,27 @@ impl ReplicaCell {
         if planted::on("h32_standby_accepts_old_logins") {
             return true;
         }
-        match self.rounds.next().await {
-            Some(tail) => self.has_settings(run_id, tail.settings_revision).await,
+        let revision = match self.freshness {
+            // A mirror confirms no tail, but answers this request.
+            Some(_) => self.context.client.settings_revision(RPC_DEADLINE).await.ok(),
+            None => self.rounds.next().await.map(|tail| tail.settings_revision),
+        };
+        match revision {
+            Some(revision) => self.has_settings(run_id, revision).await,
             None => false,
         }
+    }
+
+    /// Whether a client that has not logged in may get a link to the process `run_id`. Reads that may be old go on without a quorum.
+    pub(super) async fn admits_anonymous(&self, run_id: RunId) -> bool {
+        let is_current = self.has_current_settings(run_id);
+        if self.freshness.is_none() {
+            return is_current.await;
+        }
+        matches!(
+            self.context.env.timeout(ANONYMOUS_WAIT, is_current).await,
+            Ok(true)
+        ) || self.settings_round(run_id).is_some()
     }
 
     /// Whether it is certain that the journal keeps no changes of users and parameters. Each server then has its own.

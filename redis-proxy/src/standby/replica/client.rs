@@ -3,6 +3,7 @@
 //! The proxy keeps reading while replies wait, because many clients send a whole pipeline before they read. All buffers count against
 //! `--reply-bytes-max`.
 
+use super::rare_events::RareEvents;
 use crate::forward::reply_budget::BudgetShare;
 use bytes::{Buf, BytesMut};
 use redoubt_env::Env;
@@ -12,6 +13,8 @@ use redoubt_types::limits::CLIENT_READ_BYTES_MAX;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
@@ -33,6 +36,7 @@ pub(super) struct Client {
     /// The size of the largest reply in `output`.
     largest: usize,
     charge: BudgetShare,
+    events: Arc<RareEvents>,
     /// False once the client has closed its side.
     pub(super) is_sending: bool,
     /// Whether the client gets no replies, because of `CLIENT REPLY`.
@@ -42,7 +46,13 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(env: Env, conn: Box<dyn Conn>, input: BytesMut, charge: BudgetShare) -> Self {
+    pub(super) fn new(
+        env: Env,
+        conn: Box<dyn Conn>,
+        input: BytesMut,
+        charge: BudgetShare,
+        events: Arc<RareEvents>,
+    ) -> Self {
         Client {
             env,
             conn,
@@ -52,6 +62,7 @@ impl Client {
             output: BytesMut::new(),
             largest: 0,
             charge,
+            events,
             is_sending: true,
             is_muted: false,
             must_leave: false,
@@ -127,7 +138,7 @@ impl Client {
         Ok(read.is_ready() && self.is_sending)
     }
 
-    /// Writes earlier replies until `future` is ready. If `may_block` is set, the wait also ends when the client leaves.
+    /// Writes earlier replies until `future` is ready. If `may_block` is set, the wait also ends when the client leaves or the proxy stops.
     pub(super) async fn during<F: Future>(&mut self, may_block: bool, future: F) -> io::Result<F::Output> {
         let mut future = pin!(future);
         poll_fn(|cx| {
@@ -136,12 +147,24 @@ impl Client {
             }
             while may_block && self.read(cx)? {}
             self.write(cx)?;
-            match may_block && !self.is_sending {
+            match may_block && (!self.is_sending || self.is_draining()) {
                 true => Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
                 false => Poll::Pending,
             }
         })
         .await
+    }
+
+    /// Works like [`Client::during`], for the pause before another attempt. A stopping proxy makes no such attempt.
+    pub(super) async fn during_pause(&mut self, pause: impl Future<Output = ()>) -> io::Result<()> {
+        match self.is_draining() {
+            true => Err(io::Error::other("the proxy stops")),
+            false => self.during(false, pause).await,
+        }
+    }
+
+    fn is_draining(&self) -> bool {
+        self.events.is_draining.load(Ordering::Relaxed)
     }
 
     /// Writes the last replies, and closes the connection.

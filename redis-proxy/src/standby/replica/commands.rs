@@ -1,19 +1,22 @@
 //! Decides who answers each command at a replica. This module is pure.
 
-use super::expiry::Evidence;
+use super::expiry::{EXEC, Evidence, MULTI};
 use super::keys::KeyPositions;
 use super::requests::{Request, encode};
 use crate::hold::clean_reads::command_keys::KeyedCommands;
+use crate::inspect::{CommandAction, inspect};
 use crate::settings::names::{changed_by, parameter};
-use crate::standby::stale_reads::commands::{is_allowed, refusal};
 use crate::upstream::command_table::{Command, CommandMap};
-use bytes::Bytes;
+use crate::upstream::protected_connections::Peers;
+use bytes::{Bytes, BytesMut};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 use redoubt_shards::slot_of;
 
 /// A probe needs a command for each key. A read of this many keys goes to the master.
 const PROBED_KEYS_END: usize = 10_000;
+/// How much of a command's arguments a server repeats in an error.
+const QUOTED_BYTES_MAX: usize = 128;
 const READONLY: &str = "-READONLY You can't write against a read only replica.";
 pub(super) const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot";
 const MIXED_PARAMETERS: &str = "-ERR some of these parameters belong to this replica alone, and others to the whole shard: send a \
@@ -31,6 +34,22 @@ pub(super) struct Query {
     pub(super) slot: Option<u16>,
     pub(super) kind: QueryKind,
     pub(super) reads_fields: bool,
+    pub(super) loads_script: bool,
+}
+
+impl Query {
+    /// Appends the bytes for a server.
+    pub(super) fn encode(&self, output: &mut BytesMut) {
+        let (begin, end) = self.transaction.map_or((&[][..], &[][..]), |_| (MULTI, EXEC));
+        for part in [begin, &self.bytes, end] {
+            output.extend_from_slice(part);
+        }
+    }
+
+    /// Returns the number of frames with which a server answers.
+    pub(super) fn frame_count(&self) -> usize {
+        self.transaction.map_or(1, |count| count + 2)
+    }
 }
 
 /// Says which server may answer a [`Query`], and whether the proxy may repeat the query.
@@ -38,7 +57,8 @@ pub(super) struct Query {
 pub(super) enum QueryKind {
     /// The standby's server may answer.
     Read(Evidence),
-    /// Only the master may answer. The reply depends on a cursor or on unknown keys, or the command could keep the server busy.
+    /// Only the master can give a current reply. It depends on a cursor, on unknown keys or on state that is not replicated, or the command
+    /// could keep the server busy.
     MasterRead,
     /// The master may wait for a write before it answers.
     BlockingRead,
@@ -131,12 +151,27 @@ fn class_of(command: &Command<'_>, keys: KeyPositions) -> Class {
     }
 }
 
-/// Returns an argument for an error's line.
-fn quoted(arg: &[u8]) -> String {
+/// Whether the stale-reads port takes the command. Its clients may neither change data nor affect other clients.
+fn is_for_readers(command: &Command<'_>, class: Class) -> bool {
+    match (&*command.name, class) {
+        ("client|no-evict" | "function|kill", _) => true,
+        ("script|flush" | "script|debug", _) | (_, Class::Write) => false,
+        (name, Class::Change) => name.split('|').next() == Some("script"),
+        _ => !command.has_any_flag(&["admin"]),
+    }
+}
+
+/// Returns an argument for an error's line. As a server does, this ends it at a NUL or after `bytes_max` bytes.
+fn quoted_up_to(bytes_max: usize, arg: &[u8]) -> String {
+    let end = arg.iter().take(bytes_max).take_while(|byte| **byte != 0).count();
     format!(
-        "'{:.128}'",
-        String::from_utf8_lossy(arg).replace(['\r', '\n'], " ")
+        "'{}'",
+        String::from_utf8_lossy(&arg[..end]).replace(['\r', '\n'], " ")
     )
+}
+
+fn quoted(arg: &[u8]) -> String {
+    quoted_up_to(QUOTED_BYTES_MAX, arg)
 }
 
 impl Commands {
@@ -144,12 +179,17 @@ impl Commands {
     pub(super) fn of(reply: &Value, is_shard: bool) -> Self {
         let entry = |command: &Command<'_>, is_container| {
             let keys = KeyPositions::of(command);
+            let class = match class_of(command, keys) {
+                // A server refuses this command unless it is in cluster mode.
+                _ if !is_shard && command.name == "asking" => Class::AnyServer,
+                class => class,
+            };
             (command.has_subcommands() == is_container).then(|| Entry {
-                class: class_of(command, keys),
+                class,
                 arity: command.arity().unwrap_or(-1),
                 keys,
                 may_block: command.has_any_flag(&["blocking"]),
-                is_allowed: is_shard || is_allowed(command),
+                is_allowed: is_shard || is_for_readers(command, class),
             })
         };
         Commands {
@@ -186,11 +226,13 @@ impl Commands {
                 Ok(entry)
             }
             Some(entry) if entry.is_allowed => {
-                let words = if container().is_some() { 2 } else { 1 };
-                let name = quoted(&head.args[..words.min(head.args.len())].join(&b'|')).to_ascii_lowercase();
+                let name = self.full_name(head);
                 Err(format!("-ERR wrong number of arguments for {name} command"))
             }
-            _ if !self.is_shard => Err(refusal(head)),
+            Some(_) => Err(format!(
+                "-ERR {} is not a read command, and this port serves only reads from a replica",
+                name()
+            )),
             _ if container().is_some() => {
                 let name = name().trim_matches('\'').to_ascii_uppercase();
                 Err(format!(
@@ -199,13 +241,34 @@ impl Commands {
                 ))
             }
             _ => {
-                let args = String::from_iter(head.args.iter().skip(1).take(8).map(|arg| quoted(arg) + " "));
+                let mut args = String::new();
+                for arg in head.args.iter().skip(1) {
+                    if args.len() < QUOTED_BYTES_MAX {
+                        args += &(quoted_up_to(QUOTED_BYTES_MAX - args.len(), arg) + " ");
+                    }
+                }
                 Err(format!(
                     "-ERR unknown command {}, with args beginning with: {args}",
                     name()
                 ))
             }
         }
+    }
+
+    /// Returns the quoted name of a command, with its subcommand.
+    fn full_name(&self, head: &RequestHead) -> String {
+        let words = 1 + usize::from(self.containers.get(head.name(), None).is_some());
+        quoted(&head.args[..words.min(head.args.len())].join(&b'|')).to_ascii_lowercase()
+    }
+
+    /// Returns the line that refuses a command of a subscriber in RESP2.
+    pub(super) fn refusal_for_subscriber(&self, head: &RequestHead) -> String {
+        self.find(head).err().unwrap_or_else(|| {
+            format!(
+                "-ERR Can't execute {}: only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+                self.full_name(head)
+            )
+        })
     }
 
     /// Decides about a command. `is_readonly` says whether the client has sent `READONLY`.
@@ -234,6 +297,9 @@ impl Commands {
             }
             (_, _, Some(bytes)) => bytes.clone(),
         };
+        if let Some(line) = self.answer_without_server(head, entry.class) {
+            return Route::Reply(line);
+        }
         let kind = match entry.class {
             Class::Read => self.kind_of_read(head, entry, keys.len()),
             Class::KeylessRead => QueryKind::Read(Evidence::NotNeeded),
@@ -247,7 +313,11 @@ impl Commands {
                     "-ERR a replica runs no debugger: send SCRIPT DEBUG to the master".to_owned(),
                 );
             }
+            // These commands can be repeated, and must reach the server that runs the client's scripts.
+            Class::Change if !self.is_shard && !head.is(1, "kill") => QueryKind::MasterRead,
             Class::Change => QueryKind::Change,
+            // This command must reach the server that keeps the clients' subscriptions.
+            Class::OwnServer if !self.is_shard && head.is(0, "pubsub") => QueryKind::MasterRead,
             Class::OwnServer if !changed_by(head, || None).is_empty() => {
                 if head.is(0, "config") && head.args[2..].chunks(2).any(|pair| parameter(&pair[0]).is_none())
                 {
@@ -263,11 +333,31 @@ impl Commands {
             keys,
             slot,
             kind,
+            loads_script: head.is(0, "script") && head.is(1, "load"),
             reads_fields: head
                 .name()
                 .first()
                 .is_some_and(|letter| letter.eq_ignore_ascii_case(&b'h')),
         })
+    }
+
+    /// Returns the reply to a command of the stale-reads port that the standby's server must not get.
+    fn answer_without_server(&self, head: &RequestHead, class: Class) -> Option<String> {
+        match class {
+            _ if self.is_shard => None,
+            // With the capability `redirect`, Valkey would send readers to the replay.
+            Class::AnyServer if head.is(0, "client") && head.is(1, "capa") => Some("+OK".to_owned()),
+            // The server keeps the script, and could run it after a promotion.
+            _ if matches!(class, Class::Script | Class::Change) || head.is(0, "eval_ro") => {
+                match inspect(head, || Some(head.clone()), &Peers::default()) {
+                    CommandAction::Refuse(code) | CommandAction::ForwardUnlessSetRepl(code) => {
+                        Some(format!("-{}", code.text()))
+                    }
+                    _ => None,
+                }
+            }
+            _ => None,
+        }
     }
 
     fn kind_of_read(&self, head: &RequestHead, entry: Entry, key_count: usize) -> QueryKind {
@@ -281,6 +371,10 @@ impl Commands {
             "zintercard",
             "zunion",
         ];
+        /// These commands show or change a consumer group's deliveries or a key's last use. A server replicates neither in full.
+        const UNREPLICATED: [&str; 4] = ["dump", "touch", "xinfo", "xpending"];
+        let is_unreplicated = UNREPLICATED.iter().any(|name| head.is(0, name))
+            || (head.is(0, "object") && (head.is(1, "idletime") || head.is(1, "freq")));
         let name = head.name();
         // A cursor is valid in one server only.
         let has_cursor = name[name.len().saturating_sub(4)..].eq_ignore_ascii_case(b"scan");
@@ -294,7 +388,7 @@ impl Commands {
             {
                 QueryKind::BlockingRead
             }
-            _ if has_cursor || !names_all_keys => QueryKind::MasterRead,
+            _ if has_cursor || is_unreplicated || !names_all_keys => QueryKind::MasterRead,
             0 | PROBED_KEYS_END.. => QueryKind::MasterRead,
             1 => QueryKind::Read(Evidence::AnyData),
             _ if head.is(0, "mget") => QueryKind::Read(Evidence::NoNil),

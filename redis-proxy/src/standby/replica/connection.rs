@@ -5,18 +5,17 @@ mod servers;
 use super::batch::Job;
 use super::cell::{ReplicaCell, ServerCommands};
 use super::client::Client;
-use super::commands::{Class, Route};
+use super::commands::{Class, QueryKind, Route};
 use super::link::Link;
 use super::links::{REMOVED, SERVER_HAS_CLOSED};
 use super::queries::Queries;
 use super::rare_events::{RareEvents, take};
-use super::requests::{Request, Requests};
+use super::requests::{REQUEST_BYTES_MAX, Request, Requests};
 use super::transaction::{Execution, Transaction};
 use crate::accept::listeners::PortKind;
 use crate::rewrite::monitor::Monitor;
 use crate::shard::ClusterView;
 use crate::standby::serving_cell::WriterLocation;
-use crate::standby::stale_reads::IS_MASTER;
 use redoubt_resp::reply::FrameEnd;
 use redoubt_resp::request::RequestHead;
 use std::future::poll_fn;
@@ -26,10 +25,10 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use tokio::sync::{mpsc, watch};
 
-/// How much the proxy keeps of a command that no server will get, and of any other command.
+/// How much the proxy keeps of a command that no server will get.
 const SMALL_REQUEST_BYTES_MAX: usize = 1024 * 1024;
-const REQUEST_BYTES_MAX: usize = 256 * 1024 * 1024;
-const ARGUMENTS_MAX: usize = 1024 * 1024;
+/// The memory for each argument of a command, besides its bytes.
+const ARGUMENT_BYTES: usize = 64;
 
 /// One client.
 pub(super) struct Connection<'a> {
@@ -120,7 +119,7 @@ impl<'a> Connection<'a> {
             if client.is_full() {
                 return Ok(());
             } else if let Some(Poll::Ready(frame)) =
-                links.master.as_mut().map(|master| master.poll_unrequested(cx))
+                links.listening_link().map(|link| link.poll_unrequested(cx))
             {
                 match frame {
                     Ok(frame) => {
@@ -153,13 +152,17 @@ impl<'a> Connection<'a> {
             None => Box::pin(self.wait_for_commands()).await?,
         };
         while !self.has_quit && !self.queries.client.is_full() {
+            if self.location.has_changed().unwrap_or(false) {
+                self.location.mark_unchanged();
+                self.is_removed = self.queries.cell.is_removed();
+            }
+            if !self.queries.links.has_link() && !self.is_removed && !self.queries.client.input.is_empty() {
+                Box::pin(self.open_first_link()).await?;
+            }
             let Queries { client, links, .. } = &mut self.queries;
-            let is_trusted = !links.needs_login && (links.server.is_some() || links.master.is_some());
-            let bytes_max = |head: &RequestHead| match is_trusted
-                && head.arg_count <= ARGUMENTS_MAX
-                && !known.commands.is_never_run(head)
-            {
-                true => REQUEST_BYTES_MAX,
+            let is_trusted = !links.needs_login && links.has_link();
+            let bytes_max = |head: &RequestHead| match is_trusted && !known.commands.is_never_run(head) {
+                true => REQUEST_BYTES_MAX.saturating_sub(head.arg_count.saturating_mul(ARGUMENT_BYTES)),
                 false => SMALL_REQUEST_BYTES_MAX,
             };
             match self.requests.next(&mut client.input, bytes_max) {
@@ -203,16 +206,7 @@ impl<'a> Connection<'a> {
     }
 
     async fn run_command(&mut self, request: Request, known: &ServerCommands) -> io::Result<()> {
-        if self.location.has_changed().unwrap_or(false) {
-            self.location.mark_unchanged();
-            self.is_removed = self.queries.cell.is_removed();
-        }
-        let is_removed = self.is_removed;
-        let links = &self.queries.links;
-        if links.server.is_none() && links.master.is_none() && !is_removed {
-            Box::pin(self.open_first_link()).await?;
-        }
-        let links = &self.queries.links;
+        let (links, is_removed) = (&self.queries.links, self.is_removed);
         let route = known
             .commands
             .route(&request, links.identity.is_readonly && !is_removed);
@@ -224,32 +218,32 @@ impl<'a> Connection<'a> {
             _ if links.needs_login && !is(&["auth", "hello", "quit", "reset"]) => {
                 Route::Reply("-NOAUTH Authentication required.".to_owned())
             }
-            _ if is_subscriber && is(&["ping"]) && request.head.arg_count <= 2 => {
-                Route::Other(Class::Subscription)
-            }
+            Route::Other(_) if is_subscriber && is(&["ping"]) => Route::Other(Class::Subscription),
             route
                 if is_subscriber && route != Route::Other(Class::Subscription) && !is(&["quit", "reset"]) =>
             {
-                Route::Reply(format!(
-                    "-ERR Can't execute '{:.64}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-                    request
-                        .head
-                        .name()
-                        .to_ascii_lowercase()
-                        .escape_ascii()
-                        .to_string()
-                ))
+                Route::Reply(known.commands.refusal_for_subscriber(&request.head))
             }
-            Route::Query(_) | Route::Other(Class::Subscription | Class::OwnServer)
-                if self.view.is_none() && self.queries.cell.is_master() =>
+            // `SCRIPT KILL` must reach the server that runs the client's scripts.
+            Route::Query(query)
+                if query.kind == QueryKind::Change && self.queries.cell.freshness.is_some() =>
             {
-                Route::Reply(format!("-{IS_MASTER}"))
+                Route::Other(Class::OwnServer)
             }
             Route::Query(query) if self.transaction.is_some() => self
                 .queries
                 .cell
                 .foreign_slot(&query)
                 .map_or(Route::Query(query), Route::Redirect),
+            route => route,
+        };
+        let route = match route {
+            // A server ends the transaction when it refuses an `EXEC`.
+            Route::Reply(line) if is(&["exec"]) && !is_removed => {
+                self.transaction = None;
+                let reason = line.trim_start_matches("-ERR ").trim_start_matches('-');
+                Route::Reply(format!("-EXECABORT Transaction discarded because of: {reason}"))
+            }
             route => route,
         };
         let route = match &mut self.transaction {
@@ -268,7 +262,7 @@ impl<'a> Connection<'a> {
         };
         match route {
             Route::Query(query) if !self.queries.client.is_muted => {
-                self.queries.pending.push(query);
+                self.queries.push(query);
                 match self.queries.is_window_full() {
                     true => Box::pin(self.queries.answer_all()).await,
                     false => Ok(()),
@@ -283,7 +277,7 @@ impl<'a> Connection<'a> {
         self.queries.answer_all().await?;
         let skips_this_reply = std::mem::take(&mut self.skips_one_reply);
         match route {
-            Route::Query(query) => self.queries.pending.push(query),
+            Route::Query(query) => self.queries.push(query),
             Route::Reply(line) => self.queries.client.reply_line(&line),
             Route::Redirect(slot) => self.queries.client.redirect(slot),
             Route::Other(Class::State) => self.change_state(&request.head).await?,
@@ -319,7 +313,7 @@ impl<'a> Connection<'a> {
             (b"exec", Some(transaction)) => match transaction.execution() {
                 Execution::Refuse(line) => line,
                 Execution::Query(query) => {
-                    self.queries.pending.push(query);
+                    self.queries.push(query);
                     return Ok(());
                 }
                 Execution::Each(commands) => {

@@ -20,6 +20,8 @@ pub(super) const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 /// How a read's reply shows that no key was hidden.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Evidence {
+    /// The read may be old, so every reply counts.
+    Any,
     /// The command ignores deadlines, as `DBSIZE` does.
     NotNeeded,
     /// The command has one key, and no missing key gives data.
@@ -34,6 +36,7 @@ impl Evidence {
     /// Whether `reply` is right whatever the clock shows.
     pub(super) fn is_in(self, reply: &[u8]) -> bool {
         match self {
+            Evidence::Any => true,
             Evidence::NotNeeded => !is_error(reply),
             Evidence::AnyData => begins_with_data(reply),
             // A value that contains such a line only causes a needless probe.

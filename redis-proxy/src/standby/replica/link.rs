@@ -29,7 +29,7 @@ pub(super) struct Link {
     scanner: ReplyScanner,
     /// How much of `input` the scanner has seen.
     scanned: usize,
-    /// Becomes ready when the master is replaced. A master's host may die without closing its connections.
+    /// Set for a listening link, and ready when the link must end. For example, a master's host may die without closing its connections.
     pub(super) ended: Option<BoxFuture<'static, ()>>,
     pub(super) is_closed: bool,
     /// Whether the last poll was that for an unrequested frame, whose waker therefore learns of the next bytes.

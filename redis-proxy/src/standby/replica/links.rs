@@ -2,8 +2,12 @@
 //!
 //! One link has accepted the client's login, and the other repeats it. A server closes the connections of a deleted user. So the client
 //! is closed with its link to the standby's server, or with its link to the master if it has no other.
+//!
+//! A client's subscriptions and blocked reads wait on its *listening link*. That is the link to the master, unless the reads may be old. The
+//! link to the standby's server then takes that role for as long as the client waits.
 
 use super::cell::ReplicaCell;
+use super::freshness::Freshness;
 use super::identity::Identity;
 use super::link::{Link, LinkState, LoginResult, ServerLink, UNUSED_MAX};
 use super::subscriptions::Subscriptions;
@@ -41,6 +45,8 @@ pub(super) struct Links<'a> {
     peer: &'a str,
     pub(super) server: Option<Box<ServerLink>>,
     pub(super) master: Option<Link>,
+    /// The link on which the client waits at the standby's server. It excludes a link to the master.
+    pub(super) local: Option<Box<ServerLink>>,
     pub(super) identity: Identity,
     pub(super) names: ClientNames,
     /// Whether a server has said that the client must log in.
@@ -58,6 +64,7 @@ impl<'a> Links<'a> {
             peer,
             server: None,
             master: None,
+            local: None,
             identity: Identity::default(),
             names: ClientNames::default(),
             needs_login: false,
@@ -72,9 +79,45 @@ impl<'a> Links<'a> {
         *self = Links::new(self.cell, self.peer);
     }
 
-    /// Whether the master pushes messages to the client.
+    /// Whether a server pushes messages to the client.
     pub(super) fn is_listening(&self) -> bool {
         self.is_tracking || !self.subscriptions.is_empty()
+    }
+
+    /// Whether a server has seen the client, and so has said whether the client must log in.
+    pub(super) fn has_link(&self) -> bool {
+        self.server.is_some() || self.has_listening_link()
+    }
+
+    pub(super) fn has_listening_link(&self) -> bool {
+        self.master.is_some() || self.local.is_some()
+    }
+
+    pub(super) fn listening_link(&mut self) -> Option<&mut Link> {
+        self.master
+            .as_mut()
+            .or(self.local.as_mut().map(|local| &mut local.link))
+    }
+
+    /// Makes the link to the standby's server the listening link, unless it is already. Returns whether it is now.
+    pub(super) fn listen_locally(&mut self, freshness: &Freshness) -> bool {
+        if self.local.is_none()
+            && let Some(mut server) = self.server.take_if(|server| server.is_usable())
+        {
+            server.link.ended =
+                Some(freshness.listening_ends(self.cell, server.run_id, server.settings_round));
+            (self.local, self.master) = (Some(server), None);
+        }
+        self.local.is_some()
+    }
+
+    /// Ends [`Links::listen_locally`], unless the client has subscriptions.
+    pub(super) fn stop_listening_locally(&mut self) {
+        if let Some(mut server) = self.local.take_if(|_| self.subscriptions.is_empty()) {
+            (server.link.ended, server.link.is_watched) = (None, false);
+            server.identity = self.identity.clone();
+            self.server = Some(server);
+        }
     }
 
     /// Drops the link to the standby's server, if the client will use only the master for a while. A server with a `timeout` would close
@@ -82,20 +125,20 @@ impl<'a> Links<'a> {
     pub(super) fn leave_server_if(&mut self, waits_at_master: bool) {
         let now = self.cell.context.env.now();
         let is_unused = |server: &ServerLink| waits_at_master || now.since(server.used_at) >= UNUSED_MAX;
+        let has_other = self.has_listening_link();
         self.server
-            .take_if(|server| self.master.is_some() && !server.link.is_closed && is_unused(server));
+            .take_if(|server| has_other && !server.link.is_closed && is_unused(server));
     }
 
-    /// Drops the link to the master after a failure.
+    /// Drops the listening link after a failure.
     ///
     /// # Errors
     /// When the client depends on that link, and must be closed.
     pub(super) fn lose_master(&mut self) -> io::Result<()> {
         self.master = None;
-        match self.is_listening() || (self.server.is_none() && self.identity.login.is_some()) {
-            true => Err(io::Error::other(
-                "the client's connection to the master has ended",
-            )),
+        let was_local = self.local.take().is_some();
+        match was_local || self.is_listening() || (self.server.is_none() && self.identity.login.is_some()) {
+            true => Err(io::Error::other("the client's listening link has ended")),
             false => Ok(()),
         }
     }
@@ -105,6 +148,10 @@ impl<'a> Links<'a> {
     /// # Errors
     /// When the server has closed the link, or may have missed that the master has closed the user's connections (H32).
     pub(super) async fn open_server(&mut self) -> io::Result<bool> {
+        // A master's server has uncommitted writes.
+        if self.cell.is_master() {
+            return Ok(false);
+        }
         let env = &self.cell.context.env;
         let is_useless = |server: &ServerLink| {
             let is_silent = self.cell.status.server.borrow().condition == ServerCondition::Silent;
@@ -135,8 +182,7 @@ impl<'a> Links<'a> {
         let fit = cell.fit_server().map(|(run_id, _)| run_id);
         // A server logs a connection in as `default` when it accepts it. So the connection is opened after this wait.
         let has_users = match fit {
-            // The stale-reads port of a master refuses every read.
-            _ if cell.is_master() && cell.shard.is_none() => true,
+            Some(run_id) if self.identity.login.is_none() => cell.admits_anonymous(run_id).await,
             Some(run_id) => cell.has_current_settings(run_id).await,
             None => false,
         };
@@ -155,7 +201,7 @@ impl<'a> Links<'a> {
         let mut link = Link::new(conn, permit);
         let login = link.log_in(&self.identity, &self.names).await?;
         // The master has served this client without a login, which the server would not.
-        let is_demoted = login == LoginResult::NeedsLogin && self.master.is_some() && !self.needs_login;
+        let is_demoted = login == LoginResult::NeedsLogin && self.has_listening_link() && !self.needs_login;
         if login == LoginResult::Refused || is_demoted || fit.is_some_and(|fit| fit != run_id) {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
@@ -174,9 +220,9 @@ impl<'a> Links<'a> {
         })))
     }
 
-    /// Makes one attempt to link the client to the master, unless it has a link. The attempt ends by `until`.
+    /// Makes one attempt to link the client to the master, unless it has a listening link. The attempt ends by `until`.
     pub(super) async fn open_master(&mut self, until: BootTime, retry: &mut Retry) -> Result<(), NoMaster> {
-        if self.master.is_none() {
+        if !self.has_listening_link() {
             let env = &self.cell.context.env;
             let connected = env
                 .timeout(until.since(env.now()), Box::pin(self.connect_to_master(retry)))
@@ -186,9 +232,22 @@ impl<'a> Links<'a> {
         Ok(())
     }
 
-    async fn connect_to_master(&mut self, retry: &mut Retry) -> Result<Link, NoMaster> {
+    /// Opens a connection to this cell's own session, or else to the serving cell.
+    async fn reach_master(&mut self, retry: &mut Retry) -> Result<Link, NoMaster> {
         let cell = self.cell;
         let (env, location) = (&cell.context.env, &cell.status.writer_location);
+        let take_permit = || {
+            let permit = Arc::clone(&cell.link_permits).try_acquire_owned();
+            permit.map_err(|_| NoMaster::Refused(TOO_MANY_CLIENTS))
+        };
+        if let Some(own_port) = cell.own_port.as_ref().filter(|_| cell.is_master()) {
+            let permit = take_permit()?;
+            let conn = own_port.connect(self.peer).await.ok_or(NoMaster::Unreachable)?;
+            let mut link = Link::new((conn, Default::default()), permit);
+            // The session closes the link itself.
+            link.ended = Some(Box::pin(std::future::pending()));
+            return Ok(link);
+        }
         if cell.is_removed() {
             return Err(NoMaster::Refused(REMOVED));
         }
@@ -196,8 +255,7 @@ impl<'a> Links<'a> {
             retry.waits(env.now());
             return Err(NoMaster::Unreachable);
         };
-        let permit = Arc::clone(&cell.link_permits).try_acquire_owned();
-        let permit = permit.map_err(|_| NoMaster::Refused(TOO_MANY_CLIENTS))?;
+        let permit = take_permit()?;
         let reached = relay::reach(env, &cell.options, location, self.peer, &master, retry).await;
         let (conn, early) = reached.map_err(|_| NoMaster::Unreachable)?;
         if !early.is_empty() {
@@ -209,6 +267,11 @@ impl<'a> Links<'a> {
             location.clone(),
             master,
         )));
+        Ok(link)
+    }
+
+    async fn connect_to_master(&mut self, retry: &mut Retry) -> Result<Link, NoMaster> {
+        let mut link = self.reach_master(retry).await?;
         match link.log_in(&self.identity, &self.names).await {
             Err(_) => Err(NoMaster::Unreachable),
             Ok(LoginResult::Accepted) => Ok(link),

@@ -6,9 +6,12 @@
 //! 4. The server shows that it has only followed its stream meanwhile.
 //! 5. In a shard, a second round confirms that the slot record is unchanged (S22). A move may have deleted the keys before step 3. This
 //!    step is not needed if the server has applied nothing beyond the first round's tail.
+//!
+//! Reads that may be old need no round. The server must have reached a recent tail already, and steps 3 and 4 follow.
 
 use super::batch::{self, Job};
 use super::cell::{CATCH_UP_MAX, ReplicaCell};
+use super::freshness::Freshness;
 use super::watch_server::ServerWatch;
 use redoubt_client::ConfirmedTail;
 use redoubt_env::{planted, simulation};
@@ -53,6 +56,18 @@ impl Reader {
                     break;
                 }
             }
+            let cell = Arc::clone(&self.cell);
+            if let Some(freshness) = &cell.freshness {
+                // The sample of an earlier batch may be from before a change of the server's link.
+                let was_recent = self.read_old(&mut waiting, freshness).await.is_some()
+                    || self.read_old(&mut waiting, freshness).await.is_some();
+                for mut job in waiting.drain(..) {
+                    job.reads.was_recent = was_recent;
+                    job.reads.end_at(|_| !was_recent);
+                    finish(job);
+                }
+                continue;
+            }
             let tail = self.cell.rounds.next().await;
             if planted::on("h33_read_joins_running_round") {
                 waiting.extend(std::iter::from_fn(|| arrivals.try_recv().ok()));
@@ -88,6 +103,27 @@ impl Reader {
                 finish(job);
             }
         }
+    }
+
+    /// Runs reads that may be old. Returns `None` if their replies don't count.
+    async fn read_old(&mut self, jobs: &mut [Job], freshness: &Freshness) -> Option<()> {
+        let (cell, env) = (&*self.cell, &self.cell.context.env);
+        let (run_id, _) = cell.fit_server()?;
+        let is_recent = |sample: &_| freshness.is_recent(cell, run_id, sample);
+        let before = match self.server.last_of(run_id).filter(is_recent) {
+            Some(sample) => sample,
+            None => self.server.sample(cell, run_id, false).await.filter(is_recent)?,
+        };
+        let settings_round = cell.settings_round(run_id);
+        for reads in jobs.iter_mut().map(|job| &mut job.reads) {
+            let may_read = reads.server.may_read(run_id, settings_round);
+            reads.replies.clear();
+            reads.end_at(|_| !may_read);
+        }
+        let running = batch::run(jobs, false, env.now());
+        env.timeout(cell.options.release_deadline, running).await.ok()?;
+        let after = self.server.sample(cell, run_id, false).await?;
+        after.continues(&before).then_some(())
     }
 
     /// Performs steps 2 to 4. Returns `None` if the master must answer all reads.

@@ -5,6 +5,11 @@ use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScan
 use redoubt_resp::stream::encode_command;
 use redoubt_types::limits::REQUEST_HEAD_ARG_BYTES_MAX;
 
+/// The memory for one command or transaction. A server's default `client-query-buffer-limit` has this size.
+pub(super) const REQUEST_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// A server's default `proto-max-bulk-len`.
+const ARGUMENT_BYTES_MAX: usize = 512 * 1024 * 1024;
+
 /// One command of a client.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
@@ -47,6 +52,22 @@ impl Request {
     }
 }
 
+/// Returns the length of the last argument that begins in `start`, the first bytes of a command.
+fn last_length(start: &[u8]) -> usize {
+    let line_end = |from: usize| Some(from + start.get(from..)?.iter().position(|byte| *byte == b'\n')? + 1);
+    let (mut at, mut length) = (line_end(0).unwrap_or(start.len()), 0);
+    while let Some(end) = line_end(at) {
+        let digits = start[at..end]
+            .strip_prefix(b"$")
+            .and_then(|line| str::from_utf8(line).ok());
+        length = digits
+            .and_then(|digits| digits.trim_end().parse().ok())
+            .unwrap_or(0);
+        at = end.saturating_add(length).saturating_add(2);
+    }
+    length
+}
+
 /// The commands of one client.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
@@ -54,7 +75,6 @@ pub(super) struct Requests {
     /// The head of the command that is arriving.
     head: Option<RequestHead>,
     body: BytesMut,
-    is_too_large: bool,
 }
 
 impl Requests {
@@ -63,7 +83,8 @@ impl Requests {
         self.body.len()
     }
 
-    /// Takes the next whole command from `input`. `bytes_max` returns the size up to which a command is kept.
+    /// Takes the next whole command from `input`. `bytes_max` returns the size up to which a command is kept. A larger command is returned
+    /// as soon as its size shows.
     pub(super) fn next(
         &mut self,
         input: &mut BytesMut,
@@ -71,25 +92,28 @@ impl Requests {
     ) -> Result<Option<Request>, RequestError> {
         while let Some(event) = self.scanner.next(input)? {
             match (event, self.head.take()) {
-                (RequestEvent::Head(head), _) => (self.head, self.is_too_large) = (Some(head), false),
-                (RequestEvent::Body { bytes, last: true }, Some(head))
-                    if self.body.is_empty() && !self.is_too_large =>
-                {
+                (RequestEvent::Head(head), _) => self.head = Some(head),
+                (RequestEvent::Body { bytes, last: true }, Some(head)) if self.body.is_empty() => {
                     return Ok(Some(Request::new(head, bytes)));
                 }
                 (RequestEvent::Body { bytes, last }, Some(head)) => {
-                    self.is_too_large |= self.body.len() + bytes.len() > bytes_max(&head);
-                    match self.is_too_large {
-                        true => self.body = BytesMut::new(),
-                        false => self.body.extend_from_slice(&bytes),
+                    let announced = if self.body.is_empty() {
+                        last_length(&bytes)
+                    } else {
+                        0
+                    };
+                    if announced.max(self.body.len() + bytes.len()) > bytes_max(&head) {
+                        // The command's further bytes have no head, and are dropped.
+                        self.body = BytesMut::new();
+                        return Ok(Some(Request { head, bytes: None }));
+                    } else if announced > ARGUMENT_BYTES_MAX {
+                        return Err(RequestError::InvalidBulkLength);
                     }
-                    match (last, self.is_too_large) {
-                        (false, _) => self.head = Some(head),
-                        (true, true) => return Ok(Some(Request { head, bytes: None })),
-                        (true, false) => {
-                            return Ok(Some(Request::new(head, std::mem::take(&mut self.body).freeze())));
-                        }
+                    self.body.extend_from_slice(&bytes);
+                    if last {
+                        return Ok(Some(Request::new(head, std::mem::take(&mut self.body).freeze())));
                     }
+                    self.head = Some(head);
                 }
                 (RequestEvent::Body { .. }, None) => {}
             }

@@ -2,10 +2,8 @@
 
 use super::commands::{CROSSSLOT, Class, Query, QueryKind, Route};
 use super::expiry::Evidence;
-use super::requests::Request;
+use super::requests::{REQUEST_BYTES_MAX, Request};
 
-/// The commands of one transaction may need this much memory.
-const BYTES_MAX: usize = 64 * 1024 * 1024;
 const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.";
 const NOT_ALLOWED: &str = "-ERR Command not allowed inside a transaction";
 const MIXED: &str = "-EXECABORT Transaction discarded because of: a replica can't run commands about data together with commands \
@@ -33,7 +31,7 @@ impl Transaction {
     pub(super) fn queue(&mut self, request: Request, route: Route) -> Route {
         self.bytes += size_of::<(Request, Route)>() + request.bytes.as_ref().map_or(0, |bytes| bytes.len());
         let refusal = match route {
-            _ if self.bytes > BYTES_MAX => {
+            _ if self.bytes > REQUEST_BYTES_MAX => {
                 Route::Reply("-ERR this transaction is too large for a replica".to_owned())
             }
             Route::Query(_) | Route::Other(Class::AnyServer | Class::OwnServer) => {
@@ -64,6 +62,7 @@ impl Transaction {
             slot: None,
             kind: QueryKind::Read(Evidence::Probe),
             reads_fields: false,
+            loads_script: false,
         };
         let mut bytes = Vec::new();
         for (request, route) in self.queued {

@@ -18,7 +18,7 @@ const POLL_PAUSE: Duration = Duration::from_micros(500);
 /// The state of a replica that its replay feeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sample {
-    replid: ReplId,
+    pub(super) replid: ReplId,
     pub(super) offset: Offset,
     /// The bytes from the replay that were not the stream's next bytes. A full sync changes this number, and takes the data back.
     other_input: u64,
@@ -28,7 +28,7 @@ pub(super) struct Sample {
 
 impl Sample {
     /// Returns `None` unless the reply to `INFO` is that of a replica with a link to `replay`.
-    fn parse(text: &[u8], replay: &str, shows_fields: bool) -> Option<Sample> {
+    pub(super) fn parse(text: &[u8], replay: &str, shows_fields: bool) -> Option<Sample> {
         let (info, replication) = (parse_info(text), parse_replication(text).ok()?);
         let master = format!("{}:{}", replication.master_host?, replication.master_port?);
         let [input, stream] =
@@ -123,6 +123,15 @@ impl ServerWatch {
         self.last
     }
 
+    /// Returns the last sample, if it is one of the process `run_id`.
+    pub(super) fn last_of(&self, run_id: RunId) -> Option<Sample> {
+        let is_same_process = self
+            .control
+            .as_ref()
+            .is_some_and(|(_, reached)| *reached == run_id);
+        self.last.filter(|_| is_same_process)
+    }
+
     /// Returns a sample that covers `tail`, unless the server is too far behind.
     pub(super) async fn catch_up(
         &mut self,
@@ -131,13 +140,9 @@ impl ServerWatch {
         tail: &ConfirmedTail,
         shows_fields: bool,
     ) -> Option<Sample> {
-        let is_same_process = self
-            .control
-            .as_ref()
-            .is_some_and(|(_, reached)| *reached == run_id);
         let is_enough =
             |last: &Sample| last.covers(tail) && (!shows_fields || last.field_deadlines_set.is_some());
-        if let Some(last) = self.last.filter(|last| is_same_process && is_enough(last)) {
+        if let Some(last) = self.last_of(run_id).filter(is_enough) {
             return Some(last);
         }
         let env = &cell.context.env;

@@ -10,8 +10,7 @@ use crate::hold::{Busy, BusyState};
 use crate::inspect::pause::PauseKind;
 use crate::settings::record::ChangeWatch;
 use redoubt_types::limits::{
-    CLIENT_OUTBOUND_BYTES_MAX, CLIENT_READ_BYTES_MAX, CLIENT_READ_BYTES_MIN, DRAIN_WAITING_MAX,
-    PAUSE_REPLY_WAIT_MAX,
+    CLIENT_OUTBOUND_BYTES_MAX, CLIENT_READ_BYTES_MAX, CLIENT_READ_BYTES_MIN, PAUSE_REPLY_WAIT_MAX,
 };
 use std::io;
 use std::sync::Arc;
@@ -42,15 +41,10 @@ impl Connection {
             return Step::Idle;
         }
         if let Some(pause) = &mut self.pauses.delay {
-            if pause.as_mut().poll(cx).is_pending() {
-                // If this client sent a CLIENT PAUSE, its later requests wait in `input` and must be forwarded after this delay. So a drain
-                // (see `begin_drain`) must not end while `input` holds such requests.
-                let has_more_input = !self.requests.is_paused() && !self.input.is_empty();
-                return if has_more_input {
-                    Step::Idle
-                } else {
-                    self.end_drain(cx)
-                };
+            // A drain answers a WAIT at once.
+            let is_cut_short = self.requests.is_paused() && self.drain.has_begun();
+            if !is_cut_short && pause.as_mut().poll(cx).is_pending() {
+                return Step::Idle;
             }
             self.pauses.delay = None;
         }
@@ -58,12 +52,7 @@ impl Connection {
         let paused = self.pauses.watcher.poll(cx);
         if paused == Some(PauseKind::All) {
             self.waiting_since = None;
-            let has_more_input = !self.input.is_empty() || self.requests.has_pending();
-            return if has_more_input || self.drain.is_none() {
-                self.read_ahead(cx)
-            } else {
-                self.end_drain(cx)
-            };
+            return self.wait_for_pause(cx);
         }
         if self.send_permit.poll(cx).is_pending() {
             let step = self.read_ahead(cx);
@@ -106,9 +95,12 @@ impl Connection {
             return self.read_ahead(cx);
         }
         if self.requests.is_stalled() {
-            return self.read_ahead(cx);
+            return self.wait_for_pause(cx);
         }
-        if self.drain.is_some() {
+        if self.requests.has_pending() && self.requests.is_behind_blocked() {
+            return self.read_behind_blocked(cx);
+        }
+        if self.drain.has_begun() {
             return self.end_drain(cx);
         }
         self.input.reserve(self.client_read.0);
@@ -116,6 +108,10 @@ impl Connection {
             Poll::Ready(Ok(n)) if n > 0 => {
                 self.client_read.adapt(n);
                 self.forward_requests();
+                Step::Progress
+            }
+            Poll::Ready(Ok(_)) if self.drain.is_forwarded => {
+                self.begin_drain();
                 Step::Progress
             }
             Poll::Ready(Ok(_)) => {
@@ -127,8 +123,16 @@ impl Connection {
         }
     }
 
+    /// Lets the next request wait for the end of a CLIENT PAUSE. A drain does not wait, so that request never runs.
+    fn wait_for_pause(&mut self, cx: &mut Context<'_>) -> Step {
+        match self.drain.has_begun() {
+            true => self.end_drain(cx),
+            false => self.read_ahead(cx),
+        }
+    }
+
     /// Reads as many of the client's bytes as fit into `input`.
-    fn read_input(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    pub(super) fn read_input(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let read = poll_read(&mut self.client, &mut self.input, cx);
         if matches!(read, Poll::Ready(Ok(1..))) {
             self.last_read_at = self.env.now();
@@ -150,36 +154,26 @@ impl Connection {
         Step::Progress
     }
 
-    /// Begins to drain: reads what the client has sent so far. Later requests are neither read nor executed, so that the replies come to an
-    /// end.
-    pub(super) fn begin_drain(&mut self, cx: &mut Context<'_>) {
-        self.drain = Some(self.env.timer(DRAIN_WAITING_MAX));
-        while self.client_read_side == ClientRead::Requests && self.input.len() < CLIENT_READ_BYTES_MAX {
+    /// Keeps reading while the client's next command waits behind a blocking command, because that command must not outlive its client.
+    fn read_behind_blocked(&mut self, cx: &mut Context<'_>) -> Step {
+        if self.drain.has_begun() {
+            return self.end_drain(cx);
+        }
+        if self.input.len() < CLIENT_READ_BYTES_MAX {
             self.input.reserve(CLIENT_READ_BYTES_MIN);
             match self.read_input(cx) {
-                Poll::Ready(Ok(n)) if n > 0 => {}
-                // If the client has closed the connection or is gone, the next write detects that.
-                Poll::Ready(_) | Poll::Pending => break,
+                Poll::Ready(Ok(1..)) => return Step::Progress,
+                Poll::Ready(Ok(0)) if self.drain.is_forwarded => {
+                    self.begin_drain();
+                    return Step::Progress;
+                }
+                Poll::Ready(Ok(0)) => {}
+                Poll::Ready(Err(_)) => return Step::Close(ConnectionEnd::Dropped("the client is gone")),
+                Poll::Pending => return Step::Idle,
             }
         }
-    }
-
-    /// While draining, closes the write side to the server once the client has its replies. Call this function after all allowed requests
-    /// were forwarded. A blocked command may never get a reply. Closing the write side ends such a command, just as when a client
-    /// disconnects. All replies that the server sends until then are delivered.
-    pub(super) fn end_drain(&mut self, cx: &mut Context<'_>) -> Step {
-        let Some(drain_timer) = &mut self.drain else {
-            return Step::Idle;
-        };
-        let done = match self.requests.replies_owed(self.replies.reply_count()) {
-            _ if !self.outbound.is_empty() => false,
-            Some(owed) => self.replies.is_empty() && self.replies.reply_count() >= owed,
-            None => drain_timer.as_mut().poll(cx).is_ready(),
-        };
-        if !done {
-            return Step::Idle;
-        }
-        self.stop_requests(UpstreamWrite::Closing);
+        // The server must now keep the waiting commands, or see the end of the input behind them.
+        self.requests.pass_blocked_command();
         Step::Progress
     }
 
@@ -187,7 +181,7 @@ impl Connection {
     /// closed, as it is for a held reply (see `poll_deadline`). Closing is safe, because the request has not been executed. Closing may not
     /// even affect anyone, because the client may have disconnected long before the deadline.
     pub(super) fn read_ahead(&mut self, cx: &mut Context<'_>) -> Step {
-        if self.input.len() < CLIENT_READ_BYTES_MIN && self.drain.is_none() {
+        if self.input.len() < CLIENT_READ_BYTES_MIN && !self.drain.has_begun() {
             self.input.reserve(CLIENT_READ_BYTES_MIN);
             match self.read_input(cx) {
                 Poll::Ready(Ok(n)) if n > 0 => return Step::Progress,

@@ -244,3 +244,24 @@ async fn an_invalidation_of_any_size_waits_for_nothing_however_it_is_cut() {
         assert!(replies.has_delivered_invalidations(hold.begin_round()));
     }
 }
+
+#[tokio::test]
+async fn only_the_blocked_commands_unblock_error_is_dropped_however_it_is_cut() {
+    const ERROR: &str = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
+    // A script may return the same error, and the blocked command may get its element first.
+    for (last, shown) in [(ERROR, ""), ("*1\r\n$1\r\nj\r\n", "*1\r\n$1\r\nj\r\n")] {
+        let raw = format!("{ERROR}{last}");
+        for cut in 1..raw.len() {
+            let (mut replies, hold) = replies();
+            replies.drop_unblock_error(2);
+            receive(&mut replies, &raw.as_bytes()[..cut], 1);
+            receive(&mut replies, &raw.as_bytes()[cut..], 1);
+            answer_barrier(&hold, 0).await;
+            assert_eq!(replies.released(), format!("{ERROR}{shown}").as_bytes(), "{cut}");
+            assert_eq!(
+                (replies.is_unblocked(), replies.has_held()),
+                (shown.is_empty(), false)
+            );
+        }
+    }
+}

@@ -32,7 +32,7 @@ pub(crate) fn debugs_scripts(head: &RequestHead) -> bool {
 }
 
 /// Whether the command makes the server push messages to the client, as a subscription or MONITOR does.
-pub(super) fn subscribes(head: &RequestHead) -> bool {
+pub(crate) fn subscribes(head: &RequestHead) -> bool {
     is_any(head, 0, &["subscribe", "psubscribe", "ssubscribe", "monitor"])
 }
 

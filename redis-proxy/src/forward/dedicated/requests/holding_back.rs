@@ -1,4 +1,4 @@
-//! Decides when a command must wait: during a write pause, while the server may be busy, or until changed settings are committed.
+//! Decides when a command must wait: behind a blocking command, during a write pause, while the server may be busy, or until changed settings are committed.
 
 use super::command_kind::{ReplyPattern, reply_pattern};
 use super::{NotForwarded, Requests};
@@ -8,6 +8,18 @@ use redoubt_resp::request::RequestHead;
 use std::sync::Arc;
 
 impl Requests {
+    /// Whether the next command must wait for the reply to a blocking command.
+    pub(crate) fn is_behind_blocked(&self) -> bool {
+        let counts = &self.counts;
+        let is_held = counts.replies.max(counts.last_passed_command) < counts.last_blocking_command;
+        self.holds_behind_blocked && !counts.uncountable && is_held
+    }
+
+    /// Ends [`Requests::is_behind_blocked`], until the next blocking command.
+    pub(crate) fn pass_blocked_command(&mut self) {
+        self.counts.last_passed_command = self.counts.last_blocking_command;
+    }
+
     /// Holds back the commands that may write. `None` lets them pass again.
     pub fn hold_writes(&mut self, writes: Option<Arc<WriteCommands>>) {
         self.write_pause.held_writes = writes;

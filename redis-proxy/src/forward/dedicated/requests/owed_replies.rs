@@ -16,7 +16,7 @@ impl Requests {
         for (number, reply) in (reply_count + 1..).zip(replies) {
             let is_error = matches!(reply.kind, b'-' | b'!');
             self.counts.replies = number;
-            self.client_state.identity.on_reply(number, is_error);
+            self.client_state.on_reply(number, is_error);
             self.settings.on_reply(number, is_error);
             if let Some(unanswered) = &mut self.unanswered {
                 unanswered.on_replies(number);
@@ -30,8 +30,25 @@ impl Requests {
     /// Returns the total number of replies that the client is owed for whole commands. `reply_count` is the number of replies that the
     /// client has received. Returns `None` while the total is unknown, for example for a subscriber.
     pub(crate) fn replies_owed(&self, reply_count: u64) -> Option<u64> {
-        let blocked = self.paused.is_some() || reply_count < self.counts.last_blocking_command;
+        let blocked = self.paused.is_some() || self.may_be_blocked(reply_count);
         (!self.counts.uncountable && !blocked).then_some(self.counts.last_whole_command)
+    }
+
+    /// Whether the server may keep a whole command waiting, after `reply_count` replies.
+    pub(crate) fn may_be_blocked(&self, reply_count: u64) -> bool {
+        let counts = &self.counts;
+        match counts.uncountable {
+            true => counts.last_blocking_command > 0,
+            false => reply_count < counts.last_blocking_command.min(counts.last_whole_command),
+        }
+    }
+
+    /// Returns the number of the only command that may be blocked, if the server has no command behind it.
+    pub(crate) fn lone_blocked_command(&self, reply_count: u64) -> Option<u64> {
+        let counts = &self.counts;
+        let is_last = counts.commands == counts.last_blocking_command && self.is_blocked(reply_count);
+        let is_only = reply_count >= counts.last_passed_command;
+        (!counts.uncountable && is_last && is_only).then_some(counts.commands)
     }
 
     /// Whether a blocking command is unanswered after `reply_count` replies.

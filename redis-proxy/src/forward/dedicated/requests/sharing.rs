@@ -6,6 +6,7 @@ use crate::forward::identity::Identity;
 use crate::forward::resp_version::name_in_hello;
 use crate::forward::shared::ClientNames;
 use crate::forward::shared::shareable::{ConnectionNeed, ShareableCommands};
+use crate::session::counters::DedicatedReason;
 use redoubt_resp::request::{RequestHead, RequestScanner};
 use std::sync::Arc;
 
@@ -18,10 +19,10 @@ impl Requests {
         first: Option<RequestHead>,
         plain: Arc<ShareableCommands>,
         names: ClientNames,
-        identity: Identity,
+        client_state: ClientState,
     ) -> Self {
         Requests {
-            client_state: ClientState::after_sharing(identity),
+            client_state,
             scanner,
             first,
             names,
@@ -36,7 +37,7 @@ impl Requests {
             .track(head, self.write_pause.held_writes.as_deref());
         // The proxy repeats only commands that the server has accepted. It no longer knows whether they were arrays.
         self.client_state.record_command(0, head, false, false);
-        self.client_state.identity.on_reply(0, false);
+        self.client_state.on_reply(0, false);
     }
 
     /// Records whether a command keeps the client from returning to a shared connection.
@@ -45,9 +46,6 @@ impl Requests {
             return;
         };
         let need = plain.anonymous_need(head);
-        // Libraries try SETINFO on every server. It sets no state on a server that does not know it.
-        let is_unknown_setinfo =
-            head.is(0, "client") && head.is(1, "setinfo") && !plain.knows("client|setinfo");
         let remembers = need == ConnectionNeed::Names && self.client_state.is_executed();
         if remembers {
             self.names.remember(head);
@@ -55,10 +53,9 @@ impl Requests {
         if let Some(name) = name_in_hello(head) {
             self.names.remember_name(name);
         }
-        let is_plain = need == ConnectionNeed::Plain || remembers || is_unknown_setinfo;
+        let is_plain = need == ConnectionNeed::Plain || remembers;
         // A command that sets a name leaves no state behind, but it does not count as a step towards sharing.
-        let sets_name = is_plain && need != ConnectionNeed::Plain;
-        let is_whole_array = !sets_name && self.scanner.holds_whole_multibulk();
+        let is_whole_array = !remembers && self.scanner.holds_whole_multibulk();
         self.client_state
             .record_command(self.counts.commands, head, is_plain, is_whole_array);
     }
@@ -70,6 +67,17 @@ impl Requests {
         let state = &self.client_state;
         let is_plain = state.may_share_again() && small_replies >= state.streak_min().into();
         (self.plain.is_some() && quiet && is_plain).then_some(self.counts.commands)
+    }
+
+    /// Returns why the client does not share a connection, after `reply_count` replies.
+    pub(crate) fn why_dedicated(&self, reply_count: u64) -> DedicatedReason {
+        match &self.plain {
+            Some(plain) if plain.knows_commands() => match self.client_state.why_dedicated() {
+                DedicatedReason::RecentCommand if self.is_blocked(reply_count) => DedicatedReason::Blocked,
+                reason => reason,
+            },
+            _ => DedicatedReason::SharingOff,
+        }
     }
 
     /// Returns the connection's identity and the table of plain commands, if both are known.

@@ -134,7 +134,7 @@ fn peek_detects_that_a_client_must_move() {
     );
     assert!(matches!(take(&mut client, &plain), ParseOutcome::Command(..)));
     client.peek_command(&plain);
-    assert!(client.may_detach());
+    assert!(client.may_detach(false));
     assert!(matches!(client.after_replies, AfterReplies::Moves(Some(head)) if head.is(0, "BLPOP")));
 }
 
@@ -158,11 +158,11 @@ fn client_with_large_replies_moves_once_all_are_released() {
     assert!(matches!(client.after_replies, AfterReplies::Moves(None)));
     assert!(matches!(take(&mut client, &plain()), ParseOutcome::Stopped));
     release(&mut gate, &mut client);
-    assert!(!client.may_detach(), "an answer is missing");
+    assert!(!client.may_detach(false), "an answer is missing");
     with_piece(gate.join(), b"+OK\r\n", true, |piece| client.receive(piece));
-    assert!(!client.may_detach(), "an answer is held");
+    assert!(!client.may_detach(false), "an answer is held");
     release(&mut gate, &mut client);
-    assert!(client.may_detach());
+    assert!(client.may_detach(false));
     assert_eq!(client.outbox.take_released().len(), large.len() + 6);
 }
 

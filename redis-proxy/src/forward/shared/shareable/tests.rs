@@ -42,6 +42,9 @@ fn commands_that_touch_data_and_nothing_else_are_plain() {
         "EVAL x 0",
         "PING",
         "SELECT 0",
+        // The server refuses these.
+        "CLIENT SETINFO LIB-NAME x",
+        "CLIENT MAINT_NOTIFICATIONS ON",
     ] {
         assert_eq!(need(words), ConnectionNeed::Plain, "{words}");
     }
@@ -62,7 +65,8 @@ fn blocking_stateful_and_unknown_commands_need_a_dedicated_connection() {
         "OBJECT HELP",
         "OBJECT",
         "CLIENT ID",
-        "CLIENT SETINFO LIB-NAME x",
+        "CLIENT SETNAME\0 x",
+        "CLIENT",
         "NOSUCH",
         "QUIT now",
     ] {

@@ -133,7 +133,7 @@ impl ClientTable {
         if client.unanswered == 0 && !self.plain.is_empty() {
             client.peek_command(&self.plain);
         }
-        if client.may_detach() {
+        if client.may_detach(self.draining) {
             return self.close_or_move(slot);
         }
         // A client that waits for the reply to its own earlier command gets no deadline. A stock server would set no deadline either.

@@ -161,7 +161,7 @@ impl ClientTable {
         client.update_charge(&self.common.env);
         match client.after_replies {
             AfterReplies::Stays => self.queue_for_reading(slot),
-            _ if client.may_detach() => self.close_or_move(slot),
+            _ if client.may_detach(self.draining) => self.close_or_move(slot),
             _ => {}
         }
     }

@@ -7,7 +7,6 @@ use super::spare::Spares;
 use crate::accept::incoming::IncomingClient;
 use crate::accept::thread_state::ThreadContext;
 use crate::forward::dedicated::busy_client::BusyClientState;
-use crate::forward::dedicated::connection::linger;
 use crate::forward::dedicated::serve_dedicated;
 use crate::forward::moving_client::{MovingClient, RequestPosition};
 use crate::forward::shared::client::{AfterReplies, SharedClient};
@@ -34,8 +33,8 @@ pub(super) struct Departures {
     pub(super) others: Option<OtherWorkers>,
     /// The tasks that serve clients on dedicated connections. A task returns its client if the client goes back to a shared connection.
     dedicated_tasks: FuturesUnordered<Task<Option<IncomingClient>>>,
-    /// The tasks that close clients, or pass them to the other worker.
-    closing_tasks: FuturesUnordered<Task<()>>,
+    /// The tasks that pass clients to the other worker.
+    passing_tasks: FuturesUnordered<Task<()>>,
     pub(super) spares: Spares,
 }
 
@@ -72,24 +71,15 @@ impl Departures {
                     .push(env.spawn(serve_dedicated(common, session, moving, groups)));
             }
             AfterReplies::Stays | AfterReplies::Ends => {
-                let (conn, permit) = (client.arrival.conn, client.arrival.permit);
-                self.closing_tasks.push(common.env.spawn(async move {
-                    linger(&env, conn).await;
-                    drop(permit);
-                }));
+                let (arrival, released) = (client.arrival, client.outbox.take_released());
+                common.closing.close(&env, arrival.conn, released, arrival.permit);
             }
         }
     }
 
-    /// Removes the finished tasks that closed a client, or passed one to the other worker.
+    /// Removes the finished tasks that passed a client to the other worker.
     pub(super) fn remove_finished(&mut self, cx: &mut Context<'_>) {
-        while let Poll::Ready(Some(_)) = self.closing_tasks.poll_next_unpin(cx) {}
-    }
-
-    /// Whether every client that had to be closed is closed. `cx` is woken when that changes.
-    pub(super) fn poll_all_closed(&mut self, cx: &mut Context<'_>) -> bool {
-        self.remove_finished(cx);
-        self.closing_tasks.is_empty()
+        while let Poll::Ready(Some(_)) = self.passing_tasks.poll_next_unpin(cx) {}
     }
 
     /// Returns the next client that comes back from a dedicated connection, if there is one.
@@ -108,6 +98,6 @@ impl Departures {
         let other = others.other_protocol.clone();
         // If the other worker is gone, the session is over too.
         let handed = async move { drop(other.send(arrival).await) };
-        self.closing_tasks.push(env.spawn(handed));
+        self.passing_tasks.push(env.spawn(handed));
     }
 }

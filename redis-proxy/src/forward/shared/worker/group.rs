@@ -127,7 +127,7 @@ impl GroupWorker {
                 }
             }
         }
-        if !clients.clients.is_empty() || !clients.departures.poll_all_closed(cx) {
+        if !clients.clients.is_empty() {
             return Poll::Pending;
         }
         // A client may have reserved its place before the channel was closed.

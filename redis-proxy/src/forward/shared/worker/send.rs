@@ -86,7 +86,7 @@ impl BatchSender {
             if server.pipeline.batches_in_flight() == 0 && server.link.accepts_commands() {
                 self.keep_link_alive(cx, server, &clients.plain);
             }
-            progress |= clients.close_idle_clients();
+            progress |= clients.close_paused_clients();
         } else if let Some(busy) = self.busy.follow(cx) {
             progress |= clients.refuse_all(&busy, &server.pipeline);
         } else if can_send && !stalled {
@@ -207,7 +207,9 @@ impl BatchSender {
                     client.unanswered += 1;
                     server.pipeline.send_read(slot, keys);
                 }
-                ParseOutcome::Stopped if client.may_detach() => return clients.close_or_move(slot),
+                ParseOutcome::Stopped if client.may_detach(clients.draining) => {
+                    return clients.close_or_move(slot);
+                }
                 ParseOutcome::Stopped => return,
                 // The next round finds the client stopped, and closes it.
                 ParseOutcome::Incomplete if clients.draining => client.after_replies = AfterReplies::Ends,

@@ -39,6 +39,7 @@ pub(in crate::standby::replica) fn table(is_shard: bool) -> Commands {
     let plain = [
         "get 2; readonly; 1 1 1",
         "hget 3; readonly; 1 1 1",
+        "xpending -3; readonly; 1 1 1",
         "mget -2; readonly; 1 -1 1",
         "exists -2; readonly; 1 -1 1",
         "sscan -3; readonly; 1 1 1",
@@ -137,13 +138,11 @@ fn a_script_without_keys_can_not_write_at_the_master() {
 fn the_port_without_shards_takes_only_reads() {
     let table = table(false);
     assert_eq!(describe(&table, "MGET a b", false), "Read(NoNil) a,b");
-    for line in [
-        "MSET a b",
-        "EVAL s 0",
-        "CONFIG SET maxmemory 1",
-        "SPUBLISH a m",
-        "x",
-    ] {
+    assert_eq!(describe(&table, "EVAL s 1 a", false), "MasterRead a");
+    assert_eq!(describe(&table, "XPENDING a g", false), "MasterRead a");
+    assert!(describe(&table, "EVAL_RO set_repl 0", false).contains("set_repl"));
+    assert!(describe(&table, "x", false).starts_with("-ERR unknown command"));
+    for line in ["MSET a b", "WATCH a", "CONFIG SET maxmemory 1", "SPUBLISH a m"] {
         assert!(
             describe(&table, line, true).contains("is not a read command"),
             "{line}"

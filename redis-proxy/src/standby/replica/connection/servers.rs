@@ -2,6 +2,7 @@
 
 use super::super::commands::Class;
 use super::super::expiry::is_error;
+use super::super::freshness::CHECK_EVERY;
 use super::super::identity::{hides_option, login_in};
 use super::super::links::NoMaster;
 use super::super::requests::{Request, encode};
@@ -26,6 +27,7 @@ const SERVER_POLL_EVERY: Duration = Duration::from_millis(20);
 const OWN_COMMAND_MAX: Duration = Duration::from_secs(3600);
 const NO_SERVER: &str = "-LOADING this replica's server is down, or may lack the journal's data or users";
 const NO_REDIRECT: &str = "-ERR a replica can't redirect invalidations: use RESP3, or connect to the master";
+const NO_TRACKING: &str = "-ERR a subscriber of this replica can't use tracking: use another connection";
 const NO_KILL: &str = "-ERR this CLIENT KILL could end the connections that feed the replica: name one client by its ID or ADDR";
 const NO_PAUSE: &str = "-ERR a replica can't pause its clients: send this command to the master";
 
@@ -60,7 +62,7 @@ impl Connection<'_> {
                 Err(NoMaster::Unreachable) if env.now() >= until => return Ok(Err(queries.unavailable())),
                 Err(NoMaster::Unreachable) => {
                     let pause = relay::pause_after(env, location, tried.as_ref(), &mut failures);
-                    queries.client.during(false, pause).await?;
+                    queries.client.during_pause(pause).await?;
                 }
             }
         }
@@ -81,6 +83,7 @@ impl Connection<'_> {
             Err(line) => self.queries.client.reply_line(&line),
         }
         let links = &mut self.queries.links;
+        links.stop_listening_locally();
         links.leave_server_if(links.is_listening());
         Ok(())
     }
@@ -141,12 +144,19 @@ impl Connection<'_> {
             .filter(|_| has_server)
             .map(|server| server.run_id)
         {
-            Some(run_id) => !is_login || cell.is_master() || cell.has_current_settings(run_id).await,
+            Some(run_id) => !is_login || cell.has_current_settings(run_id).await,
             None => false,
         };
+        if let Some(run_id) = links.local.as_ref().map(|local| local.run_id)
+            && is_login
+            && !cell.has_current_settings(run_id).await
+        {
+            return Ok(Err(self.queries.unavailable()));
+        }
         let reply = match is_here {
             true => self.call_server(bytes, cell.options.release_deadline).await?,
             false => match self.call_master(bytes).await? {
+                Ok(reply) if cell.is_master() => reply,
                 Ok(reply) => as_replica(reply),
                 refusal => return Ok(refusal),
             },
@@ -171,9 +181,26 @@ impl Connection<'_> {
         Ok(Ok(reply))
     }
 
+    /// Waits for the link that carries the client's subscriptions. Few libraries subscribe again after an error, so a client even waits
+    /// for a server that is behind. The inner error is the client's reply.
+    async fn open_listening_link(&mut self) -> io::Result<Result<(), String>> {
+        let Some(freshness) = self.queries.old_reads() else {
+            return self.open_link(false).await;
+        };
+        let (env, queries) = (&self.queries.cell.context.env, &mut self.queries);
+        let until = env.now().plus(queries.cell.options.release_deadline);
+        while queries.links.local.is_none() && !queries.listen_locally(freshness).await? {
+            if env.now() >= until {
+                return Ok(Err(queries.unavailable()));
+            }
+            queries.client.during_pause(env.sleep(CHECK_EVERY)).await?;
+        }
+        Ok(Ok(()))
+    }
+
     /// Runs a command of [`Class::Subscription`], or the `PING` of a subscriber in RESP2. Messages may come between the replies.
     async fn subscribe(&mut self, head: &RequestHead, bytes: &[u8]) -> io::Result<Result<Bytes, String>> {
-        if let Err(line) = self.open_link(false).await? {
+        if let Err(line) = self.open_listening_link().await? {
             return Ok(Err(line));
         }
         let queries = &mut self.queries;
@@ -204,6 +231,9 @@ impl Connection<'_> {
         // The id would name a connection of the standby's server.
         if (3..head.arg_count).any(|at| head.is(at, "redirect") && !head.is(at - 1, "prefix")) {
             return Ok(Err(NO_REDIRECT.to_owned()));
+        }
+        if self.queries.links.local.is_some() && head.is(1, "tracking") && head.is(2, "on") {
+            return Ok(Err(NO_TRACKING.to_owned()));
         }
         let reply = self.call_master(bytes).await?;
         self.has_caching_choice |= head.is(1, "caching");
@@ -254,10 +284,11 @@ impl Connection<'_> {
         {
             refresh.await;
         }
-        let reply = match class {
-            Class::OwnServer if !self.wait_for_server(head).await? => return Ok(Err(NO_SERVER.to_owned())),
-            Class::OwnServer => self.call_server(bytes, OWN_COMMAND_MAX).await?,
-            _ => match self.open_link(true).await? {
+        let needs_server = class == Class::OwnServer && !self.queries.cell.is_master();
+        let reply = match needs_server {
+            true if !self.wait_for_server(head).await? => return Ok(Err(NO_SERVER.to_owned())),
+            true => self.call_server(bytes, OWN_COMMAND_MAX).await?,
+            false => match self.open_link(true).await? {
                 Err(line) => return Ok(Err(line)),
                 Ok(()) if self.queries.links.server.is_some() => {
                     self.call_server(bytes, self.queries.cell.options.release_deadline)

@@ -59,7 +59,8 @@ pub(super) async fn change_with_a_replaced_host(deployment: &mut Deployment) -> 
 pub(super) async fn change_while_a_host_is_off(deployment: &mut Deployment) {
     let old = current_password(deployment);
     deployment.hand_over_to("a.example").await;
-    deployment.site.host("b.example").run("cp -r b.example old-copy");
+    let copy = deployment.site.localize("cp -r b.example old-copy");
+    deployment.site.host("b.example").run(&copy);
     deployment.site.kill(&["c.example"]);
     let is_degraded = |health: &serde_json::Value| health["level"] == "degraded";
     deployment

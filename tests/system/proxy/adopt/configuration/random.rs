@@ -244,7 +244,11 @@ fn is_named(text: &str, name: &str) -> bool {
 async fn replies(port: u16, password: &str, commands: &str) -> Vec<Result<Value, String>> {
     let connect = || async {
         let mut conn = try_connect_as(port, "", password).await?;
-        try_query::<String>(&mut conn, "PING").await.map(|_| conn)
+        match try_query::<String>(&mut conn, "PING").await {
+            // A replica without its master may refuse every command.
+            Err(error) if error.code() != Some("MASTERDOWN") => Err(error),
+            _ => Ok(conn),
+        }
     };
     let (mut conn, mut replies) = (eventually("the server serves", SOON, connect).await, Vec::new());
     for command in commands.split('|') {

@@ -1,11 +1,12 @@
 //! Draws valid values for a server's parameters and directives. The server decides which values are valid.
 
+use super::super::super::SOON;
 use super::super::parameters;
 use redoubt_test_server::ServerProcess;
 use redoubt_tests::{Random, Server, bloom_module, free_port, try_connect, try_query};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub(super) const PASSWORD: &str = "old-secret";
 /// The directives that `CONFIG GET` does not list.
@@ -111,11 +112,18 @@ impl Values {
         let file = self.dir.path().join("trial.conf");
         std::fs::write(&file, text).unwrap();
         let mut server = ServerProcess::spawn(&self.program, &[Path::new("--include"), &file], None);
+        let began = Instant::now();
         while !server.has_exited() {
+            assert!(
+                began.elapsed() < SOON,
+                "the server neither answers nor exits: {text}"
+            );
             let ping = async { try_query::<String>(&mut try_connect(server.port).await?, "PING").await };
+            // A server that requires a login, or a replica without its master, refuses the command.
+            let is_refusal = |code: &str| matches!(code, "NOAUTH" | "MASTERDOWN");
             if ping
                 .await
-                .map_or_else(|error| error.code() == Some("NOAUTH"), |_| true)
+                .map_or_else(|error| error.code().is_some_and(is_refusal), |_| true)
             {
                 return true;
             }

@@ -108,6 +108,7 @@ help:
 	@echo 'make fuzz   fuzz the parsers of disk and network input, $(FUZZ_SECONDS) s each (FUZZ_SECONDS=N)'
 	@echo 'make clients  install the client libraries that tests run against the proxy'
 	@echo 'make sentinel-clients  run the Sentinel clients of go-redis, Jedis and Lettuce through failovers; needs Go, a JDK and Maven'
+	@echo 'make replica-readers  Redisson and Lettuce read from replicas through ten handovers; needs a JDK and Maven'
 	@echo 'make examples  test the examples of the gRPC API, including the one in Go; needs Go'
 	@echo 'make day    a day of changes and faults under the operator, watched by a real Prometheus, in network namespaces'
 	@echo 'make ui-check  test the web page in headless Chromium, which it installs; screenshots go to $(TARGET)/ui-check'
@@ -121,6 +122,7 @@ help:
 	@echo 'make shards  $(SHARD_MOVES) moves of slots under load and faults, on three servers and a stock Redis Cluster (SHARD_MOVES=N, SHARD_SEED=S)'
 	@echo 'make cluster-clients  run the cluster client of go-redis against shards; needs Go'
 	@echo 'make rolling-clients  seven cluster clients through a rolling restart and a rebalance, beside a stock cluster; needs Go, a JDK and Maven'
+	@echo 'make record-greetings  record what nine client libraries send when they connect and while they are idle; needs Go, a JDK, Maven and phpredis'
 	@echo 'make three-hosts  deployments of `redoubt setup` under systemd, through faults, routine changes and each recovery of the manual'
 	@echo 'make from-sentinel  the move from three real Sentinels, with the old master killed at each step; prints the longest pauses'
 	@echo 'make operator  $(OPERATOR_ROUNDS) rounds of faults in two data centres, in network namespaces (OPERATOR_ROUNDS=N, OPERATOR_SEED=S)'
@@ -133,6 +135,7 @@ help:
 	@echo 'make lint   check formatting, clippy, the dependencies, import cycles, and that each planted bug has a test and is in no release build'
 	@echo 'make advisories  check the dependencies against the RustSec advisories; needs the network'
 	@echo 'make outages  how long nothing is written when something dies: $(OUTAGE_ROUNDS) of each kind (OUTAGE_ROUNDS=N)'
+	@echo 'make planned-events  BullMQ and redis-py through $(PLANNED_EVENTS) handovers and restarts; no job may be lost or run twice (PLANNED_EVENTS=N)'
 	@echo 'make regions  100 switches under faults, and 20 lost regions (REGIONS_SWITCHES=N, REGIONS_DISASTERS=N, REGIONS_SEED=S)'
 	@echo 'make remedies  cause each kind of problem, and follow its printed remedy'
 	@echo 'make memory-limits  count the keys that Redoubt and a stock master keep under each eviction policy and three limits (5 GiB of memory)'
@@ -142,7 +145,7 @@ help:
 	@echo 'make bench  compare with a stock Redis, WAITAOF and twemproxy; counts system calls if perf is there (ARGS="--proxy NAME=HOST:PORT" adds another proxy)'
 	@echo 'make bench-stock  the same with mixed loads, appendfsync always and dedicated connections'
 	@echo 'make bench-append  compare the journal with a bare quorum append'
-	@echo 'make bench-connections  10,000 clients at once: memory and latency (fewer with their own server connections, where ulimit -Hn is below 20,200)'
+	@echo 'make bench-connections  10,000 clients at once: memory and latency (fewer with a login or their own server connections, where ulimit -Hn is below 20,200)'
 	@echo 'make bench-regions  a mirror that is 100 ms away: its delay, the pause of a switch, and its catch-up'
 	@echo 'make bench-open    how long a node takes to open 10 GiB, and how much memory (12 GiB of disk)'
 	@echo 'make bench-bases   a compaction, full syncs, catching up and a killed master, with a gigabyte (8 GiB of disk)'
@@ -205,6 +208,13 @@ sentinel-clients: servers nextest test-build
 	SENTINEL_CLIENTS='go/sentinel.go go/sentinel.go,tls java/Sentinel.java' \
 		$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter -E 'test(failover::sentinel::libraries::)'
 
+.PHONY: replica-readers
+replica-readers: servers nextest test-build
+	rm -rf $(CLIENTS)/java
+	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
+		org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
+	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all --no-capture -E 'test(failover::replica_readers::)'
+
 cluster-clients: servers versions nextest test-build
 	go build -C tests/clients/go -buildvcs=false -o "$(abspath $(CLIENTS))/go/cluster" ./cluster
 	CLUSTER_CLIENTS='go/cluster.go,2 go/cluster.go,3' \
@@ -219,6 +229,13 @@ rolling-clients: servers clients nextest test-build
 	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
 		org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
 	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all --no-capture -E 'test(shards::clients::rolling::)'
+
+# The output ends with the counts of each queue.
+.PHONY: planned-events
+PLANNED_EVENTS ?= 100
+planned-events: servers networks clients test-build
+	PLANNED_EVENTS=$(PLANNED_EVENTS) REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" REDOUBT_CLIENTS_DIR="$(abspath $(CLIENTS))" RUST_BACKTRACE=0 \
+		$(CARGO) test --workspace $(PLANTED) --test system -- --nocapture failover::planned::queues::
 
 # These boot Debian systems with systemd, and need root. One test runs at a time, and prints its figures.
 .PHONY: three-hosts from-sentinel
@@ -280,12 +297,13 @@ record-planted: test-build
 	sed -n '/^$$/q; /^[a-z]/p' tests/simulator/planted-bugs.txt | \
 		xargs -d '\n' $(TARGET)/debug/redoubt-simulator planted --recorded --record tests/simulator/planted-bugs.txt
 
-# The output ends with a table of the compared commands.
-compare: servers release
+# The output has a table of the compared commands.
+compare: servers versions release
 	COMPARE_COMMANDS=$(COMPARE_COMMANDS) $(LONG_RUN) --test system -- --exact --nocapture --test-threads=1 \
 		proxy::same_as_redis::a_random_program_is_answered_as_by_a_plain_server \
 		proxy::same_as_redis::clients_with_users_and_databases_are_answered_as_by_a_plain_server \
 		proxy::same_as_redis::while_a_script_runs_every_command_is_answered_as_by_a_plain_server
+	COMPARE_COMMANDS=$(COMPARE_COMMANDS) $(LONG_RUN) --test system -- --include-ignored --nocapture --test-threads=1 proxy::same_as_replica::
 
 # Three modes: dedicated connections, shared connections, and shared connections with clean reads.
 hunt: servers release
@@ -368,6 +386,14 @@ upgrade: servers
 	UPGRADE_FROM_BIN_DIR="$$release/bin" REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" RUST_BACKTRACE=0 \
 		$(CARGO) test --workspace $(PLANTED) --test system -- --nocapture --test-threads=1 releases::upgrade::
 
+# The test `proxy::greetings` replays the recordings.
+.PHONY: record-greetings
+record-greetings: servers
+	@$(call install,nodejs npm python3-venv)
+	tests/clients/greetings/install $(CLIENTS)/greetings
+	python3 -B tests/clients/greetings/record.py $(CLIENTS)/greetings >$(CLIENTS)/greetings/recorded.txt
+	cp $(CLIENTS)/greetings/recorded.txt tests/clients/greetings/
+
 record-release: clients
 	release=$$(CARGO="$(CARGO)" tests/released/build $(RELEASE) $(TARGET)/releases) && \
 	$(CLIENTS)/python/bin/python -B tests/released/releases.py record \
@@ -436,7 +462,7 @@ bench-append: bench-build
 	$(TARGET)/dist/redoubt-bench append
 
 bench-connections: servers bench-build
-	$(TARGET)/dist/redoubt-bench connections
+	$(TARGET)/dist/redoubt-bench connections $(ARGS)
 
 bench-bases: servers bench-build
 	$(TARGET)/dist/redoubt-bench bases

@@ -8,8 +8,12 @@ mod haproxy;
 mod lost_zone;
 mod no_acked_write_lost;
 mod outages;
+mod planned;
 mod read_replica;
+mod replica_commands;
+mod replica_readers;
 mod returning_cell;
+mod roles;
 mod sentinel;
 mod stale_reads;
 

@@ -6,6 +6,7 @@ mod chaos;
 mod commands;
 mod disasters;
 mod hazards;
+mod planned;
 mod readers;
 mod shards;
 

@@ -2,5 +2,7 @@
 
 pub(crate) mod client_mode;
 pub(crate) mod lone_service;
+pub(crate) mod queue_load;
 pub(crate) mod raw_journal;
+pub(crate) mod read_ports;
 pub(crate) mod second_proxy;

@@ -57,9 +57,9 @@ pub(crate) enum ComponentKind {
 }
 
 impl ComponentKind {
-    /// All kinds in shutdown order. While a component stops, it may still need the kinds that come later in this list. The master hands its
-    /// last bytes to the proxy, the proxy appends them to the journal, and the replay feeds them to the replicas.
-    pub(crate) const SHUTDOWN_ORDER: [ComponentKind; 5] = [Master, Replica, Proxy, Replay, Journal];
+    /// All kinds in shutdown order. While a component stops, it may still need the kinds that come later in this list. The proxy answers its
+    /// clients and appends the master's last bytes to the journal, and the replay feeds them to the replicas.
+    pub(crate) const SHUTDOWN_ORDER: [ComponentKind; 5] = [Proxy, Master, Replica, Replay, Journal];
 
     /// Returns the word for this kind in component names, in cluster.json and on the command line.
     pub(crate) fn word(self) -> &'static str {

@@ -120,7 +120,7 @@ pub(crate) fn render(host: &Host, workload: &ParsedWorkload) -> Rendering {
     };
     match &workload.kind {
         Kind::Cell(cell) if workload.read_replicas() > 0 => renderer.add_read_replica(cell),
-        Kind::Cell(cell) => renderer.add_cell(cell),
+        Kind::Cell(cell) => renderer.add_cell(cell, !cell.server.addresses.is_empty()),
         Kind::Plain(server) => renderer.add_plain_server(server),
         Kind::Node(node) => {
             renderer.rendering.address = Some(node.listen.clone());
@@ -162,7 +162,7 @@ struct Renderer<'a> {
 }
 
 impl Renderer<'_> {
-    fn add_cell(&mut self, cell: &Cell) {
+    fn add_cell(&mut self, cell: &Cell, has_virtual_ip: bool) {
         let (host, options, local, port) = (self.host, self.options, self.loopback(), cell.server.port);
         let address_at = |offset| Some(SocketAddr::new(host.ip, port + offset).to_string());
         let mut own = options.cell_at(port, local);
@@ -196,12 +196,15 @@ impl Renderer<'_> {
         let mut agent_settings = shared.to_vec();
         let flags = listeners.iter().chain(&own.proxy);
         agent_settings.extend(flags.map(|(flag, value)| (*flag, value.as_str())));
+        agent_settings.extend(has_virtual_ip.then_some(("has-virtual-ip", "true")));
         self.add_program(Role::Proxy, &agent_settings, &cell.proxy);
     }
 
     fn add_read_replica(&mut self, cell: &Cell) {
         let (options, client_ip) = (self.options, self.client_ip(&cell.server));
-        self.add_cell(&options.read_replica(cell, |port| SocketAddr::new(client_ip, port).to_string()));
+        let replica = options.read_replica(cell, |port| SocketAddr::new(client_ip, port).to_string());
+        // A read replica never becomes master, so it never holds a virtual IP.
+        self.add_cell(&replica, false);
         if let Some(port) = options.stale_reads_port(cell.server.port) {
             self.rendering.address = Some(SocketAddr::new(self.host.ip, port).to_string());
         }
@@ -270,8 +273,10 @@ impl Renderer<'_> {
         let flags = agent_settings.iter().copied().chain(zone_flag).chain(extra_flags);
         let mut command = vec![self.host.programs[&role].clone()];
         command.extend(flags.filter_map(|flag| match flag {
-            // These are the only flags without a value that a description can set.
-            (key @ ("proxy-protocol" | "follow-leader"), "true") => Some(format!("--{key}")),
+            // These are the only flags without a value that the agent or a description can set.
+            (key @ ("proxy-protocol" | "follow-leader" | "has-virtual-ip"), "true") => {
+                Some(format!("--{key}"))
+            }
             ("proxy-protocol" | "follow-leader", "false") => None,
             (key, value) => Some(format!("--{key}={value}")),
         }));

@@ -13,7 +13,8 @@ pub(super) async fn start_cell(lab: &Lab, host: Host, agent_flags: &[&str]) -> P
     let replay = format!("{shared} --listen 127.0.0.1:7301");
     let server = format!("--port 7201 --replicaof 127.0.0.1 7301 --dbfilename {host}.rdb");
     let proxy = format!(
-        "{shared} --listen [::]:6379 --advertise {} --upstream 127.0.0.1:7201 --lease-ms {} --aside-dir aside-{host}",
+        "{shared} --listen [::]:6379 --advertise {} --upstream 127.0.0.1:7201 --lease-ms {} --aside-dir aside-{host} \
+         --has-virtual-ip",
         host.address(6379),
         LEASE.as_millis()
     );

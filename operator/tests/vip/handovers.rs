@@ -1,11 +1,15 @@
-//! Tests that no client of the virtual IP hangs in a planned handover. `VIP_HANDOVERS` sets the number of handovers.
+//! Tests that no client of the virtual IP hangs in a planned handover, and that every command that ran is answered. `VIP_HANDOVERS` sets the
+//! number of handovers.
 
 use super::cells::{start_cell, wait_for_writer};
 use super::*;
 use crate::lab::{A1, A2, number_from_env};
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 const WRITERS_PER_ADDRESS: usize = 8;
@@ -49,6 +53,56 @@ fn start_client(address: &'static str, request: &'static str, repeats: bool) -> 
     pause
 }
 
+/// A client that counts its replies. It reconnects whenever its connection breaks.
+struct CountingClient {
+    replies: Arc<AtomicU64>,
+    stops: Arc<AtomicBool>,
+    task: JoinHandle<()>,
+}
+
+impl CountingClient {
+    /// Starts a client that keeps `window` copies of `request` in flight. Each reply must be a number, or end with the element `job`.
+    fn start(address: &'static str, request: &'static str, window: usize) -> CountingClient {
+        let (replies, stops) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let (counted, stopped) = (Arc::clone(&replies), Arc::clone(&stops));
+        let task = tokio::spawn(async move {
+            while !stopped.load(Ordering::SeqCst) {
+                let _broken: io::Result<()> = async {
+                    let mut stream = BufReader::new(CLIENT.tcp(address).await?);
+                    stream.write_all(request.repeat(window).as_bytes()).await?;
+                    let (mut line, mut in_flight) = (String::new(), window);
+                    while in_flight > 0 && stream.read_line(&mut line).await? > 0 {
+                        if line.starts_with(':') || line == "job\r\n" {
+                            counted.fetch_add(1, Ordering::SeqCst);
+                            match stopped.load(Ordering::SeqCst) {
+                                true => in_flight -= 1,
+                                false => stream.write_all(request.as_bytes()).await?,
+                            }
+                        }
+                        line.clear();
+                    }
+                    Ok(())
+                }
+                .await;
+                sleep(RECONNECT_PAUSE).await;
+            }
+        });
+        CountingClient { replies, stops, task }
+    }
+
+    fn replies(&self) -> u64 {
+        self.replies.load(Ordering::SeqCst)
+    }
+
+    /// Waits for the outstanding replies, and returns the number of all replies.
+    async fn stop(mut self) -> u64 {
+        self.stops.store(true, Ordering::SeqCst);
+        let stopped = timeout(HANG, &mut self.task).await;
+        stopped.expect("a client hangs").unwrap();
+        self.replies()
+    }
+}
+
 /// Waits for each client's next reply, and returns the longest pause.
 async fn longest_pause(clients: &[LongestPause]) -> Duration {
     let mut longest = Duration::ZERO;
@@ -74,6 +128,9 @@ async fn no_client_hangs_in_a_planned_handover() {
     let writers = Vec::from_iter(writers.map(|address| start_client(address, "INCR count\r\n", true)));
     // Subscribers send nothing, so they notice a lost connection only if the old host resets it.
     let subscribers = ADDRESSES.map(|address| start_client(address, "SUBSCRIBE news\r\n", false));
+    let pipeliner = CountingClient::start(ADDRESSES[0], "INCR pipelined\r\n", 16);
+    let producer = CountingClient::start(ADDRESSES[0], "LPUSH jobs job\r\n", 1);
+    let workers = ADDRESSES.map(|address| CountingClient::start(address, "BRPOP jobs 0\r\n", 1));
     longest_pause(&writers).await;
 
     let (client, mut pauses) = (client(), Vec::new());
@@ -98,6 +155,17 @@ async fn no_client_hangs_in_a_planned_handover() {
         }
         pauses.push(longest_pause(&writers).await);
     }
+    let (acknowledged, pushed) = (pipeliner.stop().await, producer.stop().await);
+    let written = reply(ADDRESSES[0], "GET pipelined").await;
+    assert_eq!(written, acknowledged.to_string(), "a write ran without a reply");
+    eventually("the delivery of each job", HANG, || async {
+        let delivered: u64 = workers.iter().map(CountingClient::replies).sum();
+        ensure(
+            pushed > 0 && delivered == pushed,
+            format!("{delivered} of {pushed}"),
+        )
+    })
+    .await;
     let writes = reply(ADDRESSES[0], "GET count").await;
     pauses.sort();
     println!(

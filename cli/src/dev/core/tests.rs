@@ -208,6 +208,8 @@ fn shutdown_stops_each_kind_after_the_previous_kind() {
     let actions_before = cluster.all_actions.len();
     let actions = cluster.apply(Event::End);
     assert_eq!(actions[0], Unpublish);
+    assert_eq!(cluster.names(&actions, Terminate), ["proxy-1"]);
+    let actions = cluster.exit_process("proxy-1");
     assert_eq!(cluster.names(&actions, Terminate), ["master-1"]);
     // After the master has exited, the replicas must receive its last writes before they stop.
     let actions = cluster.exit_process("master-1");
@@ -216,8 +218,6 @@ fn shutdown_stops_each_kind_after_the_previous_kind() {
     let actions = cluster.apply(Event::ReplicasCaughtUp);
     assert_eq!(cluster.names(&actions, Terminate), ["replica-1"]);
     let actions = cluster.exit_process("replica-1");
-    assert_eq!(cluster.names(&actions, Terminate), ["proxy-1"]);
-    let actions = cluster.exit_process("proxy-1");
     assert_eq!(cluster.names(&actions, Terminate), ["replay-1"]);
     let actions = cluster.exit_process("replay-1");
     assert_eq!(
@@ -237,6 +237,7 @@ fn shutdown_stops_each_kind_after_the_previous_kind() {
 fn the_wait_for_replicas_times_out() {
     let mut cluster = TestCluster::healthy(RestartPolicy::After(SECOND));
     cluster.apply(Event::End);
+    cluster.exit_process("proxy-1");
     cluster.exit_process("master-1");
     let actions = cluster.advance_time(LAST_BYTES_WAIT);
     assert!(actions.iter().any(|a| matches!(a, Print(Notice::ReplicasBehind))));
@@ -250,6 +251,7 @@ fn shutdown_skips_the_wait_for_replicas_without_a_quorum() {
     cluster.exit_process("journal-1");
     cluster.exit_process("journal-3");
     cluster.apply(Event::End);
+    cluster.exit_process("proxy-1");
     let actions = cluster.exit_process("master-1");
     assert_eq!(cluster.names(&actions, Terminate), ["replica-1"]);
 }

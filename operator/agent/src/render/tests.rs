@@ -22,6 +22,7 @@ fn a_description_becomes_flags_and_directives() {
         (&shared, "cell",  json!({}), Role::Server, "replicaof 127.0.0.9 6381"),
         (&ipv6,    "cell",  json!({}), Role::Proxy, "--advertise=[fd00::1]:6379"),
         (&lan,    "cell",  virtual_ip("10.0.0.9"), Role::Proxy, "--listen=0.0.0.0:6379"),
+        (&lan,    "cell",  virtual_ip("10.0.0.9"), Role::Proxy, "--has-virtual-ip"),
         (&lan,    "cell",  virtual_ip("10.0.0.9"), Role::Server, "bind 127.0.0.1"),
         (&lan,    "cell",  virtual_ip("fd00::9"), Role::Proxy, "--listen=[::]:6379"),
         (&ipv6,    "cell",  virtual_ip("10.0.0.9"), Role::Proxy, "--listen=[::]:6379"),

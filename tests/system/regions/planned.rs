@@ -1,0 +1,42 @@
+//! Tests that a switch answers every command that ran.
+
+use super::pair;
+use crate::support::queue_load::QueueLoad;
+use redoubt_tests::regions::{CLIENTS, STALE_READS};
+use redoubt_tests::{query, succeeded, try_exec};
+
+/// A script that reads the clock for 0.7 s, and then counts its run.
+const SLOW_SCRIPT: &str = "local function now() local t = redis.call('TIME') return t[1] + t[2] / 1e6 end \
+                           local stop = now() + 0.7 while now() < stop do end return redis.call('INCR', 'runs')";
+
+#[tokio::test]
+async fn a_switch_during_a_slow_script_answers_every_command_that_ran() {
+    let Some((_link, [mut a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    a.start_cell(0, "");
+    b.start_cell(0, "");
+    let mut slow = a.connect(CLIENTS).await;
+    a.start_cell(1, "");
+    a.connect(CLIENTS + 1).await;
+    b.connect(STALE_READS).await;
+    let mut load = QueueLoad::default();
+    load.add_all_roles(&a.address(CLIENTS));
+    load.add_all_roles(&a.address(CLIENTS + 1));
+    load.wait_for_progress().await;
+
+    // The scripts follow each other, so one of them runs when the switch begins.
+    let scripts = async {
+        let mut answered = 0;
+        while try_exec(&mut slow, ("EVAL", SLOW_SCRIPT, 0)).await.is_ok() {
+            answered += 1;
+        }
+        answered
+    };
+    let switch = async { succeeded(a.run("mirror switch").await) };
+    let (answered, _) = tokio::join!(scripts, switch);
+    let mut master = b.connect(CLIENTS).await;
+    let runs: u64 = query(&mut master, ("GET", "runs")).await;
+    assert_eq!(runs, answered, "a script ran without a reply");
+    load.assert_all_answered(&master).await;
+}

@@ -145,7 +145,7 @@ help:
 	@echo 'make bench  compare with a stock Redis, WAITAOF and twemproxy; counts system calls if perf is there (ARGS="--proxy NAME=HOST:PORT" adds another proxy)'
 	@echo 'make bench-stock  the same with mixed loads, appendfsync always and dedicated connections'
 	@echo 'make bench-append  compare the journal with a bare quorum append'
-	@echo 'make bench-connections  10,000 clients at once: memory and latency (fewer with a login or their own server connections, where ulimit -Hn is below 20,200)'
+	@echo 'make bench-connections  10,000 clients at once: memory and latency (fewer with a login or their own server connections, where ulimit -Hn is below 20,400)'
 	@echo 'make bench-regions  a mirror that is 100 ms away: its delay, the pause of a switch, and its catch-up'
 	@echo 'make bench-open    how long a node takes to open 10 GiB, and how much memory (12 GiB of disk)'
 	@echo 'make bench-bases   a compaction, full syncs, catching up and a killed master, with a gigabyte (8 GiB of disk)'

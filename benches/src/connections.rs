@@ -1,72 +1,148 @@
 //! Measures the latency of requests and the memory use of the proxy and its server while many clients are connected. Half of the clients
-//! are idle, and half send occasional requests.
+//! are idle, and half send occasional requests. Clients that greet as redis-py does are compared with clients that don't.
 
 use crate::cpu::{format_times, processes_of};
-use crate::load::{ClientSet, Load, Run, Target, Test, Timing, add_user, fill, ms};
+use crate::load::{ClientSet, Load, Login, Run, Target, Test, Timing, add_user, fill, ms};
 use crate::open::mib;
-use crate::targets::markdown;
+use crate::targets::goals::Goals;
+use crate::targets::{markdown, seconds};
 use redoubt_tests::{DevCluster, Options, ensure, memory};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::time::Duration;
 
-/// The default number of clients. Half of them are idle.
-pub(crate) const CLIENTS: usize = 10_000;
 /// The total number of operations per second that the active clients send. With 5,000 active clients, each sends one per second.
 const RATE: u32 = 5_000;
-/// How long the active clients run.
-const TIMING: Timing = Timing {
-    warm_up: Duration::from_secs(3),
-    measured: Duration::from_secs(20),
-};
+const WARM_UP: Duration = Duration::from_secs(3);
 const KEYS: u64 = 100_000;
 const BYTES: usize = 100;
 /// The maximum number of files that a process opens besides its clients' connections. This is enough for a proxy with eight threads.
 const OTHER_FILES: usize = 200;
 
-/// Runs the benchmark and prints the table.
+/// The goal for memory and latency with a greeting, as a multiple of the figure without one.
+const GREETING_RATIO_MAX: f64 = 1.1;
+
+#[derive(clap::Args)]
+pub(crate) struct ConnectionsArgs {
+    /// How many clients connect.
+    #[arg(default_value = "10000")]
+    clients: usize,
+    /// How long the active clients of each row are measured.
+    #[arg(long, default_value = "10", value_parser = seconds)]
+    seconds: Duration,
+    /// Only the rows that compare clients with and without a greeting.
+    #[arg(long)]
+    only_greeting: bool,
+}
+
+/// The clients of one row.
+#[derive(Clone, Copy)]
+struct Row {
+    clients: usize,
+    login: Login,
+    shares: bool,
+    greets: bool,
+}
+
+impl Row {
+    fn name(self) -> String {
+        let login = if self.login == Login::Anonymous {
+            "anonymous"
+        } else {
+            "a user"
+        };
+        let connection = if self.shares { "shared" } else { "dedicated" };
+        format!("{}, {login}, {connection}", self.clients)
+    }
+}
+
+/// The results of one row.
+struct Measured {
+    /// The memory use of the proxy and the master: without clients, with idle clients, and at the end of the load.
+    memory: [[u64; 2]; 3],
+    run: Run,
+}
+
+impl Measured {
+    fn cells(&self) -> Vec<String> {
+        let memory = [0, 1].map(|program| self.memory.map(|both| format!("{:.0}", mib(both[program]))));
+        let (mut cells, all) = (memory.concat(), self.run.latencies());
+        cells.push(format!("{:.0}", self.run.per_second()));
+        cells.extend([0.5, 0.99, 0.999, 1.0].map(|quantile| format!("{:.2}", ms(&all, quantile))));
+        cells.push(format_times(&self.run.cpu));
+        cells
+    }
+
+    /// Returns the figures that a greeting should not raise.
+    fn compared_figures(&self) -> [(&'static str, f64); 5] {
+        let ([_, idle, busy], all) = (self.memory, self.run.latencies());
+        [
+            ("the proxy's memory, all idle", mib(idle[0])),
+            ("the proxy's memory, half at work", mib(busy[0])),
+            ("the master's memory, half at work", mib(busy[1])),
+            ("p50", ms(&all, 0.5)),
+            ("p99", ms(&all, 0.99)),
+        ]
+    }
+}
+
+/// Runs the benchmark and prints the tables.
 ///
 /// # Errors
 /// When a reply is wrong.
-pub(crate) async fn run(clients: usize) -> Result<(), String> {
+pub(crate) async fn run(args: ConnectionsArgs) -> Result<(), String> {
     let files = raise_open_file_limit();
     let mut table = markdown(
-        "clients | MiB of the proxy: before | all idle | half at work | of the master: before | all idle \
+        "clients | greeting | MiB of the proxy: before | all idle | half at work | of the master: before | all idle \
          | half at work | operations/s | p50 ms | p99 ms | p99.9 ms | longest ms | CPU µs per operation",
     );
-    let mut wrong = Vec::new();
-    for shared in [true, false] {
-        // A client with a dedicated connection costs the proxy a second socket.
-        let clients_max = files.saturating_sub(OTHER_FILES) / if shared { 1 } else { 2 };
-        let clients = clients.min(clients_max);
-        let name = format!("{clients}, {}", if shared { "shared" } else { "dedicated" });
-        let (memory, run) = measure(clients, shared).await;
-        let [before, idle, busy] = memory.map(|both| both.map(|bytes| format!("{:.0}", mib(bytes))));
-        let all = run.latencies();
-        let mut row = vec![name.clone()];
-        for i in 0..2 {
-            row.extend([before[i].clone(), idle[i].clone(), busy[i].clone()]);
-        }
-        row.push(format!("{:.0}", run.per_second()));
-        row.extend([0.5, 0.99, 0.999, 1.0].map(|quantile| format!("{:.2}", ms(&all, quantile))));
-        row.push(format_times(&run.cpu));
-        table.add_row(row);
+    let (mut goals, mut wrong) = (Goals::new(), Vec::new());
+    let mut add_row = async |row: Row| {
+        let measured = measure(row, args.seconds).await;
+        let names = [
+            row.name(),
+            if row.greets { "redis-py" } else { "none" }.to_owned(),
+        ];
+        table.add_row(names.into_iter().chain(measured.cells()));
         eprintln!("{table}");
-        if let Some(first) = run.first_wrong {
-            wrong.push(format!("{name}: {} clients: {first}", run.wrong));
+        if let Some(first) = &measured.run.first_wrong {
+            wrong.push(format!("{}: {} clients: {first}", row.name(), measured.run.wrong));
+        }
+        measured.compared_figures()
+    };
+    let row = |login, shares, greets| {
+        // A login or a dedicated connection costs the proxy a second socket. The proxy also reserves files for the margin of `--clients-max`.
+        let sockets = if shares && login == Login::Anonymous { 1 } else { 2 };
+        let clients = args.clients.min((files / sockets).saturating_sub(OTHER_FILES));
+        Row {
+            clients,
+            login,
+            shares,
+            greets,
+        }
+    };
+    for login in [Login::Anonymous, Login::User] {
+        let greeting = row(login, true, true);
+        let without = add_row(row(login, true, false)).await;
+        for ((name, figure), (_, without)) in add_row(greeting).await.into_iter().zip(without) {
+            let label = format!("{}: {name} × without a greeting", greeting.name());
+            goals.main.at_most(&label, figure / without, GREETING_RATIO_MAX);
         }
     }
-    println!("{table}");
+    if !args.only_greeting {
+        add_row(row(Login::User, false, true)).await;
+    }
+    println!("{table}\n");
+    goals.print();
     ensure(wrong.is_empty(), wrong.join("\n"))
 }
 
-/// Runs the load. Returns the memory use of the proxy and the master, and the results of the load. The memory is measured three times:
-/// without clients, with idle clients, and at the end of the load.
-async fn measure(clients: usize, shared: bool) -> ([[u64; 2]; 3], Run) {
+async fn measure(row: Row, measured: Duration) -> Measured {
+    let Row { clients, shares, .. } = row;
     // The server's default `maxclients` of 10,000 is too low for 10,000 dedicated connections plus the proxy's own connections.
     let maxclients = clients + OTHER_FILES;
     let options = Options::default()
         .replicas(0)
-        .arg("proxy", format!("--shared-upstream={shared}"))
+        .arg("proxy", format!("--shared-upstream={shares}"))
         .arg("proxy", format!("--clients-max={maxclients}"))
         .arg("master", "--maxclients")
         .arg("master", maxclients.to_string());
@@ -76,17 +152,26 @@ async fn measure(clients: usize, shared: bool) -> ([[u64; 2]; 3], Run) {
     let pids = [pid("proxy-1"), pid("master-1")];
     let now = || pids.map(|pid| memory(pid, "VmRSS"));
     add_user(cluster.port("master-1")).await;
-    let target = Target::local(cluster.port("proxy-1"), KEYS).logged_in();
+    let target = Target {
+        login: row.login,
+        greets: row.greets,
+        ..Target::local(cluster.port("proxy-1"), KEYS)
+    };
     fill(target, BYTES).await;
     let before = now();
     let mut idle = ClientSet::connect(target, clients).await;
     let connected = now();
     let working = idle.split_off(clients - clients / 2);
     let load = Load::new(Test::Mix, clients / 2, BYTES).at_rate(RATE);
-    let (run, busy) = working.run_load(load, target, TIMING, &processes, now).await;
+    let timing = Timing {
+        warm_up: WARM_UP,
+        measured,
+    };
+    let (run, busy) = working.run_load(load, target, timing, &processes, now).await;
     drop(idle);
     cluster.down().await;
-    ([before, connected, busy], run)
+    let memory = [before, connected, busy];
+    Measured { memory, run }
 }
 
 /// Raises the open-file limit of this process and its children to the maximum. Returns the new limit.

@@ -125,6 +125,8 @@ impl Load {
 pub(crate) struct Target {
     pub(crate) address: SocketAddr,
     pub(crate) login: Login,
+    /// Whether a client greets the server as redis-py does. It then uses RESP3.
+    pub(crate) greets: bool,
     /// Whether a client sends `READONLY` after its login.
     pub(crate) sends_readonly: bool,
     /// The network for clients that use TLS.
@@ -133,7 +135,7 @@ pub(crate) struct Target {
     pub(crate) waits: bool,
     /// The number of keys.
     pub(crate) keys: u64,
-    /// The number of further keys, which don't exist. It must be 0 for a load that writes.
+    /// The number of further keys, which don't exist. It must be 0 for a load that writes, and for clients that greet.
     pub(crate) missing_keys: u64,
     /// The keys' numbers, unless they simply count from 0.
     pub(crate) key_numbers: Option<&'static [u64]>,
@@ -145,6 +147,7 @@ impl Target {
         Target {
             address: local(port),
             login: Login::Anonymous,
+            greets: false,
             sends_readonly: false,
             tls: None,
             waits: false,
@@ -170,6 +173,10 @@ impl Target {
     pub(crate) fn logged_in(mut self) -> Target {
         self.login = Login::User;
         self
+    }
+
+    pub(crate) fn with_greeting(self, greets: bool) -> Target {
+        Target { greets, ..self }
     }
 }
 

@@ -57,11 +57,7 @@ enum Benchmark {
         depth: Option<usize>,
     },
     /// Many clients at once, half of them idle.
-    Connections {
-        /// How many.
-        #[arg(default_value_t = connections::CLIENTS)]
-        clients: usize,
-    },
+    Connections(connections::ConnectionsArgs),
     /// Measures a journal node's start-up time and memory use for journals of several sizes.
     Open {
         /// Size of the largest journal, GiB.
@@ -100,7 +96,7 @@ async fn main() -> ExitCode {
         Benchmark::Targets(args) => until_interrupted(targets::run(args)).await,
         Benchmark::CatchUp(args) => until_interrupted(catch_up::run(args)).await,
         Benchmark::Stock(args) => targets::stock::run(args).await,
-        Benchmark::Connections { clients } => connections::run(clients).await,
+        Benchmark::Connections(args) => connections::run(args).await,
         Benchmark::Bases => bases::run().await,
         Benchmark::Compaction(args) => until_interrupted(compaction::run(args)).await,
         Benchmark::Journals(args) => until_interrupted(journals::run(args)).await,

@@ -41,7 +41,7 @@ const RANDOM_ARRIVALS: Load = Load::new(Test::Set, 500, SMALL_BYTES).at_random(5
 enum Part {
     /// A SET's latency in round trips between three zones, with the leader near the cell and far from it.
     RoundTrips,
-    /// Clients with a user, a password, a database or TLS, beside anonymous clients.
+    /// Clients with a user, a password, a database or TLS, beside anonymous clients, and with a greeting beside without one.
     Logins,
     /// A change of a user, a handover and the GETs of clients that log in, with 100 to 10,000 users.
     Users,
@@ -79,6 +79,9 @@ pub(crate) struct TargetsArgs {
     /// Leave twemproxy out of the parts `throughput` and `redis-benchmark`.
     #[arg(long)]
     brief: bool,
+    /// In the part `logins`, only the rows that compare clients with and without a greeting.
+    #[arg(long)]
+    only_greeting: bool,
     /// Also measure the throughput of a proxy that already runs. This OVERWRITES its keys `row:*` and `key:*`. Can be repeated.
     #[arg(long, value_name = "[NAME=]HOST:PORT", value_parser = named_address)]
     proxy: Vec<(String, SocketAddr)>,

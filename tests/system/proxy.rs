@@ -9,6 +9,7 @@ mod compare;
 mod dirty_reads;
 mod drain;
 mod foreign_servers;
+mod greetings;
 mod large_writes;
 mod memory;
 mod real_clients;

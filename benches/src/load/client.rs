@@ -1,11 +1,14 @@
 //! Runs one client of the load generator.
 
 use super::commands::Requests;
+use super::login::{Command, Login};
 use super::{LatencyRecorder, Load, Target};
 use bytes::BytesMut;
 use redoubt_env::Env;
 use redoubt_env::net::{Conn, Net};
+use redoubt_resp::reply::{Value, parse_frame};
 use redoubt_resp::stream::encode_command;
+use std::io;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -33,7 +36,8 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Connects, logs in, and checks that a `PING` gets its reply.
+    /// Connects, greets or logs in, and checks that a `PING` gets its reply. A client that logs in sends three, because the proxy lets it
+    /// share a connection only after a few plain commands.
     pub(super) async fn connect(target: Target, seed: u64) -> Self {
         let net: &dyn Net = match target.tls {
             Some(tls) => tls,
@@ -41,28 +45,20 @@ impl Client {
         };
         let stream = net.connect(&target.address.to_string()).await;
         let mut stream = stream.unwrap_or_else(|e| panic!("client {seed} can't connect: {e}"));
-        let login = target.login.commands().iter().map(|words| (*words, "+OK\r\n"));
-        let login = login.chain(target.sends_readonly.then_some((&["READONLY"][..], "+OK\r\n")));
-        for (words, wanted) in Vec::from_iter(login.chain([(&["PING"][..], "+PONG\r\n")])) {
-            let (mut request, mut reply) = (BytesMut::new(), vec![0; wanted.len()]);
-            encode_command(
-                &Vec::from_iter(words.iter().map(|word| word.as_bytes())),
-                &mut request,
-            );
-            let served = async {
-                stream.write_all(&request).await?;
-                stream.flush().await?;
-                stream.read_exact(&mut reply).await
-            };
-            served
-                .await
-                .unwrap_or_else(|e| panic!("client {seed} is not served: {e}"));
-            assert_eq!(
-                String::from_utf8_lossy(&reply),
-                wanted,
-                "the reply to {}",
-                words[0]
-            );
+        let mut pipelines = match target.greets {
+            true => target.login.greeting(),
+            false => Vec::from_iter(target.login.commands().iter().map(|words| vec![*words])),
+        };
+        if target.sends_readonly {
+            pipelines.push(vec![&["READONLY"]]);
+        }
+        pipelines.push(vec![&["PING"]]);
+        if target.login != Login::Anonymous {
+            pipelines.extend([vec![&["PING"][..]], vec![&["PING"]]]);
+        }
+        for pipeline in pipelines {
+            let served = run_pipeline(&mut stream, &pipeline).await;
+            served.unwrap_or_else(|e| panic!("client {seed} is not served: {e}"));
         }
         Client {
             stream,
@@ -182,4 +178,42 @@ impl Client {
         self.random ^= self.random >> 27;
         self.random.wrapping_mul(0x2545_F491_4F6C_DD1D)
     }
+}
+
+/// Sends the commands of a greeting or a login in one write, and checks their replies.
+async fn run_pipeline(stream: &mut Box<dyn Conn>, pipeline: &[Command]) -> io::Result<()> {
+    let (mut request, mut input) = (BytesMut::new(), Vec::new());
+    for words in pipeline {
+        encode_command(
+            &Vec::from_iter(words.iter().map(|word| word.as_bytes())),
+            &mut request,
+        );
+    }
+    stream.write_all(&request).await?;
+    stream.flush().await?;
+    for words in pipeline {
+        let (reply, length) = loop {
+            match parse_frame(&input).map_err(io::Error::other)? {
+                Some(frame) => break frame,
+                None if stream.read_buf(&mut input).await? == 0 => {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                None => {}
+            }
+        };
+        input.drain(..length);
+        let is_right = match (words[0], reply.as_error()) {
+            ("HELLO", None) => reply.field("proto") == Some(&Value::Int(3)),
+            ("PING", None) => reply.as_str() == Some("PONG"),
+            ("CLIENT", Some(error)) => error.starts_with("ERR unknown subcommand"),
+            _ => reply.as_str() == Some("OK"),
+        };
+        if !is_right {
+            return Err(io::Error::other(format!(
+                "the reply to {} is {reply:?}",
+                words[0]
+            )));
+        }
+    }
+    Ok(())
 }

@@ -107,7 +107,7 @@ pub(crate) struct System {
 }
 
 impl System {
-    /// Starts a system. Its clients log in as an ACL user, unless it is twemproxy, which has no users, or another's proxy.
+    /// Starts a system. Its clients greet it and log in as an ACL user. The exceptions are twemproxy, which takes neither, and another's proxy.
     pub(crate) async fn start(kind: Kind) -> System {
         System::start_in(kind, Vec::new()).await
     }
@@ -179,7 +179,7 @@ impl System {
         };
         System {
             kind,
-            target,
+            target: target.with_greeting(!matches!(kind, Kind::Twemproxy | Kind::Other(_))),
             processes,
             handles,
             filled: None,
@@ -199,6 +199,11 @@ impl System {
             self.filled = Some(bytes);
         }
         target
+    }
+
+    /// Sets whether the clients of later loads greet the system.
+    pub(crate) fn set_greeting(&mut self, greets: bool) {
+        self.target.greets = greets;
     }
 
     /// Returns the system's processes and the load generator.

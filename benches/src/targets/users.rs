@@ -133,7 +133,7 @@ pub(super) async fn run(args: &TargetsArgs, goals: &mut Goals) -> Result<(), Str
         changes.push(own);
 
         add_user(port).await;
-        let (target, mut shares) = (Target::local(port, KEYS), Vec::new());
+        let (target, mut shares) = (Target::local(port, KEYS).with_greeting(true), Vec::new());
         fill(target, super::SMALL_BYTES).await;
         for &load in &loads {
             let share = logged_in_share(args, target, load).await?;

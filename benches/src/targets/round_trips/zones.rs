@@ -44,7 +44,9 @@ impl Zones {
     }
 
     pub(super) fn target(&self) -> Target {
-        Target::local(self.cell.port, KEYS).logged_in()
+        Target::local(self.cell.port, KEYS)
+            .logged_in()
+            .with_greeting(true)
     }
 
     /// Whether the leader is in the cell's zone.

@@ -10,17 +10,21 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
 
-/// Waits until the health route `path` of the proxy with the metrics port `port` answers with `status`.
-async fn wait_for_route(port: u16, path: &str, status: u16) {
+/// Waits until the health route `path` of the proxy with the metrics port `port` answers with `status`. Returns the response.
+pub(super) async fn wait_for_route(port: u16, path: &str, status: u16) -> String {
     eventually(&format!("{status} from {path}"), SOON, || async {
         let mut client = RawClient::connect(port).await;
         let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
         client.send_bytes(request.as_bytes()).await;
         let response = client.read(SOON).await.unwrap_or_default();
         let response = String::from_utf8_lossy(&response).into_owned();
-        ensure(response.starts_with(&format!("HTTP/1.1 {status}")), response)
+        ensure(
+            response.starts_with(&format!("HTTP/1.1 {status}")),
+            response.clone(),
+        )
+        .map(|()| response)
     })
-    .await;
+    .await
 }
 
 /// Waits until the verdict has a problem of `kind` whose message contains `text`.

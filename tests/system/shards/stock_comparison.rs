@@ -4,12 +4,13 @@
 //! | module | job |
 //! |---|---|
 //! | `systems`, `node`, `client` | Run both systems, and talk to their nodes |
-//! | `probes`, `listeners` | Send commands, and collect events |
+//! | `probes`, `listeners`, `epochs` | Send commands, and collect events and changes of epochs |
 //! | `facts` | Turn a reply into text that does not depend on ids, ports or times |
 //! | `differences` | Check each difference against the manual |
 
 mod client;
 mod differences;
+mod epochs;
 mod facts;
 mod listeners;
 mod node;
@@ -18,6 +19,7 @@ mod systems;
 
 use client::PATIENCE;
 use differences::{Differences, are_listed};
+use epochs::Epochs;
 use facts::Facts;
 use listeners::{Listeners, MoveWatchers};
 use node::Node;
@@ -68,12 +70,17 @@ async fn compare(server: &Path) {
     let mut listeners = [Listeners::default(), Listeners::default()];
     for step in STEPS {
         let began = Instant::now();
+        let epochs = on_both(&systems.nodes, |nodes| Epochs::before(nodes, step)).await;
         take_step(&mut systems, step, &mut differences).await;
         let nodes = &systems.nodes;
         differences.record(
             step,
             settle(nodes, |nodes| survey(nodes, &probes.state, false)).await,
         );
+        if let [Some(ours), Some(stock)] = &epochs {
+            let compare = |nodes: &[Node]| if nodes[0].is_stock { stock } else { ours }.compare();
+            differences.record(step, settle(nodes, compare).await);
+        }
         let [ours, stock] = listeners;
         let after_step = [
             ours.close(&nodes[0], step).await,

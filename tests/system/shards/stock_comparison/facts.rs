@@ -94,6 +94,15 @@ pub(super) fn describe(probe: &str, replies: &[Reply], nodes: &[Node]) -> Vec<(S
         // A stock node's reports about a dead node expire, and gossip renews only some of them.
         ["CLUSTER", "COUNT-FAILURE-REPORTS", _] if is_about_dead_node => (masked(&whole), Vec::new()),
         ["CLUSTER", "LINKS"] if !items.is_empty() => ("some links".to_owned(), Vec::new()),
+        ["EVAL", "$firstport", _] if kind == ":" => {
+            let node = nodes
+                .iter()
+                .find(|node| reply.value.as_int() == Some(node.port.into()));
+            (
+                format!("the port of {}", node.map_or("no node", |node| node.name)),
+                Vec::new(),
+            )
+        }
         ["INFO", _] | ["CLUSTER", "INFO"] => (kind, fields(&text)),
         ["CLUSTER", "NODES"] => (kind, node_lines(&text)),
         ["CLUSTER", "REPLICAS" | "SLAVES", _] => {

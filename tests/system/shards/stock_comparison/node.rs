@@ -48,6 +48,7 @@ impl Node {
             Some("get") => "return(redis.call('get',KEYS[1]))".to_owned(),
             Some("set") => "return(redis.call('set',KEYS[1],'v'))".to_owned(),
             Some("flush") => "return(redis.call('flushall'))".to_owned(),
+            Some("firstport") => "return(redis.call('cluster','slots')[1][3][2])".to_owned(),
             Some("name") => self.name.to_owned(),
             Some(name) => nodes
                 .iter()

@@ -34,7 +34,7 @@ const COMMANDS: &str = "GET $own;GET $none;GET $hash;GET $next;GET $moving;MGET 
     WATCH $own, UNWATCH;MULTI, GET $own, GET $none, EXEC;MULTI, GET $own, SET $own v, EXEC;MULTI, GET $own, GET $apart, EXEC;\
     MULTI, GET $next, EXEC;MULTI, GET $own, DISCARD;MULTI, CLUSTER MYID, EXEC;MULTI, GET $own, CLUSTER MYID, EXEC;EXEC;\
     SPUBLISH $none m;SPUBLISH $next m;SSUBSCRIBE $next;ASKING, GET $next;SELECT 0;SELECT 1;GET;NOSUCH a;CLUSTER NOSUCH;\
-    READWRITE, GET $own";
+    EVAL $firstport 0;READWRITE, GET $own";
 const REPLICA_COMMANDS: &str = "FLUSHALL;MULTI, FLUSHALL, EXEC;EVAL $flush 0;WAIT 0 0;CLIENT PAUSE 0 WRITE;SCRIPT DEBUG NO;\
     CLIENT TRACKING ON REDIRECT 0";
 /// These are sent while the listeners are connected, which count the events.

@@ -16,5 +16,6 @@ mod real_clients;
 mod redis_crate;
 mod round_trip;
 mod same_as_redis;
+mod same_as_replica;
 mod unix_socket_and_proxy_protocol;
 mod versions;

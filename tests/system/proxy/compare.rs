@@ -5,11 +5,11 @@
 
 pub(crate) mod busy;
 pub(crate) mod drive;
-mod frame;
+pub(crate) mod frame;
 pub(crate) mod generate;
 pub(crate) mod grammar;
 mod match_replies;
 pub(crate) mod rules;
-mod special;
+pub(crate) mod special;
 pub(crate) mod table;
 pub(crate) mod values;

@@ -6,7 +6,7 @@
 
 use super::frame::{self, Frame};
 use super::generate::{CONNECTIONS, ConnectionState, SentCommand, Step};
-use super::match_replies::ReplyMatcher;
+use super::match_replies::{IsAllowed, ReplyMatcher};
 use super::special;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -184,7 +184,7 @@ impl Side {
     }
 }
 
-fn encode_array(args: &[Vec<u8>]) -> Vec<u8> {
+pub(crate) fn encode_array(args: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args {
         bytes.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
@@ -220,6 +220,7 @@ pub(crate) struct Comparison {
     /// For each blocked connection, the sentinel that it still waits for.
     blocked: Vec<Option<StepSentinel>>,
     steps: u64,
+    is_allowed: Box<IsAllowed>,
 }
 
 impl Comparison {
@@ -241,7 +242,16 @@ impl Comparison {
             matchers: (0..CONNECTIONS).map(|_| ReplyMatcher::default()).collect(),
             blocked: vec![None; CONNECTIONS],
             steps: 0,
+            is_allowed: Box::new(|_, _, _| false),
         }
+    }
+
+    /// Permits further differences. `is_allowed` gets a command, the plain server's reply and the proxy's reply.
+    pub(crate) fn allow_differences(
+        &mut self,
+        is_allowed: impl Fn(&SentCommand, &Frame, &Frame) -> bool + 'static,
+    ) {
+        self.is_allowed = Box::new(is_allowed);
     }
 
     /// Sends a command to both sides, and returns the plain server's reply.
@@ -319,13 +329,15 @@ impl Comparison {
         {
             proxied.push(frame);
         }
-        let compared = self.matchers[c].compare(&plain, &proxied, covered);
+        let compared = self.matchers[c].compare(&plain, &proxied, &*self.is_allowed, covered);
         compared.map_err(|difference| match self.proxied.connections[c].is_closed {
             true => format!("{difference}; the proxy has closed the connection"),
             false => difference,
         })?;
         match outcome {
             StepOutcome::Answered => {}
+            // Without the client's id, the test can't ask the proxy's server. The replies so far have been compared.
+            StepOutcome::Executed if !self.proxied.asks_ids => {}
             StepOutcome::Executed | StepOutcome::Blocked => {
                 self.blocked[c] = (outcome == StepOutcome::Blocked).then(|| step_sentinel.clone());
                 self.await_master(c, outcome, step_sentinel, end)?;

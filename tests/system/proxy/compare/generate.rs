@@ -280,7 +280,7 @@ impl Generator {
     }
 
     /// Builds `command` with random arguments, which are well-formed most of the time.
-    fn with_random_arguments(&mut self, command: &Command) -> SentCommand {
+    pub(crate) fn with_random_arguments(&mut self, command: &Command) -> SentCommand {
         let mut args: Vec<Vec<u8>> = command.name.split('|').map(|w| w.as_bytes().to_vec()).collect();
         let words = args.len();
         if self.rng.percent(40) {
@@ -376,7 +376,7 @@ impl Generator {
     }
 
     /// Adds commands that recreate a key with some data.
-    fn add_key_setup(&mut self, out: &mut Vec<SentCommand>) {
+    pub(crate) fn add_key_setup(&mut self, out: &mut Vec<SentCommand>) {
         let n = self.rng.index(3);
         let key = |kind: &str| format!("{kind}:{n}");
         let setup: &[&str] = match self.rng.index(10) {

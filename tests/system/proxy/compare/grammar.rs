@@ -39,6 +39,9 @@ pub(crate) struct Command {
     /// The full name, such as `config|get`.
     pub(crate) name: String,
     pub(crate) category: String,
+    pub(crate) flags: Vec<String>,
+    /// The number of words, with the name. A negative number is a minimum.
+    pub(crate) arity: i64,
     /// Whether the command can block its client.
     pub(crate) blocking: bool,
     /// Whether the command requires a subcommand.
@@ -46,49 +49,48 @@ pub(crate) struct Command {
     pub(crate) arguments: Vec<Argument>,
 }
 
+/// The arity and the flags of each command.
+type Infos = BTreeMap<String, (i64, Vec<String>)>;
+
 /// Returns all commands of the server, sorted by name.
 pub(crate) fn read(docs: &Value, info: &Value) -> Vec<Command> {
-    let mut flags = BTreeMap::new();
+    let mut infos = Infos::new();
     for entry in items(info) {
-        read_flags(entry, &mut flags);
+        read_info(entry, &mut infos);
     }
     let mut commands = Vec::new();
     for (name, doc) in pairs(docs) {
-        read_command(&name, doc, &flags, &mut commands);
+        read_command(&name, doc, &infos, &mut commands);
     }
     commands.sort_by(|a, b| a.name.cmp(&b.name));
     commands
 }
 
-fn read_flags(entry: &Value, flags: &mut BTreeMap<String, Vec<String>>) {
+fn read_info(entry: &Value, infos: &mut Infos) {
     let entry = items(entry);
-    if let (Some(name), Some(command_flags)) = (entry.first(), entry.get(2)) {
-        flags.insert(text(name), items(command_flags).iter().map(text).collect());
+    if let [name, Value::Int(arity), flags, ..] = entry {
+        infos.insert(text(name), (*arity, items(flags).iter().map(text).collect()));
     }
     for subcommand in entry.get(9).map(items).unwrap_or_default() {
-        read_flags(subcommand, flags);
+        read_info(subcommand, infos);
     }
 }
 
-fn read_command(
-    name: &str,
-    doc: &Value,
-    flags: &BTreeMap<String, Vec<String>>,
-    commands_out: &mut Vec<Command>,
-) {
+fn read_command(name: &str, doc: &Value, infos: &Infos, commands_out: &mut Vec<Command>) {
+    let (arity, flags) = infos.get(name).cloned().unwrap_or_default();
     let fields: BTreeMap<String, &Value> = pairs(doc).into_iter().collect();
     let subcommands = fields.get("subcommands").map(|v| pairs(v)).unwrap_or_default();
     commands_out.push(Command {
         name: name.to_owned(),
         category: fields.get("group").map(|v| text(v)).unwrap_or_default(),
-        blocking: flags
-            .get(name)
-            .is_some_and(|command_flags| command_flags.iter().any(|f| f == "blocking")),
+        blocking: flags.iter().any(|flag| flag == "blocking"),
+        flags,
+        arity,
         container: !subcommands.is_empty(),
         arguments: fields.get("arguments").map(|v| arguments(v)).unwrap_or_default(),
     });
     for (name, doc) in subcommands {
-        read_command(&name, doc, flags, commands_out);
+        read_command(&name, doc, infos, commands_out);
     }
 }
 

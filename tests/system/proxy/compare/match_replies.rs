@@ -7,6 +7,9 @@ use super::rules::{self, MatchRule};
 use super::table::Coverage;
 use std::collections::{BTreeSet, VecDeque};
 
+/// Decides whether the plain server's reply and the proxy's reply to a command may differ, although no rule permits it.
+pub(crate) type IsAllowed = dyn Fn(&SentCommand, &Frame, &Frame) -> bool;
+
 /// Tracks the commands of one connection that still wait for their replies.
 #[derive(Default)]
 pub(crate) struct ReplyMatcher {
@@ -56,6 +59,7 @@ impl ReplyMatcher {
         &mut self,
         plain: &[Frame],
         proxied: &[Frame],
+        is_allowed: &IsAllowed,
         covered: &mut Coverage,
     ) -> Result<(), String> {
         let (plain, proxied) = (in_fixed_order(plain), in_fixed_order(proxied));
@@ -71,14 +75,15 @@ impl ReplyMatcher {
             if let Some(sent) = sent.as_ref().filter(|sent| !sent.sentinel) {
                 covered.count(sent, a.is_error());
             }
-            self.compare_reply(a, b, sent.as_ref()).map_err(|()| {
-                format!(
-                    "{}:\n  plain   {}\n  proxied {}",
-                    describe_command(&sent),
-                    a.show(),
-                    b.show()
-                )
-            })?;
+            self.compare_reply(a, b, sent.as_ref(), is_allowed)
+                .map_err(|()| {
+                    format!(
+                        "{}:\n  plain   {}\n  proxied {}",
+                        describe_command(&sent),
+                        a.show(),
+                        b.show()
+                    )
+                })?;
             if let Some(sent) = sent {
                 self.update_state(a, sent);
             }
@@ -140,7 +145,13 @@ impl ReplyMatcher {
         }
     }
 
-    fn compare_reply(&self, a: &Frame, b: &Frame, sent: Option<&SentCommand>) -> Result<(), ()> {
+    fn compare_reply(
+        &self,
+        a: &Frame,
+        b: &Frame,
+        sent: Option<&SentCommand>,
+        is_allowed: &IsAllowed,
+    ) -> Result<(), ()> {
         let unsubscribes_all =
             |sent: &&SentCommand| sent.args.len() == 1 && sent.name.ends_with("unsubscribe");
         let Some(sent) = sent.filter(|sent| !unsubscribes_all(sent)) else {
@@ -175,7 +186,7 @@ impl ReplyMatcher {
                     .iter()
                     .zip(&b_replies)
                     .zip(&self.queued)
-                    .all(|((a, b), sent)| rules::alike(a, b, self.rule(sent)))
+                    .all(|((a, b), sent)| rules::alike(a, b, self.rule(sent)) || is_allowed(sent, a, b))
         } else {
             // The command's rule does not apply to the reply `QUEUED`.
             let alike = if a.has_text("QUEUED") {
@@ -183,7 +194,7 @@ impl ReplyMatcher {
             } else {
                 self.rule(sent)
             };
-            rules::alike(a, b, alike)
+            rules::alike(a, b, alike) || is_allowed(sent, a, b)
         };
         if same { Ok(()) } else { Err(()) }
     }

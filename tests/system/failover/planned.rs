@@ -3,12 +3,13 @@
 mod blocked;
 pub(super) mod cells;
 mod queues;
+mod slow_clients;
 
 use crate::support::queue_load::{QueueLoad, Role};
 use cells::{
     SOON, client_of, hand_over, restart, start_slow_read, two_cells, wait_for_blocked, wait_for_roles,
 };
-use redoubt_tests::{DevCluster, RawClient, exec, query, wait_for_key};
+use redoubt_tests::{DevCluster, RawClient, assert_catches, exec, query, wait_for_key};
 
 /// Writers and workers reach the master through the standby. Producers push at the master, so jobs arrive while the standby stops.
 #[tokio::test]
@@ -39,7 +40,7 @@ async fn a_stopping_serving_proxy_answers_the_clients_of_both_cells() {
         load.add_all_roles(&proxy.address);
     }
     load.wait_for_progress().await;
-    let mut reader = start_slow_read(&cluster, &serving).await;
+    let mut reader = start_slow_read(&cluster, &serving, "1.5").await;
     restart(&cluster, serving.proxy).await;
     reader.expect("+OK\r\n", SOON).await;
     load.wait_for_progress().await;
@@ -62,7 +63,7 @@ async fn a_handover_during_a_slow_read_loses_no_job() {
         let mut producer = client_of(&cluster, proxy).await;
         worker.send(&[b"BRPOP", b"jobs", b"0"]).await;
         wait_for_blocked(&cluster, &serving, 1).await;
-        let mut reader = start_slow_read(&cluster, &serving).await;
+        let mut reader = start_slow_read(&cluster, &serving, "1.5").await;
         producer.send(&[b"LPUSH", b"jobs", b"job"]).await;
         hand_over(&cluster).await;
 
@@ -77,6 +78,25 @@ async fn a_handover_during_a_slow_read_loses_no_job() {
         assert_eq!(delivered, expected, "at {proxy}, with {left:?} in the list");
     }
     cluster.down().await;
+}
+
+/// The read lasts longer than the handover's other steps wait for the server.
+#[tokio::test]
+async fn a_handover_waits_for_a_read_of_four_seconds() {
+    let mut cluster = DevCluster::start(two_cells()).await;
+    let [serving, _] = wait_for_roles(&cluster).await;
+    let mut reader = start_slow_read(&cluster, &serving, "4").await;
+    hand_over(&cluster).await;
+    reader.expect("+OK\r\n", SOON).await;
+    cluster.down().await;
+}
+
+#[test]
+fn catches_a_handover_that_does_not_wait() {
+    assert_catches(
+        "a_handover_waits_for_a_read_of_four_seconds",
+        "handover_does_not_wait",
+    );
 }
 
 #[tokio::test]

@@ -82,10 +82,10 @@ pub(crate) async fn client_of(cluster: &DevCluster, proxy: &str) -> RawClient {
     client
 }
 
-/// Occupies the serving cell's server for 1.5 s, as a slow read does, but without CPU time. The returned client is due `+OK`.
-pub(crate) async fn start_slow_read(cluster: &DevCluster, serving: &Cell) -> RawClient {
+/// Occupies the serving cell's server, as a slow read does, but without CPU time. The returned client is due `+OK`.
+pub(crate) async fn start_slow_read(cluster: &DevCluster, serving: &Cell, seconds: &str) -> RawClient {
     let mut reader = client_of(cluster, serving.proxy).await;
-    reader.send(&[b"DEBUG", b"SLEEP", b"1.5"]).await;
+    reader.send(&[b"DEBUG", b"SLEEP", seconds.as_bytes()]).await;
     eventually("an occupied server", SOON, || async {
         let mut server = RawClient::connect(cluster.port(serving.server)).await;
         server.send(&[b"PING"]).await;

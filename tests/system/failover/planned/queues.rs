@@ -55,7 +55,7 @@ async fn queues_with_default_settings_lose_no_job_and_repeat_no_write() {
         );
         // The number of kinds is odd, so each kind happens with and without a slow read.
         let reader = match number % 2 {
-            0 => Some(start_slow_read(&cluster, &serving).await),
+            0 => Some(start_slow_read(&cluster, &serving, "1.5").await),
             _ => None,
         };
         match event {

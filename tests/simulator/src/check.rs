@@ -1,6 +1,6 @@
 //! Checks the cluster after its faults have ended. [`history`] checks the four guarantees, [`copies`] checks every copy of the data, and
 //! [`bounds`] checks disk use, memory and full syncs. [`durable`], [`expiry`], [`facts`], [`masters`], [`outage`] and
-//! [`verdict`] check while the faults go on.
+//! [`verdict`] check while the faults go on. [`planned`] checks planned events.
 
 mod bounds;
 pub(crate) mod copies;
@@ -9,8 +9,10 @@ pub(crate) mod expiry;
 pub(crate) mod facts;
 pub(crate) mod history;
 mod instance;
+pub(crate) mod ledger;
 pub(crate) mod masters;
 pub(crate) mod outage;
+pub(crate) mod planned;
 pub(crate) mod record;
 pub(crate) mod shards;
 pub(crate) mod verdict;

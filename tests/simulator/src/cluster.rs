@@ -16,6 +16,7 @@ pub(crate) mod sentinel;
 pub(crate) mod service;
 pub(crate) mod standby_clients;
 pub(crate) mod users;
+pub(crate) mod workers;
 
 use crate::check::history::History;
 use crate::check::record::Record;
@@ -33,8 +34,9 @@ use redoubt_env::Env;
 use redoubt_server_model::Server;
 use redoubt_types::{ClusterId, JournalName};
 use service::Service;
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -241,6 +243,8 @@ pub(crate) struct Cluster {
     pub(crate) rotted: Shared<Vec<PathBuf>>,
     /// The number of faults that wait for their end.
     pub(crate) lasting_faults: Shared<u32>,
+    /// When each fault began and ended, by its number. The end is `Duration::MAX` while the fault lasts.
+    pub(crate) fault_times: Shared<BTreeMap<usize, Range<Duration>>>,
     /// Whether a fault has begun that may end a session.
     pub(crate) is_disturbed: Shared<bool>,
     /// Whether a fault has begun that may give a server another history.
@@ -272,6 +276,7 @@ impl Cluster {
             damaged: Shared::default(),
             rotted: Shared::default(),
             lasting_faults: Shared::default(),
+            fault_times: Shared::default(),
             has_direct_role_changes: Shared::default(),
             sharded: Shared::default(),
             regions: Regions::default(),

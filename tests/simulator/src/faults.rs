@@ -114,7 +114,11 @@ pub(crate) async fn inject(cluster: &'static Cluster, fault: Fault) {
         None => delay(lead).await,
     }
     if *cluster.stage.borrow() == Stage::Faults {
-        let host = service.host;
+        let (host, began) = (service.host, clock::now());
+        cluster
+            .fault_times
+            .lock()
+            .insert(fault.number, began..Duration::MAX);
         Injection {
             cluster,
             fault,
@@ -126,6 +130,10 @@ pub(crate) async fn inject(cluster: &'static Cluster, fault: Fault) {
         }
         .run()
         .await;
+        cluster
+            .fault_times
+            .lock()
+            .insert(fault.number, began..clock::now());
     }
 }
 

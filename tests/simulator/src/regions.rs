@@ -28,8 +28,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, RwLock};
 
 /// The paths that a search with regions counts.
-pub(crate) const PATHS: [&str; 10] = [
+pub(crate) const PATHS: [&str; 11] = [
     SWITCHES,
+    crate::check::planned::SWITCHES,
     FORCES,
     REJOINS,
     SAVES_WRITES,
@@ -90,6 +91,12 @@ impl Regions {
             .find(|members| !members.lock().contains(&node))
             .map(addresses)
             .unwrap_or_default()
+    }
+
+    /// Returns the sharded dataset of which `journal` is a shard.
+    pub(crate) fn dataset_of(&self, journal: &Journal) -> Option<&'static ShardedDataset> {
+        let mut datasets = self.datasets.get().into_iter();
+        datasets.find(|dataset| dataset.shards.iter().any(|shard| shard.id == journal.id))
     }
 
     /// Returns the numbers of a region's journals.

@@ -79,6 +79,12 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     if let Some((fault, allowed)) = faults.first().zip(cluster.setup.extras.outage_max) {
         cluster.spawn(check::outage::check(cluster, *fault, allowed));
     }
+    for fault in faults
+        .iter()
+        .filter(|fault| check::planned::is_checked(cluster, fault))
+    {
+        cluster.spawn(check::planned::check_fault(cluster, *fault));
+    }
     let (lasting, ending): (Vec<_>, Vec<_>) = faults.into_iter().partition(|fault| fault.outlasts_healing);
     let has_lasting_fault = !lasting.is_empty();
     let inject = |faults: Vec<Fault>| {
@@ -108,6 +114,7 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     } else {
         tokio::join!(biased; check::all(cluster), verdict);
     }
+    check::planned::check_last_event(cluster).await;
     for journal in cluster.journals.get() {
         (0..journal.history.lock().answered()).for_each(|_| machine::count(ANSWERED));
     }

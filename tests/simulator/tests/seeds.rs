@@ -84,7 +84,11 @@ fn a_seed_with_operators_passes() {
 
 #[test]
 fn a_switch_of_regions_loses_no_write() {
-    let paths = ["a source yields", "a lag is checked"];
+    let paths = [
+        "a source yields",
+        "a lag is checked",
+        "a planned fault answers every command",
+    ];
     assert_reaches(&["1", "--focus", "switch@leader"], &paths);
 }
 
@@ -185,6 +189,9 @@ fn a_takeover_is_not_delayed_after_the_serving_cells_clock_was_set_back() {
 #[test]
 fn capture_resumes_while_the_aof_fails() {
     let trace = simulator(&["trace", "5000000", "--faults", "29,21"]);
+    let (trace, _) = trace
+        .split_once("PLANNED")
+        .expect("a seed ends with a planned event");
     assert!(
         trace.contains("FailedAof")
             && trace.contains("link to the server is back")

@@ -52,6 +52,8 @@ pub(super) struct Client {
     pub(super) transaction: Option<Transaction>,
     pub(super) watch: Watch,
     pub(super) wait: Option<Wait>,
+    /// Whether another client's push has just ended the wait, and the shell has not seen the reply yet.
+    pub(super) has_new_element: bool,
     /// A command that a pause has delayed. It runs before the client's other input.
     pub(super) postponed: Option<Args>,
     pub(super) announced: Announced,
@@ -115,6 +117,11 @@ impl Engine {
 
     pub(crate) fn output(&self, id: ClientId) -> &[u8] {
         &self.clients[&id].output
+    }
+
+    /// Returns whether a push has ended the client's wait since the last call.
+    pub(crate) fn take_new_element(&mut self, id: ClientId) -> bool {
+        std::mem::take(&mut self.client(id).has_new_element)
     }
 
     /// Records that the connection has taken `count` bytes of the output.

@@ -157,6 +157,7 @@ static COMMANDS: &[Command] = &[
     server("client|setname", 3, NOSCRIPT, 0, |engine, id, args| engine.set_name(id, &args[2])),
     server("client|getname", 2, NOSCRIPT, 0, |engine, id, _| Ok(Reply::bulk_or_null(engine.client(id).name.clone()))),
     server("client|pause", -3, ADMIN | NOSCRIPT, 0, Engine::pause),
+    server("client|unblock", -3, ADMIN | NOSCRIPT, 0, Engine::unblock),
     server("client|unpause", 2, ADMIN | NOSCRIPT, 0, Engine::unpause),
     server("client|tracking", -3, NOSCRIPT, 0, Engine::track),
     server("client|no-evict", 3, ADMIN | NOSCRIPT, 0, |_, _, _| Ok(crate::wire::OK)),

@@ -120,12 +120,44 @@ impl Engine {
         for id in self.waiters(waits_for_key) {
             if let Ok(Some(reply)) = pop_for_blpop(&mut self.keyspace(id), key) {
                 self.end_wait(id, reply);
+                self.client(id).has_new_element = true;
             }
             let changes = std::mem::take(&mut self.changes);
             self.propagate(&changes.effects);
             self.notify_watchers(&changes.touched);
             self.invalidate(&changes);
         }
+    }
+
+    /// Implements `CLIENT UNBLOCK`. A module's thread can't be interrupted. A paused client gets the error, and its command still runs.
+    pub(super) fn unblock(&mut self, _: ClientId, args: &[Bytes]) -> Outcome {
+        let is_error = match &args[3..] {
+            [] => false,
+            [reason] if is(reason, "timeout") || is(reason, "error") => is(reason, "error"),
+            [_] => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR".to_owned()),
+            _ => {
+                let name = text(&args[1]);
+                return Err(format!(
+                    "ERR unknown subcommand or wrong number of arguments for '{name}'. Try CLIENT HELP."
+                ));
+            }
+        };
+        let target = ClientId(integer(&args[2])?);
+        let client = self
+            .clients
+            .get(&target)
+            .filter(|_| self.waiting.contains(&target));
+        match client.and_then(|client| client.wait.as_ref()) {
+            Some(Wait::Element { .. } | Wait::Pause) if is_error => {
+                let error = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+                self.end_wait(target, Reply::Error(error.to_owned()));
+            }
+            Some(Wait::Element { .. }) => self.end_wait(target, Reply::NullArray),
+            // Redis 7.0 crashes here.
+            Some(Wait::Pause) => self.stop(Err("CLIENT UNBLOCK times a paused client out".to_owned())),
+            _ => return Ok(Reply::Int(0)),
+        }
+        Ok(Reply::Int(1))
     }
 
     /// A server that becomes a replica closes the clients that wait for an element or a thread.

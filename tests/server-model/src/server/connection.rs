@@ -56,7 +56,15 @@ fn exchange(shared: &mut Shared, id: ClientId, conn: &mut Box<dyn Conn>, cx: &mu
         read_buffer,
     } = shared;
     wakers.entry(id).or_insert_with(|| cx.waker().clone());
-    while matches!(engine.flow(id), Flow::Open | Flow::Closing) && !engine.output(id).is_empty() {
+    // Redis reads from all ready clients before it writes. So it drops a popped element if the blocked client has just half-closed.
+    let reads_first = engine.flow(id) == Flow::Open && engine.take_new_element(id);
+    if reads_first {
+        engine.woken.insert(id);
+    }
+    while !reads_first
+        && matches!(engine.flow(id), Flow::Open | Flow::Closing)
+        && !engine.output(id).is_empty()
+    {
         match Pin::new(&mut *conn).poll_write(cx, engine.output(id)) {
             Poll::Ready(Ok(0) | Err(_)) => return Poll::Ready(()),
             Poll::Ready(Ok(count)) => engine.sent(id, count),

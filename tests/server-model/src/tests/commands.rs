@@ -155,6 +155,51 @@ fn waiting_clients_and_subscribers_agree() {
 }
 
 #[test]
+fn unblocked_clients_agree() {
+    compare(|kind| {
+        let server = Subject::start(kind, "");
+        let [mut main, mut worker] = [(); 2].map(|()| server.connect());
+        let id = worker.call("CLIENT ID")[1..].trim().to_owned();
+        let wait_for_blocked = || wait_until(|| server.info("blocked_clients") == "1");
+        let mut log = main.run(
+            "CLIENT UNBLOCK 0; CLIENT UNBLOCK 0 ERROR; CLIENT UNBLOCK x; CLIENT UNBLOCK 0 x; CLIENT UNBLOCK 0 ERROR x; CLIENT UNBLOCK",
+        );
+        log.push(main.call(&format!("CLIENT UNBLOCK {id} ERROR")));
+        for reason in ["", "timeout", "ERROR"] {
+            worker.send("BLPOP a 0");
+            worker.send("INCR after");
+            wait_for_blocked();
+            log.push(main.call(&format!("CLIENT UNBLOCK {id} {reason}")));
+            log.extend([worker.reply(), worker.reply()]);
+        }
+        log.extend(main.run("CLIENT PAUSE 60000 WRITE"));
+        worker.send("INCR after");
+        wait_for_blocked();
+        log.extend([main.call(&format!("CLIENT UNBLOCK {id} ERROR")), worker.reply()]);
+        log.extend(main.run("GET after; CLIENT UNPAUSE"));
+        log.push(worker.reply());
+        log
+    });
+}
+
+#[test]
+fn an_element_is_lost_if_a_half_close_races_its_push() {
+    for kind in [Kind::Real, Kind::Model] {
+        let server = Subject::start(kind, "");
+        let [mut slow, mut producer, mut worker] = [(); 3].map(|()| server.connect());
+        worker.send("BLPOP jobs 0");
+        wait_until(|| server.info("blocked_clients") == "1");
+        // The push and the half-close both arrive while the script runs. A stalled server can't say that it has begun the script.
+        slow.send("EVAL SPIN 2 a b 1000 '' x");
+        sleep_ms(100);
+        producer.send("RPUSH jobs 1");
+        worker.socket.shutdown(std::net::Shutdown::Write).unwrap();
+        let replies = [producer.reply(), worker.reply(), producer.call("LLEN jobs")];
+        assert_eq!(replies, [":1\r\n", "(closed)", ":0\r\n"], "{kind:?}");
+    }
+}
+
+#[test]
 fn the_command_table_agrees_in_what_redoubt_reads() {
     const FLAGS: &str =
         "write readonly admin pubsub noscript blocking movablekeys may_replicate no_auth no_multi allow_busy";

@@ -8,7 +8,6 @@ use crate::machine::{self, clock};
 use crate::monitor::WRITE_EVERY;
 use crate::plan::{Fault, Kind};
 use crate::simulation::fail;
-use redoubt_env::Env;
 use redoubt_types::limits::RELEASE_DEADLINE;
 use std::time::Duration;
 
@@ -59,22 +58,6 @@ pub(crate) async fn check(cluster: &Cluster, fault: Fault, allowed: Duration) {
         fail(&format!(
             "an outage is too long: {longest:.3?} after {:?} of {:?}, and the bound is {bound:.3?}",
             fault.kind, fault.place
-        ));
-    }
-}
-
-/// Calls `stop` while a client of the serving cell is blocked for a moment. The proxy must answer that client before it exits.
-pub(crate) async fn check_drain(env: &Env, cell: &Cell, stop: impl FnOnce()) {
-    let connection = connect(env, cell).await;
-    let mut connection = connection.unwrap_or_else(|| fail("no cell serves: the proxy takes no connection"));
-    let stopping = async {
-        env.sleep(Duration::from_millis(50)).await;
-        stop();
-    };
-    let (reply, ()) = tokio::join!(biased; connection.call(&["BLPOP", "unused", "0.1"]), stopping);
-    if reply.is_err() {
-        fail(&format!(
-            "a proxy stops without its last replies: BLPOP gets {reply:?}"
         ));
     }
 }

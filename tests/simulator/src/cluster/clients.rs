@@ -172,6 +172,11 @@ async fn stop_reading(env: &Env, journal: &Journal) -> Option<()> {
     env.sleep(Duration::from_secs(1)).await;
     let growth = memory::used_by(pid).saturating_sub(before);
     if growth > (UNREAD_REPLIES * FLOOD_VALUE_BYTES / 2) as u64 {
+        // A drain may read the replies, and then closes the client. So a further command gets a reply only if no drain has begun.
+        connection.send(&[&["PING"]]).await.ok()?;
+        for _ in 0..=UNREAD_REPLIES {
+            connection.reply().await.ok()?;
+        }
         fail(&format!(
             "unread replies fill a proxy: {} has grown by {growth} bytes",
             cell.proxy.name

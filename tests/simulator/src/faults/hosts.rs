@@ -1,7 +1,7 @@
 //! Injects the faults of processes, hosts and clocks.
 
 use super::{Injection, Target};
-use crate::check::{outage, verdict};
+use crate::check::verdict;
 use crate::cluster::Cluster;
 use crate::machine::host::Host;
 use crate::machine::network;
@@ -60,15 +60,9 @@ impl Injection {
     }
 
     pub(super) async fn stop(&self) {
-        let stop = || {
-            self.begin(&format!("{} gets SIGTERM", self.service.name));
-            self.service.hold();
-            self.service.stop();
-        };
-        match (self.target, self.cluster.setup.extras.outage_max) {
-            (Target::Cell(cell), Some(_)) => outage::check_drain(&self.cluster.env, cell, stop).await,
-            _ => stop(),
-        }
+        self.begin(&format!("{} gets SIGTERM", self.service.name));
+        self.service.hold();
+        self.service.stop();
         self.last().await;
         self.service.release();
     }

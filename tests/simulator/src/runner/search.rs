@@ -1,7 +1,7 @@
 //! Runs many seeds on all cores, and sums up their reports.
 
 use super::Run;
-use crate::check::LOCAL_READ;
+use crate::check::{LOCAL_READ, planned};
 use crate::faults::INJECTED;
 use crate::plan::Focus;
 use crate::simulation::{ANSWERED, Report};
@@ -89,6 +89,11 @@ const RARE_PATHS: &[&str] = &[
     "the object store loses an answer",
     ANSWERED,
     LOCAL_READ,
+    planned::FAULTS,
+    planned::HANDOVERS,
+    planned::MASTER_STOPS,
+    planned::ROLL_OUTS,
+    planned::STANDBY_STOPS,
 ];
 /// A run of this many seeds is a long run.
 const LONG_RUN_SEEDS: u64 = 2000;

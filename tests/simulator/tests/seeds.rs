@@ -69,6 +69,15 @@ fn a_kill_causes_no_longer_outage_than_the_manual_says() {
 }
 
 #[test]
+fn a_planned_fault_and_the_last_event_answer_every_command() {
+    let paths = [
+        "a planned fault answers every command",
+        "a serving proxy's stop answers every command",
+    ];
+    assert_reaches(&["0", "--focus", "hand-over@proxy"], &paths);
+}
+
+#[test]
 fn a_seed_with_operators_passes() {
     let output = simulator(&[
         "search",
@@ -87,7 +96,7 @@ fn a_switch_of_regions_loses_no_write() {
     let paths = [
         "a source yields",
         "a lag is checked",
-        "a planned fault answers every command",
+        "a switch answers every command",
     ];
     assert_reaches(&["1", "--focus", "switch@leader"], &paths);
 }

@@ -126,7 +126,7 @@ pub(crate) async fn serve_cell(
             log: Arc::clone(&log),
             shard: parts.shard.clone(),
             may_have_virtual_ip: Arc::clone(&may_have_virtual_ip),
-            closing: ClosingClients::default(),
+            closing: ClosingClients::new(env.clone(), draining.clone()),
             env: env.clone(),
         });
         if options.shared {

@@ -1,38 +1,70 @@
 //! Closes clients so that they receive their last replies. Those replies are released, so a client may take them after its session's end.
+//!
+//! Input that reaches a closed socket resets the connection, and the kernel then drops the replies that it has not sent. So the proxy
+//! closes only its sending side, and *lingers*: it discards the client's input until the client closes too.
 
 use super::client_limit::ClientPermit;
+use crate::watched::wait_until;
 use bytes::BytesMut;
 use redoubt_env::blocking::lock;
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, Task};
 use redoubt_types::limits::{CLIENT_LINGER, DRAIN_CLIENTS_MAX};
+use std::future::pending;
 use std::io;
 use std::sync::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
 
 /// The tasks that close one thread's clients.
-#[derive(Default)]
-pub(crate) struct ClosingClients(Mutex<Vec<Task<()>>>);
+pub(crate) struct ClosingClients {
+    env: Env,
+    is_stopping: watch::Receiver<bool>,
+    tasks: Mutex<Vec<Task<()>>>,
+}
+
+/// A client that gets no further reply from a server.
+pub(crate) struct ClosingClient {
+    pub(crate) conn: Box<dyn Conn>,
+    /// The replies that are not written yet.
+    pub(crate) released: BytesMut,
+    /// Whether the client may not expect the close, and so may send more commands before it has read its replies.
+    pub(crate) is_drained: bool,
+}
 
 impl ClosingClients {
-    /// Writes the `released` replies and closes the connection. No handover waits for the client any more.
-    pub(crate) fn close(
-        &self,
-        env: &Env,
-        mut conn: Box<dyn Conn>,
-        released: BytesMut,
-        mut permit: ClientPermit,
-    ) {
+    pub(super) fn new(env: Env, is_stopping: watch::Receiver<bool>) -> Self {
+        let tasks = Mutex::default();
+        ClosingClients {
+            env,
+            is_stopping,
+            tasks,
+        }
+    }
+
+    /// Writes the client's last replies and closes its connection. No handover waits for the client any more.
+    pub(crate) fn close(&self, mut client: ClosingClient, mut permit: ClientPermit) {
         permit.leave_session();
-        let task_env = env.clone();
-        let task = env.spawn(async move {
-            let written = task_env.timeout(DRAIN_CLIENTS_MAX, write_last(&mut conn, &released));
-            if matches!(written.await, Ok(Ok(()))) {
-                linger(&task_env, &mut conn).await;
+        let (env, mut is_stopping) = (self.env.clone(), self.is_stopping.clone());
+        let (is_slow, is_drained) = (!client.released.is_empty(), client.is_drained);
+        let task = self.env.spawn(async move {
+            // An idle client in a pool does not notice the close. A stop can't wait for such clients.
+            let has_lingered = async {
+                if is_drained {
+                    wait_until(&mut is_stopping, |is_stopping| *is_stopping).await;
+                }
+                env.sleep(CLIENT_LINGER).await;
+            };
+            tokio::select! {
+                biased;
+                // The connection is closed whether or not this succeeds.
+                _ = write_and_linger(&mut client.conn, &client.released) => {}
+                () = has_lingered, if !is_slow => {}
+                () = env.sleep(DRAIN_CLIENTS_MAX) => {}
             }
-            drop(permit);
+            drop((client, permit));
         });
-        let mut tasks = lock(&self.0);
+        let mut tasks = lock(&self.tasks);
         if tasks.len() == tasks.capacity() {
             tasks.retain(|task| !task.is_finished());
             // The next search then comes after as many clients as this one has visited.
@@ -43,25 +75,20 @@ impl ClosingClients {
     }
 }
 
-/// Discards the client's input meanwhile, because a client may read no reply until it has sent its whole pipeline.
-async fn write_last(conn: &mut Box<dyn Conn>, replies: &[u8]) -> io::Result<()> {
-    let (mut input, mut output) = tokio::io::split(conn);
+async fn write_and_linger(conn: &mut Box<dyn Conn>, replies: &[u8]) -> io::Result<()> {
+    let (mut input, mut output) = tokio::io::split(&mut *conn);
+    // A client may read no reply until it has sent its whole pipeline.
     let discarding = async {
         drop(discard_input(&mut input).await);
-        std::future::pending().await
+        pending().await
     };
     tokio::select! {
         biased;
-        written = output.write_all(replies) => written,
-        never = discarding => never,
+        written = output.write_all(replies) => written?,
+        () = discarding => {}
     }
-}
-
-/// Closes a connection so that the client receives all written bytes. After the shutdown it reads and discards the client's input for a
-/// moment, because closing with unread input would reset the connection.
-pub(crate) async fn linger(env: &Env, client: &mut Box<dyn Conn>) {
-    // The connection is closed whether or not this succeeds.
-    let _ = env.timeout(CLIENT_LINGER, close_and_discard(client)).await;
+    drop((input, output));
+    close_and_discard(conn).await
 }
 
 /// Closes the write side, and discards all input until the peer closes too.

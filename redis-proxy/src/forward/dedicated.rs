@@ -198,8 +198,8 @@ async fn serve_proven(
         let must_leave = leave_requested(common, &session);
         let returning = match connection.run(&mut arrival.permit.charge, must_leave).await {
             Outcome::Shares(returning) => *returning,
-            Outcome::Closes(conn, released) => {
-                common.closing.close(&common.env, conn, released, arrival.permit);
+            Outcome::Closes(client) => {
+                common.closing.close(client, arrival.permit);
                 return None;
             }
             Outcome::Dropped(why) => {

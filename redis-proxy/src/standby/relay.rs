@@ -16,21 +16,23 @@
 //! A writer of an earlier release can't confirm a holder id. It can confirm only its journal's name, and only if that name is not
 //! `default`. The standby forwards clients to such a writer only while that writer keeps renewing its lease.
 
-use crate::accept::closing::{discard_input, linger};
+use crate::accept::closing::{ClosingClient, discard_input};
 use crate::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
 use crate::accept::thread_state::{Options, ThreadContext, drain_requested};
 use crate::standby::holder;
 use crate::standby::serving_cell::{ServingCell, WriterLocation};
 use crate::watched::wait_until;
 use bytes::{Buf, BytesMut};
+use futures_util::future::{FusedFuture, FutureExt};
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, Retry, backoff, planted};
 use redoubt_resp::stream::encoded;
-use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, CONNECT_DEADLINE};
+use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, CONNECT_DEADLINE, DRAIN_CLIENTS_MAX};
 use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{ClusterId, HolderId, JournalName};
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -49,7 +51,9 @@ const CONFIRMED: &[u8] = b"+SAME-JOURNAL\r\n";
 const INTRODUCTION_WAIT: Duration = Duration::from_millis(50);
 /// The longest reply to `FORWARD_MARKER`.
 const REPLY_BYTES_MAX: usize = 1024;
-/// How long to keep a connection to a cell that no longer serves. Replies may still arrive on it.
+/// The size of a read from the serving cell.
+const RELAY_BYTES: usize = 8 * 1024;
+/// How long to keep a silent connection to a cell that no longer serves. Replies may still arrive on it.
 const LAST_REPLIES_WAIT: Duration = Duration::from_secs(1);
 /// The first and the longest pause before a client tries an unreachable cell again. Each waiting client opens its own connections.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
@@ -174,18 +178,34 @@ pub(crate) async fn relay_client(
     };
     remote.write_all(&arrival.input).await.ok()?;
     arrival.conn.write_all(&early).await.ok()?;
+    let mut changes = location.clone();
+    let is_overdue = async {
+        wait_until_replaced(&mut changes, to).await;
+        env.sleep(DRAIN_CLIENTS_MAX).await;
+    };
     tokio::select! {
         biased;
-        () = copy_until_closed(common, &mut arrival.conn, &mut remote) => linger(env, &mut arrival.conn).await,
-        () = last_replies(env.clone(), location.clone(), to.clone()) => {}
+        () = copy_until_closed(common, &mut arrival.conn, &mut remote, to) => {}
+        () = is_overdue => return None,
     }
+    let client = ClosingClient {
+        conn: arrival.conn,
+        released: BytesMut::new(),
+        is_drained: true,
+    };
+    common.closing.close(client, arrival.permit);
     None
 }
 
-/// Copies bytes both ways, until the serving cell has closed the connection or the client is gone.
+/// Copies bytes both ways, until the cell `to` has closed the connection, or is replaced and silent, or the client is gone.
 ///
 /// A stopping proxy forwards no further command, and closes its sending side. The serving cell then answers every command that has run.
-async fn copy_until_closed(common: &ThreadContext, client: &mut Box<dyn Conn>, remote: &mut Box<dyn Conn>) {
+async fn copy_until_closed(
+    common: &ThreadContext,
+    client: &mut Box<dyn Conn>,
+    remote: &mut Box<dyn Conn>,
+    to: &ServingCell,
+) {
     let (mut commands, mut to_client) = tokio::io::split(client);
     let (mut replies, mut to_remote) = tokio::io::split(remote);
     let forwarding = async {
@@ -201,9 +221,29 @@ async fn copy_until_closed(common: &ThreadContext, client: &mut Box<dyn Conn>, r
         drop(discard_input(&mut commands).await);
         std::future::pending::<()>().await;
     };
+    let delivering = async {
+        let (mut location, mut buffer) = (common.writer_location.clone(), vec![0; RELAY_BYTES]);
+        let mut replaced = pin!(wait_until_replaced(&mut location, to).fuse());
+        loop {
+            // A replaced cell's host may be dead. But the replies for a slow client keep coming.
+            let falls_silent = async {
+                if !replaced.is_terminated() {
+                    replaced.as_mut().await;
+                }
+                common.env.sleep(LAST_REPLIES_WAIT).await;
+            };
+            let count = tokio::select! {
+                biased;
+                read = replies.read(&mut buffer) => read.ok().filter(|count| *count > 0)?,
+                () = falls_silent => return None::<()>,
+            };
+            to_client.write_all(&buffer[..count]).await.ok()?;
+            to_client.flush().await.ok()?;
+        }
+    };
     tokio::select! {
         biased;
-        _ = tokio::io::copy(&mut replies, &mut to_client) => {}
+        _ = delivering => {}
         () = forwarding => {}
     }
 }

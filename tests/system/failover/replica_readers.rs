@@ -1,4 +1,4 @@
-//! Redisson and Lettuce read from replicas through ten handovers, without an error.
+//! Redisson and Lettuce read from replicas through ten handovers. The only error is the one that the manual names.
 //!
 //! `tests/clients/java/Readers.java` gets the Sentinels' addresses. It writes its data, prints `written`, and waits for a line. From then on
 //! it reads without an end. It answers each line `check` once each library has repeated all its reads: it prints every error so far, and
@@ -12,6 +12,14 @@ const SOON: Duration = Duration::from_secs(60);
 const HANDOVERS: usize = 10;
 /// A command that only Redisson sends, and one that only Lettuce sends.
 const MARKERS: [&str; 2] = ["zscore", "getrange"];
+
+/// Counts the reads that Lettuce has ended itself. It closes its connection to each address that Sentinel no longer lists, and a promoted
+/// cell's port for reads is such an address. Returns `None` for any other error.
+fn reads_closed_by_lettuce(error: &str) -> Option<usize> {
+    let (count, text) = error.split_once(" times Lettuce ")?;
+    let is_closed = text.ends_with(": Connection closed") || text.ends_with(": Connection is closed");
+    is_closed.then(|| count.parse().unwrap())
+}
 
 /// Returns how often the standby's server has run each of the [`MARKERS`]. Only the port for reads passes reads to that server.
 async fn reads_at_standby(cells: &ReadPorts) -> [u64; 2] {
@@ -57,7 +65,10 @@ async fn read_through_handovers(mode: Mode) {
     for handover in 1..=HANDOVERS {
         cells.hand_over().await;
         let errors = read_at_standby(&cells, &mut readers).await;
-        assert!(errors.is_empty(), "after {handover} handovers: {errors:#?}");
+        let closed: Option<usize> = errors.iter().map(|it| reads_closed_by_lettuce(it)).sum();
+        println!("after {handover} handovers: {errors:#?}");
+        // Lettuce reads in one thread.
+        assert!(closed.is_some_and(|closed| closed <= handover));
     }
     readers.input("stop").await;
     readers.wait_for_exit(SOON).await;

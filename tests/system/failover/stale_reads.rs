@@ -1,7 +1,9 @@
 //! Reads from a standby cell may be stale. But their data is never older than --stale-reads-max-ms, and they never show data that could
 //! still be lost.
 
-use redoubt_tests::{DevCluster, Options, RawClient, eventually, exec, query, try_connect, try_query};
+use redoubt_tests::{
+    DevCluster, Options, RawClient, ensure, eventually, exec, query, try_connect, try_query,
+};
 use rustix::process::Signal;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -156,4 +158,20 @@ async fn a_subscriber_of_a_replica_gets_no_old_messages_and_may_go_on_reading() 
             .await;
         client.expect_prefix(error, SOON).await;
     }
+}
+
+#[tokio::test]
+async fn a_new_client_can_kill_a_script_that_keeps_the_standby_busy() {
+    let options = Options::default().cells(2).replicas(0);
+    let cluster = DevCluster::start(options.flags("master", "--busy-reply-threshold 50")).await;
+    let [_, standby] = cells(&cluster).await;
+    let mut server = cluster.connect(&format!("master-{standby}")).await;
+    let script =
+        tokio::spawn(async move { try_query::<()>(&mut server, ("EVAL_RO", "while true do end", 0)).await });
+    eventually("the script's end", SOON, || async {
+        let reply = send_command(port(&cluster, &standby), &[b"SCRIPT", b"KILL"]).await;
+        ensure(reply == "+OK\r\n", reply)
+    })
+    .await;
+    assert!(script.await.unwrap().is_err());
 }

@@ -36,9 +36,7 @@ async fn h27_sentinel_names_only_stale_reads_ports_and_promotion_closes_direct_c
     assert_eq!(role[0], redis::Value::BulkString(b"slave".to_vec()));
     let mut forger = RawClient::connect(stale).await;
     forger.send(&[b"x\r\n+OK"]).await;
-    forger
-        .expect_prefix("-ERR unknown command 'x  +OK'", SOON)
-        .await;
+    forger.expect_prefix("-ERR unknown command 'x  +OK'", SOON).await;
 
     let server = cluster.port(&standby.replace("proxy", "master"));
     let (mut reader, mut subscriber) = (RawClient::connect(server).await, RawClient::connect(server).await);

@@ -16,7 +16,7 @@ pub(super) use drain::Drain;
 
 use super::replies::Replies;
 use super::requests::Requests;
-use crate::accept::closing::close_and_discard;
+use crate::accept::closing::{ClosingClient, close_and_discard};
 use crate::accept::thread_state::ThreadContext;
 use crate::forward::identity::Identity;
 use crate::forward::reply_budget::BudgetShare;
@@ -61,8 +61,8 @@ enum ConnectionEnd {
 /// The client's next step after its dedicated connection.
 pub(crate) enum Outcome {
     Shares(Box<ReturningClient>),
-    /// The client must get these last replies, and be closed.
-    Closes(Box<dyn Conn>, BytesMut),
+    /// The client must get its last replies, and be closed.
+    Closes(ClosingClient),
     /// The client was dropped, for this reason.
     Dropped(&'static str),
     /// The client was dropped, because its unread replies exceeded the memory budget.
@@ -273,7 +273,8 @@ impl Connection {
                 let (names, sent_hello) = self.requests.into_names();
                 return Outcome::Shares(Box::new(ReturningClient {
                     client: self.client,
-                    input: self.input,
+                    // Free the large read buffer.
+                    input: self.input[..].into(),
                     names,
                     upstream: self.upstream,
                     identity,
@@ -285,7 +286,11 @@ impl Connection {
                 if self.changes_functions {
                     session.hold.end_function_change_at_next_barrier();
                 }
-                return Outcome::Closes(self.client, self.replies.take_released());
+                return Outcome::Closes(ClosingClient {
+                    conn: self.client,
+                    released: self.replies.take_released(),
+                    is_drained: self.drain.has_begun(),
+                });
             }
             ConnectionEnd::Dropped(why) => Outcome::Dropped(why),
             ConnectionEnd::Evicted => Outcome::Evicted,

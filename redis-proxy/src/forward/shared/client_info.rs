@@ -1,47 +1,42 @@
 //! Remembers the names that a client has set while it uses a shared connection to the server. If the client moves to a dedicated
 //! connection, the names are restored there.
 
-use bytes::Bytes;
 use redoubt_resp::request::RequestHead;
 
-/// The client's latest `CLIENT SETNAME` command, and its latest `CLIENT SETINFO` command for each attribute.
+/// The commands that set a client's name, its library's name and that library's version.
+const COMMANDS: [&[&str]; 3] = [
+    &["CLIENT", "SETNAME"],
+    &["CLIENT", "SETINFO", "LIB-NAME"],
+    &["CLIENT", "SETINFO", "LIB-VER"],
+];
+
+/// The client's latest value for each of [`COMMANDS`]. Nearly every client has some, so only the values are kept.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ClientNames {
-    commands: Vec<Vec<Bytes>>,
-}
+pub(crate) struct ClientNames([Option<Box<[u8]>>; COMMANDS.len()]);
 
 impl ClientNames {
     /// Remembers a `CLIENT SETNAME` or `SETINFO`. `head` must contain all arguments of the command.
     pub(crate) fn remember(&mut self, head: &RequestHead) {
-        let kind = |args: &[Bytes]| {
-            let words = if args.len() == 4 { 1..3 } else { 1..2 };
-            args[words]
-                .iter()
-                .map(|w| w.to_ascii_lowercase())
-                .collect::<Vec<_>>()
-        };
-        let new = kind(&head.args);
-        self.commands.retain(|args| kind(args) != new);
-        // Copy the arguments, so that they don't keep the much larger read buffer alive.
-        let args = head.args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
-        self.commands.push(args);
+        for (words, value) in COMMANDS.iter().zip(&mut self.0) {
+            if words.iter().enumerate().all(|(at, word)| head.is(at, word)) {
+                *value = Some(head.arg(words.len()).into());
+            }
+        }
     }
 
     /// Remembers a client name that was set by a command other than `CLIENT SETNAME`.
     pub(crate) fn remember_name(&mut self, name: &[u8]) {
-        let args = [&b"CLIENT"[..], b"SETNAME", name].map(Bytes::copy_from_slice);
-        self.remember(&RequestHead {
-            arg_count: args.len(),
-            args: args.into(),
-        });
+        self.0[0] = Some(name.into());
     }
 
     /// Returns the commands that restore the names.
     pub(crate) fn commands(&self) -> Vec<Vec<&[u8]>> {
-        self.commands
-            .iter()
-            .map(|c| c.iter().map(|arg| &arg[..]).collect())
-            .collect()
+        let known = COMMANDS.iter().zip(&self.0);
+        let commands = known.filter_map(|(words, value)| {
+            let words = words.iter().map(|word| word.as_bytes());
+            Some(words.chain([value.as_deref()?]).collect())
+        });
+        commands.collect()
     }
 }
 
@@ -70,9 +65,9 @@ mod tests {
         assert_eq!(
             restored,
             [
-                "CLIENT SETINFO lib-ver 1",
-                "client setname b",
-                "CLIENT setinfo lib-name y"
+                "CLIENT SETNAME b",
+                "CLIENT SETINFO LIB-NAME y",
+                "CLIENT SETINFO LIB-VER 1"
             ]
         );
     }

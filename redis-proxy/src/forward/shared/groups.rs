@@ -120,8 +120,6 @@ impl Reservation {
     ) -> Option<(MovingClient, Box<dyn Conn>)> {
         let (anchor, returned) = Anchor::new(upstream, now);
         client.anchor = Some(Box::new(anchor));
-        // Free the large read buffer of the dedicated connection.
-        client.input = client.input[..].into();
         self.0.send(client);
         returned.await.ok().map(|returned| *returned)
     }

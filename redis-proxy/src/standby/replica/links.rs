@@ -15,6 +15,7 @@ use crate::accept::incoming::TOO_MANY_CLIENTS;
 use crate::forward::shared::ClientNames;
 use crate::standby::own_server::connect_for_client;
 use crate::standby::relay;
+use bytes::Bytes;
 use redoubt_env::Retry;
 use redoubt_types::limits::PROVE_DEADLINE;
 use redoubt_types::{BootTime, ServerCondition};
@@ -218,6 +219,27 @@ impl<'a> Links<'a> {
             },
             refuses_probes: false,
         })))
+    }
+
+    /// Runs a command that reads no data on a new connection to the standby's server. A server that runs a script does not say which
+    /// process it is, so it gives no client a link.
+    pub(super) async fn call_busy_server(&mut self, command: &[u8]) -> io::Result<Bytes> {
+        let (env, upstream) = (&self.cell.context.env, &self.cell.context.upstream);
+        let permit = Arc::clone(&self.cell.link_permits).try_acquire_owned();
+        let call = async {
+            let mut link = Link::new(
+                (upstream.connect(env).await?, Default::default()),
+                permit.map_err(io::Error::other)?,
+            );
+            if link.log_in(&self.identity, &self.names).await? == LoginResult::Refused {
+                return Err(io::ErrorKind::PermissionDenied.into());
+            }
+            link.send(command).await?;
+            link.frame().await
+        };
+        env.timeout(PROVE_DEADLINE, call)
+            .await
+            .map_err(io::Error::other)?
     }
 
     /// Makes one attempt to link the client to the master, unless it has a listening link. The attempt ends by `until`.

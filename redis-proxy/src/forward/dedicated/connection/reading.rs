@@ -44,7 +44,10 @@ impl Connection {
             // A drain answers a WAIT at once.
             let is_cut_short = self.requests.is_paused() && self.drain.has_begun();
             if !is_cut_short && pause.as_mut().poll(cx).is_pending() {
-                return Step::Idle;
+                return match self.drain.is_forwarded {
+                    true => self.read_ahead(cx),
+                    false => Step::Idle,
+                };
             }
             self.pauses.delay = None;
         }
@@ -185,6 +188,10 @@ impl Connection {
             self.input.reserve(CLIENT_READ_BYTES_MIN);
             match self.read_input(cx) {
                 Poll::Ready(Ok(n)) if n > 0 => return Step::Progress,
+                Poll::Ready(Ok(_)) if self.drain.is_forwarded => {
+                    self.begin_drain();
+                    return Step::Progress;
+                }
                 // If the client has closed the connection, ignore that for now. A later read reports the close again, after the earlier
                 // bytes were forwarded.
                 Poll::Ready(Ok(_)) | Poll::Pending => {}

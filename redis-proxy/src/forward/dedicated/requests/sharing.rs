@@ -50,7 +50,8 @@ impl Requests {
         if remembers {
             self.names.remember(head);
         }
-        if let Some(name) = name_in_hello(head) {
+        // The server refuses another version before it sets the name.
+        if let Some(name) = name_in_hello(head).filter(|_| head.is(1, "2") || head.is(1, "3")) {
             self.names.remember_name(name);
         }
         let is_plain = need == ConnectionNeed::Plain || remembers;

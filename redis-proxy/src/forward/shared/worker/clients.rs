@@ -182,7 +182,7 @@ impl ClientTable {
     pub(super) fn close_or_move(&mut self, slot: ClientKey) {
         let client = self.remove_client(slot.key);
         self.departures
-            .start(client, &self.plain, &self.common, &self.session);
+            .start(client, &self.plain, &self.common, &self.session, self.draining);
     }
 
     /// Drops each client that has a held reply or a waiting command that is older than `deadline`.

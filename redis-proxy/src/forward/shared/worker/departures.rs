@@ -4,6 +4,7 @@
 //! a shared connection. It then goes to this worker, or to the worker for the other RESP version.
 
 use super::spare::Spares;
+use crate::accept::closing::ClosingClient;
 use crate::accept::incoming::IncomingClient;
 use crate::accept::thread_state::ThreadContext;
 use crate::forward::dedicated::busy_client::BusyClientState;
@@ -46,6 +47,7 @@ impl Departures {
         plain: &Arc<ShareableCommands>,
         common: &Arc<ThreadContext>,
         session: &Arc<Session>,
+        is_draining: bool,
     ) {
         let env = common.env.clone();
         match client.after_replies {
@@ -71,8 +73,12 @@ impl Departures {
                     .push(env.spawn(serve_dedicated(common, session, moving, groups)));
             }
             AfterReplies::Stays | AfterReplies::Ends => {
-                let (arrival, released) = (client.arrival, client.outbox.take_released());
-                common.closing.close(&env, arrival.conn, released, arrival.permit);
+                let closing = ClosingClient {
+                    conn: client.arrival.conn,
+                    released: client.outbox.take_released(),
+                    is_drained: is_draining,
+                };
+                common.closing.close(closing, client.arrival.permit);
             }
         }
     }

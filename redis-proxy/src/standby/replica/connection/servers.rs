@@ -8,6 +8,7 @@ use super::super::links::NoMaster;
 use super::super::requests::{Request, encode};
 use super::Connection;
 use crate::forward::resp_version::name_in_hello;
+use crate::hold::kills_script;
 use crate::inspect::{CommandAction, inspect};
 use crate::rewrite::monitor::Monitor;
 use crate::shard::commands::shows_owners;
@@ -172,8 +173,7 @@ impl Connection<'_> {
                 Some(server) => (server.identity, links.master) = (links.identity.clone(), None),
                 None => links.server = None,
             }
-        } else if is_login && head.is(0, "hello") && (head.arg_count > 5 || !reply.starts_with(b"-WRONGPASS"))
-        {
+        } else if is_login && head.is(0, "hello") && !is_only_login_refused(head, &reply) {
             // Redis 7.0 logs the client in first, and may then refuse the rest of the same `HELLO` (H31).
             links.lose_master()?;
             links.server = None;
@@ -284,6 +284,14 @@ impl Connection<'_> {
         {
             refresh.await;
         }
+        if kills_script(head)
+            && class == Class::OwnServer
+            && self.queries.links.server.is_none()
+            && self.queries.cell.old_reads().is_some()
+        {
+            let reply = self.queries.links.call_busy_server(bytes).await;
+            return Ok(reply.map_err(|_| NO_SERVER.to_owned()));
+        }
         let needs_server = class == Class::OwnServer && !self.queries.cell.is_master();
         let reply = match needs_server {
             true if !self.wait_for_server(head).await? => return Ok(Err(NO_SERVER.to_owned())),
@@ -342,6 +350,11 @@ impl Connection<'_> {
             || cell.has_current_settings(run_id).await
             || (head.is(0, "config") && head.is(1, "get")))
     }
+}
+
+/// Whether a `HELLO` has one login, and the server has refused that.
+fn is_only_login_refused(head: &RequestHead, reply: &[u8]) -> bool {
+    reply.starts_with(b"-WRONGPASS") && (2..head.arg_count).filter(|at| head.is(*at, "auth")).count() == 1
 }
 
 /// Whether a `CLIENT KILL` has an address, or a filter that only one connection can match.

@@ -9,6 +9,7 @@ pub(crate) mod counters;
 mod end_reason;
 pub(crate) mod pause;
 pub(crate) mod services;
+pub(crate) mod unblocker;
 
 pub use end_reason::EndReason;
 

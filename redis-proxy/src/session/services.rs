@@ -1,10 +1,10 @@
 //! Holds the parts that a session gets after its creation. None of them knows the session.
 
+use super::unblocker::Unblocker;
 use crate::backlog::Backlog;
 use crate::hold::ServerCommands;
 use crate::settings::record::Recorder;
 use crate::shard::ShardSession;
-use crate::upstream::unblock::Unblocker;
 use std::sync::{Arc, Mutex, OnceLock};
 
 /// The optional parts of one session.

@@ -8,55 +8,19 @@ use crate::session::Session;
 use crate::watched::wait_until;
 use redoubt_env::Env;
 use redoubt_types::limits::PROVE_DEADLINE;
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// The server may not have read a client's command yet, so the request is repeated after this pause.
 const REPEAT_AFTER: Duration = Duration::from_millis(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// The connections of one session whose blocked commands must end.
-#[derive(Debug, Default)]
-pub(crate) struct Unblocker {
-    /// Their ids at the server.
-    ids: watch::Sender<BTreeSet<u64>>,
-    is_working: AtomicBool,
-}
-
-/// While this guard exists, the server is asked to unblock its connection.
-pub(crate) struct Unblocking {
-    ids: watch::Sender<BTreeSet<u64>>,
-    id: u64,
-}
-
-impl Drop for Unblocking {
-    fn drop(&mut self) {
-        self.ids.send_if_modified(|ids| ids.remove(&self.id));
-    }
-}
-
-impl Unblocker {
-    pub(crate) fn unblock(&self, id: u64) -> Unblocking {
-        self.ids.send_if_modified(|ids| ids.insert(id));
-        let ids = self.ids.clone();
-        Unblocking { ids, id }
-    }
-
-    /// Whether [`run`] runs, and the server has not refused its last attempt.
-    pub(crate) fn is_working(&self) -> bool {
-        self.is_working.load(Ordering::Relaxed)
-    }
-}
-
 /// Serves the session's requests, for ever.
 pub(crate) async fn run(session: Arc<Session>, env: Env) {
     let unblocker = &session.services.unblocker;
-    unblocker.is_working.store(true, Ordering::Relaxed);
-    let (mut wanted, mut control) = (unblocker.ids.subscribe(), None);
+    unblocker.set_working(true);
+    let (mut wanted, mut control) = (unblocker.ids(), None);
     loop {
         wait_until(&mut wanted, |ids| !ids.is_empty()).await;
         let was_open = control.is_some();
@@ -67,7 +31,7 @@ pub(crate) async fn run(session: Arc<Session>, env: Env) {
             io::ErrorKind::PermissionDenied => true,
             _ => !was_open,
         });
-        if unblocker.is_working.swap(!is_refused, Ordering::Relaxed)
+        if unblocker.set_working(!is_refused)
             && let (true, Err(error)) = (is_refused, &sent)
         {
             tracing::warn!("{}", warning(&error.to_string()));
@@ -86,7 +50,15 @@ async fn send(session: &Session, env: &Env, open: &mut Option<Control>) -> io::R
             Err(error) => return Err(io::Error::other(error)),
         },
     };
-    let ids = Vec::from_iter(session.services.unblocker.ids.borrow().iter().map(u64::to_string));
+    let ids = Vec::from_iter(
+        session
+            .services
+            .unblocker
+            .ids()
+            .borrow()
+            .iter()
+            .map(u64::to_string),
+    );
     let commands = Vec::from_iter(
         ids.iter()
             .map(|id| [b"CLIENT", &b"UNBLOCK"[..], id.as_bytes(), b"ERROR"]),

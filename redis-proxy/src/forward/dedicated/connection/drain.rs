@@ -11,7 +11,7 @@
 //! | has replies that can't be counted, as a subscriber has | it has stayed silent while the server answered two barriers |
 
 use super::{ClientRead, Connection, Step, UpstreamWrite};
-use crate::upstream::unblock::Unblocking;
+use crate::session::unblocker::Unblocking;
 use redoubt_env::{Timer, planted};
 use redoubt_types::BootTime;
 use redoubt_types::limits::{

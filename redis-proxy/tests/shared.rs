@@ -48,16 +48,17 @@ async fn plain_clients_take_no_connection_of_the_server() {
     let mut clients = Vec::new();
     for n in 0..50 {
         let mut client = lab.client().await;
-        let commands = format!("CLIENT SETINFO LIB-NAME x\r\nSELECT 0\r\nSET k:{n} {n}\r\n");
-        client.send(commands).await;
-        // Redis 7.0 does not know SETINFO. So the proxy moves the client to a dedicated connection, where the server refuses the command.
-        client.expect("-ERR unknown subcommand").await;
+        let commands = format!("WATCH k:{n}\r\nSET k:{n} {n}\r\n");
+        client.exchange(&commands, "+OK\r\n+OK\r\n").await;
         clients.push(client);
     }
     assert!(connections(&lab).await >= 50, "they have bound themselves");
     clients.clear();
     for n in 0..50 {
         let mut client = lab.client().await;
+        // Redis 7.0 does not know SETINFO. Its refusal leaves no state.
+        client.send("CLIENT SETINFO LIB-NAME x\r\n").await;
+        assert!(client.read_line().await.starts_with("-ERR unknown subcommand"));
         client
             .send(format!("SELECT 0\r\nCLIENT SETNAME me\r\nGET k:{n}\r\n"))
             .await;

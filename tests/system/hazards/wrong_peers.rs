@@ -179,10 +179,16 @@ async fn h26_a_standby_fed_from_another_journal_refuses_reads_and_the_lease() {
         unfit.contains(WHY).then_some(()).ok_or(unfit)
     })
     .await;
-    send(stale, &[b"GET", b"key"])
-        .await
-        .expect_prefix("-STALE", SOON)
-        .await;
+    // In the proxy's first 10 s, the master answers in place of this server.
+    eventually("a refused read", SOON, || async {
+        let reply = send(stale, &[b"GET", b"key"]).await.read(SOON).await.unwrap();
+        if reply.starts_with(b"-STALE") {
+            return Ok(());
+        }
+        assert_eq!(String::from_utf8_lossy(&reply), "$3\r\nown\r\n");
+        Err("the master answers".to_owned())
+    })
+    .await;
 
     orders.proxy.signal(Signal::TERM);
     wait_for_program_log(&wrong.proxy, &format!("refused: {WHY}")).await;

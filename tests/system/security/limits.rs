@@ -138,8 +138,8 @@ async fn a_replays_ports_fill_separately_and_still_admit_its_own_server() {
 
 #[tokio::test]
 async fn a_proxys_ports_limit_connections_and_sizes() {
-    let (sentinel, stale) = (free_address(), free_address());
-    let flags = format!("--sentinel {sentinel} --stale-reads {stale} --clients-max 3 --threads 1");
+    let sentinel = free_address();
+    let flags = format!("--sentinel {sentinel} --clients-max 3 --threads 1");
     let proxy = Service::start("redoubt-proxy", &flags).await;
     let _clients = open(GREEDY_HOST, &proxy.listen, 3).await;
     assert_eq!(reply(GREEDY_HOST, &proxy.listen, "").await, FULL);
@@ -148,15 +148,8 @@ async fn a_proxys_ports_limit_connections_and_sizes() {
     let held = fill(&sentinel, 4096, PING).await;
     assert_eq!(reply("127.0.0.3", &sentinel, PING).await, "+PONG\r\n");
     drop(held);
-    let files = raise_open_files().unwrap().unwrap_or(u64::MAX);
-    let readers = ((files - redoubt_types::limits::OTHER_OPEN_FILES - 3) / 4).min(4096);
-    let mut held = fill(&stale, readers as usize, "SET k v\r\n").await;
 
     let large = "x".repeat(65 * 1024);
-    assert_eq!(
-        ask(&mut held[0], &large).await,
-        "-ERR Protocol error: too big inline request\r\n"
-    );
     assert_eq!(
         reply(LOCAL, &sentinel, &large).await,
         "-ERR Protocol error: a command is too long\r\n"
@@ -170,6 +163,27 @@ async fn a_proxys_ports_limit_connections_and_sizes() {
         ask(&mut subscriber, PING).await,
         "-ERR Protocol error: too many subscriptions\r\n"
     );
+}
+
+/// This port needs a working cell, because it asks a server which commands are reads.
+#[tokio::test]
+async fn the_port_for_reads_limits_connections_and_sizes() {
+    let stale = free_address();
+    let flags = format!("--stale-reads={stale} --clients-max=3 --threads=1");
+    let mut cluster = DevCluster::start(Options::default().replicas(0).flags("proxy", &flags)).await;
+    let files = raise_open_files().unwrap().unwrap_or(u64::MAX);
+    let readers = ((files - redoubt_types::limits::OTHER_OPEN_FILES - 3) / 4).min(4096);
+    // At a serving cell, a reader that sends a command also counts towards --clients-max. So only the last reader sends any.
+    let mut held = open(GREEDY_HOST, &stale, readers as usize).await;
+    assert_eq!(reply(GREEDY_HOST, &stale, PING).await, FULL);
+    let last = held.last_mut().unwrap();
+    assert_eq!(ask(last, PING).await, "+PONG\r\n");
+    assert_eq!(
+        ask(last, &"x".repeat(65 * 1024)).await,
+        "-ERR Protocol error: too big inline request\r\n"
+    );
+    drop(held);
+    cluster.down().await;
 }
 
 #[tokio::test]

@@ -149,7 +149,9 @@ async fn an_outage_of_more_than_a_minute_under_load_loses_nothing_and_ends_by_it
     assert_eq!(tokens.acked(), acked, "acknowledged without a quorum");
 
     cluster.dev("start", "journal-2").await;
-    late.expect("+OK\r\n", DEADLINE).await;
+    // The write waits behind the flood twice: to be forwarded, and to be committed. The proxy closes the client if either wait passes the
+    // deadline.
+    late.expect("+OK\r\n", 2 * DEADLINE).await;
     tokens.wait_for_progress(500, SOON).await;
     let mut new = start_write(port, "new").await;
     new.expect("+OK\r\n", SOON).await;

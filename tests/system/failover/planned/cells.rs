@@ -82,10 +82,17 @@ pub(crate) async fn client_of(cluster: &DevCluster, proxy: &str) -> RawClient {
     client
 }
 
-/// Occupies the serving cell's server, as a slow read does, but without CPU time. The returned client is due `+OK`.
+/// Computes for `ARGV[1]` seconds. `DEBUG SLEEP` would use no CPU time, so the proxy would take the server for a stopped one.
+const SLOW_READ: &[u8] =
+    b"local function now() local time = redis.call('TIME') return time[1] + time[2] / 1e6 end \
+    local ends_at = now() + ARGV[1] while now() < ends_at do end return redis.status_reply('OK')";
+
+/// Occupies the serving cell's server with a slow read. The returned client is due `+OK`.
 pub(crate) async fn start_slow_read(cluster: &DevCluster, serving: &Cell, seconds: &str) -> RawClient {
     let mut reader = client_of(cluster, serving.proxy).await;
-    reader.send(&[b"DEBUG", b"SLEEP", seconds.as_bytes()]).await;
+    reader
+        .send(&[b"EVAL_RO", SLOW_READ, b"0", seconds.as_bytes()])
+        .await;
     eventually("an occupied server", SOON, || async {
         let mut server = RawClient::connect(cluster.port(serving.server)).await;
         server.send(&[b"PING"]).await;

@@ -15,6 +15,7 @@
 //!
 //! [`takeover`] makes a server the master, which begins a [`session`]. [`adopt`] copies a running server into a new journal. [`standby`]
 //! tracks which cell serves, relays clients to that cell, and serves reads. `sentinel` answers Sentinel clients in every cell.
+//! `lettuce` describes how those two lead that library's reads away from a promoted cell.
 //! `service` measures whether clients are served. `settings` keeps the server's users and parameters in the journal.
 //! [`configuration`] finds the lines that every server needs. `shard` has everything that only the cells of a sharded dataset need.
 
@@ -37,6 +38,7 @@ pub mod config;
 pub mod configuration;
 mod context;
 mod error;
+mod lettuce;
 mod limits;
 mod metrics;
 mod reader_ports;

@@ -131,7 +131,7 @@ async fn serve(common: Arc<SharedState>, ports: PortKind, mut conn: Box<dyn Conn
             let context = Context {
                 name: &common.name,
                 id: &common.id,
-                view: &topology.borrow().view(ports),
+                view: &session.shown(topology.borrow().view(ports)),
                 now: common.env.now(),
                 started: common.started,
                 clients: common.topology.receiver_count(),
@@ -152,7 +152,8 @@ async fn serve(common: Arc<SharedState>, ports: PortKind, mut conn: Box<dyn Conn
             biased;
             Ok(()) = topology.changed() => {
                 let view = topology.borrow_and_update().view(ports);
-                for event in events::between(&common.name, &published, &view) {
+                let (old, new) = (session.shown(published.clone()), session.shown(view.clone()));
+                for event in events::between(&common.name, &old, &new) {
                     session.publish(&event, &mut output);
                 }
                 // A new master's TLS address may arrive after the switch, so the view may have no master for a while. Keep the old view

@@ -7,7 +7,9 @@ mod tests;
 use super::events::Event;
 use super::replies::{Context, SENTINEL_VERSION};
 use super::subscriptions::Subscriptions;
+use super::view::View;
 use crate::forward::resp_version::Protocol;
+use crate::lettuce;
 use crate::reply::{Reply, bulk};
 use bytes::{Bytes, BytesMut};
 use std::io;
@@ -90,6 +92,7 @@ pub(super) struct Session {
     name: Bytes,
     resp: Protocol,
     subscriptions: Subscriptions,
+    is_lettuce: bool,
     pub(super) has_quit: bool,
 }
 
@@ -99,6 +102,13 @@ impl Session {
             id,
             ..Session::default()
         }
+    }
+
+    /// Returns `view` with the replicas that this client is told about.
+    pub(super) fn shown(&self, mut view: View) -> View {
+        view.replicas
+            .extend(view.master_reads.take().filter(|_| self.is_lettuce));
+        view
     }
 
     pub(super) fn write(&self, reply: &Reply, out: &mut BytesMut) {
@@ -158,6 +168,10 @@ impl Session {
             "client|getname" if self.name.is_empty() => Reply::NullBulk,
             "client|getname" => Reply::Bulk(self.name.clone()),
             "client|setname" => self.set_name(word(1)).map(|()| ok())?,
+            "client|setinfo" => {
+                self.is_lettuce |= lettuce::is_named_by(&word(1), &word(2));
+                ok()
+            }
             "client|info" | "client|list" => bulk(self.describe()),
             "command" => Reply::Array(Vec::new()),
             "command|count" => Reply::Int(0),

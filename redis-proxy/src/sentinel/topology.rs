@@ -15,6 +15,7 @@ mod peers;
 pub(crate) mod tests;
 
 use super::view::{Address, Instance, PortKind, View};
+use crate::lettuce;
 use crate::service::is_outage;
 use crate::service::standbys::REPORT_AGE_MAX;
 use peers::{Peer, Peers};
@@ -82,6 +83,8 @@ struct Master {
     /// The time of the first poll that found no serving cell, or `None` while a cell serves.
     not_serving_since: Option<BootTime>,
     odown_since: Option<BootTime>,
+    /// Until when the cell's stale-reads port is up for [Lettuce](lettuce). `None` afterwards.
+    listed_until: Option<BootTime>,
 }
 
 impl Master {
@@ -96,6 +99,7 @@ impl Master {
             epoch: session.epoch.get(),
             not_serving_since: None,
             odown_since: None,
+            listed_until: Some(now.plus(lettuce::LISTED_FOR)),
         })
     }
 
@@ -250,6 +254,7 @@ impl Topology {
             epoch: remote.epoch.get(),
             not_serving_since: None,
             odown_since: None,
+            listed_until: None,
         });
     }
 
@@ -302,6 +307,7 @@ impl Topology {
         else {
             return;
         };
+        master.listed_until.take_if(|until| *until <= now);
         let is_silent = master.holder.is_none()
             && report
                 .region()
@@ -403,7 +409,14 @@ impl Topology {
             instance
         };
         let is_standby = |peer: &&Peer| master.is_none_or(|master| master.cell != peer.cell);
-        let replicas = self.replicas[ports as usize].0.values().filter(is_standby);
+        let peers = self.replicas[ports as usize].0.values();
+        let replicas = peers.clone().filter(is_standby);
+        let mut master_reads = peers.filter(|peer| !is_standby(peer)).map(show).next();
+        if let Some((master, port)) = master.zip(master_reads.as_mut())
+            && master.listed_until.is_some()
+        {
+            port.down_since = master.instance.down_since;
+        }
         let sentinels = self.sentinels[ports as usize].0.values();
         View {
             master: master.and_then(|master| master.instance_for(ports)),
@@ -411,6 +424,7 @@ impl Topology {
             odown_since: master.and_then(|master| master.odown_since),
             is_master_disconnected: master.is_some_and(|master| self.lost_links.contains_key(&master.cell)),
             replicas: replicas.map(show).collect(),
+            master_reads,
             sentinels: sentinels.map(show).collect(),
             no_quorum: self.no_quorum.clone(),
         }

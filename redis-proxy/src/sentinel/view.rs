@@ -107,6 +107,8 @@ pub(super) struct View {
     /// Whether the link to the master's cell is lost.
     pub(super) is_master_disconnected: bool,
     pub(super) replicas: Vec<Instance>,
+    /// The master's own stale-reads port, which only [Lettuce](crate::lettuce) is told about.
+    pub(super) master_reads: Option<Instance>,
     pub(super) sentinels: Vec<Instance>,
     /// If no quorum of the journal nodes answers, this is the reason.
     pub(super) no_quorum: Option<String>,
@@ -122,6 +124,7 @@ impl View {
         same(self.master.as_slice(), other.master.as_slice())
             && self.odown_since == other.odown_since
             && same(&self.replicas, &other.replicas)
+            && same(self.master_reads.as_slice(), other.master_reads.as_slice())
             && same(&self.sentinels, &other.sentinels)
     }
 }

@@ -9,6 +9,8 @@ import io.lettuce.core.codec.StringCodec;
 import io.lettuce.core.masterreplica.MasterReplica;
 import java.net.URI;
 import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.ConcurrentModificationException;
 import java.util.List;
 import java.util.Map;
 import java.util.Scanner;
@@ -28,6 +30,12 @@ public class Readers {
     static final Map<String, Integer> ERRORS = new ConcurrentSkipListMap<>();
 
     record Use(String name, Object expected, Callable<Object> read) {}
+
+    /** Lettuce 7.9 chooses a replica from a list that its refresh changes, without a lock. That can fail with any Sentinel, before a command is sent. */
+    static boolean isRaceInLettuce(Exception error) {
+        return error instanceof ConcurrentModificationException
+                && Arrays.stream(error.getStackTrace()).anyMatch(frame -> frame.getClassName().startsWith("io.lettuce.core.ReadFromImpl"));
+    }
 
     /** Repeats the uses of one library. */
     static class Reader extends Thread {
@@ -51,6 +59,7 @@ public class Readers {
                         Object value = use.read().call();
                         if (!use.expected().equals(value)) throw new IllegalStateException("read " + value);
                     } catch (Exception error) {
+                        if (isRaceInLettuce(error)) continue;
                         ERRORS.merge(use.name() + ": " + error.toString().split("\\n|channel:")[0], 1, Integer::sum);
                     }
                 }

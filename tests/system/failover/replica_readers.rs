@@ -1,4 +1,4 @@
-//! Redisson and Lettuce read from replicas through ten handovers. The only error is the one that the manual names.
+//! Redisson and Lettuce read from replicas through ten handovers. No read fails, except by a race inside Lettuce that needs no server.
 //!
 //! `tests/clients/java/Readers.java` gets the Sentinels' addresses. It writes its data, prints `written`, and waits for a line. From then on
 //! it reads without an end. It answers each line `check` once each library has repeated all its reads: it prints every error so far, and
@@ -10,16 +10,10 @@ use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(60);
 const HANDOVERS: usize = 10;
+/// After a handover, Sentinel lists the master's port for reads for 15 s. Lettuce closes its connection to that port 5 s later.
+const LETTUCE_CLOSES_WITHIN: Duration = Duration::from_secs(25);
 /// A command that only Redisson sends, and one that only Lettuce sends.
 const MARKERS: [&str; 2] = ["zscore", "getrange"];
-
-/// Counts the reads that Lettuce has ended itself. It closes its connection to each address that Sentinel no longer lists, and a promoted
-/// cell's port for reads is such an address. Returns `None` for any other error.
-fn reads_closed_by_lettuce(error: &str) -> Option<usize> {
-    let (count, text) = error.split_once(" times Lettuce ")?;
-    let is_closed = text.ends_with(": Connection closed") || text.ends_with(": Connection is closed");
-    is_closed.then(|| count.parse().unwrap())
-}
 
 /// Returns how often the standby's server has run each of the [`MARKERS`]. Only the port for reads passes reads to that server.
 async fn reads_at_standby(cells: &ReadPorts) -> [u64; 2] {
@@ -65,10 +59,12 @@ async fn read_through_handovers(mode: Mode) {
     for handover in 1..=HANDOVERS {
         cells.hand_over().await;
         let errors = read_at_standby(&cells, &mut readers).await;
-        let closed: Option<usize> = errors.iter().map(|it| reads_closed_by_lettuce(it)).sum();
-        println!("after {handover} handovers: {errors:#?}");
-        // Lettuce reads in one thread.
-        assert!(closed.is_some_and(|closed| closed <= handover));
+        assert!(errors.is_empty(), "after {handover} handovers: {errors:#?}");
+    }
+    let handed_over_at = Instant::now();
+    while handed_over_at.elapsed() < LETTUCE_CLOSES_WITHIN {
+        let errors = read_at_standby(&cells, &mut readers).await;
+        assert!(errors.is_empty(), "after the last handover: {errors:#?}");
     }
     readers.input("stop").await;
     readers.wait_for_exit(SOON).await;

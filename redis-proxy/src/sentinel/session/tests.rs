@@ -24,7 +24,7 @@ impl Dialogue {
         let context = Context {
             name: "m",
             id: "id",
-            view: &self.history.topology.view(PortKind::Plain),
+            view: &self.session.shown(self.history.topology.view(PortKind::Plain)),
             now: self.history.now,
             started: self.history.now,
             clients: 1,
@@ -163,4 +163,15 @@ fn a_resp3_subscriber_gets_pushes_and_may_send_any_command() {
 fn line_break_in_a_command_name_produces_no_second_reply() {
     let refusal = "-ERR unknown command 'x  +OK', with args beginning with:";
     Dialogue::new().expect(&[("x\r\n+OK", refusal)]);
+}
+
+#[test]
+fn only_lettuce_is_told_about_the_masters_port_for_reads() {
+    for (library, is_told) in [("redis-py", false), ("Lettuce(spring-data-redis)", true)] {
+        let mut dialogue = Dialogue::new();
+        dialogue.expect(&[(&format!("CLIENT SETINFO lib-name {library}"), "+OK")]);
+        let replicas = dialogue.execute("SENTINEL replicas m");
+        assert!(replicas.contains("b:2"), "{replicas}");
+        assert_eq!(replicas.contains("a:2"), is_told, "{replicas}");
+    }
 }

@@ -157,6 +157,21 @@ fn former_master_is_a_down_replica_until_it_catches_up() {
 }
 
 #[test]
+fn the_new_masters_port_for_reads_is_up_for_a_while_and_then_wakes_subscribers() {
+    let mut history = History::new();
+    history.report.writer = writer(2, 'b');
+    history.poll(1);
+    history.poll(lettuce::LISTED_FOR.as_secs() - 1);
+    let before = history.topology.view(PortKind::Plain);
+    assert_eq!(history.poll(1), NOTHING, "other libraries get no event");
+    let after = history.topology.view(PortKind::Plain);
+    assert!(!before.has_same_states(&after));
+    let [before, after] = [before, after].map(|view| view.master_reads.unwrap());
+    assert_eq!(before.address.to_string(), "b:2");
+    assert!(!before.is_down() && after.is_down());
+}
+
+#[test]
 fn a_switch_without_replicas_has_an_event_that_node_redis_subscribes_to() {
     let mut history = History::new();
     history.topology.replicas = Default::default();

@@ -13,6 +13,7 @@ use super::rare_events::{RareEvents, take};
 use super::requests::{REQUEST_BYTES_MAX, Request, Requests};
 use super::transaction::{Execution, Transaction};
 use crate::accept::listeners::PortKind;
+use crate::lettuce;
 use crate::rewrite::monitor::Monitor;
 use crate::shard::ClusterView;
 use crate::standby::serving_cell::WriterLocation;
@@ -48,6 +49,7 @@ pub(super) struct Connection<'a> {
     has_caching_choice: bool,
     /// Whether the proxy takes no further command.
     has_quit: bool,
+    is_lettuce: bool,
 }
 
 impl<'a> Connection<'a> {
@@ -71,6 +73,7 @@ impl<'a> Connection<'a> {
             skips_one_reply: false,
             has_caching_choice: false,
             has_quit: false,
+            is_lettuce: false,
         }
     }
 
@@ -185,13 +188,8 @@ impl<'a> Connection<'a> {
     async fn wait_for_commands(&mut self) -> io::Result<Arc<ServerCommands>> {
         let mut tables = self.queries.cell.server_commands.subscribe();
         let known = async { tables.wait_for(Option::is_some).await.ok()?.clone() };
-        let known = self
-            .queries
-            .cell
-            .context
-            .env
-            .timeout(self.queries.cell.options.release_deadline, known)
-            .await;
+        let env = &self.queries.cell.context.env;
+        let known = env.timeout(self.queries.deadline().since(env.now()), known).await;
         known.ok().flatten().ok_or_else(|| {
             let line = self.queries.unavailable();
             self.queries.client.reply_line(&line);
@@ -206,6 +204,12 @@ impl<'a> Connection<'a> {
     }
 
     async fn run_command(&mut self, request: Request, known: &ServerCommands) -> io::Result<()> {
+        let (head, cell) = (&request.head, self.queries.cell);
+        if head.is(0, "client") && head.is(1, "setinfo") {
+            self.is_lettuce |= lettuce::is_named_by(head.arg(2), head.arg(3));
+        } else if self.is_lettuce && head.is(0, "ping") && cell.is_master() {
+            Box::pin(cell.context.env.sleep(lettuce::PING_DELAY)).await;
+        }
         let (links, is_removed) = (&self.queries.links, self.is_removed);
         let route = known
             .commands

@@ -102,10 +102,19 @@ impl LiveRestore {
                     "the {login} keeps its current password and rules, because this restore logs in as that user"
                 ));
             }
+            let mut refused = Vec::new();
             for batch in entries.chunks(SETTINGS_AT_ONCE) {
                 let batch = self.without_existing(&slots, batch, &mut results).await?;
-                self.send_settings(&slots, &batch, &mut results).await?;
+                refused.extend(self.send_settings(&slots, &batch, &mut results).await?);
             }
+            if !are_users && !refused.is_empty() {
+                // A parameter may limit another one. For example, array-sparse-kmax must exceed array-sparse-kmin.
+                let again = Vec::from_iter(refused.into_iter().map(|(entry, _)| entry));
+                refused = self.send_settings(&slots, &again, &mut results).await?;
+            }
+            let describe =
+                |(entry, why): (Setting, String)| format!("the {} was not restored: {why}", entry.name);
+            results.failures.extend(refused.into_iter().map(describe));
         }
         let outcome = &mut self.tally.outcome;
         match are_users {
@@ -159,17 +168,18 @@ impl LiveRestore {
         Ok(missing)
     }
 
+    /// Returns the entries that the master has refused, each with the reason.
     async fn send_settings(
         &mut self,
         slots: &Slots,
         batch: &[Setting],
         results: &mut Results,
-    ) -> Result<(), GiveError> {
+    ) -> Result<Vec<(Setting, String)>, GiveError> {
         let Some(command_of) = self.options.setting_command.filter(|_| !self.options.is_dry_run) else {
             results.applied.extend(batch.iter().map(label));
-            return Ok(());
+            return Ok(Vec::new());
         };
-        let (mut commands, mut requests) = (Vec::new(), Vec::new());
+        let (mut commands, mut requests, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         for entry in batch {
             let command = command_of(entry);
             let request = Request::to(slots).and(&Vec::from_iter(command.iter().map(Vec::as_slice)));
@@ -191,12 +201,10 @@ impl LiveRestore {
                     "the {name} keeps its current password and rules, because the target's proxy logs in as that user"
                 ));
             } else {
-                results
-                    .failures
-                    .insert(format!("the {name} was not restored: {why}"));
+                refused.push((batch[index].clone(), why));
             }
         }
-        Ok(())
+        Ok(refused)
     }
 
     /// Whether a proxy refuses every change of this user, without asking its server.

@@ -46,6 +46,14 @@ async fn the_newest_valkey_keeps_its_configuration_or_the_adoption_names_it() {
     run(&stock_server("valkey-9.1.2"), 2).await;
 }
 
+/// A running server can't switch the first parameter on. It refuses the third until it has the second.
+#[tokio::test(flavor = "multi_thread")]
+async fn parameters_that_need_a_start_or_an_order_survive_a_handover_and_a_restore() {
+    let file = "key-memory-histograms yes\narray-sparse-kmin 2\narray-sparse-kmax 3\n";
+    let named = round(stock_server("redis-8.8.0"), file.to_owned()).await;
+    assert_eq!(named, Ok(Vec::new()));
+}
+
 async fn run(program: &Path, participant: u64) {
     let mut random = Random::new(env_seed("REDOUBT_TEST_SEED"), participant);
     let values = Values::of(program).await;

@@ -157,22 +157,27 @@ impl Replica {
         let charge = self.cell.client_limit.share();
         let client = Client::new(env, arrival.conn, arrival.input, charge, Arc::clone(&events));
         let reader = self.readers[arrival.thread].clone();
-        let connection = Connection::new(&self.cell, reader, client, &arrival.peer, arrival.port);
+        let mut connection = Connection::new(&self.cell, reader, client, &arrival.peer, arrival.port);
         let (mut drains, mut role_changes) = (Box::pin(drains), Box::pin(role_changes));
-        let mut running = pin!(connection.run(&events));
-        let ended = poll_fn(|cx| {
-            if take(&events.is_stop_due) {
-                if events.poll(|cx| role_changes.as_mut().poll(cx)).is_ready() {
-                    return Poll::Ready(Ok(()));
-                } else if !events.is_draining.load(Ordering::Relaxed) {
-                    let is_draining = events.poll(|cx| drains.as_mut().poll(cx)).is_ready();
-                    events.is_draining.store(is_draining, Ordering::Relaxed);
+        let ended = {
+            let mut running = pin!(connection.serve(&events));
+            poll_fn(|cx| {
+                if take(&events.is_stop_due) {
+                    if events.poll(|cx| role_changes.as_mut().poll(cx)).is_ready() {
+                        return Poll::Ready(Ok(()));
+                    } else if !events.is_draining.load(Ordering::Relaxed) {
+                        let is_draining = events.poll(|cx| drains.as_mut().poll(cx)).is_ready();
+                        events.is_draining.store(is_draining, Ordering::Relaxed);
+                    }
                 }
-            }
-            running.as_mut().poll(cx)
-        });
-        if let Err(error) = ended.await {
-            tracing::debug!(arrival.peer, %error, "closed a client of this replica");
+                running.as_mut().poll(cx)
+            })
+            .await
+        };
+        if let Err(error) = ended {
+            tracing::debug!(arrival.peer, %error, "closing a client of this replica");
         }
+        // Lettuce repeats an unanswered read after an orderly close, but fails it after a reset.
+        Box::pin(connection.into_client().close()).await;
     }
 }

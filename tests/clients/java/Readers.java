@@ -26,15 +26,21 @@ import org.redisson.config.Config;
 
 public class Readers {
     static final long PAUSE_MS = 3;
+    static final int LETTUCE_THREADS = 6;
     /** How often each error has occurred. */
     static final Map<String, Integer> ERRORS = new ConcurrentSkipListMap<>();
 
     record Use(String name, Object expected, Callable<Object> read) {}
 
-    /** Lettuce 7.9 chooses a replica from a list that its refresh changes, without a lock. That can fail with any Sentinel, before a command is sent. */
+    /**
+     * Lettuce 7.9 chooses a replica from a list that its refresh empties and refills, and takes no lock for that choice. So the choice can
+     * fail with any Sentinel, before a command is sent. The message then shows the list empty, or with the replica that Lettuce has missed.
+     */
     static boolean isRaceInLettuce(Exception error) {
-        return error instanceof ConcurrentModificationException
-                && Arrays.stream(error.getStackTrace()).anyMatch(frame -> frame.getClassName().startsWith("io.lettuce.core.ReadFromImpl"));
+        if (error instanceof ConcurrentModificationException) {
+            return Arrays.stream(error.getStackTrace()).anyMatch(frame -> frame.getClassName().startsWith("io.lettuce.core.ReadFromImpl"));
+        }
+        return String.valueOf(error.getMessage()).matches("Cannot determine a node to read \\(Known nodes: \\[(\\]|.*role=REPLICA).*");
     }
 
     /** Repeats the uses of one library. */
@@ -167,7 +173,14 @@ public class Readers {
     }
 
     static void follow(String[] sentinels) throws InterruptedException {
-        var readers = List.of(redisson(sentinels), lettuce(sentinels));
+        var lettuce = lettuce(sentinels);
+        var readers = new ArrayList<>(List.of(redisson(sentinels), lettuce));
+        // An application's threads share one Lettuce connection, so several reads are in flight when it closes.
+        for (int count = 1; count < LETTUCE_THREADS; count++) {
+            var another = new Reader(lettuce.getName());
+            another.uses.addAll(lettuce.uses);
+            readers.add(another);
+        }
         System.out.println("written");
         var lines = new Scanner(System.in);
         lines.nextLine();

@@ -4,6 +4,9 @@ use crate::support::read_ports::{Mode, ReadPorts};
 use redoubt_tests::{Options, RawClient, assert_contains, connect, query, wait_for_value};
 use rustix::process::Signal;
 use std::time::{Duration, SystemTime};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -141,6 +144,31 @@ async fn a_promoted_cell_answers_reads_and_shows_no_uncommitted_write() {
         for (reader, _) in &mut readers {
             reader.expect("$1\r\n2\r\n", SOON).await;
         }
+    })
+    .await;
+}
+
+/// Lettuce repeats an unanswered read after an orderly close, but fails it after a reset.
+#[tokio::test]
+async fn a_change_of_role_closes_busy_readers_without_a_reset() {
+    in_both_modes(async |cells| {
+        let (mut readers, mut writers) = (JoinSet::new(), JoinSet::new());
+        for port in cells.both().repeat(4) {
+            let (mut replies, mut commands) = TcpStream::connect(("127.0.0.1", port))
+                .await
+                .unwrap()
+                .into_split();
+            writers.spawn(async move {
+                while commands.write_all(b"GET k\r\n").await.is_ok() {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            });
+            assert_eq!(replies.read_u8().await.unwrap(), b'$');
+            readers.spawn(async move { copy(&mut replies, &mut sink()).await });
+        }
+        cells.hand_over().await;
+        let ends = tokio::time::timeout(SOON, readers.join_all()).await.unwrap();
+        assert!(ends.iter().all(Result::is_ok), "{ends:?}");
     })
     .await;
 }

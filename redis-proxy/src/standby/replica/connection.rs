@@ -77,13 +77,12 @@ impl<'a> Connection<'a> {
         }
     }
 
-    pub(super) async fn run(mut self, events: &Arc<RareEvents>) -> io::Result<()> {
-        let ended = self.serve(events).await;
-        Box::pin(self.queries.client.close()).await;
-        ended
+    /// Closes the links to the servers.
+    pub(super) fn into_client(self) -> Client {
+        self.queries.client
     }
 
-    async fn serve(&mut self, events: &Arc<RareEvents>) -> io::Result<()> {
+    pub(super) async fn serve(&mut self, events: &Arc<RareEvents>) -> io::Result<()> {
         let mut is_draining = false;
         loop {
             let has_input_left = self.run_input().await?;

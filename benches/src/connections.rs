@@ -5,7 +5,7 @@ use crate::cpu::{format_times, processes_of};
 use crate::load::{ClientSet, Load, Login, Run, Target, Test, Timing, add_user, fill, ms};
 use crate::open::mib;
 use crate::targets::goals::Goals;
-use crate::targets::{markdown, seconds};
+use crate::targets::{markdown, median, seconds};
 use redoubt_tests::{DevCluster, Options, ensure, memory};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::time::Duration;
@@ -13,6 +13,8 @@ use std::time::Duration;
 /// The total number of operations per second that the active clients send. With 5,000 active clients, each sends one per second.
 const RATE: u32 = 5_000;
 const WARM_UP: Duration = Duration::from_secs(3);
+/// Latencies drift from minute to minute, so the compared rows take turns.
+const ROUNDS: usize = 5;
 const KEYS: u64 = 100_000;
 const BYTES: usize = 100;
 /// The maximum number of files that a process opens besides its clients' connections. This is enough for a proxy with eight threads.
@@ -26,8 +28,8 @@ pub(crate) struct ConnectionsArgs {
     /// How many clients connect.
     #[arg(default_value = "10000")]
     clients: usize,
-    /// How long the active clients of each row are measured.
-    #[arg(long, default_value = "10", value_parser = seconds)]
+    /// How long the active clients of each row are measured in one round.
+    #[arg(long, default_value = "4", value_parser = seconds)]
     seconds: Duration,
     /// Only the rows that compare clients with and without a greeting.
     #[arg(long)]
@@ -85,6 +87,13 @@ impl Measured {
     }
 }
 
+fn median_figures(rounds: &[Measured]) -> [(&'static str, f64); 5] {
+    std::array::from_fn(|index| {
+        let figures = Vec::from_iter(rounds.iter().map(|it| it.compared_figures()[index]));
+        median(figures, |(_, figure)| *figure)
+    })
+}
+
 /// Runs the benchmark and prints the tables.
 ///
 /// # Errors
@@ -96,18 +105,32 @@ pub(crate) async fn run(args: ConnectionsArgs) -> Result<(), String> {
          | half at work | operations/s | p50 ms | p99 ms | p99.9 ms | longest ms | CPU µs per operation",
     );
     let (mut goals, mut wrong) = (Goals::new(), Vec::new());
-    let mut add_row = async |row: Row| {
-        let measured = measure(row, args.seconds).await;
-        let names = [
-            row.name(),
-            if row.greets { "redis-py" } else { "none" }.to_owned(),
-        ];
-        table.add_row(names.into_iter().chain(measured.cells()));
-        eprintln!("{table}");
-        if let Some(first) = &measured.run.first_wrong {
-            wrong.push(format!("{}: {} clients: {first}", row.name(), measured.run.wrong));
+    // Measures `rows` in turns. Adds the round with the median p50 to the table, and returns the median of each compared figure.
+    let mut add_rows = async |rows: &[Row]| {
+        let mut rounds = Vec::from_iter(rows.iter().map(|_| Vec::new()));
+        for _ in 0..ROUNDS {
+            for (row, measured) in rows.iter().zip(&mut rounds) {
+                measured.push(measure(*row, args.seconds).await);
+            }
         }
-        measured.compared_figures()
+        for (row, measured) in rows.iter().zip(&mut rounds) {
+            for run in measured.iter().map(|it| &it.run) {
+                wrong.extend(
+                    run.first_wrong
+                        .iter()
+                        .map(|first| format!("{}: {} clients: {first}", row.name(), run.wrong)),
+                );
+            }
+            measured.sort_by_key(|it| it.run.latencies().value_at_quantile(0.5));
+            let greeting = if row.greets { "redis-py" } else { "none" };
+            table.add_row(
+                [row.name(), greeting.to_owned()]
+                    .into_iter()
+                    .chain(measured[ROUNDS / 2].cells()),
+            );
+        }
+        eprintln!("{table}");
+        Vec::from_iter(rounds.iter().map(|measured| median_figures(measured)))
     };
     let row = |login, shares, greets| {
         // A login or a dedicated connection costs the proxy a second socket. The proxy also reserves files for the margin of `--clients-max`.
@@ -122,14 +145,14 @@ pub(crate) async fn run(args: ConnectionsArgs) -> Result<(), String> {
     };
     for login in [Login::Anonymous, Login::User] {
         let greeting = row(login, true, true);
-        let without = add_row(row(login, true, false)).await;
-        for ((name, figure), (_, without)) in add_row(greeting).await.into_iter().zip(without) {
+        let figures = add_rows(&[row(login, true, false), greeting]).await;
+        for ((_, without), (name, figure)) in figures[0].into_iter().zip(figures[1]) {
             let label = format!("{}: {name} × without a greeting", greeting.name());
             goals.main.at_most(&label, figure / without, GREETING_RATIO_MAX);
         }
     }
     if !args.only_greeting {
-        add_row(row(Login::User, false, true)).await;
+        add_rows(&[row(Login::User, false, true)]).await;
     }
     println!("{table}\n");
     goals.print();

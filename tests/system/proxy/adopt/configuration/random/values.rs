@@ -27,6 +27,8 @@ const SAMPLES: &[(&str, &str)] = &[
         "normal 64mb 32mb 10|pubsub 1mb 512kb 5|replica 0 0 0",
     ),
     ("ignore-warnings", "ARM64-COW-BUG"),
+    // With far more threads than cores, a stock server needs seconds for one reply.
+    ("io-threads", "2|4"),
     ("latency-tracking-info-percentiles", "50 90"),
     ("locale-collate", "C"),
     ("maxclients", "50|500|5000"),

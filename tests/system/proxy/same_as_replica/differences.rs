@@ -102,6 +102,7 @@ const KNOWN: &[Known] = &[
     everywhere("Commands without effect", "CLIENT CAPA redirect|GET k", "$1|1").only_on(&[VALKEY]),
     everywhere("Errors", "PING|AUTH reader wrong", "-WRONGPASS").only_on(&[REDIS]),
     everywhere("Errors", "VDIM", "for 'v").only_on(&[REDIS]).also_in(&["v"]),
+    everywhere("Errors", "FCALL put -1", "-READONLY").at_stock().also_in(&["fcall"]),
     everywhere("Errors", "NOSUCH", "with args").only_on(&[REDIS]),
     everywhere("Errors", "MULTI|MULTI|GET k|EXEC", "can not be nested").only_on(&[VALKEY]),
     everywhere("State that is not replicated", "XPENDING x g - + 1", ":2|").only_at(&[CURRENT, Place::Serving]),
@@ -112,10 +113,19 @@ const KNOWN: &[Known] = &[
 
 /// Whether the manual lists the difference between two replies to a command of a random program.
 pub(super) fn is_listed(place: Place, sent: &SentCommand, stock: &Frame, ours: &Frame) -> bool {
+    let (name, are_errors) = (
+        sent.name.to_ascii_lowercase(),
+        stock.is_error() && ours.is_error(),
+    );
     let [stock, ours] = [stock, ours].map(|reply| reply.show().replace("\\'", "'"));
+    // `SORT_RO` converts a sorted set for good, and only on the server that runs it. So no example can be repeated at each port.
+    if name == "object|encoding" && stock.contains("skiplist") && ours.contains("listpack") {
+        return true;
+    }
     KNOWN.iter().any(|known| {
         known.places.contains(&place)
-            && known.commands.iter().any(|start| sent.name.starts_with(start))
+            && (known.row != "Errors" || are_errors)
+            && known.commands.iter().any(|start| name.starts_with(start))
             && known.occurs(&stock, &ours)
     })
 }

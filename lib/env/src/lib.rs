@@ -160,6 +160,25 @@ impl Env {
         limited.await.map_err(|_| Elapsed(d))
     }
 
+    /// Repeats `ask` until it succeeds, and sleeps for `pause` after each failure. It asks at least once, and never interrupts `ask`.
+    ///
+    /// # Errors
+    /// Returns the first failure that ends at or after `deadline`. So a timeout always has a cause.
+    pub async fn poll_until<T, E>(
+        &self,
+        deadline: BootTime,
+        pause: Duration,
+        mut ask: impl AsyncFnMut() -> Result<T, E>,
+    ) -> Result<T, E> {
+        loop {
+            match ask().await {
+                Err(_) if self.now() < deadline => {}
+                answer => return answer,
+            }
+            self.sleep(pause).await;
+        }
+    }
+
     /// Returns random bytes from the operating system.
     ///
     /// # Panics

@@ -12,6 +12,7 @@ pub(crate) use names::NameCache;
 pub use prepared::{Prepare, Prepared};
 
 use accepted::AcceptedSocket;
+use redoubt_types::HostPort;
 use redoubt_types::limits::{TCP_KEEPALIVE_EVERY, TCP_KEEPALIVE_IDLE, TCP_KEEPALIVE_PROBES};
 use rustix::net::sockopt;
 use std::io;
@@ -29,8 +30,9 @@ const LISTEN_BACKLOG: i32 = 65_535;
 
 /// Returns the host of `host:port`, without the brackets of an IPv6 address.
 pub fn host_of(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
+    HostPort::parse(address)
+        .unwrap_or(HostPort::new(address, 0))
+        .host()
 }
 
 /// Whether `host` is `localhost` or a loopback address.

@@ -3,7 +3,6 @@
 //! Editors and copied text introduce variations. The parser accepts those that are unambiguous: a byte order mark, Windows line endings,
 //! `Lease_MS` for `lease-ms`, and comments in Latin-1. It rejects all other variations, and reports the line.
 
-use crate::keys::is_shared;
 use redoubt_env::files::{read_through, without_bom};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,6 +15,25 @@ const FILE_BYTES_MAX: usize = 1024 * 1024;
 /// If a key's name contains one of these words, error messages never quote the key's value. The check uses words instead of a list of the
 /// real keys, because a user may have put a secret under an invented key such as `password`.
 const SECRET_WORDS: [&str; 6] = ["pass", "token", "secret", "key", "auth", "into"];
+
+/// The flags that mean the same in all programs that have them. In the file, their keys come before the first table. The names of their
+/// environment variables contain no program name.
+pub(crate) const SHARED: [&str; 10] = [
+    "log-level",
+    "endpoints",
+    "journal",
+    "cluster",
+    "cluster-ca",
+    "cluster-cert",
+    "cluster-key",
+    "metrics-token-file",
+    "redis-server",
+    "redis-module",
+];
+
+pub(crate) fn is_shared(key: &str) -> bool {
+    SHARED.contains(&key)
+}
 
 /// The content of a configuration file.
 #[derive(Debug, Default, PartialEq, Eq)]

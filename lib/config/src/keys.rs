@@ -1,10 +1,11 @@
 //! Decides which flags are also keys of the configuration file. It also decides the TOML table and the environment variable of each key.
 
-use crate::file::{Entry, File};
+use crate::file::{Entry, File, SHARED, is_shared};
 use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, ArgAction, Command};
 use redoubt_security::redact;
+use redoubt_types::HostPort;
 use std::error::Error;
 
 /// One of Redoubt's programs.
@@ -23,21 +24,6 @@ pub enum Program {
     /// `redoubt-agent`.
     Agent,
 }
-
-/// The flags that mean the same in all programs that have them. In the file, their keys come before the first table. The names of their
-/// environment variables contain no program name.
-const SHARED: [&str; 10] = [
-    "log-level",
-    "endpoints",
-    "journal",
-    "cluster",
-    "cluster-ca",
-    "cluster-cert",
-    "cluster-key",
-    "metrics-token-file",
-    "redis-server",
-    "redis-module",
-];
 
 /// The CLI flags that are lasting preferences, such as the output format, rather than arguments of one command. For the CLI, only these
 /// flags and the shared flags are keys of the configuration file.
@@ -106,10 +92,6 @@ impl Program {
         };
         name.to_ascii_uppercase().replace('-', "_")
     }
-}
-
-pub(crate) fn is_shared(key: &str) -> bool {
-    SHARED.contains(&key)
 }
 
 /// Assigns an environment variable to each flag that is a key and has none yet.
@@ -278,9 +260,8 @@ fn check_address(arg: &Arg, value: &str) -> Option<String> {
     let forms = arg.get_value_names()?.first();
     let forms = forms.filter(|name| name.starts_with("HOST:PORT"))?;
     let is_good = |address: &str| {
-        let port = address.rsplit_once(':').map(|(_, port)| port);
         address.is_empty()
-            || port.is_some_and(|port| port.parse::<u16>().is_ok())
+            || HostPort::parse(address).is_some()
             || (forms.ends_with("|none") && address == "none")
             || (forms.ends_with("|unix:PATH") && address.starts_with("unix:"))
     };

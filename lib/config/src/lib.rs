@@ -209,7 +209,7 @@ fn read<T: Parser>(program: Program, line: Vec<OsString>) -> Result<RequestedAct
         return Ok(RequestedAction::Print(sample));
     }
     if let Some(shell) = explicit.value(manual::COMPLETIONS) {
-        let script = manual::completions(with_all_variables, program, *shell);
+        let script = manual::completions(with_all_variables, program.binary(), *shell);
         return Ok(RequestedAction::Print(script));
     }
     if let Some(dir) = explicit.value::<PathBuf>(manual::PAGES) {

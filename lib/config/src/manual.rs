@@ -1,6 +1,5 @@
 //! Defines the flags with which `packaging/build` gets each program's shell completions and man pages.
 
-use crate::Program;
 use clap::{Arg, Command, value_parser};
 use clap_complete::Shell;
 use std::path::PathBuf;
@@ -16,8 +15,8 @@ pub(crate) fn flags() -> [Arg; 2] {
     ]
 }
 
-pub(crate) fn completions(mut command: Command, program: Program, shell: Shell) -> String {
+pub(crate) fn completions(mut command: Command, binary: &str, shell: Shell) -> String {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut command, program.binary(), &mut script);
+    clap_complete::generate(shell, &mut command, binary, &mut script);
     String::from_utf8_lossy(&script).into_owned()
 }

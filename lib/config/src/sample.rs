@@ -1,7 +1,8 @@
 //! Generates a configuration file with every key, its meaning and its default. The file is valid as it is, and also with every key
 //! uncommented.
 
-use crate::keys::{self, Program, is_shared};
+use crate::file::is_shared;
+use crate::keys::{self, Program};
 use clap::{Arg, ArgAction, Command};
 
 /// The maximum number of characters in a comment line.

@@ -1,4 +1,4 @@
-//! Reads the boot-time clock and the wall clock, and sets timers.
+//! Reads the boot-time clock and the wall clock.
 
 use crate::planted;
 use crate::simulation::simulator;
@@ -22,13 +22,4 @@ pub(crate) fn wall_time() -> WallTime {
     }
     let t = clock_gettime(ClockId::Realtime);
     WallTime::from_ms(t.tv_sec as u64 * 1000 + t.tv_nsec as u64 / 1_000_000)
-}
-
-/// Returns `delay`. Every timer passes its delay through here, so that a simulator knows when to run the process again.
-#[inline(always)]
-pub(crate) fn timer_delay(delay: Duration) -> Duration {
-    if let Some(simulator) = simulator() {
-        simulator.note_timer(delay);
-    }
-    delay
 }

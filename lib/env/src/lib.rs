@@ -38,11 +38,10 @@ pub use task::{Elapsed, Task};
 pub use threads::ThreadGuard;
 pub use umask::close_new_files_to_others;
 
-use clock::timer_delay;
 use files::{Files, RealFiles};
 use net::{BoxFuture, Conn, NameCache, Net};
 use redoubt_types::{BootTime, WallTime};
-use simulation::simulator;
+use simulation::{simulator, timer_delay};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -263,5 +262,24 @@ impl Env {
 impl std::fmt::Debug for Env {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Env")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn polling_ends_with_the_first_success_or_the_first_failure_after_the_deadline() {
+        let env = Env::real();
+        let (passed, distant) = (env.now(), env.now().plus(Duration::from_secs(3600)));
+        for (deadline, expected) in [(distant, Ok(3)), (passed, Err(1))] {
+            let mut tries = 0;
+            let ask = async || {
+                tries += 1;
+                if tries == 3 { Ok(tries) } else { Err(tries) }
+            };
+            assert_eq!(env.poll_until(deadline, Duration::ZERO, ask).await, expected);
+        }
     }
 }

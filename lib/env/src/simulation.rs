@@ -136,6 +136,15 @@ pub fn is_active() -> bool {
     simulator().is_some()
 }
 
+/// Returns `delay`. Every timer passes its delay through here, so that a simulator knows when to run the process again.
+#[inline(always)]
+pub(crate) fn timer_delay(delay: Duration) -> Duration {
+    if let Some(simulator) = simulator() {
+        simulator.note_timer(delay);
+    }
+    delay
+}
+
 /// Marks a rare path, such as a repair. A long simulation fails if no seed reaches the path.
 #[inline(always)]
 pub fn reached(path: &'static str) {
@@ -163,7 +172,7 @@ pub fn injects(point: &'static str) -> bool {
 pub async fn delay_at(point: &'static str) {
     if let Some(delay) = simulator().and_then(|simulator| simulator.delay_at(point)) {
         // The box keeps the timer out of the callers' futures.
-        Box::pin(tokio::time::sleep(crate::clock::timer_delay(delay))).await;
+        Box::pin(tokio::time::sleep(timer_delay(delay))).await;
     }
 }
 

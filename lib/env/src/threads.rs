@@ -1,9 +1,9 @@
 //! Runs tasks on additional threads. Each thread has its own runtime and polls its own sockets. No task changes threads, but
 //! a task can pass its work on (`movable.rs`).
 
-use crate::clock::timer_delay;
 use crate::net::BoxFuture;
 use crate::simulation::simulator;
+use crate::simulation::timer_delay;
 use crate::thread_number::THREAD_NUMBER;
 use crate::{Env, Task};
 use futures_util::future::join_all;

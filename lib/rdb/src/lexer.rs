@@ -5,10 +5,12 @@
 //! packed encodings and aux fields. Other strings are passed on in pieces. The lexer never takes the size of an allocation from a length
 //! that the file declares.
 
+mod lzf;
+
 use crate::digest::FieldHasher;
 use crate::error::Fault;
-use crate::lzf::Lzf;
 use crate::number::Decimal;
+use lzf::Lzf;
 
 /// The maximum size of a string that is buffered whole. Servers limit a listpack to 1 GiB, and a key to 512 MB by default.
 const HELD_BYTES_MAX: u64 = 1 << 30;

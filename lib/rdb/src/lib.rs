@@ -14,7 +14,7 @@
 //! keeps at most one element in memory, whatever lengths the file has or claims. The module `lexer` says which strings are buffered whole.
 //! When the reader extracts the content to send it to another server ([`Item`]), it needs more memory: it keeps at most one whole value.
 //!
-//! From the lowest layer to the highest, the modules read the format's primitives (`lexer`, `lzf`), packed encodings (`listpack`,
+//! From the lowest layer to the highest, the modules read the format's primitives (`lexer`), packed encodings (`listpack`,
 //! `ziplist`, `zipmap`, `intset`), one key's value (`value`), the whole file ([`RdbReader`], [`Summary`]), and a file that a master is
 //! sending ([`Transfer`]). The module `write` writes files.
 //!
@@ -23,7 +23,6 @@
 #![forbid(unsafe_code)]
 
 mod lexer;
-mod lzf;
 
 mod intset;
 mod listpack;

@@ -7,8 +7,8 @@
 //!
 //! The decoder buffers only that window of 8 KiB and one portion of output.
 
+use super::Sink;
 use crate::error::Fault;
-use crate::lexer::Sink;
 
 /// The maximum distance of a copy.
 const WINDOW_BYTES: usize = 1 << 13;

@@ -1,8 +1,12 @@
 //! Implements a small client for RESP servers. It sends commands and reads replies. Like a replica, it can also ask for an RDB or the
 //! replication stream.
 //!
-//! The caller connects, logs in, chooses the deadlines and limits, and decides what an error reply means. After any [`Error`], later
-//! replies may no longer match their commands, so the caller must drop the connection.
+//! Most callers use [`Server`], which connects, logs in and limits the time of each call. A bare [`Connection`] leaves that to its caller.
+//! After any [`Error`], later replies may no longer match their commands, so the caller must drop the connection.
+
+mod server;
+
+pub use server::{Server, ServerError, without_arguments};
 
 use bytes::{Bytes, BytesMut};
 use redoubt_env::net::Conn;
@@ -10,11 +14,13 @@ use redoubt_env::{Elapsed, Env};
 use redoubt_rdb::{KeySeen, Transfer, TransferError};
 use redoubt_resp::psync::{HandshakeOutcome, MasterAnswerError, ReplicaHandshake, ReplicaIdentity};
 use redoubt_resp::reply::{ReplyError, ReplyScanner, Value, parse_frame};
-use redoubt_resp::stream::encode_command;
 use redoubt_types::{Offset, ReplId};
-use std::io;
+use std::io::{self, Write};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// A string of this size is not copied. The copy of a large key's dump could block the thread until a lease lapses.
+const UNCOPIED_BYTES_MIN: usize = 1024 * 1024;
 
 /// The reason that an exchange with a server failed.
 #[derive(Debug, thiserror::Error)]
@@ -88,12 +94,31 @@ impl<C: Conn> Connection<C> {
         self.reply().await
     }
 
-    /// Sends the commands in one write, so that the server runs nothing between them.
+    /// Sends the commands in one write, so that the server runs nothing between them. An argument of 1 MiB or more gets its own write.
     pub async fn send(&mut self, commands: &[&[&str]]) -> io::Result<()> {
-        let mut output = BytesMut::new();
+        self.send_words(commands).await
+    }
+
+    /// Works like [`Connection::send`], for arguments that need not be text.
+    pub async fn send_bytes(&mut self, commands: &[&[&[u8]]]) -> io::Result<()> {
+        self.send_words(commands).await
+    }
+
+    async fn send_words<W: AsRef<[u8]> + ?Sized>(&mut self, commands: &[&[&W]]) -> io::Result<()> {
+        let mut output = Vec::new();
         for command in commands {
-            let args = Vec::from_iter(command.iter().map(|word| word.as_bytes()));
-            encode_command(&args, &mut output);
+            write!(output, "*{}\r\n", command.len())?;
+            for word in *command {
+                let word = W::as_ref(word);
+                write!(output, "${}\r\n", word.len())?;
+                if word.len() < UNCOPIED_BYTES_MIN {
+                    output.extend_from_slice(word);
+                } else {
+                    self.write(&std::mem::take(&mut output)).await?;
+                    self.write(word).await?;
+                }
+                output.extend_from_slice(b"\r\n");
+            }
         }
         self.write(&output).await
     }
@@ -106,6 +131,12 @@ impl<C: Conn> Connection<C> {
     /// Reads and decodes the next reply, which may be an error reply.
     pub async fn reply(&mut self) -> Result<Value, Error> {
         let frame = self.frame(ReplyScanner::shallow()).await?;
+        if frame.len() > UNCOPIED_BYTES_MIN
+            && frame[0] == b'$'
+            && let Some(header_end) = frame.iter().position(|byte| *byte == b'\n')
+        {
+            return Ok(Value::Bulk(frame.slice(header_end + 1..frame.len() - 2)));
+        }
         Ok(parse_frame(&frame)?.ok_or(ReplyError::BadContent)?.0)
     }
 

@@ -8,21 +8,21 @@
     reason = "each alias points to the documented item"
 )]
 
-use crate::capture::acks::Acks;
-use crate::capture::buffer::DoubleBuffer;
-use crate::config::{Arguments, Config};
+use crate::cell::serving_cell::{ServingCell, WriterLocation};
 use crate::error::Error;
-use crate::forward::dedicated::replies::Replies;
-use crate::forward::dedicated::requests::{NotForwarded, Requests};
-use crate::forward::shared::shareable::{ConnectionNeed, ShareableCommands};
-use crate::hold::clean_reads::command_keys::KeyedCommands;
-use crate::hold::{
+use crate::serve::forward::dedicated::replies::Replies;
+use crate::serve::forward::dedicated::requests::{NotForwarded, Requests};
+use crate::serve::forward::shared::shareable::{ConnectionNeed, ShareableCommands};
+use crate::serve::inspect::pause::{Pause, PauseRequest};
+use crate::serve::rewrite::monitor::Monitor;
+use crate::session::capture::acks::Acks;
+use crate::session::capture::buffer::DoubleBuffer;
+use crate::session::config::{Arguments, Config};
+use crate::session::hold::clean_reads::command_keys::KeyedCommands;
+use crate::session::hold::{
     BarrierWentBack, BatchId, Busy, BusyState, Cache, CleanReads, DirtyKeys, ExpectedReplies, Gate, Hold,
     Outbox, ReleasePoint, ReplyClass, RequestKind, Round, ServerCommands, Waiter,
 };
-use crate::inspect::pause::{Pause, PauseRequest};
-use crate::rewrite::monitor::Monitor;
-use crate::standby::serving_cell::{ServingCell, WriterLocation};
 use bytes::BytesMut;
 use redoubt_client::Writer;
 use redoubt_config::Source;
@@ -34,6 +34,12 @@ use redoubt_security::Reloads;
 use redoubt_types::{BootTime, Offset, Zone};
 use std::process::ExitCode;
 use tokio::sync::watch;
+
+pub use crate::serve::{accept, forward, inspect, rewrite};
+pub use crate::session::{append, capture, hold};
+pub mod standby {
+    pub use crate::cell::{peer_tls, serving_cell};
+}
 
 #[deprecated = "use `run_with`"]
 pub fn run(
@@ -64,47 +70,51 @@ pub fn run_in_zone(
 pub use crate::session::backpressure as pressure;
 #[deprecated = "use `standby`"]
 pub mod cells {
-    pub use crate::standby::peer_tls as peer;
+    pub use crate::cell::peer_tls as peer;
     #[deprecated = "use `standby::serving_cell`"]
     pub mod whereabouts {
-        pub use crate::standby::serving_cell::{
+        pub use crate::cell::serving_cell::{
             ServingCell as Elsewhere, WriterLocation as Whereabouts, follow_writer as follow,
         };
     }
 }
 #[deprecated = "use `accept`"]
 pub mod client {
-    pub use crate::accept::{listeners as front, *};
-    pub use crate::forward::dedicated::replies;
-    pub use crate::rewrite::{monitor, server_info as redacted};
-    pub use crate::upstream::{protected_connections as peers, server_bugs as faults};
+    pub use crate::serve::accept::{listeners as front, *};
+    pub use crate::serve::forward::dedicated::replies;
+    pub use crate::serve::rewrite::{monitor, server_info as redacted};
+    pub use crate::session::upstream::{protected_connections as peers, server_bugs as faults};
     #[deprecated = "use `inspect`"]
     pub mod inspect {
-        pub use crate::inspect::{CommandAction as Verdict, *};
+        pub use crate::serve::inspect::{CommandAction as Verdict, *};
     }
     #[deprecated = "use `accept::client_limit`"]
     pub mod places {
-        pub use crate::accept::client_limit::ClientLimit as Places;
+        pub use crate::serve::accept::client_limit::ClientLimit as Places;
     }
     #[deprecated = "use `forward::dedicated::requests`"]
     pub mod requests {
-        pub use crate::forward::dedicated::requests::{NotForwarded as Doubt, ProtocolError as Offence, *};
+        pub use crate::serve::forward::dedicated::requests::{
+            NotForwarded as Doubt, ProtocolError as Offence, *,
+        };
     }
     #[deprecated = "use `forward::shared`"]
     pub mod shared {
         #[deprecated = "use `forward::shared::shareable`"]
         pub mod plain {
-            pub use crate::forward::shared::shareable::{ConnectionNeed as Fit, ShareableCommands as Plain};
+            pub use crate::serve::forward::shared::shareable::{
+                ConnectionNeed as Fit, ShareableCommands as Plain,
+            };
         }
     }
     #[deprecated = "use `inspect::wait`"]
     pub mod wait {
-        pub use crate::inspect::wait::{replacement_for as judge, *};
+        pub use crate::serve::inspect::wait::{replacement_for as judge, *};
     }
 }
 #[deprecated = "use `inspect::pause`"]
 pub mod pause {
-    pub use crate::inspect::pause::{
+    pub use crate::serve::inspect::pause::{
         PauseAction as Judged, PauseKind as Kind, PauseRequest as Asked, WriteCommands as Writes,
         classify_pause_command as judge, *,
     };
@@ -112,7 +122,7 @@ pub mod pause {
 
 pub(crate) mod in_append {
     #[deprecated]
-    pub use crate::append::{quorum_reads as rounds, renewal as keeper};
+    pub use crate::session::append::{quorum_reads as rounds, renewal as keeper};
 }
 
 pub(crate) mod in_forward {
@@ -122,31 +132,32 @@ pub(crate) mod in_forward {
 
 pub(crate) mod in_inspect {
     #[deprecated]
-    pub use crate::upstream::{protected_connections, server_bugs};
+    pub use crate::session::upstream::{protected_connections, server_bugs};
 }
 
 pub(crate) mod in_hold {
     #[deprecated]
-    pub use crate::hold::{
+    pub use crate::session::hold::{
         BarrierWentBack as FenceWentBack, BusyState as ServerIs, DirtyKeys as Touched,
         ExpectedReplies as Expected, ReleasePoint as Horizon, ReplyClass as Answered, RequestKind as Asked,
     };
     #[deprecated = "use `hold::clean_reads::command_keys`"]
     pub mod keyed {
-        pub use crate::hold::clean_reads::command_keys::{KeyedCommands as Keyed, *};
+        pub use crate::session::hold::clean_reads::command_keys::{KeyedCommands as Keyed, *};
     }
 }
 
 pub(crate) mod in_takeover {
+    pub use crate::cell::{compatibility, server_state};
     #[deprecated]
     pub use crate::takeover::{CaptureStart as Attach, SessionStart as Serving};
     #[deprecated = "use `takeover::compatibility`"]
     pub mod fitness {
-        pub use crate::takeover::compatibility::{why_not_compactable as not_to_be_folded, *};
+        pub use crate::cell::compatibility::{why_not_compactable as not_to_be_folded, *};
     }
     #[deprecated = "use `takeover::server_state`"]
     pub mod look {
-        pub use crate::takeover::server_state::{
+        pub use crate::cell::server_state::{
             LastWriter as Past, NotPromotable as NotYet, ServerState as Look, *,
         };
     }
@@ -154,7 +165,7 @@ pub(crate) mod in_takeover {
 
 pub(crate) mod in_upstream {
     #[deprecated]
-    pub use crate::upstream::barrier as fence;
+    pub use crate::session::upstream::barrier as fence;
 }
 
 impl DoubleBuffer {

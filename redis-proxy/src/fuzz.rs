@@ -3,11 +3,11 @@
 //! A separate scanner reads the output as a server would. However the input is split, the output must contain exactly the allowed commands,
 //! and no refused command.
 
-use crate::forward::dedicated::requests::{ProtocolError, Requests};
-use crate::inspect::pause::PauseRequest;
-use crate::inspect::wait::Wait;
-use crate::inspect::{CodeSearch, CommandAction, inspect};
-use crate::upstream::protected_connections::Peers;
+use crate::serve::forward::dedicated::requests::{ProtocolError, Requests};
+use crate::serve::inspect::pause::PauseRequest;
+use crate::serve::inspect::wait::Wait;
+use crate::serve::inspect::{CodeSearch, CommandAction, inspect};
+use crate::session::upstream::protected_connections::Peers;
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
 use redoubt_resp::stream::encode_command;

@@ -3,71 +3,44 @@
 //!
 //! [`run_with`] starts a proxy with its [`Arguments`].
 //!
-//! A write passes these modules in order:
+//! The proxy has five floors, and each imports only those below it:
 //!
-//! 1. [`accept`] admits the client, and chooses the task that serves it.
-//! 2. [`inspect`] refuses the command if it would break a guarantee.
-//! 3. [`forward`] sends it to the server, over a connection that [`upstream`] has checked.
-//! 4. [`capture`] reads its effects from the replication link.
-//! 5. [`append`] sends them to the journal.
-//! 6. [`rewrite`] removes the proxy's own connections and commands from the reply.
-//! 7. [`hold`] keeps the reply until the effects are committed.
-//!
-//! [`takeover`] makes a server the master, which begins a [`session`]. [`adopt`] copies a running server into a new journal. [`standby`]
-//! tracks which cell serves, relays clients to that cell, and serves reads. `sentinel` answers Sentinel clients in every cell.
-//! `lettuce` describes how those two lead that library's reads away from a promoted cell.
-//! `service` measures whether clients are served. `settings` keeps the server's users and parameters in the journal.
-//! [`configuration`] finds the lines that every server needs. `shard` has everything that only the cells of a sharded dataset need.
+//! | floor | job |
+//! |---|---|
+//! | `serve` | Talks to clients |
+//! | [`takeover`] | Changes the cell's role |
+//! | `cell` | Knows the server, the writer, the slots and the users |
+//! | [`session`] | Keeps the guarantee: captures and appends effects, and holds replies |
+//! | `protocol` | Knows commands and replies, and is pure |
 
-pub mod accept;
-pub mod inspect;
+mod serve;
 
-pub mod forward;
-pub mod upstream;
-
-pub mod capture;
-
-pub mod append;
-pub mod rewrite;
-
-pub mod hold;
-
-pub mod adopt;
-mod backlog;
-pub mod config;
-pub mod configuration;
-mod context;
-mod error;
-mod lettuce;
-mod limits;
-mod metrics;
-mod reader_ports;
-mod reply;
-mod sentinel;
-mod service;
-pub mod session;
-mod settings;
-mod shard;
-pub mod standby;
 pub mod takeover;
-mod watched;
+
+mod cell;
+
+pub mod session;
+
+mod protocol;
+
+mod error;
 
 mod compat;
+pub use cell::configuration;
+pub use cell::settings::server::command as setting_command;
 pub use compat::*;
 pub use error::Error;
-pub use settings::server::command as setting_command;
+pub use session::{config, upstream};
+pub use takeover::adopt;
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 #[cfg(test)]
 mod test_support;
 
-use accept::client_limit::ClientLimit;
-use accept::own_port::OwnPort;
-use accept::{CellParts, Options};
-use config::{Arguments, ShardStandby, TakeoverPolicy};
-use metrics::MetricSources;
-use reader_ports::ReaderPorts;
+use cell::peer_tls::PeerPort;
+use cell::shard::ShardCell;
+use protocol::port_kind::PortKind;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::net::BoxFuture;
 use redoubt_env::net::tls::{TlsNet, TlsServer};
@@ -76,11 +49,16 @@ use redoubt_metrics::MetricsPort;
 use redoubt_security::Reloads;
 use redoubt_security::limits::{Limited, PortOptions, Protocol};
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
+use serve::accept::client_limit::ClientLimit;
+use serve::accept::own_port::OwnPort;
+use serve::accept::{CellParts, Options};
+use serve::health::Health;
+use serve::metrics::MetricSources;
+use serve::reader_ports::ReaderPorts;
+use serve::replica::{Replica, ReplicaCell};
+use serve::sentinel;
 use session::Session;
-use shard::ShardCell;
-use standby::health::Health;
-use standby::peer_tls::PeerPort;
-use standby::replica::{Replica, ReplicaCell};
+use session::config::{Arguments, ShardStandby, TakeoverPolicy};
 use std::sync::Arc;
 use takeover::Cell;
 use tokio::sync::watch;
@@ -128,7 +106,7 @@ async fn run_until(
         .map(|at| PeerPort::new(&env, at, &config.cluster_tls, config.journal.clone()))
         .transpose();
     let peer_port = peer_port.map_err(|e| Error::Config(format!("--peer-listen: {e}")))?;
-    let listeners = accept::listeners::open_ports(&config, tls.as_ref(), peer_port.as_ref(), &env)
+    let listeners = serve::accept::listeners::open_ports(&config, tls.as_ref(), peer_port.as_ref(), &env)
         .await
         .map_err(|(address, source)| Error::Listen { address, source })?;
     let readers = ReaderPorts::open(&env, &config, tls.as_ref()).await?;
@@ -234,7 +212,9 @@ async fn run_until(
     .with_read_replica(takeover == TakeoverPolicy::Never)
     .with_adoption_awaited(wait_for_adoption);
     let context = || Arc::clone(&cell.context);
-    let (_reporting, cell_status) = cell.start_reporting(ports.reloads.clone(), client_limit.clone());
+    let limit = client_limit.clone();
+    let reached_limit = Box::new(move || limit.is_reached().then(|| limit.taken()));
+    let (_reporting, cell_status) = cell.start_reporting(ports.reloads.clone(), reached_limit);
     let _sentinel = (!readers.sentinel.is_empty()).then(|| {
         let location = cell_status.writer_location.clone();
         let sentinel = sentinel::run(context(), readers.sentinel, ports.clone(), location);
@@ -250,7 +230,7 @@ async fn run_until(
         Replica::start(match stale_readers {
             Some(_) => {
                 let (own_port, listener) = OwnPort::open();
-                listeners.push((listener, accept::listeners::PortKind::Plain));
+                listeners.push((listener, PortKind::Plain));
                 replica.with_stale_reads_port(own_port)
             }
             None => replica,
@@ -286,7 +266,7 @@ async fn run_until(
         shard,
         has_virtual_ip,
     };
-    let mut clients = env.spawn(accept::serve_cell(
+    let mut clients = env.spawn(serve::accept::serve_cell(
         listeners,
         (current_session, cell_status.writer_location),
         options,

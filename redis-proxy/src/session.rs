@@ -1,21 +1,33 @@
-//! A session binds one server process, one replid and one epoch.
+//! Keeps the guarantee: no reply leaves before the journal has committed what the reply depends on.
 //!
-//! When any of the three changes, the session ends, and its held replies are never released. The capture link, over which the proxy reads
-//! the server's replication stream, may break without ending the session. This module does no I/O. The clients' tasks, the barrier task and
-//! the capture task share the session, and check whether it has ended.
+//! [`upstream`] checks the connections to the server, and sends barriers. [`capture`] reads the server's effects, [`append`] sends them to
+//! the journal, and [`hold`] keeps each reply until its effects are committed.
+//!
+//! A [`Session`] binds one server process, one replid and one epoch. When any of the three changes, the session ends, and its held replies
+//! are never released. The capture link may break without ending the session. This file does no I/O. The clients' tasks, the barrier task
+//! and the capture task share the session, and check whether it has ended.
 
+pub mod append;
+pub(crate) mod backlog;
 pub mod backpressure;
+pub mod capture;
+pub mod config;
+pub(crate) mod context;
 pub(crate) mod counters;
 mod end_reason;
+pub mod hold;
+pub(crate) mod limits;
 pub(crate) mod pause;
 pub(crate) mod services;
 pub(crate) mod unblocker;
+pub mod upstream;
+pub(crate) mod watched;
 
 pub use end_reason::EndReason;
 
-use crate::hold::{CleanReads, Hold, ServerCommands};
-use crate::upstream::Upstream;
-use crate::upstream::protected_connections::Peers;
+use crate::session::hold::{CleanReads, Hold, ServerCommands};
+use crate::session::upstream::Upstream;
+use crate::session::upstream::protected_connections::Peers;
 use backpressure::{Mark as Passed, Pressure};
 use counters::Counters;
 use pause::Pause;

@@ -9,31 +9,31 @@
 
 mod action_log;
 pub(crate) mod actions;
-pub mod compatibility;
+pub mod adopt;
 pub mod core;
 mod epoch_file;
 mod lease;
 mod perform;
 mod reporting;
 mod save_diverged;
-pub(crate) mod server;
-pub mod server_state;
 mod serving;
+pub(crate) mod shard;
 mod signals;
 
 pub use crate::compat::in_takeover::*;
 pub use actions::{Action, CaptureStart, Event, Moment, SessionStart};
 
 use self::core::Takeover;
-use crate::config::Config;
-use crate::context::CellContext;
-use crate::metrics::Durations;
-use crate::service::meter::GiveWayLimit;
-use crate::service::remedy;
+use crate::cell::durations::Durations;
+use crate::cell::holder;
+use crate::cell::service::meter::GiveWayLimit;
+use crate::cell::shard::ShardCell;
 use crate::session::Session;
-use crate::shard::{ShardCell, ShardTakeover};
-use crate::standby::holder;
-use crate::upstream::Upstream;
+use crate::session::config::Config;
+use crate::session::context::CellContext;
+use crate::session::upstream::Upstream;
+use crate::session::upstream::remedy;
+use crate::takeover::shard::ShardTakeover;
 use action_log::{ActionLog, publish_reason};
 use lease::CellLease;
 use perform::Performer;

@@ -1,6 +1,6 @@
-//! Holds the state of `CLIENT PAUSE` for a session. [`crate::inspect::pause`] gives the rules.
+//! Holds the state of `CLIENT PAUSE` for a session. [`crate::serve::inspect::pause`] gives the rules.
 
-use crate::upstream::writes::WriteCommands;
+use crate::protocol::writes::WriteCommands;
 use redoubt_env::Task;
 use redoubt_types::BootTime;
 use std::sync::{Arc, OnceLock};

@@ -1,7 +1,7 @@
 //! Reports the takeover's actions to the log, and the reason for a wait to the cell's other tasks.
 
 use super::actions::Action;
-use crate::standby::StandbyReason;
+use crate::cell::StandbyReason;
 use tokio::sync::watch;
 
 /// Remembers the last wait that was logged, so that the same reason is not logged again.

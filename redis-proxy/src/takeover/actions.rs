@@ -1,7 +1,7 @@
 //! Defines the actions and events that pass between the takeover's state machine and its driver. The driver performs each action, and
 //! reports the result as an event.
 
-use super::server_state::{LastWriter, Promotion, ServerState};
+use crate::cell::server_state::{LastWriter, Promotion, ServerState};
 use crate::session::EndReason;
 use redoubt_client::{Grant, Session as SessionRecord, WriterError};
 use redoubt_types::{BootTime, Epoch, LineageStep, Offset, ReplId, RunId, WallTime};

@@ -40,8 +40,9 @@ mod phase;
 mod promotion;
 
 use super::actions::{Action, Event, Moment};
-use super::server_state::{LastWriter, ServerState};
+use crate::cell::server_state::{LastWriter, ServerState};
 use crate::session::EndReason;
+use crate::session::limits::WALL_WAIT_MAX;
 use adoption::AwaitedAdoption;
 use phase::{HeldEpoch, Phase};
 use redoubt_client::Grant;
@@ -71,9 +72,6 @@ const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 /// A session that lasted this long counts as a success, so the next attempt begins at once.
 const STABLE_SESSION_MIN: Duration = Duration::from_secs(10);
-/// The longest wait for this cell's wall clock to catch up with the previous writer's clock (H10). Without a limit, a previous writer whose
-/// clock was years ahead would keep this cell from serving.
-pub(crate) const WALL_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The state machine. One per process.
 #[derive(Debug)]

@@ -1,10 +1,10 @@
 //! Keeps the lease of the epoch that this cell was granted: starts its renewals, records it for the next process, and releases it.
 
 use super::epoch_file::{EpochFile, PreviousEpoch};
-use crate::append::lease::LeaseTerms;
-use crate::append::renewal::LeaseKeeper;
-use crate::context::CellContext;
-use crate::limits::RELEASE_LEASE_DEADLINE;
+use crate::session::append::lease::LeaseTerms;
+use crate::session::append::renewal::LeaseKeeper;
+use crate::session::context::CellContext;
+use crate::session::limits::RELEASE_LEASE_DEADLINE;
 use redoubt_client::{Grant, WriterError};
 use redoubt_types::{Epoch, WallTime};
 use std::future::pending;

@@ -1,13 +1,12 @@
 //! Starts the tasks that run beside a cell's takeover: they follow the writer, observe the server and the replay, and report to the leader.
 
 use super::Cell;
-use super::server::Server;
-use crate::accept::client_limit::ClientLimit;
-use crate::backlog::full_journal::FullJournal;
-use crate::standby::observe::Observer;
-use crate::standby::report::Reporter;
-use crate::standby::warnings::Audit;
-use crate::standby::{CellStatus, replay_check, serving_cell};
+use crate::cell::full_journal::FullJournal;
+use crate::cell::observe::Observer;
+use crate::cell::report::{ReachedClientLimit, Reporter};
+use crate::cell::server::Server;
+use crate::cell::warnings::Audit;
+use crate::cell::{CellStatus, replay_check, serving_cell};
 use redoubt_env::Task;
 use redoubt_env::net::host_of;
 use redoubt_security::Reloads;
@@ -20,7 +19,7 @@ impl Cell {
     pub(crate) fn start_reporting(
         &self,
         reloads: Reloads,
-        client_limit: ClientLimit,
+        reached_client_limit: ReachedClientLimit,
     ) -> ([Task<()>; 7], CellStatus) {
         let context = &self.context;
         let (env, config, client) = (&context.env, &context.config, &context.client);
@@ -58,7 +57,7 @@ impl Cell {
                 is_master: false,
             },
             reloads,
-            client_limit,
+            reached_client_limit,
             status: status.clone(),
             writer_location: location.clone(),
             hand_over_refusal: self.signals.hand_over_refusal.subscribe(),

@@ -7,10 +7,10 @@
 //! The dataset is not saved if the journal lacks only commands that every master writes by itself, such as PING. That is the case after
 //! each handover.
 
-use super::server_state::{LastWriter, ServerState};
-use crate::adopt::snapshot::Snapshot;
-use crate::capture::link::{Link, Target};
-use crate::context::CellContext;
+use crate::cell::server_state::{LastWriter, ServerState};
+use crate::session::capture::link::{Link, Target};
+use crate::session::context::CellContext;
+use crate::takeover::adopt::snapshot::Snapshot;
 use bytes::BytesMut;
 use redoubt_env::files::Mode;
 use redoubt_resp::stream::commands;

@@ -2,22 +2,23 @@
 
 use super::Cell;
 use super::actions::{Event, SessionStart};
-use crate::append::renewal::LeaseKeeper;
-use crate::append::{Append, lapse, quorum_reads};
-use crate::backlog;
-use crate::capture::buffer::{Bounds, DoubleBuffer};
-use crate::capture::link::Link;
-use crate::capture::{Capture, CaptureTerms};
-use crate::config::Reads;
-use crate::hold::{Hold, ReleasePoint};
-use crate::limits::RELEASE_LEASE_DEADLINE;
-use crate::service::Service;
-use crate::service::probe::Probe;
+use crate::cell::keep_backlog;
+use crate::cell::service::Service;
+use crate::cell::service::probe::Probe;
+use crate::cell::settings::apply::ServingGuard;
+use crate::cell::settings::record::Recorder;
+use crate::cell::stopped;
+use crate::session::append::renewal::LeaseKeeper;
+use crate::session::append::{Append, lapse, quorum_reads};
+use crate::session::capture::buffer::{Bounds, DoubleBuffer};
+use crate::session::capture::link::Link;
+use crate::session::capture::{Capture, CaptureTerms};
+use crate::session::config::Reads;
+use crate::session::hold::{Hold, ReleasePoint};
+use crate::session::limits::RELEASE_LEASE_DEADLINE;
+use crate::session::upstream::{DEFAULT_USER, barrier, kill_scripts, pause_writes, unblock};
+use crate::session::watched::wait_until;
 use crate::session::{EndReason, Session};
-use crate::settings::apply::ServingGuard;
-use crate::settings::record::Recorder;
-use crate::upstream::{DEFAULT_USER, barrier, kill_scripts, pause_writes, stopped, unblock};
-use crate::watched::wait_until;
 use redoubt_client::AppendStart;
 use redoubt_env::{Env, planted};
 use redoubt_types::limits::{DRAIN_CLIENTS_MAX, ENTRY_PAYLOAD_BYTES_MAX, PROVE_DEADLINE};
@@ -91,7 +92,7 @@ impl Cell {
             .steps()
             .next()
             .is_some_and(|first| first.replid == replid);
-        backlog::keeper::publish(backlog, &session);
+        keep_backlog::publish(backlog, &session);
         keeper.bind(&session);
         let shard = self.performer.shard.as_mut().map(|shard| shard.start(&session));
         if matches!(shard, Some(None)) {

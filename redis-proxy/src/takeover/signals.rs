@@ -1,10 +1,10 @@
 //! Holds the channels on which a cell publishes its state.
 
-use crate::context::CellContext;
-use crate::service::Service;
-use crate::standby::StandbyReason;
-use crate::standby::observe::ServerObservation;
-use crate::standby::serving_cell::WriterLocation;
+use crate::cell::StandbyReason;
+use crate::cell::observe::ServerObservation;
+use crate::cell::service::Service;
+use crate::cell::serving_cell::WriterLocation;
+use crate::session::context::CellContext;
 use redoubt_types::Epoch;
 use tokio::sync::watch;
 

@@ -5,8 +5,8 @@
 
 use super::Takeover;
 use super::phase::Phase;
+use crate::cell::server_state::{LastWriter, ServerState};
 use crate::takeover::actions::Action;
-use crate::takeover::server_state::{LastWriter, ServerState};
 use redoubt_types::warning::with_remedy;
 use std::time::Duration;
 

@@ -2,9 +2,9 @@
 
 use super::phase::{Feed, HeldEpoch, Phase};
 use super::{FEED_STALL_MAX, FeedFailure, INSPECT_EVERY, NO_REPLY_PAUSE, Takeover};
-use crate::service::remedy::stall_reason;
+use crate::cell::server_state::{LastWriter, NotPromotable, ServerState};
+use crate::session::upstream::remedy::stall_reason;
 use crate::takeover::actions::{Action, Moment};
-use crate::takeover::server_state::{LastWriter, NotPromotable, ServerState};
 use redoubt_env::planted;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Defines the takeover's pending step, and the state that passes from step to step.
 
-use crate::takeover::server_state::{LastWriter, Promotion, ServerState};
+use crate::cell::server_state::{LastWriter, Promotion, ServerState};
 use redoubt_client::Grant;
 use redoubt_types::{BootTime, Offset, ReplId, RunId, WallTime};
 

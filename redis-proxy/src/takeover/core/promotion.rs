@@ -2,9 +2,9 @@
 
 use super::phase::{ClockWait, HeldEpoch, Phase};
 use super::{Takeover, WALL_WAIT_MAX};
-use crate::service::remedy::START_EMPTY;
+use crate::cell::server_state::{Promotion, ServerState};
+use crate::session::upstream::remedy::START_EMPTY;
 use crate::takeover::actions::{Action, CaptureStart, Event, Moment, SessionStart};
-use crate::takeover::server_state::{Promotion, ServerState};
 use redoubt_client::Session as SessionRecord;
 use redoubt_env::planted;
 use redoubt_types::warning::with_remedy;

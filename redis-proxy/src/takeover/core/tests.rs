@@ -6,7 +6,7 @@ mod hazards;
 mod read_replica;
 
 use super::*;
-use crate::takeover::compatibility::Settings;
+use crate::cell::compatibility::Settings;
 use redoubt_client::{Position, Session as SessionRecord};
 use redoubt_resp::info::{Flavor, ReplicationInfo, Role, ServerInfo};
 use redoubt_types::{BootTime, Chain, Db, Lineage, LineageStep, Offset, WallTime};

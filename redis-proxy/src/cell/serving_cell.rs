@@ -1,0 +1,286 @@
+//! Tracks which other cell serves clients, if this one does not. A *cell* is a Redis server with its proxy and its replay.
+//!
+//! The journal nodes report which cell is the writer. Before a node sends its first report to this cell, a quorum must confirm that the
+//! node is up to date.
+//!
+//! Each new writer has a higher epoch, and a cell accepts a report only if the report is newer than what the cell already knows. So if cell
+//! A forwards clients to B, and B forwards them to C, each step leads to a higher epoch. Forwarding therefore never forms a loop.
+
+use super::holder;
+use crate::session::context::CellContext;
+use redoubt_client::{CellResponse, Client, Description, Writer};
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{BootTime, ClusterId, Epoch, HolderId, RegionRole};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How often this cell checks that the writer still renews its lease. The check is needed only if the writer runs an earlier release, whose
+/// proxy can't prove its identity to this cell.
+const RENEWALS_EVERY: Duration = Duration::from_millis(100);
+
+/// Another cell that serves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServingCell {
+    /// The cell's name.
+    pub cell: String,
+    /// The cell's proxy process.
+    pub holder: HolderId,
+    /// Where clients reach it, `host:port`.
+    pub address: String,
+    /// The epoch that the cell serves.
+    pub epoch: Epoch,
+}
+
+/// This cell's knowledge of the journal's writer.
+#[derive(Clone, Debug)]
+pub struct WriterLocation {
+    own_holder: HolderId,
+    /// Where clients reach this cell.
+    own_address: Option<String>,
+    /// The client whose cluster `writer` belongs to.
+    journal: Option<Client>,
+    writer: Option<Writer>,
+    /// The epoch whose renewal was last seen, and the end of that lease.
+    renewed: (Option<Epoch>, BootTime),
+    /// Whether the nodes have said that the journal does not exist.
+    is_journal_gone: bool,
+    /// The journal's role in the leader's last answer.
+    role: RegionRole,
+    /// Whether another region may serve the clients that this cell refuses.
+    pub(crate) is_paired: bool,
+    /// When the leader last said that the journal is the source.
+    pub(crate) source_at: Option<BootTime>,
+}
+
+impl WriterLocation {
+    /// Creates the state of the process `own_holder`, which knows no writer yet. `own_address` is its client address.
+    pub fn new(own_holder: HolderId, own_address: Option<String>) -> Self {
+        WriterLocation {
+            own_holder,
+            own_address,
+            journal: None,
+            writer: None,
+            renewed: (None, BootTime::default()),
+            is_journal_gone: false,
+            role: RegionRole::Source,
+            is_paired: false,
+            source_at: None,
+        }
+    }
+
+    /// Names the client through which this cell reaches its journal.
+    pub(crate) fn with_journal(mut self, journal: Client) -> Self {
+        self.journal = Some(journal);
+        self
+    }
+
+    /// Returns the cluster id of this cell's journal, once it is known.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.journal.as_ref()?.cluster()
+    }
+
+    /// Returns this process's holder id.
+    pub(crate) fn own_holder(&self) -> HolderId {
+        self.own_holder
+    }
+
+    /// Whether another cell serves, and that cell can't prove its identity because its proxy runs an earlier release.
+    fn is_unproven(&self) -> bool {
+        self.other_serving_cell()
+            .is_some_and(|other| !holder::confirms_itself(other.holder))
+    }
+
+    /// Whether the serving cell may be dead. That is so if the cell can't prove its identity, and no recent renewal of its lease was seen.
+    /// Another process may now listen at the cell's address, so no new clients are forwarded there (H26).
+    pub(crate) fn may_be_gone(&self, now: BootTime) -> bool {
+        let (epoch, until) = self.renewed;
+        self.is_unproven()
+            && (now >= until || self.writer.as_ref().is_some_and(|writer| writer.epoch != epoch))
+    }
+
+    /// Returns the newest known writer.
+    pub fn writer(&self) -> Option<&Writer> {
+        self.writer.as_ref()
+    }
+
+    /// Returns the other cell that holds the epoch, if there is one. This cell forwards its clients there.
+    pub fn other_serving_cell(&self) -> Option<ServingCell> {
+        let writer = self.writer.as_ref()?;
+        let address = writer.holder_address.clone()?;
+        let is_other = writer.holder != Some(self.own_holder) && self.own_address.as_ref() != Some(&address);
+        (is_other && !writer.released).then_some(ServingCell {
+            cell: writer.holder_name.clone(),
+            holder: writer.holder?,
+            address,
+            epoch: writer.epoch?,
+        })
+    }
+
+    /// Forgets the writer after its journal was deleted, because a cell of another journal may take the writer's address. Returns whether that
+    /// is news.
+    pub(crate) fn forget(&mut self) -> bool {
+        self.writer.take().is_some() | !std::mem::replace(&mut self.is_journal_gone, true)
+    }
+
+    /// Whether the journal has existed and is deleted, or has another cluster id by now.
+    pub(crate) fn is_journal_gone(&self) -> bool {
+        self.is_journal_gone && self.cluster().is_some()
+    }
+
+    /// Returns whether the role is news.
+    pub(crate) fn record_role(&mut self, response: &CellResponse, now: BootTime) -> bool {
+        let role = response.role;
+        self.is_paired = response.is_paired;
+        if role == RegionRole::Source {
+            self.source_at = Some(now);
+        }
+        std::mem::replace(&mut self.role, role) != role
+    }
+
+    /// Returns why no cell of this journal will serve, unless one holds the lease. The writer is known sooner than the role.
+    pub(crate) fn why_read_only(&self) -> Option<&'static str> {
+        self.role.why_read_only().filter(|_| {
+            self.writer()
+                .is_none_or(|writer| writer.released || writer.epoch.is_none())
+        })
+    }
+
+    /// Records `writer` if it is newer than the known one. Returns whether it was.
+    pub fn record_writer(&mut self, writer: Writer) -> bool {
+        let order_key = |w: &Writer| {
+            let session = w.session.as_ref().map(|s| s.epoch);
+            (w.epoch, w.released, session)
+        };
+        let (old, new) = (self.writer.as_ref().map(order_key), order_key(&writer));
+        if old.is_some_and(|old| new <= old) {
+            return false;
+        }
+        (self.writer, self.is_journal_gone) = (Some(writer), false);
+        true
+    }
+}
+
+/// Keeps `location` up to date, for ever.
+pub async fn follow_writer(client: Client, location: watch::Sender<WriterLocation>) {
+    let mut watch = client.watch_writer();
+    loop {
+        let writer = watch.next().await;
+        location.send_if_modified(|known| known.record_writer(writer));
+    }
+}
+
+/// Watches for ever whether a writer that can't prove its identity still renews its lease. Only a renewal shows that the writer is alive. A
+/// valid lease does not, because each new Raft leader restarts the lease, even for a dead writer.
+pub(crate) async fn follow_renewals(context: Arc<CellContext>, location: watch::Sender<WriterLocation>) {
+    let (env, client) = (&context.env, &context.client);
+    let (mut last, mut was_gone) = (None, false);
+    let mut changes = location.subscribe();
+    loop {
+        was_gone &= location.borrow().is_unproven();
+        // This can't fail, because this function holds the sender.
+        drop(changes.wait_for(WriterLocation::is_unproven).await);
+        let asked_at = env.now();
+        if let Ok(journal) = client.describe(RPC_DEADLINE).await {
+            if let Some((earlier, asked_before)) = &last
+                && has_renewed(earlier, &journal)
+            {
+                let until = BootTime::plus(*asked_before, journal.writer.lease);
+                // Clients poll this value, so no task needs waking.
+                location.send_if_modified(|known| {
+                    known.renewed = (journal.writer.epoch, until);
+                    false
+                });
+            }
+            last = Some((journal, asked_at));
+        }
+        let is_gone = location.borrow().may_be_gone(env.now());
+        if is_gone && !was_gone {
+            tracing::info!(
+                "new clients wait until the writer renews its lease: it runs an older Redoubt, which gives no other sign that it is alive"
+            );
+        }
+        was_gone = is_gone;
+        env.sleep(RENEWALS_EVERY).await;
+    }
+}
+
+/// Whether the writer renewed its lease between two responses.
+///
+/// A renewal usually changes `renewed_wall`. But the journal's wall time never goes back. If an earlier writer's clock was ahead,
+/// `renewed_wall` stays the same until the current writer's clock catches up. So this function also accepts a second sign of a renewal: the
+/// same leader reports more remaining lease time than before.
+fn has_renewed(earlier: &Description, later: &Description) -> bool {
+    let (before, now) = (&earlier.writer, &later.writer);
+    let counts = before.lease_remaining.zip(now.lease_remaining);
+    let has_more_left = earlier.leader == later.leader && counts.is_some_and(|(before, now)| now > before);
+    before.epoch == now.epoch && (before.renewed_wall != now.renewed_wall || has_more_left)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use redoubt_types::WallTime;
+
+    fn writer(epoch: u64, holder: u64, address: &str) -> Writer {
+        Writer {
+            epoch: Epoch::new(epoch),
+            holder: HolderId::new(holder),
+            holder_name: format!("cell-{holder}"),
+            lease: Duration::ZERO,
+            released: false,
+            session: None,
+            lease_remaining: None,
+            renewed_wall: WallTime::default(),
+            holder_address: Some(address.to_owned()).filter(|a| !a.is_empty()),
+            since: WallTime::default(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_clients_pause_ends_as_soon_as_another_cell_serves() {
+        let location = watch::Sender::new(WriterLocation::new(HolderId::new(1).unwrap(), None));
+        location.send_modify(|known| assert!(known.record_writer(writer(5, 2, "b:1"))));
+        let (env, known, mut failures) = (redoubt_env::Env::real(), location.subscribe(), 9);
+        let tried = known.borrow().other_serving_cell();
+        let mut pause = Box::pin(crate::serve::relay::pause_after(
+            &env,
+            &known,
+            tried.as_ref(),
+            &mut failures,
+        ));
+        assert!(pause.as_mut().now_or_never().is_none());
+        location.send_modify(|known| assert!(known.record_writer(writer(6, 3, "c:1"))));
+        assert!(pause.now_or_never().is_some());
+        assert_eq!(failures, 0);
+    }
+
+    #[test]
+    fn h18_clients_are_forwarded_only_to_a_newer_writer_in_another_cell() {
+        let mut known = WriterLocation::new(HolderId::new(1).unwrap(), Some("a:1".into()));
+        assert_eq!(known.other_serving_cell(), None);
+        assert!(known.record_writer(writer(5, 2, "b:1")));
+        assert_eq!(known.other_serving_cell().unwrap().address, "b:1");
+        // A lagging node names the previous writer.
+        assert!(!known.record_writer(writer(4, 3, "c:1")));
+        assert_eq!(known.other_serving_cell().unwrap().address, "b:1");
+        assert!(known.record_writer(Writer {
+            released: true,
+            ..writer(5, 2, "b:1")
+        }));
+        assert_eq!(known.other_serving_cell(), None, "it gave its lease back");
+        assert!(!known.record_writer(writer(5, 2, "b:1")));
+        assert!(known.record_writer(writer(6, 1, "a:1")));
+        assert_eq!(known.other_serving_cell(), None, "this cell itself");
+        // The writer has this cell's address but another holder id: it is this cell's proxy from before a restart.
+        assert!(known.record_writer(writer(7, 9, "a:1")));
+        assert_eq!(known.other_serving_cell(), None);
+        assert!(known.record_writer(writer(8, 2, "")));
+        assert_eq!(
+            known.other_serving_cell(),
+            None,
+            "an earlier version does not say where it is"
+        );
+    }
+}

@@ -1,0 +1,73 @@
+//! Runs the recorder's task, which retries the changes that the journal does not keep yet, and notices when a limit has ended.
+
+use super::Recorder;
+use crate::cell::settings::server;
+use crate::session::Session;
+use crate::session::upstream::protected_connections::{UserLimit, UserSpace};
+use crate::session::upstream::prove;
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::warning::{Topic, Warning};
+use redoubt_types::{SettingName, SettingsEdit, SettingsTable};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How often the proxy checks whether the reason for a refusal or a warning has ended.
+const RECHECK_EVERY: Duration = Duration::from_secs(1);
+
+impl Recorder {
+    /// Makes `session` record its changes. The returned future must run while the session lasts.
+    pub(crate) fn attach(self, session: Arc<Session>) -> impl Future<Output = ()> {
+        let recorder = Arc::new(self);
+        session
+            .services
+            .before_barrier
+            .get_or_init(|| Arc::clone(&recorder) as _);
+        session.peers.limit_users(Arc::clone(&recorder) as _);
+        async move {
+            let mut retry = recorder.env.retry();
+            loop {
+                match recorder.try_commit(session.epoch, &SettingsEdit::default()).await {
+                    Ok(None) => retry.succeeded(),
+                    Ok(Some(why)) => {
+                        let cause =
+                            format!("a failover would lose the changes of users and parameters: {why}");
+                        let remedy = "Upgrade all nodes and cells, and run `redoubt settings on`. The journal then keeps the changes that \
+                                      were made on this master. To accept the loss, run `redoubt settings off`.";
+                        retry.failed(recorder.env.now(), Warning::new(Topic::Retry, cause, remedy));
+                    }
+                    // The lease shows a journal that can't be reached.
+                    Err(_) => {}
+                }
+                recorder.env.sleep(RECHECK_EVERY).await;
+                recorder.recheck_limit(&session).await;
+            }
+        }
+    }
+
+    /// Notices that an administrator has granted rights or made space.
+    async fn recheck_limit(&self, session: &Session) -> Option<()> {
+        if self.limit()? == UserLimit::NoRights {
+            let mut control = prove(session, &self.env).await.ok()?.control;
+            let own_user = session.upstream.own_user();
+            if server::has_user_rights(&mut control, own_user).await.ok()? {
+                let is_known = |name: &SettingName| self.changes().has_user(name);
+                let users = server::read_users_except(&mut control, is_known).await.ok()??;
+                self.changes().learn(users);
+                self.has_rights.store(true, Ordering::Relaxed);
+            }
+        }
+        let _ordered = self.unkept.lock().await;
+        let revision = self.journal().revision;
+        let update = self.client.settings_since(revision, RPC_DEADLINE).await.ok()?;
+        // Only an administrator's change replaces all entries.
+        if update.is_whole {
+            let mut table = SettingsTable::default();
+            table.update(update);
+            let mut journal = self.journal();
+            (journal.revision, journal.is_on, journal.bytes) =
+                (table.revision(), table.is_on(), table.live_bytes());
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,198 @@
+//! Finds the settings of a cell that work, but are unsafe. The log, `redoubt status` and the metrics show these settings.
+//!
+//! The server sees every client's connection as a loopback connection from the proxy. So the server's protected mode admits all clients,
+//! and settings with the value `local` apply to all clients.
+
+use crate::cell::server::Server;
+use crate::session::config::Config;
+use crate::session::upstream::{Control, OWN, Upstream, unblock};
+use redoubt_env::Env;
+use redoubt_env::net::{UNIX, host_of, is_loopback};
+use redoubt_types::RunId;
+use redoubt_types::limits::PROVE_DEADLINE;
+use redoubt_types::warning::with_remedy;
+
+/// Server settings that can allow a dangerous command to local clients only.
+const LOCAL_SETTINGS: [&str; 3] = [
+    "enable-protected-configs",
+    "enable-debug-command",
+    "enable-module-command",
+];
+const PASSWORD: &str = "requirepass";
+
+/// The warnings of one cell.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Warnings {
+    /// Each unsafe setting of the server, with its warning.
+    unsafe_settings: Vec<(&'static str, String)>,
+    /// Why the server's RDB files can't be read.
+    pub(crate) unreadable_rdb: Option<String>,
+    /// The warning that the server's own snapshots fail.
+    failing_snapshots: Option<String>,
+    /// The warning that the proxy's user may not run `CLIENT UNBLOCK`.
+    cannot_unblock: Option<String>,
+    /// The warning about a master's `rename-command` lines.
+    pub(super) harmful_lines: Option<String>,
+}
+
+impl Warnings {
+    /// Returns every setting that is checked, and whether it is unsafe.
+    pub(crate) fn settings(&self) -> impl Iterator<Item = (&'static str, bool)> {
+        let is_unsafe = |name| self.unsafe_settings.iter().any(|(found, _)| *found == name);
+        let all = std::iter::once(PASSWORD).chain(LOCAL_SETTINGS);
+        all.map(move |name| (name, is_unsafe(name)))
+    }
+
+    pub(crate) fn messages(&self) -> Vec<String> {
+        let setting_warnings = self.unsafe_settings.iter().map(|(_, why)| why);
+        let others = self.unreadable_rdb.iter().chain(&self.failing_snapshots);
+        setting_warnings
+            .chain(others)
+            .chain(&self.cannot_unblock)
+            .chain(&self.harmful_lines)
+            .cloned()
+            .collect()
+    }
+}
+
+/// Queries the server and works out the warnings.
+pub(crate) struct Audit {
+    env: Env,
+    upstream: Upstream,
+    /// A port through which other hosts reach the server.
+    remote_port: Option<String>,
+    /// A port that other hosts can reach, and that requires no client certificate.
+    open_port: Option<String>,
+    /// The run id of the server process whose RDB version has been checked.
+    checked: Option<RunId>,
+    warnings: Warnings,
+}
+
+impl Audit {
+    pub(crate) fn new(env: Env, upstream: Upstream, config: &Config) -> Self {
+        let is_remote = |at: &&String| !at.starts_with(UNIX) && !is_loopback(host_of(at));
+        let plain = config.listens_plainly().then_some(&config.listen);
+        let plain = plain.into_iter().chain(&config.stale_reads).find(is_remote);
+        let tls = config
+            .tls_listen
+            .iter()
+            .chain(&config.stale_reads_tls_listen)
+            .find(is_remote);
+        let peers = config.peer_listen.as_ref().filter(is_remote);
+        Audit {
+            env,
+            upstream,
+            remote_port: plain.or(tls).or(peers).cloned(),
+            open_port: plain.or(tls.filter(|_| config.tls_client_ca.is_none())).cloned(),
+            checked: None,
+            warnings: Warnings::default(),
+        }
+    }
+
+    pub(crate) fn warnings(&self) -> &Warnings {
+        &self.warnings
+    }
+
+    /// Whether the process `run_id` has not been checked yet.
+    pub(crate) fn is_new(&self, run_id: RunId) -> bool {
+        self.checked != Some(run_id)
+    }
+
+    /// Checks the server, whose process is `run_id`, and logs each new warning.
+    pub(crate) async fn run(&mut self, server: &mut Server, run_id: RunId) {
+        let known = self.warnings.messages();
+        // Each check would show in the server's statistics, so only a refusal is checked again.
+        if self.is_new(run_id) || self.warnings.cannot_unblock.is_some() {
+            let refusal = server.refusal_to_unblock().await;
+            self.warnings.cannot_unblock = refusal.map(|error| unblock::warning(&error));
+        }
+        if self.is_new(run_id) {
+            let remedy = "Upgrade Redoubt on all hosts, or go back to the former server version.";
+            self.warnings.unreadable_rdb = server.unreadable_rdb().await.map(|why| with_remedy(&why, remedy));
+            self.checked = Some(run_id);
+        }
+        let mut found = Vec::new();
+        if let Some(port) = &self.open_port
+            && self.needs_no_password().await
+        {
+            let why = format!(
+                "anybody who reaches {port} may use the server: it has no password, and its protected mode does not apply to the \
+                 proxy's clients (docs/setup/security.md)"
+            );
+            let remedy = "Write a password to a file. Restart the server with `requirepass PASSWORD` and `masterauth PASSWORD`, \
+                          `redoubt-proxy` with `--upstream-password-file FILE`, and `redoubt-replay` with `--replica-password-file FILE` \
+                          and `--listen-password-file FILE`. Or give the proxy a `--listen` on loopback.";
+            found.push((PASSWORD, with_remedy(&why, remedy)));
+        }
+        for name in LOCAL_SETTINGS {
+            if let Some(port) = &self.remote_port
+                && server.config_get(name).await.is_ok_and(|value| value == "local")
+            {
+                let why = format!(
+                    "the server's `{name} local` also admits remote clients of {port}, because the server sees only the local proxy"
+                );
+                let remedy = format!("Restart the server with `{name} no`.");
+                found.push((name, with_remedy(&why, &remedy)));
+            }
+        }
+        self.warnings.unsafe_settings = found;
+        let snapshots_fail =
+            server.has_failed_snapshot && server.config_get("save").await.is_ok_and(|save| !save.is_empty());
+        self.warnings.failing_snapshots = snapshots_fail.then(|| {
+            with_remedy(
+                "the server's own snapshots fail",
+                "Make the server's `dir` writable, free space there, and send it `BGSAVE`. Or send `CONFIG SET save \"\"` to a proxy, because the journal \
+                 keeps the data.",
+            )
+        });
+        for new in self.warnings.messages().iter().filter(|why| !known.contains(why)) {
+            tracing::warn!("{new}");
+        }
+    }
+
+    async fn needs_no_password(&self) -> bool {
+        if self.upstream.login().is_none() {
+            return true;
+        }
+        let ping = async {
+            let mut anonymous = Control::over(&self.env, self.upstream.connect(&self.env).await?);
+            anonymous.call(&[b"PING", OWN], PROVE_DEADLINE).await
+        };
+        let reply = self.env.timeout(PROVE_DEADLINE, ping).await;
+        matches!(reply, Ok(Ok(reply)) if reply.as_error().is_none())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[test]
+    fn a_port_is_open_if_other_hosts_reach_it_without_a_certificate() {
+        let tls = "--tls-listen=0.0.0.0:2 --tls-cert=c --tls-key=k";
+        for (flags, is_remote, is_open) in [
+            ("--listen=127.0.0.1:1".to_owned(), false, false),
+            ("--listen=[::1]:1".to_owned(), false, false),
+            ("--listen=0.0.0.0:1".to_owned(), true, true),
+            ("--stale-reads=10.0.0.1:1".to_owned(), true, true),
+            (format!("--listen=none {tls}"), true, true),
+            (format!("{tls} --tls-client-ca=a"), true, false),
+            (
+                "--tls-listen=[::1]:2 --tls-cert=c --tls-key=k --stale-reads-tls-listen=10.0.0.1:1"
+                    .to_owned(),
+                true,
+                true,
+            ),
+        ] {
+            let config = Config::parse_from(
+                ["redoubt-proxy", "--endpoints=a:1"]
+                    .into_iter()
+                    .chain(flags.split(' ')),
+            );
+            let audit = Audit::new(Env::real(), config.upstream.clone().into(), &config);
+            let found = (audit.remote_port.is_some(), audit.open_port.is_some());
+            assert_eq!(found, (is_remote, is_open), "{flags}");
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! Knows the commands and replies of a Redis server. Everything here is pure, and knows no other part of the proxy.
+
+pub(crate) mod cluster_commands;
+pub(crate) mod command_table;
+pub(crate) mod glob;
+pub(crate) mod identity;
+pub(crate) mod number;
+pub(crate) mod port_kind;
+pub(crate) mod reply;
+pub(crate) mod resp_version;
+pub(crate) mod set_repl;
+pub(crate) mod writes;

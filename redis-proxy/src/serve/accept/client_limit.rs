@@ -1,0 +1,101 @@
+//! Limits and counts the connected clients.
+
+use super::thread_choice::ThreadSlot;
+use crate::serve::forward::reply_budget::{Budget, BudgetShare};
+use crate::session::Session;
+use redoubt_types::limits::REPLY_BYTES_MAX;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+/// One client's slot under the limit. It moves with the client from task to task, until the client leaves.
+#[derive(Debug)]
+pub(crate) struct ClientPermit {
+    _slot: OwnedSemaphorePermit,
+    _thread_slot: ThreadSlot,
+    /// Keeps the client included in the client count of the session that serves it. `None` if no session serves the client.
+    session_guard: Option<watch::Receiver<()>>,
+    /// The memory that the client's replies use.
+    pub(crate) charge: BudgetShare,
+}
+
+impl ClientPermit {
+    /// Counts the client among the session's clients, unless it is already counted. Returns `false` if a handover has begun, which may no
+    /// longer wait for this client. The client must then run no command.
+    #[must_use]
+    pub(crate) fn enter(&mut self, session: &Session) -> bool {
+        if self.session_guard.is_none() {
+            // A handover closes the session first and counts the clients second. So this order makes one of the two notice the other.
+            let guard = session.clients.subscribe();
+            self.session_guard = session.is_open().then_some(guard);
+        }
+        self.session_guard.is_some()
+    }
+
+    /// Records that the client needs nothing more from its session.
+    pub(super) fn leave_session(&mut self) {
+        self.session_guard = None;
+    }
+}
+
+/// The limit on connected clients: each client takes one slot. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ClientLimit {
+    free: Arc<Semaphore>,
+    clients_total: u32,
+    budget: Arc<Budget>,
+}
+
+impl ClientLimit {
+    /// Creates a limit of `clients_max` clients.
+    pub fn new(clients_max: usize) -> Self {
+        let clients_total = u32::try_from(clients_max).unwrap_or(u32::MAX);
+        ClientLimit {
+            free: Arc::new(Semaphore::new(clients_total as usize)),
+            clients_total,
+            budget: Budget::new(REPLY_BYTES_MAX),
+        }
+    }
+
+    /// Sets the memory budget for the replies of all clients.
+    #[must_use]
+    pub fn with_reply_bytes_max(self, bytes_max: usize) -> Self {
+        let budget = Budget::new(bytes_max);
+        ClientLimit { budget, ..self }
+    }
+
+    /// Returns the bytes of replies that count against the memory budget.
+    pub fn reply_bytes(&self) -> u64 {
+        self.budget.used() as u64
+    }
+
+    /// Returns the number of connected clients.
+    pub fn taken(&self) -> u64 {
+        u64::from(self.clients_total).saturating_sub(self.free.available_permits() as u64)
+    }
+
+    /// Whether the next client would be refused.
+    pub(crate) fn is_reached(&self) -> bool {
+        self.free.available_permits() == 0
+    }
+
+    /// Takes a slot, if one is free.
+    pub(crate) fn try_admit(&self, thread_slot: ThreadSlot) -> Option<ClientPermit> {
+        let slot = self.free.clone().try_acquire_owned().ok()?;
+        Some(ClientPermit {
+            _slot: slot,
+            _thread_slot: thread_slot,
+            session_guard: None,
+            charge: self.share(),
+        })
+    }
+
+    /// Returns a new client's share of the memory for replies.
+    pub(crate) fn share(&self) -> BudgetShare {
+        BudgetShare::new(Arc::clone(&self.budget))
+    }
+
+    /// Waits until every client is gone.
+    pub(crate) async fn wait_until_empty(&self) {
+        let _all = self.free.acquire_many(self.clients_total).await;
+    }
+}

@@ -1,0 +1,57 @@
+//! Defines the value that passes a client to the task that serves it. Also refuses clients that can't be served.
+
+use super::client_limit::ClientPermit;
+use crate::protocol::port_kind::PortKind;
+use crate::protocol::resp_version::Protocol;
+use crate::serve::forward::shared::{Anchor, ClientNames};
+use bytes::BytesMut;
+use redoubt_env::Env;
+use redoubt_env::net::Conn;
+use redoubt_types::limits::CLIENT_LINGER;
+use tokio::io::AsyncWriteExt;
+
+/// The error for a client that exceeds the maximum number of clients. Redis uses the same text.
+pub(crate) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
+
+/// A client that has just connected, or that no longer needs its own dedicated connection to the server.
+pub(crate) struct IncomingClient {
+    pub(crate) conn: Box<dyn Conn>,
+    /// The client's address.
+    pub(crate) peer: String,
+    pub(crate) port: PortKind,
+    /// Whether a standby forwards the client.
+    pub(crate) is_forwarded: bool,
+    /// How often the client has come back from a dedicated connection.
+    pub(crate) returns: u8,
+    /// The bytes that were read from the client and not forwarded.
+    pub(crate) input: BytesMut,
+    pub(crate) names: ClientNames,
+    pub(crate) protocol: Protocol,
+    pub(crate) permit: ClientPermit,
+    /// The client's idle dedicated connection, if the client joins a group.
+    pub(crate) anchor: Option<Box<Anchor>>,
+}
+
+impl IncomingClient {
+    pub(crate) fn new(conn: Box<dyn Conn>, peer: String, permit: ClientPermit) -> Self {
+        IncomingClient {
+            conn,
+            peer,
+            port: PortKind::Plain,
+            is_forwarded: false,
+            returns: 0,
+            input: BytesMut::new(),
+            names: ClientNames::default(),
+            protocol: Protocol::default(),
+            permit,
+            anchor: None,
+        }
+    }
+}
+
+/// Sends a client the error that says why the proxy does not serve it. None of the client's commands was forwarded.
+pub(crate) async fn reject_client(env: &Env, mut conn: Box<dyn Conn>, error: &str) {
+    let line = format!("-{error}\r\n");
+    // The line fits any socket's buffer. Don't wait long for a client that does not accept even this line.
+    let _ = env.timeout(CLIENT_LINGER, conn.write_all(line.as_bytes())).await;
+}

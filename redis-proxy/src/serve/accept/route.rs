@@ -1,0 +1,216 @@
+//! Routes an accepted client to this thread's worker, to a dedicated connection, to this cell's replica, or to the cell that serves.
+
+use super::incoming::IncomingClient;
+use super::thread_state::{ThreadContext, drain_requested, other_serving_cell, wait_for_session};
+use super::{read_only, virtual_ip};
+use crate::cell::serving_cell::ServingCell;
+use crate::protocol::port_kind::PortKind;
+use crate::serve::forward::dedicated::serve_dedicated_only;
+use crate::serve::incoming_link::serve_if_link;
+use crate::serve::relay;
+use crate::serve::replica::{Replica, ReplicaClient};
+use crate::session::watched::wait_until;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Serves a client here, or forwards it to the serving cell. A shard's standby has a `replica`, which comes with this thread's number.
+pub(crate) async fn serve_client(
+    common: Arc<ThreadContext>,
+    replica: Option<(Arc<Replica>, usize)>,
+    mut arrival: IncomingClient,
+) {
+    tokio::select! {
+        biased; // Input that has already arrived from the client takes priority over a request to drain.
+        read = relay::confirm_introduction(&common, &mut arrival) => if read.is_none() { return },
+        () = drain_requested(&common) => return,
+    }
+    if let Some(shard) = &common.shard {
+        let Some(client) = Box::pin(serve_if_link(&common, arrival)).await else {
+            return;
+        };
+        arrival = client;
+        tokio::select! {
+            biased;
+            is_forwarded = relay::is_forwarded(&mut arrival) => match is_forwarded {
+                // The client may have reached the other cell over TLS.
+                Some(true) => arrival.port = PortKind::Tls,
+                Some(false) => {}
+                None => return,
+            },
+            () = drain_requested(&common) => return,
+        }
+        let why_read_only = common.writer_location.borrow().why_read_only();
+        if let Some(why) = why_read_only {
+            return Box::pin(read_only::serve(&common, arrival, why, Some(shard))).await;
+        }
+        arrival.conn = crate::serve::redirect::wrap(shard, arrival.conn, arrival.port);
+        if let Some((replica, thread)) = replica {
+            Box::pin(serve_in_shard(&common, &replica, thread, arrival)).await;
+            return;
+        }
+    }
+    let mut until = common.env.now().plus(common.options.release_deadline);
+    let (mut has_first_bytes, mut failures, mut retry) = (false, 0, common.env.retry());
+    loop {
+        if !arrival.input.is_empty() && common.writer_location.borrow().other_serving_cell().is_none() {
+            retry.waits(common.env.now());
+        }
+        let left = until.since(common.env.now());
+        let serving_location = match common.env.timeout(left, serving_location(&common)).await {
+            // The deadline also applies when the serving cell is known but unreachable.
+            Ok(_) if left.is_zero() => break,
+            Ok(Location::Here) => None,
+            Ok(Location::Cell(cell)) => Some(cell),
+            Ok(Location::OtherRegion(why)) => {
+                return Box::pin(read_only::serve(&common, arrival, why, None)).await;
+            }
+            Ok(Location::Stopping) => return,
+            Err(_) => break,
+        };
+        let returned = match serving_location {
+            None => {
+                retry.succeeded();
+                serve_here(&common, arrival).await
+            }
+            Some(_) if common.may_have_virtual_ip.load(Ordering::Relaxed) => {
+                return common.env.sleep(virtual_ip::CLOSE_AFTER).await;
+            }
+            Some(cell) if has_first_bytes => {
+                relay::relay_client(&common, arrival, &cell, &mut failures, &mut retry).await
+            }
+            Some(_) => {
+                let mut serving = common.serving.clone();
+                has_first_bytes = tokio::select! {
+                    biased;
+                    read = relay::read_first_bytes(&common, &mut arrival) => match read {
+                        Some(()) => true,
+                        None => return,
+                    },
+                    // The client may send nothing for a long time. This cell may become the serving cell during that wait.
+                    _ = wait_for_session(&mut serving) => false,
+                    () = drain_requested(&common) => return,
+                };
+                until = common.env.now().plus(common.options.release_deadline);
+                continue;
+            }
+        };
+        let Some(returned) = returned else { return };
+        arrival = returned;
+    }
+    tracing::debug!(
+        arrival.peer,
+        "closing a client: no serving cell was found within --release-deadline-ms"
+    );
+}
+
+/// Serves a shard's client as the master, or else as a replica.
+async fn serve_in_shard(
+    common: &ThreadContext,
+    replica: &Replica,
+    thread: usize,
+    mut arrival: IncomingClient,
+) -> Option<()> {
+    let mut serving = common.serving.clone();
+    loop {
+        tokio::select! {
+            biased;
+            _ = wait_for_session(&mut serving) => {}
+            // The client's next connection is redirected. On this one, each `MOVED` would get an address of this region.
+            _ = other_region_serves(common) => return None,
+            () = replica.cell.wait_until_standby() => break,
+            () = drain_requested(common) => return None,
+            () = common.env.sleep(common.options.release_deadline) => return None,
+        }
+        arrival = serve_here(common, arrival).await?;
+    }
+    relay::read_first_bytes(common, &mut arrival).await?;
+    let client = ReplicaClient {
+        conn: arrival.conn,
+        input: arrival.input,
+        peer: arrival.peer,
+        port: arrival.port,
+        thread,
+    };
+    let drains = async {
+        tokio::select! {
+            biased;
+            () = drain_requested(common) => {}
+            _ = other_region_serves(common) => {}
+        }
+    };
+    replica.serve(client, drains).await;
+    Some(())
+}
+
+/// Where a client is served.
+enum Location {
+    Here,
+    Cell(ServingCell),
+    /// No cell of this journal will serve, for this reason.
+    OtherRegion(&'static str),
+    /// The proxy must stop.
+    Stopping,
+}
+
+async fn serving_location(common: &ThreadContext) -> Location {
+    let mut serving = common.serving.clone();
+    tokio::select! {
+        biased;
+        _ = wait_for_session(&mut serving) => Location::Here,
+        cell = other_serving_cell(common) => Location::Cell(cell),
+        why = other_region_serves(common) => Location::OtherRegion(why),
+        () = drain_requested(common) => Location::Stopping,
+    }
+}
+
+async fn other_region_serves(common: &ThreadContext) -> &'static str {
+    let mut why = None;
+    wait_until(&mut common.writer_location.clone(), |known| {
+        why = known.why_read_only();
+        why.is_some()
+    })
+    .await;
+    why.unwrap_or_default()
+}
+
+/// Serves a client under this cell's session. If another cell has started to serve meanwhile, returns the client to the caller.
+async fn serve_here(common: &ThreadContext, arrival: IncomingClient) -> Option<IncomingClient> {
+    if !common.options.shared {
+        return serve_dedicated_only(common, arrival).await;
+    }
+    let peer = arrival.peer.clone();
+    let sending = send_to_worker(common, arrival);
+    let sent = common.env.timeout(common.options.release_deadline, sending).await;
+    sent.unwrap_or_else(|_| {
+        tracing::debug!(
+            peer,
+            "closing a client: no serving cell was found within --release-deadline-ms"
+        );
+        None
+    })
+}
+
+/// Passes a client to the current session's worker. If that session ends first, the worker of a later session may take the client. That is
+/// safe, because none of the client's bytes were forwarded yet. If another cell has started to serve meanwhile, returns the client to the
+/// caller.
+async fn send_to_worker(common: &ThreadContext, mut arrival: IncomingClient) -> Option<IncomingClient> {
+    let mut worker_sender = common.worker_sender.subscribe();
+    loop {
+        let worker = tokio::select! {
+            biased;
+            current = async { worker_sender.wait_for(Option::is_some).await.ok()?.clone() } => current?,
+            _ = other_serving_cell(common) => return Some(arrival),
+            why = other_region_serves(common) => {
+                Box::pin(read_only::serve(common, arrival, why, None)).await;
+                return None;
+            }
+            () = drain_requested(common) => return None,
+        };
+        match worker.send(arrival).await {
+            Ok(()) => return None,
+            Err(returned) => arrival = returned.0,
+        }
+        // That worker is gone. Wait until the channel is replaced or removed.
+        worker_sender.changed().await.ok()?;
+    }
+}

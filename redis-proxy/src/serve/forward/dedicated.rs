@@ -1,0 +1,242 @@
+//! Moves clients from a shared connection to a dedicated one, and back. A connection is *proven* once the proxy has checked that it reaches
+//! the session's server process.
+//!
+//! When a client moves, the dedicated connection starts with the first command that the client has not run on the shared connection. The
+//! client keeps its RESP version and its *names*, which are the values that it set with `CLIENT SETNAME` and `CLIENT SETINFO`. If no
+//! connection is available, the client gets an error, and none of its pending commands has been executed.
+//!
+//! `connection` moves the bytes. [`requests`] decides what the server gets for each command, and [`replies`] holds the replies. A client
+//! stays on its dedicated connection as long as it has state there, which `client_state` tracks. The proxy cannot prove a connection while
+//! a script keeps the server busy, so `while_busy` serves the client during that time.
+
+pub(crate) mod busy_client;
+pub(crate) mod client_state;
+pub(crate) mod connection;
+pub mod replies;
+pub mod requests;
+mod while_busy;
+
+use super::moving_client::{MovingClient, RequestPosition};
+use super::reply_budget::warn_of_eviction;
+use super::shared::{ClientNames, GroupSearch, Groups};
+use crate::protocol::identity::Identity;
+use crate::protocol::resp_version::{Protocol, version_of};
+use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
+use crate::serve::accept::thread_state::{
+    ThreadContext, leave_requested, other_serving_cell, session_before_drain,
+};
+use crate::session::Session;
+use crate::session::upstream::{Control, Proven};
+use client_state::ClientState;
+use connection::{Connection, Drain, Outcome};
+use redoubt_env::net::Conn;
+use replies::Replies;
+use requests::Requests;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Serves a former shared client over a dedicated connection. Returns the client if it goes back to sharing. After a login
+/// or a `SELECT`, the client may join one of `groups`.
+pub(crate) async fn serve_dedicated(
+    common: Arc<ThreadContext>,
+    session: Arc<Session>,
+    mut moving: MovingClient,
+    groups: Option<Arc<Groups>>,
+) -> Option<IncomingClient> {
+    let permit = Arc::clone(&common.dedicated_permits).try_acquire_owned();
+    let proven = match moving.spare.take() {
+        _ if permit.is_err() => Err(Some(TOO_MANY_CLIENTS.to_owned())),
+        Some(proven) => Ok(proven),
+        None => while_busy::wait_for_proven_connection(&common, &session, &mut moving).await,
+    };
+    serve_or_reject(&common, session, proven, moving, groups).await
+}
+
+/// Serves a client over a dedicated connection from the start. If the session ends before the proxy has read any of the client's commands,
+/// a later session serves the client. Returns the client to the caller if another cell has taken over in the meantime.
+pub(crate) async fn serve_dedicated_only(
+    common: &ThreadContext,
+    arrival: IncomingClient,
+) -> Option<IncomingClient> {
+    let mut moving = MovingClient {
+        arrival,
+        // The default table marks no command as shareable, so the client never moves to a shared connection.
+        moved: RequestPosition::default(),
+        spare: None,
+    };
+    let (env, mut serving) = (&common.env, common.serving.clone());
+    let until = env.now().plus(common.options.release_deadline);
+    while env.now() < until {
+        let left = until.since(env.now());
+        let session = tokio::select! {
+            biased;
+            session = env.timeout(left, session_before_drain(common, &mut serving)) => session,
+            _ = other_serving_cell(common) => return Some(moving.arrival),
+        };
+        let Ok(Some(session)) = session else {
+            break;
+        };
+        let proven = while_busy::wait_for_proven_connection(common, &session, &mut moving).await;
+        let is_untouched = moving.moved.scanner.at_boundary() && moving.moved.busy_state.is_untouched();
+        if !matches!(proven, Err(None)) || session.ended().is_none() || !is_untouched {
+            serve_or_reject(common, session, proven, moving, None).await;
+            return None;
+        }
+    }
+    tracing::debug!(
+        moving.arrival.peer,
+        "closing a client: no serving cell was found within --release-deadline-ms"
+    );
+    None
+}
+
+/// Serves a client over the connection in `proven`. If no connection was found, sends the client the reason.
+async fn serve_or_reject(
+    common: &ThreadContext,
+    session: Arc<Session>,
+    proven: Result<Proven, Option<String>>,
+    moving: MovingClient,
+    groups: Option<Arc<Groups>>,
+) -> Option<IncomingClient> {
+    let (arrival, deadline) = (moving.arrival, common.options.release_deadline);
+    let mut proven = match proven {
+        Ok(proven) => proven,
+        // Send the error only if no replies are pending. Otherwise the client would mistake the error for a pending reply, or for part of
+        // one.
+        Err(Some(error)) if moving.moved.unsent_replies.is_empty() => {
+            reject_client(&common.env, arrival.conn, &error).await;
+            return None;
+        }
+        Err(_) => {
+            tracing::debug!(
+                arrival.peer,
+                "closing a client: it got no connection to the server in time"
+            );
+            return None;
+        }
+    };
+    if let Err(error) =
+        restore_names_and_protocol(&mut proven, &arrival.names, arrival.protocol, deadline).await
+    {
+        tracing::debug!(arrival.peer, %error, "closing a client: can't restore its name and protocol on a new connection");
+        return None;
+    }
+    if let Err(error) = moving.moved.busy_state.restore_on(&mut proven.control).await {
+        tracing::debug!(arrival.peer, %error, "closing a client: can't restore its login and transaction on a new connection");
+        return None;
+    }
+    serve_proven(common, session, proven, arrival, moving.moved, groups).await
+}
+
+/// Restores the client's names and RESP version on its dedicated connection.
+async fn restore_names_and_protocol(
+    proven: &mut Proven,
+    names: &ClientNames,
+    protocol: Protocol,
+    deadline: Duration,
+) -> io::Result<()> {
+    let mut commands = names.commands();
+    if protocol == Protocol::Resp3 {
+        commands.insert(0, vec![b"HELLO", b"3"]);
+    }
+    if commands.is_empty() {
+        return Ok(());
+    }
+    let commands: Vec<&[&[u8]]> = commands.iter().map(Vec::as_slice).collect();
+    let replies = proven.control.call_all(&commands, deadline).await?;
+    // Only the reply to `HELLO` matters. Errors in setting the names are ignored.
+    if protocol == Protocol::Resp3 && replies.first().and_then(version_of) != Some(protocol) {
+        return Err(io::Error::other(
+            "the server no longer accepts HELLO 3, which a RESP3 client needs",
+        ));
+    }
+    Ok(())
+}
+
+/// Serves a client over a proven connection. Returns the client if it no longer needs that connection. While a group serves the client,
+/// this function waits for the client to come back.
+async fn serve_proven(
+    common: &ThreadContext,
+    session: Arc<Session>,
+    proven: Proven,
+    mut arrival: IncomingClient,
+    mut moved: RequestPosition,
+    groups: Option<Arc<Groups>>,
+) -> Option<IncomingClient> {
+    let client_id = proven.control.client_id();
+    let mut upstream = match proven.control.into_idle_conn() {
+        Ok(upstream) => upstream,
+        Err(error) => {
+            tracing::debug!(arrival.peer, %error, "closing a client: its new connection to the server has failed");
+            return None;
+        }
+    };
+    let mut identity = Identity {
+        protocol: arrival.protocol,
+        ..Identity::default()
+    };
+    let shareable = Arc::clone(&moved.shareable);
+    arrival.permit.enter(&session).then_some(())?;
+    loop {
+        let requests = Requests::new(
+            session.peers.for_port(arrival.port),
+            Arc::clone(&common.marker_prefix),
+        );
+        let mut requests = requests.continue_from_shared(
+            moved.scanner,
+            moved.first,
+            moved.shareable,
+            arrival.names,
+            ClientState::after_sharing(identity, arrival.returns),
+        );
+        let replies = Replies::new(session.hold.waiter(), &common.marker_prefix);
+        let mut replies = replies.with_unsent(moved.unsent_replies);
+        moved.busy_state.resume(&mut requests, &mut replies);
+        let client = (arrival.conn, arrival.input);
+        let search = groups.clone().map(GroupSearch::new);
+        let connection = Connection::new(common, &session, client, upstream, requests, replies, search);
+        let connection = connection.with_drain(Drain::new(client_id, arrival.is_forwarded));
+        let must_leave = leave_requested(common, &session);
+        let returning = match connection.run(&mut arrival.permit.charge, must_leave).await {
+            Outcome::Shares(returning) => *returning,
+            Outcome::Closes(client) => {
+                common.closing.close(client, arrival.permit);
+                return None;
+            }
+            Outcome::Dropped(why) => {
+                tracing::debug!(arrival.peer, why, "closed a client's connection");
+                return None;
+            }
+            Outcome::Evicted => {
+                warn_of_eviction(&common.log, &arrival.peer);
+                return None;
+            }
+        };
+        arrival.returns = arrival.returns.saturating_add(1);
+        (arrival.conn, arrival.input, arrival.names) = (returning.client, returning.input, returning.names);
+        identity = returning.identity;
+        arrival.protocol = identity.protocol;
+        let Some(reservation) = returning.reservation else {
+            if returning.sent_hello {
+                arrival.protocol = query_protocol(common, returning.upstream).await?;
+            }
+            return Some(arrival);
+        };
+        let (back, anchor) = reservation
+            .join(arrival, returning.upstream, common.env.now())
+            .await?;
+        (arrival, upstream) = (back.arrival, anchor);
+        moved = RequestPosition {
+            shareable: Arc::clone(&shareable),
+            ..back.moved
+        };
+    }
+}
+
+/// Asks an idle connection for its RESP version. Returns `None` if the server does not report it.
+async fn query_protocol(common: &ThreadContext, upstream: Box<dyn Conn>) -> Option<Protocol> {
+    let mut control = Control::over(&common.env, upstream);
+    let reply = control.call(&[b"HELLO"], common.options.release_deadline).await;
+    reply.ok().and_then(|reply| version_of(&reply))
+}

@@ -1,0 +1,430 @@
+//! Carries the replies of a dedicated connection from the server to the client's [`Outbox`].
+//!
+//! This module finds where replies end, hides the proxy's own commands, and classifies each reply for the outbox. A *marker* is an unknown
+//! command that the proxy sent in place of a refused command. This module replaces the server's error for a marker with the refusal's text.
+//! It does not decide when a reply is released to the client. It must not do I/O or read a clock.
+
+use crate::serve::inspect::RefusalCode;
+use crate::serve::inspect::pause::PauseRequest;
+use crate::serve::rewrite::cursors::{CursorTag, CursorTagger, ScanReply};
+use crate::serve::rewrite::monitor::Monitor;
+use crate::serve::rewrite::server_info::{Redacted, Redactor};
+use crate::session::hold::{
+    ExpectedReplies, Invalidates, Outbox, ReplyClass, ReplyKind, RequestKind, Round, Waiter,
+};
+use crate::session::upstream::protected_connections::Peers;
+use bytes::{BufMut, Bytes, BytesMut};
+use redoubt_resp::reply::{FrameEnd, ReplyError, ReplyRewriter};
+use redoubt_types::BootTime;
+use redoubt_types::limits::{CLIENT_HELD_BYTES_MAX, CLIENT_HELD_PIECES_MAX, SHARED_CLIENT_REPLY_BYTES_MAX};
+
+/// An incomplete reply up to this size stays unclassified until the rest arrives, so that the proxy can see whether the reply reveals data.
+/// Every refusal is shorter than this size.
+const PARTIAL_BYTES_MAX: usize = 1024;
+
+/// The state of one client's reply path.
+pub struct Replies {
+    rewriter: ReplyRewriter,
+    /// The number of markers whose errors have not come back from the server. Under CLIENT REPLY OFF, the errors never come back. The only
+    /// consequence is that all later replies on the connection take the slower path, which searches them for markers.
+    markers: usize,
+    outbox: Outbox,
+    waiter: Waiter,
+    /// The number of whole replies received, without pushes.
+    reply_count: u64,
+    /// The client's pause requests that the server has allowed.
+    pause_requests: Vec<PauseRequest>,
+    /// Set once the client has sent MONITOR.
+    monitor: Option<Monitor>,
+    /// Set once the client has sent a command whose reply is redacted.
+    redactor: Option<(Redactor, Peers)>,
+    /// Set once the client of a shard has sent a scan.
+    tagger: Option<Box<CursorTagger>>,
+    /// The size so far of the incoming reply.
+    partial_len: usize,
+    /// The number of replies up to and including the last large one.
+    last_large_reply: u64,
+    /// The commands that the next replies belong to.
+    expected: ExpectedReplies,
+    /// The ends of the replies in the last read.
+    frames: Vec<FrameEnd>,
+    /// Whether the start of the incoming reply is already held in the outbox.
+    is_partly_held: bool,
+    /// Whether the held start of the incoming reply shows that the reply is an invalidation.
+    partial_invalidates: Option<Invalidates>,
+    /// The number of the blocked command that the proxy ends with `CLIENT UNBLOCK`.
+    unblocked_command: Option<u64>,
+    /// Whether the server has ended that command with an error.
+    is_unblocked: bool,
+}
+
+impl Replies {
+    /// Creates the reply path of a new connection.
+    pub fn new(waiter: Waiter, marker_prefix: &str) -> Self {
+        Replies {
+            rewriter: ReplyRewriter::new(marker_prefix),
+            markers: 0,
+            outbox: Outbox::default(),
+            waiter,
+            reply_count: 0,
+            pause_requests: Vec::new(),
+            monitor: None,
+            redactor: None,
+            tagger: None,
+            partial_len: 0,
+            last_large_reply: 0,
+            expected: ExpectedReplies::default(),
+            frames: Vec::new(),
+            is_partly_held: false,
+            partial_invalidates: None,
+            unblocked_command: None,
+            is_unblocked: false,
+        }
+    }
+
+    /// Returns the commands that the next replies belong to.
+    pub fn expected(&mut self) -> &mut ExpectedReplies {
+        &mut self.expected
+    }
+
+    /// Records commands that were sent. `None` means that replies can no longer be matched to commands.
+    pub fn expect(&mut self, kinds: Option<impl Iterator<Item = RequestKind>>) {
+        match kinds {
+            Some(kinds) => kinds.for_each(|kind| self.expected.ask(kind)),
+            None => self.expected.lose_count(),
+        }
+    }
+
+    /// Puts `unsent` in front of all replies. These bytes were released while the client used a shared connection, but were not yet written
+    /// to the client.
+    #[must_use]
+    pub(crate) fn with_unsent(mut self, unsent: BytesMut) -> Self {
+        self.outbox = Outbox::with_released(unsent);
+        self
+    }
+
+    /// Returns the number of whole replies received, without pushes.
+    pub fn reply_count(&self) -> u64 {
+        self.reply_count
+    }
+
+    /// Returns the frames that ended in the bytes of the last call to `received`.
+    pub(crate) fn last_frames(&self) -> &[FrameEnd] {
+        &self.frames
+    }
+
+    /// Returns how many replies have arrived since the last reply that was too large for a shared connection.
+    pub fn small_reply_streak(&self) -> u64 {
+        self.reply_count - self.last_large_reply
+    }
+
+    /// Returns the waiter, which wakes this connection when held replies may be released.
+    pub fn waiter(&self) -> &Waiter {
+        &self.waiter
+    }
+
+    /// Records that `n` markers were sent, whose errors must be replaced.
+    pub fn expect_markers(&mut self, n: usize) {
+        self.markers += n;
+    }
+
+    /// Takes the client's pause requests that the server has allowed since the last call.
+    pub fn take_asked(&mut self) -> Vec<PauseRequest> {
+        std::mem::take(&mut self.pause_requests)
+    }
+
+    /// Records that MONITOR was sent, and hides the proxy's own commands from now on. `authenticates` says whether the proxy sends AUTH
+    /// too.
+    pub fn expect_monitor(&mut self, authenticates: bool) {
+        let at_boundary = self.rewriter.at_boundary();
+        self.monitor
+            .get_or_insert_with(|| Monitor::new(at_boundary, authenticates));
+    }
+
+    /// Marks the replies with the given numbers for redaction. If `any` is true, one more reply must be redacted, but its number is
+    /// unknown.
+    pub fn expect_redacted(&mut self, replies: Vec<(u64, Redacted)>, any: bool, peers: &Peers) {
+        if replies.is_empty() && !any {
+            return;
+        }
+        let (redactor, _) = self
+            .redactor
+            .get_or_insert_with(|| (Redactor::default(), peers.clone()));
+        if any {
+            redactor.expect_any();
+        }
+        for (number, redacted) in replies {
+            redactor.expect(number, redacted);
+        }
+    }
+
+    /// Marks the replies whose cursors get `tag`.
+    pub(super) fn expect_scans(&mut self, tag: CursorTag, replies: Vec<ScanReply>) {
+        let new_tagger = || Box::new(CursorTagger::new(tag));
+        self.tagger.get_or_insert_with(new_tagger).expect(replies);
+    }
+
+    /// Whether the outbox has space for more replies, so that the proxy may read from the server connection.
+    pub fn has_space(&self) -> bool {
+        self.outbox.len() < CLIENT_HELD_BYTES_MAX && self.outbox.pieces() < CLIENT_HELD_PIECES_MAX
+    }
+
+    /// Returns the buffer for the next read, with space for `at_least` bytes.
+    pub fn tail(&mut self, at_least: usize) -> &mut impl BufMut {
+        self.outbox.tail(at_least)
+    }
+
+    /// Holds the `n` bytes that were just appended to the buffer from `tail`. They were received at or before `now`.
+    ///
+    /// # Errors
+    /// When the bytes are not valid replies. In that case, none of these bytes is ever released.
+    pub fn received(&mut self, n: usize, now: BootTime) -> Result<(), ReplyError> {
+        let start = self.outbox.incoming().len() - n;
+        let (reply_count, last_large_reply) = (&mut self.reply_count, &mut self.last_large_reply);
+        let (mut begun, mut counted, mut frames) = (self.partial_len, 0, std::mem::take(&mut self.frames));
+        frames.clear();
+        let (replies_before, at_boundary) = (*reply_count, self.rewriter.at_boundary());
+        let mut count = |frame: FrameEnd| {
+            *reply_count += u64::from(!frame.is_push());
+            if begun + frame.end - counted > SHARED_CLIENT_REPLY_BYTES_MAX {
+                *last_large_reply = *reply_count;
+            }
+            (begun, counted) = (0, frame.end);
+            frames.push(frame);
+        };
+        if self.markers == 0 && !self.rewriter.is_holding() {
+            self.rewriter.pass(&self.outbox.incoming()[start..], &mut count)?;
+        } else {
+            let (markers, pauses) = (&mut self.markers, &mut self.pause_requests);
+            let replacement = |code: &[u8]| {
+                let code = std::str::from_utf8(code).ok()?;
+                let line = if let Some(request) = PauseRequest::of_code(code) {
+                    pauses.push(request);
+                    Bytes::from_static(b"+OK")
+                } else {
+                    format!("-{}", RefusalCode::new(code.parse().ok()?)?.text()).into()
+                };
+                *markers = markers.saturating_sub(1);
+                Some(line)
+            };
+            self.outbox.rewrite(start, |raw, out| {
+                self.rewriter.rewrite(raw, out, replacement, count)
+            })?;
+        }
+        self.partial_len = begun + self.outbox.incoming().len() - start - counted;
+        if self.unblocked_command == Some(self.reply_count)
+            && self.cut_unblock_error(start, &mut frames)
+            && frames.is_empty()
+        {
+            self.frames = frames;
+            return Ok(());
+        }
+        if let Some(tagger) = &mut self.tagger
+            && tagger.is_waiting()
+        {
+            self.outbox.rewrite(start, |all, out| {
+                tagger.tag(all, &mut frames, replies_before, at_boundary, out)
+            });
+        }
+        if let Some(monitor) = &mut self.monitor {
+            self.outbox
+                .rewrite(start, |all, out| monitor.filter(all, &frames, out));
+            self.end_begun(now);
+        } else {
+            if let Some((redactor, peers)) = &mut self.redactor
+                && redactor.is_waiting()
+            {
+                self.outbox.rewrite(start, |all, out| {
+                    redactor.show(all, &mut frames, replies_before, peers, out)
+                });
+            }
+            self.hold_replies(start, &frames, now);
+        }
+        self.frames = frames;
+        Ok(())
+    }
+
+    /// Removes the last reply and the bytes after it, if that reply is the error of `CLIENT UNBLOCK`. Returns whether it is.
+    fn cut_unblock_error(&mut self, start: usize, frames: &mut Vec<FrameEnd>) -> bool {
+        let Some(last) = frames.iter().rposition(|frame| !frame.is_push()) else {
+            return false;
+        };
+        let begin = frames[..last].last().map_or(0, |frame| start + frame.end);
+        let is_whole = last > 0 || !self.is_partly_held;
+        self.is_unblocked = is_whole && self.outbox.incoming()[begin..].starts_with(b"-UNBLOCKED");
+        if self.is_unblocked {
+            self.outbox.rewrite(begin, |_, _| ());
+            frames.truncate(last);
+        }
+        self.is_unblocked
+    }
+
+    /// Keeps the error of `CLIENT UNBLOCK` from the client, if it is the reply to command `number`. No command may follow that one.
+    pub(super) fn drop_unblock_error(&mut self, number: u64) {
+        self.unblocked_command = Some(number);
+    }
+
+    /// Whether that error has arrived. The connection must then get no further bytes.
+    pub(super) fn is_unblocked(&self) -> bool {
+        self.is_unblocked
+    }
+
+    /// Whether some bytes are not released.
+    pub(super) fn has_held(&self) -> bool {
+        self.outbox.has_held()
+    }
+
+    /// Takes the bytes that were not written. All must be released.
+    pub(super) fn take_released(&mut self) -> BytesMut {
+        self.outbox.take_released()
+    }
+
+    /// Holds the incoming replies. `start` is the position at which the new bytes begin. `frames` gives the end of each reply, relative to
+    /// `start`.
+    fn hold_replies(&mut self, start: usize, frames: &[FrameEnd], now: BootTime) {
+        if self.outbox.incoming().len() == start {
+            return;
+        }
+        // One ticket (a place in the release order) covers all these replies, since they were received together.
+        let ticket = self.waiter.ticket();
+        let has_caches = self.waiter.has_caches();
+        let mut held = 0;
+        for frame in frames {
+            let len = start + frame.end - held;
+            let bytes = &self.outbox.incoming()[..len];
+            let mut class = match frame.is_push() {
+                true => ReplyClass::default(),
+                false => self.expected.classify_reply(bytes),
+            };
+            let invalidates = self
+                .partial_invalidates
+                .take()
+                .or_else(|| invalidation(bytes, frame.is_push()));
+            class.changes &= has_caches && invalidates.is_none();
+            class.reveals_nothing &= !std::mem::take(&mut self.is_partly_held);
+            if let Some(running) = running_function(bytes) {
+                // A reply that shows no running function reveals that a function has ended. The writes of that function may still be
+                // uncommitted.
+                class.reveals_nothing &=
+                    matches!(running, b'*' | b'%') && self.waiter.functions_are_committed();
+            }
+            let kind = ReplyKind {
+                answered: class,
+                reads: None,
+                invalidates,
+            };
+            self.outbox.hold(len, ticket, kind, now);
+            held += len;
+        }
+        let rest = self.outbox.incoming();
+        if (self.is_partly_held && !rest.is_empty()) || rest.len() > PARTIAL_BYTES_MAX {
+            if !std::mem::replace(&mut self.is_partly_held, true) {
+                self.partial_invalidates = invalidation(rest, rest.starts_with(b">"));
+            }
+            let mut class = self.expected.begins();
+            class.changes &= self.partial_invalidates.is_none();
+            let kind = ReplyKind {
+                answered: class,
+                reads: None,
+                invalidates: self.partial_invalidates,
+            };
+            self.outbox.hold(rest.len(), ticket, kind, now);
+        }
+    }
+
+    /// Holds the incoming bytes as they are, without waiting for the end of their reply.
+    pub fn end_begun(&mut self, now: BootTime) {
+        let len = self.outbox.incoming().len();
+        if len > 0 {
+            self.outbox
+                .hold(len, self.waiter.ticket(), ReplyKind::default(), now);
+        }
+    }
+
+    /// Whether this client's invalidations count as delivered for `round`. An invalidation tells a client that a key in its cache has
+    /// changed. Each barrier begins a new round of invalidations.
+    ///
+    /// The invalidations count as delivered in two cases:
+    ///
+    /// - They wait only for the client to read them.
+    /// - They are queued behind held replies, and those replies wait only for all caching clients to confirm `round`. This client must
+    ///   confirm `round` without sending the invalidations first, or the replies and the invalidations would wait for each other.
+    ///
+    /// The proxy may not yet have read an invalidation that follows a very large reply. Such an invalidation is ignored, because a server
+    /// without a proxy would deliver it just as late.
+    pub fn has_delivered_invalidations(&self, round: Round) -> bool {
+        !self.has_invalidations() || self.waiter.has_delivered_invalidations(&self.outbox, round)
+    }
+
+    /// Whether an invalidation is held.
+    pub fn has_invalidations(&self) -> bool {
+        self.outbox.has_invalidations()
+    }
+
+    /// Whether no byte of the next reply has arrived.
+    pub fn is_between_replies(&self) -> bool {
+        !self.is_partly_held && self.outbox.incoming().is_empty() && self.rewriter.at_boundary()
+    }
+
+    /// Appends a line of the proxy's own, given without its CR LF. It waits like any reply.
+    pub fn append_line(&mut self, line: &str, now: BootTime) {
+        self.outbox.receive(format!("{line}\r\n").as_bytes(), now);
+        self.end_begun(now);
+    }
+
+    /// Adds `error` as the reply to a command that was not sent to the server. All earlier commands MUST already have their replies.
+    pub fn refuse(&mut self, error: &str) {
+        self.outbox.refuse(format!("-{error}\r\n").as_bytes());
+    }
+
+    /// Returns the bytes that may be written to the client now.
+    pub fn released(&mut self) -> &[u8] {
+        self.outbox.release(&self.waiter.progress(), &self.waiter)
+    }
+
+    /// Records that the client has taken the first `n` released bytes.
+    pub fn written(&mut self, n: usize) {
+        self.outbox.written(n);
+    }
+
+    /// Returns when the oldest held bytes were received.
+    pub fn held_since(&self) -> Option<BootTime> {
+        self.outbox.held_since()
+    }
+
+    /// Returns the replies that were received and not written.
+    pub(crate) fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
+    /// Frees an empty buffer that is larger than `bytes_max`.
+    pub(crate) fn shrink(&mut self, bytes_max: usize) {
+        self.outbox.shrink(bytes_max);
+    }
+
+    /// Whether everything received has been written.
+    pub fn is_empty(&self) -> bool {
+        self.outbox.is_empty()
+    }
+}
+
+/// Recognizes the reply to `FUNCTION STATS`, which names the running function and counts the libraries. Returns the type byte of that
+/// function's entry.
+fn running_function(reply: &[u8]) -> Option<u8> {
+    let entry = reply.get(4..)?.strip_prefix(b"$14\r\nrunning_script\r\n")?;
+    entry.first().copied()
+}
+
+/// Whether a frame that begins with these bytes is an invalidation.
+fn invalidation(frame: &[u8], is_push: bool) -> Option<Invalidates> {
+    const PUSH: &[u8] = b">2\r\n$10\r\ninvalidate\r\n";
+    const MESSAGE: &[u8] = b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
+    match () {
+        () if is_push && frame.starts_with(PUSH) => Some(Invalidates::Surely),
+        () if frame.starts_with(MESSAGE) => Some(Invalidates::Maybe),
+        () => None,
+    }
+}
+
+#[cfg(test)]
+mod tests;

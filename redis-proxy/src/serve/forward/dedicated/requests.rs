@@ -1,0 +1,367 @@
+//! Decides which bytes the server gets for each command of a dedicated connection.
+//!
+//! A command is forwarded unchanged, unless the proxy refuses it. A refused command is replaced by a *marker*, which is a command that no
+//! server knows. So the server itself replies with an error in the right order, aborts an open MULTI, and stays silent under CLIENT REPLY
+//! OFF. The reply path then replaces the error's text ([`super::replies`]).
+//!
+//! The proxy replaces two more commands, so that the server also produces their replies. A WAIT becomes a script that returns the reply to
+//! the WAIT. A CLIENT PAUSE becomes a command that needs the same permissions as CLIENT PAUSE. In a shard, `in_shard` changes the
+//! arguments of a few commands. A `CONFIG SET maxmemory` may get the backlog's parameters too.
+//!
+//! No byte of a command is forwarded before the proxy has inspected the command's *head* (its name and first arguments). This module must
+//! do no I/O.
+
+pub(super) mod command_kind;
+mod error_trigger;
+mod holding_back;
+mod in_shard;
+mod long_code;
+mod owed_replies;
+mod routing;
+mod setting_changes;
+mod sharing;
+mod transaction;
+
+use super::client_state::ClientState;
+use crate::cell::settings::changes::Forwarded;
+use crate::cell::shard::UnansweredCommands;
+use crate::serve::forward::shared::ClientNames;
+use crate::serve::forward::shared::shareable::ShareableCommands;
+use crate::serve::inspect::pause::WriteCommands;
+use crate::serve::inspect::wait::Wait;
+use crate::serve::inspect::{CodeSearch, RefusalCode};
+use crate::serve::rewrite::cursors::{CursorTag, ScanReply};
+use crate::serve::rewrite::server_info::Redacted;
+use crate::session::backlog::Backlog;
+use crate::session::hold::{BusyState, RequestKind, ServerCommands};
+use crate::session::upstream::protected_connections::Peers;
+use bytes::BytesMut;
+use command_kind::{ReplyPattern, begins_to_cache, changes_functions, reply_pattern, subscribes};
+use error_trigger::append_error_trigger;
+use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
+use setting_changes::SettingChanges;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use transaction::Transaction;
+
+/// The treatment of the bytes of the command in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Route {
+    Forward,
+    Drop,
+    /// Refused if the code contains `set_repl`, and otherwise forwarded.
+    ForwardUnlessSetRepl(RefusalCode),
+}
+
+/// The events of one call to [`Requests::pass`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Passed {
+    /// The number of markers that were sent.
+    pub markers: usize,
+    /// Whether MONITOR was sent.
+    pub monitor: bool,
+    /// Whether the client has begun to cache its reads.
+    pub caches: bool,
+    /// How long forwarding must stop. [`Duration::MAX`] means that the client gave no timeout, so the caller chooses the limit.
+    pub pause: Option<Duration>,
+    /// Whether the client sent CLIENT PAUSE or UNPAUSE. Nothing more may be forwarded until the server has replied to the command that
+    /// replaced it.
+    pub asked: bool,
+    /// The replies to redact, each with the number of its command on this connection.
+    pub redacted: Vec<(u64, Redacted)>,
+    /// Whether a reply at an unknown position must be redacted.
+    pub redacts_any: bool,
+    /// The client's protocol error. It is reported once.
+    pub error: Option<ProtocolError>,
+}
+
+/// A client's protocol error, or a refusal in the middle of a long command. The bytes that the client sends after the error are not forwarded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProtocolError {
+    /// The server got bytes that make it reply with the same error and close the connection.
+    LeftToServer,
+    /// The error is inside a command that the server has partly received. The server must get no more bytes, so that it never executes the
+    /// partial command. The proxy sends this error line to the client.
+    Midway(String),
+}
+
+/// Why a command is not forwarded now. This applies only to commands whose own reply could look like the `BUSY` error of a busy server. A
+/// script is such a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NotForwarded {
+    /// The server is busy. The proxy must refuse the command once all earlier commands are answered.
+    Refusable,
+    /// The proxy must first ask whether the server is busy.
+    Unasked,
+}
+
+/// Numbers a connection's commands, so that replies can be matched to them.
+#[derive(Debug, Default)]
+struct CommandCounts {
+    /// The number of commands that the server has received, wholly or in part.
+    commands: u64,
+    /// The number of the last whole command.
+    last_whole_command: u64,
+    /// The number of the last command that may block.
+    last_blocking_command: u64,
+    /// The number of the last blocking command behind which the server may have further commands.
+    last_passed_command: u64,
+    /// The number of the last reply.
+    replies: u64,
+    /// Whether replies can no longer be matched to commands.
+    uncountable: bool,
+}
+
+/// The effect of `CLIENT PAUSE … WRITE` on one connection.
+#[derive(Debug, Default)]
+struct WritePause {
+    /// Set while commands that may write are held back.
+    held_writes: Option<Arc<WriteCommands>>,
+    /// Whether the next command is held back because it may write.
+    stalled: bool,
+}
+
+/// The state of one client's request path.
+#[derive(Debug)]
+pub struct Requests {
+    scanner: RequestScanner,
+    pub(super) peers: Peers,
+    /// Whether commands wait here until an earlier blocking command has its reply. The server would run them once a drain has ended that
+    /// command. The caller must record the replies.
+    pub(super) holds_behind_blocked: bool,
+    /// Whether the next command describes the cluster, and the caller was told to refresh the slot map first.
+    has_asked_for_map: bool,
+    /// The prefix of every marker's name.
+    marker_prefix: Arc<str>,
+    route: Route,
+    /// Whether the scanner has returned a command's head, but not yet the first bytes of that command.
+    body_due: bool,
+    /// The bytes received so far of a command whose route depends on its content.
+    undecided: BytesMut,
+    /// Set with [`Route::ForwardUnlessSetRepl`].
+    code_search: Option<Box<CodeSearch>>,
+    /// Whether the server has received part of the command in progress.
+    midway: bool,
+    failed: bool,
+    /// The next command, if its head was already scanned. The head may have been scanned while the client still used a shared connection.
+    first: Option<RequestHead>,
+    /// The table of commands that may use a shared connection, if the client may return to one.
+    plain: Option<Arc<ShareableCommands>>,
+    client_state: ClientState,
+    /// The names that the client has set for itself.
+    names: ClientNames,
+    counts: CommandCounts,
+    /// Set for a shard, while replies can be matched to commands.
+    pub(super) unanswered: Option<UnansweredCommands>,
+    /// Set for a shard.
+    pub(super) cursor_tag: Option<CursorTag>,
+    /// The server's backlog, which a `CONFIG SET maxmemory` may have to shrink.
+    pub(super) backlog: Option<Arc<Mutex<Backlog>>>,
+    /// The replies with cursors that were requested since the last `take_scans`.
+    scans: Vec<ScanReply>,
+    /// A WAIT that is answered once its pause is over.
+    paused: Option<Wait>,
+    transaction: Transaction,
+    write_pause: WritePause,
+    /// Whether a script keeps the server busy.
+    busy_state: BusyState,
+    /// Why the next command is not forwarded, if that depends on `busy_state`.
+    not_forwarded: Option<NotForwarded>,
+    /// Whether the proxy has answered the next command, which is therefore dropped.
+    drops_next: bool,
+    /// The commands whose replies come from the server itself, and not from a script or module.
+    server: Option<Arc<ServerCommands>>,
+    /// The kinds of the commands that were sent since the last `take_asked`.
+    asked: Vec<RequestKind>,
+    /// Whether the client has ever subscribed to messages.
+    has_subscribed: bool,
+    /// Whether a command that changes functions was forwarded since the last `take_function_change`.
+    changes_functions: bool,
+    settings: SettingChanges,
+}
+
+impl Requests {
+    /// Creates the request path of a new connection.
+    pub fn new(peers: Peers, marker_prefix: Arc<str>) -> Self {
+        Requests {
+            scanner: RequestScanner::new(),
+            peers,
+            holds_behind_blocked: false,
+            has_asked_for_map: false,
+            marker_prefix,
+            route: Route::Forward,
+            body_due: false,
+            undecided: BytesMut::new(),
+            code_search: None,
+            midway: false,
+            failed: false,
+            first: None,
+            plain: None,
+            client_state: ClientState::default(),
+            names: ClientNames::default(),
+            counts: CommandCounts::default(),
+            unanswered: None,
+            cursor_tag: None,
+            backlog: None,
+            scans: Vec::new(),
+            paused: None,
+            transaction: Transaction::default(),
+            write_pause: WritePause::default(),
+            busy_state: BusyState::Free,
+            not_forwarded: None,
+            drops_next: false,
+            server: None,
+            asked: Vec::new(),
+            has_subscribed: false,
+            changes_functions: false,
+            settings: SettingChanges::default(),
+        }
+    }
+
+    /// Sets the table of commands whose replies come from the server itself, and not from a script or module. Until the table is set, the
+    /// proxy assumes that any command may return any reply.
+    pub fn know_server(&mut self, commands: Option<Arc<ServerCommands>>) {
+        self.server = commands;
+    }
+
+    /// Whether the server's commands are known.
+    pub fn knows_server(&self) -> bool {
+        self.server.is_some()
+    }
+
+    /// Takes the kinds of the commands that were sent since the last call. Returns `None` when replies can no longer be matched to
+    /// commands.
+    pub fn take_asked(&mut self) -> Option<impl Iterator<Item = RequestKind>> {
+        let asked = self.asked.drain(..);
+        (!self.counts.uncountable).then_some(asked)
+    }
+
+    /// Whether a command is waiting to be forwarded, even without new input.
+    pub(crate) fn has_pending(&self) -> bool {
+        self.first.is_some()
+    }
+
+    pub(crate) fn has_subscribed(&self) -> bool {
+        self.has_subscribed
+    }
+
+    /// Whether a command that changes functions was forwarded since the last call.
+    pub(crate) fn take_function_change(&mut self) -> bool {
+        std::mem::take(&mut self.changes_functions)
+    }
+
+    pub(crate) fn take_setting_changes(&mut self) -> Vec<Forwarded> {
+        std::mem::take(&mut self.settings.unreported)
+    }
+
+    /// Whether a WAIT is pending. It is sent when its pause ends, even without new input.
+    pub fn is_paused(&self) -> bool {
+        self.paused.is_some()
+    }
+
+    /// Takes commands from `input`, as far as their route can be decided, and appends the bytes for the server to `output`. Stops when
+    /// `output` holds `output_bytes_max` bytes. This limit bounds the memory for a client that sends faster than the server reads. Forwards
+    /// nothing after a [`ProtocolError`]. If the result contains a pause, call this function again when the pause is over, and not before.
+    pub fn pass(&mut self, input: &mut BytesMut, output: &mut BytesMut, output_bytes_max: usize) -> Passed {
+        let mut passed = Passed::default();
+        (self.write_pause.stalled, self.not_forwarded) = (false, None);
+        if let Some(wait) = self.paused.take() {
+            wait.encode(output);
+        }
+        // The first bytes of a command arrive with its head and wait in the scanner. So the loop always takes these bytes, even if `output`
+        // is full.
+        while !self.failed && self.paused.is_none() {
+            if !self.body_due && (passed.asked || output.len() >= output_bytes_max || self.awaits_commit()) {
+                break;
+            }
+            let event = match self.first.take() {
+                Some(first) => Ok(Some(RequestEvent::Head(first))),
+                None => self.scanner.next(input),
+            };
+            match event {
+                Ok(Some(RequestEvent::Head(_))) if std::mem::take(&mut self.drops_next) => {
+                    self.body_due = true;
+                    self.route = Route::Drop;
+                }
+                Ok(Some(RequestEvent::Head(head))) if self.is_behind_blocked() => {
+                    self.first = Some(head);
+                    break;
+                }
+                Ok(Some(RequestEvent::Head(head))) => {
+                    self.not_forwarded = self.why_not_forwarded(&head);
+                    self.write_pause.stalled = self.not_forwarded.is_none() && self.is_held(&head);
+                    if self.not_forwarded.is_some() || self.write_pause.stalled || self.asks_for_map(&head) {
+                        self.first = Some(head);
+                        break;
+                    }
+                    self.body_due = true;
+                    self.track_command(&head, &mut passed);
+                    self.route = self.route_command(&head, output, &mut passed);
+                }
+                Ok(Some(RequestEvent::Body { bytes, last })) => {
+                    self.body_due = false;
+                    match self.route {
+                        Route::Forward => {
+                            output.extend_from_slice(&bytes);
+                            self.midway = !last;
+                        }
+                        Route::ForwardUnlessSetRepl(code) => {
+                            self.pass_long_code(code, (&bytes, last), output, &mut passed);
+                        }
+                        Route::Drop => {}
+                    }
+                    if last && !self.failed {
+                        self.counts.last_whole_command = self.counts.commands;
+                    }
+                }
+                Ok(None) => break,
+                Err(error) => {
+                    self.failed = true;
+                    passed.error = Some(self.handle_protocol_error(error, output));
+                }
+            }
+        }
+        passed
+    }
+
+    /// Records the state that a command leaves on the connection.
+    fn track_command(&mut self, head: &RequestHead, passed: &mut Passed) {
+        self.transaction
+            .track(head, self.write_pause.held_writes.as_deref());
+        self.counts.commands += 1;
+        let asked = self.server.as_ref().map(|server| server.kind_of(head));
+        self.asked.push(asked.unwrap_or(RequestKind::Anything));
+        passed.caches |= begins_to_cache(head);
+        self.has_subscribed |= subscribes(head);
+        self.changes_functions |= changes_functions(head);
+        match reply_pattern(head) {
+            ReplyPattern::AtOnce => {}
+            // The proxy answers a WAIT itself.
+            ReplyPattern::MayBlock if head.is(0, "wait") || head.is(0, "waitaof") => {}
+            ReplyPattern::MayBlock => self.counts.last_blocking_command = self.counts.commands,
+            ReplyPattern::NoneOrMany => {
+                // From now on, only a blocking command that is still unanswered counts as one.
+                if !self.counts.uncountable && !self.is_blocked(self.counts.replies) {
+                    self.counts.last_blocking_command = 0;
+                }
+                (self.counts.uncountable, self.unanswered) = (true, None);
+            }
+        }
+        if let Some(unanswered) = &mut self.unanswered {
+            unanswered.on_command(self.counts.commands, head, || self.scanner.whole_head());
+        }
+        self.track_sharing(head);
+    }
+
+    fn handle_protocol_error(&mut self, error: RequestError, output: &mut BytesMut) -> ProtocolError {
+        if self.midway {
+            return ProtocolError::Midway(format!("-ERR {error}"));
+        }
+        append_error_trigger(error, output);
+        self.asked.push(RequestKind::NoData);
+        ProtocolError::LeftToServer
+    }
+}
+
+#[cfg(test)]
+mod tests;

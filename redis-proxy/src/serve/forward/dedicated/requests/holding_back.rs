@@ -1,0 +1,86 @@
+//! Decides when a command must wait: behind a blocking command, during a write pause, while the server may be busy, or until changed settings are committed.
+
+use super::command_kind::{ReplyPattern, reply_pattern};
+use super::{NotForwarded, Requests};
+use crate::serve::inspect::pause::WriteCommands;
+use crate::session::hold::{BusyState, RequestKind};
+use redoubt_resp::request::RequestHead;
+use std::sync::Arc;
+
+impl Requests {
+    /// Whether the next command must wait for the reply to a blocking command.
+    pub(crate) fn is_behind_blocked(&self) -> bool {
+        let counts = &self.counts;
+        let is_held = counts.replies.max(counts.last_passed_command) < counts.last_blocking_command;
+        self.holds_behind_blocked && !counts.uncountable && is_held
+    }
+
+    /// Ends [`Requests::is_behind_blocked`], until the next blocking command.
+    pub(crate) fn pass_blocked_command(&mut self) {
+        self.counts.last_passed_command = self.counts.last_blocking_command;
+    }
+
+    /// Holds back the commands that may write. `None` lets them pass again.
+    pub fn hold_writes(&mut self, writes: Option<Arc<WriteCommands>>) {
+        self.write_pause.held_writes = writes;
+    }
+
+    /// Whether the next command waits because it may write.
+    pub fn is_stalled(&self) -> bool {
+        self.write_pause.stalled
+    }
+
+    /// Whether a write pause holds this command back.
+    pub(super) fn is_held(&self, head: &RequestHead) -> bool {
+        let Some(writes) = &self.write_pause.held_writes else {
+            return false;
+        };
+        writes.may_write(head) || (head.is(0, "exec") && self.transaction.may_write())
+    }
+
+    /// Records whether a script keeps the server busy. A busy server refuses other scripts with a `BUSY` error. But a script that did run
+    /// could return the same error, so that error would not prove that the script did not run. Scripts are therefore forwarded only to a
+    /// server that is not busy. While the server is busy, the proxy refuses scripts itself, and so knows that they did not run.
+    pub fn server_is(&mut self, busy_state: BusyState) {
+        self.busy_state = busy_state;
+    }
+
+    /// Returns why the next command is not forwarded, if that depends on whether the server is busy.
+    pub fn not_forwarded(&self) -> Option<NotForwarded> {
+        self.not_forwarded
+    }
+
+    /// Returns why this command must not be forwarded now, or `None` if it may be. A command must wait if the server may be busy and a
+    /// `BUSY` error could be confused with the command's own replies. For example, a script can return any reply, and MONITOR can return
+    /// any number of replies.
+    pub(super) fn why_not_forwarded(&self, head: &RequestHead) -> Option<NotForwarded> {
+        let reason = match self.busy_state {
+            BusyState::Free => return None,
+            BusyState::Busy => NotForwarded::Refusable,
+            BusyState::Unasked => NotForwarded::Unasked,
+        };
+        let asked = self.server.as_ref().map(|server| server.kind_of(head));
+        let loses_count = matches!(reply_pattern(head), ReplyPattern::NoneOrMany);
+        let must_wait = !self.counts.uncountable
+            && !self.transaction.is_open()
+            && (asked == Some(RequestKind::Anything) || (loses_count && asked.is_some()));
+        must_wait.then_some(reason)
+    }
+
+    /// Drops the next command, which the proxy has refused.
+    pub fn refuse_next(&mut self) {
+        (self.drops_next, self.has_asked_for_map) = (true, false);
+        self.not_forwarded = None;
+    }
+
+    /// Whether the client has sent so many changes of settings that its next command must wait for a barrier. Each barrier reads and commits
+    /// all of them, and the replies of other clients wait for it too. A transaction can't be divided.
+    pub(crate) fn awaits_commit(&self) -> bool {
+        self.settings.needs_barrier() && !self.transaction.is_open()
+    }
+
+    /// Ends [`Requests::awaits_commit`].
+    pub(crate) fn on_settings_committed(&mut self) {
+        self.settings.on_committed();
+    }
+}

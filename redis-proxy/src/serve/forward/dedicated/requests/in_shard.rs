@@ -1,0 +1,158 @@
+//! Changes the arguments of a shard's scans, and of its commands that remove a password. A command that is too large to buffer stays
+//! unchanged.
+
+use super::Requests;
+use crate::cell::settings::passwords::with_repeatable_removals;
+use crate::protocol::cluster_commands::shows_owners;
+use crate::serve::rewrite::cursors::{CursorTag, ScanReply, cursor_position};
+use bytes::Bytes;
+use redoubt_env::net::BoxFuture;
+use redoubt_resp::request::RequestHead;
+
+impl Requests {
+    /// Takes the replies with cursors that were requested since the last call, if there are any.
+    pub(crate) fn take_scans(&mut self) -> Option<(CursorTag, Vec<ScanReply>)> {
+        let tag = self.cursor_tag.filter(|_| !self.scans.is_empty())?;
+        Some((tag, std::mem::take(&mut self.scans)))
+    }
+
+    /// Returns `true` once for each command that shows the owners of the slots. The command must then wait for [`Requests::map_refresh`].
+    pub(super) fn asks_for_map(&mut self, head: &RequestHead) -> bool {
+        self.has_asked_for_map =
+            !self.has_asked_for_map && shows_owners(head) && self.peers.shard().is_some();
+        self.has_asked_for_map
+    }
+
+    /// Returns `Some` if the last pass has stopped at such a command. The future, if there is one, ends once the slot map is current.
+    pub(crate) fn map_refresh(&self) -> Option<Option<BoxFuture<'static, ()>>> {
+        let is_due = self.has_asked_for_map && self.not_forwarded.is_none() && !self.write_pause.stalled;
+        is_due.then(|| self.peers.shard()?.refresh())
+    }
+
+    /// Returns the arguments that the server gets in place of the client's. `number` is the command's number, if replies can be counted.
+    pub(super) fn replacement_in_shard(
+        &mut self,
+        head: &RequestHead,
+        number: Option<u64>,
+    ) -> Option<Vec<Bytes>> {
+        let tag = self.cursor_tag?;
+        if head.is(0, "exec") {
+            let queued = Some(self.transaction.take_scans()).filter(|scans| !scans.is_empty());
+            let number = number.filter(|_| queued.is_some());
+            self.scans
+                .extend(number.map(|number| ScanReply { number, queued }));
+            return None;
+        }
+        if head.is(0, "acl") && head.is(1, "setuser") {
+            // The user may have `nopass`, or be gone, by the time that the server executes this command.
+            let may_run_late = self.transaction.is_open() || self.is_blocked(self.counts.replies);
+            if may_run_late || self.settings.may_drop_passwords() {
+                return None;
+            }
+            let args = self.scanner.whole_head()?.args;
+            return with_repeatable_removals(&args, |user| self.peers.removable_passwords(user));
+        }
+        let position = cursor_position(head)?;
+        let mut args = self.scanner.whole_head()?.args;
+        if self.transaction.is_open() {
+            self.transaction.last_is_scan();
+        } else {
+            self.scans
+                .extend(number.map(|number| ScanReply { number, queued: None }));
+        }
+        let cursor = args.get_mut(position)?;
+        *cursor = tag.remove_from(cursor)?.to_string().into();
+        Some(args)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::upstream::protected_connections::Peers;
+    use crate::test_support::encoded;
+    use bytes::BytesMut;
+    use redoubt_resp::reply::FrameEnd;
+    use redoubt_types::Epoch;
+
+    /// The cursor 17, with the tags of the epochs 1 and 2.
+    const OWN: u64 = (2 << 45) + 17;
+    const FOREIGN: u64 = (3 << 45) + 17;
+
+    type Awaited = Vec<(u64, Option<Vec<usize>>)>;
+
+    /// Passes inline commands in epoch 1. Returns the server's bytes, and the replies to tag.
+    fn pass(is_shard: bool, lines: &str) -> (Vec<u8>, Awaited) {
+        let mut requests = Requests::new(Peers::default(), "MARKER-".into());
+        requests.cursor_tag = is_shard.then(|| CursorTag::of(Epoch::FIRST));
+        let mut output = BytesMut::new();
+        requests.pass(&mut BytesMut::from(lines), &mut output, usize::MAX);
+        let scans = requests.take_scans().into_iter().flat_map(|(_, scans)| scans);
+        (
+            output.to_vec(),
+            scans.map(|scan| (scan.number, scan.queued)).collect(),
+        )
+    }
+
+    #[test]
+    fn only_a_shard_removes_tags() {
+        let lines = format!("scan {OWN} COUNT 5\nHSCAN {OWN} {FOREIGN}\nSSCAN k 17\nZSCAN k\n");
+        let sent = [
+            encoded("scan 17 COUNT 5"),
+            encoded(&format!("HSCAN {OWN} 0")),
+            b"SSCAN k 17\nZSCAN k\n".to_vec(),
+        ];
+        let awaited = Vec::from_iter((1..=4).map(|number| (number, None)));
+        assert_eq!(pass(true, &lines), (sent.concat(), awaited));
+        assert_eq!(pass(false, &lines), (lines.clone().into_bytes(), Vec::new()));
+    }
+
+    #[test]
+    fn a_tag_is_removed_although_replies_cannot_be_counted() {
+        let sent = [b"CLIENT REPLY ON\n".to_vec(), encoded("SCAN 17")].concat();
+        assert_eq!(
+            pass(true, &format!("CLIENT REPLY ON\nSCAN {OWN}\n")),
+            (sent, Vec::new())
+        );
+    }
+
+    #[test]
+    fn a_queued_scan_is_tagged_in_the_reply_to_exec() {
+        let lines = "MULTI\nSCAN 0\nDISCARD\nMULTI\nGET k\nSCAN 0\nEXEC\nMULTI\nEXEC\n";
+        assert_eq!(pass(true, lines).1, [(7, Some(vec![1]))]);
+    }
+
+    #[test]
+    fn a_removal_stays_unchanged_behind_nopass_or_a_blocked_command_and_in_a_transaction() {
+        let removal = "ACL SETUSER a <old\n";
+        assert_eq!(pass(true, removal).0, encoded("ACL SETUSER a <old >old <old"));
+        for before in [
+            "ACL SETUSER a nopass\n",
+            "ACL DELUSER a\n",
+            "BLPOP k 0\n",
+            "MULTI\n",
+        ] {
+            let lines = format!("{before}{removal}");
+            assert_eq!(pass(true, &lines).0, lines.as_bytes());
+        }
+    }
+
+    #[test]
+    fn a_removal_is_repeatable_once_the_blocked_command_has_its_reply() {
+        let mut requests = Requests::new(Peers::default(), "MARKER-".into());
+        requests.cursor_tag = Some(CursorTag::of(Epoch::FIRST));
+        requests.pass(
+            &mut BytesMut::from("BLPOP k 1\n"),
+            &mut BytesMut::new(),
+            usize::MAX,
+        );
+        requests.record_replies(0, &[FrameEnd { end: 5, kind: b'*' }], None::<fn(u64, bool)>);
+        let mut output = BytesMut::new();
+        requests.pass(
+            &mut BytesMut::from("ACL SETUSER a <old\n"),
+            &mut output,
+            usize::MAX,
+        );
+        assert_eq!(output, encoded("ACL SETUSER a <old >old <old"));
+    }
+}

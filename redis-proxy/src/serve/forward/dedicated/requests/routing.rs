@@ -1,0 +1,136 @@
+//! Decides whether the server gets a command unchanged, or another command in its place.
+
+use super::{Passed, Requests, Route};
+use crate::protocol::cluster_commands::{ASKING_REPLACEMENT, describes_cluster, is_asking};
+use crate::serve::inspect::{CodeSearch, CommandAction, RefusalCode, inspect};
+use crate::serve::rewrite::server_info::Redacted;
+use crate::session::hold::RequestKind;
+use bytes::{Bytes, BytesMut};
+use redoubt_env::blocking::lock;
+use redoubt_env::planted;
+use redoubt_resp::request::RequestHead;
+use redoubt_resp::stream::encode_command;
+
+impl Requests {
+    /// Decides what happens to a command's bytes. Appends the command that replaces it, if there is one, to `output`.
+    pub(super) fn route_command(
+        &mut self,
+        head: &RequestHead,
+        output: &mut BytesMut,
+        passed: &mut Passed,
+    ) -> Route {
+        match inspect(head, || self.scanner.whole_head(), &self.peers) {
+            CommandAction::Forward if is_asking(head) && self.peers.shard().is_some() => {
+                encode_command(ASKING_REPLACEMENT, output);
+                Route::Drop
+            }
+            CommandAction::Forward => {
+                let number = (!self.counts.uncountable).then_some(self.counts.commands);
+                match self
+                    .settings
+                    .track(head, &self.scanner, number, self.transaction.is_open())
+                {
+                    Ok(()) => match self
+                        .replacement_in_shard(head, number)
+                        .or_else(|| self.with_smaller_backlog(head))
+                    {
+                        Some(args) => {
+                            encode_command(&Vec::from_iter(args.iter().map(|arg| &arg[..])), output);
+                            Route::Drop
+                        }
+                        None => self.redact(head, output, passed),
+                    },
+                    Err(code) => self.refuse(code, output, passed),
+                }
+            }
+            CommandAction::ForwardMonitor => {
+                passed.monitor = true;
+                Route::Forward
+            }
+            CommandAction::ForwardUnlessSetRepl(code) => {
+                self.code_search = Some(Box::new(CodeSearch::of(head)));
+                Route::ForwardUnlessSetRepl(code)
+            }
+            CommandAction::Answer(wait) => {
+                // The proxy's own script replaces the WAIT, and that script returns only a fixed reply.
+                self.replace_last_kind(RequestKind::Command);
+                passed.pause = wait.pause;
+                match wait.pause {
+                    Some(_) => self.paused = Some(wait),
+                    None => wait.encode(output),
+                }
+                Route::Drop
+            }
+            CommandAction::Pause(asked, _) if !self.transaction.is_open() => {
+                let marker = format!("{}{}", self.marker_prefix, asked.code());
+                // `CLIENT KILL` needs the same permissions as `CLIENT PAUSE`. It kills no client here, because the marker is
+                // not a valid client type. If the user has the permissions, the server replies with an error that repeats the
+                // marker.
+                encode_command(&[b"CLIENT", b"KILL", b"TYPE", marker.as_bytes()], output);
+                self.replace_last_kind(RequestKind::Command);
+                passed.markers += 1;
+                passed.asked = true;
+                Route::Drop
+            }
+            CommandAction::Pause(_, code) | CommandAction::Refuse(code) => self.refuse(code, output, passed),
+        }
+    }
+
+    /// Returns the arguments that the server gets in place of a `CONFIG SET` that lowers `maxmemory`.
+    fn with_smaller_backlog(&self, head: &RequestHead) -> Option<Vec<Bytes>> {
+        if !head.is(0, "config") || !head.is(1, "set") {
+            return None;
+        }
+        let backlog = *lock(self.backlog.as_ref()?);
+        backlog.extend_config_set(self.scanner.whole_head()?.args)
+    }
+
+    /// Records that the reply to this command must be redacted, if it must. If the redaction needs more data, sends another command in
+    /// place of the client's command. For example, `SLOWLOG LEN` becomes `SLOWLOG GET -1`.
+    fn redact(&mut self, head: &RequestHead, output: &mut BytesMut, passed: &mut Passed) -> Route {
+        let redacted = if let Some(of_queued) = self.transaction.take_redaction(head) {
+            Some(of_queued)
+        } else if describes_cluster(head) && self.peers.shard().is_some() {
+            Some(Redacted::Info)
+        } else {
+            Redacted::of(head)
+        };
+        let Some(redacted) = redacted else {
+            return Route::Forward;
+        };
+        if self.counts.uncountable {
+            passed.redacts_any = true;
+            return Route::Forward;
+        }
+        let replacement = redacted.question(head);
+        if self.transaction.is_open() {
+            self.transaction.redact_last(redacted);
+        } else {
+            passed.redacted.push((self.counts.commands, redacted));
+        }
+        let Some(replacement) = replacement else {
+            return Route::Forward;
+        };
+        let replacement: Vec<&[u8]> = replacement.iter().map(|arg| &arg[..]).collect();
+        encode_command(&replacement, output);
+        Route::Drop
+    }
+
+    /// Records that the server gets another command in place of the client's last one.
+    fn replace_last_kind(&mut self, asked: RequestKind) {
+        if let Some(last) = self.asked.last_mut() {
+            *last = asked;
+        }
+    }
+
+    pub(super) fn refuse(&mut self, code: RefusalCode, output: &mut BytesMut, passed: &mut Passed) -> Route {
+        self.replace_last_kind(RequestKind::NoData);
+        if planted::on("refused_without_a_reply") {
+            return Route::Drop;
+        }
+        let name = format!("{}{:02}", self.marker_prefix, code.get());
+        encode_command(&[name.as_bytes()], output);
+        passed.markers += 1;
+        Route::Drop
+    }
+}

@@ -1,0 +1,111 @@
+//! Counts and limits the commands of a dedicated connection that may change users or parameters.
+
+use crate::cell::settings::changes::{Forwarded, Step};
+use crate::cell::settings::names::{Change, changed_by};
+use crate::serve::inspect::RefusalCode;
+use redoubt_resp::request::{RequestHead, RequestScanner};
+
+/// The most changes of users or parameters that one client sends between two barriers.
+const SETTINGS_PER_BARRIER: usize = 32;
+
+/// The most such changes in one transaction. One barrier must read and commit them all.
+const SETTINGS_PER_TRANSACTION: usize = 1000;
+
+/// The server's reply to the `MULTI` of the open transaction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum MultiReply {
+    /// There is no transaction, the server has refused it, or replies can't be counted.
+    #[default]
+    Unconfirmed,
+    /// The reply with this number has not arrived yet.
+    Awaited(u64),
+    Accepted,
+}
+
+/// One client's changes of users and parameters.
+#[derive(Debug, Default)]
+pub(super) struct SettingChanges {
+    /// The commands that the connection has not reported to the recorder yet.
+    pub(super) unreported: Vec<Forwarded>,
+    /// The number of changes in the open transaction, including the refused ones.
+    queued: usize,
+    multi: MultiReply,
+    /// The number of changes since the client last waited for a barrier.
+    uncommitted: usize,
+}
+
+impl SettingChanges {
+    pub(super) fn needs_barrier(&self) -> bool {
+        self.uncommitted >= SETTINGS_PER_BARRIER
+    }
+
+    pub(super) fn on_committed(&mut self) {
+        self.uncommitted = 0;
+    }
+
+    pub(super) fn on_reply(&mut self, number: u64, is_error: bool) {
+        if self.multi == MultiReply::Awaited(number) {
+            self.multi = match is_error {
+                true => MultiReply::Unconfirmed,
+                false => MultiReply::Accepted,
+            };
+        }
+    }
+
+    /// Whether a command that the recorder does not know yet may give a user `nopass`, or delete a user.
+    pub(super) fn may_drop_passwords(&self) -> bool {
+        self.unreported.iter().any(|command| match &command.step {
+            Step::Changes(all) => all
+                .iter()
+                .any(|change| matches!(change, Change::DropsPasswords(_))),
+            Step::BeginsTransaction | Step::Queues(_) | Step::OnlyQueues(_) => false,
+            Step::EndsTransaction { executes } => *executes,
+        })
+    }
+
+    /// Notes a command that is about to be forwarded. `number` is its number on the connection, if replies can be matched to commands.
+    ///
+    /// # Errors
+    /// When the command must be refused instead.
+    pub(super) fn track(
+        &mut self,
+        head: &RequestHead,
+        scanner: &RequestScanner,
+        number: Option<u64>,
+        in_transaction: bool,
+    ) -> Result<(), RefusalCode> {
+        if !in_transaction {
+            self.multi = MultiReply::Unconfirmed;
+        } else if head.is(0, "multi") {
+            self.multi = number.map_or(MultiReply::Unconfirmed, MultiReply::Awaited);
+        }
+        let changes = changed_by(head, || scanner.whole_head());
+        let step = match (changes.is_empty(), in_transaction) {
+            (false, false) => Step::Changes(changes),
+            (false, true) if self.queued >= SETTINGS_PER_TRANSACTION => {
+                self.queued += 1;
+                return Err(RefusalCode::MANY_SETTINGS);
+            }
+            (false, true) => match self.multi {
+                MultiReply::Accepted => Step::OnlyQueues(changes),
+                MultiReply::Awaited(multi) if self.queued == 0 => {
+                    self.unreported.push(Forwarded {
+                        number: Some(multi),
+                        step: Step::BeginsTransaction,
+                    });
+                    Step::Queues(changes)
+                }
+                MultiReply::Awaited(_) | MultiReply::Unconfirmed => Step::Queues(changes),
+            },
+            (true, false) if self.queued > 0 => Step::EndsTransaction {
+                // A refused change makes the server abort the transaction.
+                executes: head.is(0, "exec") && self.queued <= SETTINGS_PER_TRANSACTION,
+            },
+            (true, _) => return Ok(()),
+        };
+        self.queued = if in_transaction { self.queued + 1 } else { 0 };
+        self.uncommitted += 1;
+        self.unreported.push(Forwarded { number, step });
+        Ok(())
+    }
+}

@@ -1,0 +1,31 @@
+//! Defines the state that a client takes from a shared connection to a dedicated one.
+
+use super::dedicated::busy_client::BusyClientState;
+use super::shared::shareable::ShareableCommands;
+use crate::serve::accept::incoming::IncomingClient;
+use crate::session::upstream::Proven;
+use bytes::BytesMut;
+use redoubt_resp::request::{RequestHead, RequestScanner};
+use std::sync::Arc;
+
+/// A client that is moving to a dedicated connection.
+pub(crate) struct MovingClient {
+    pub(crate) arrival: IncomingClient,
+    pub(crate) moved: RequestPosition,
+    /// A spare connection, if one was available.
+    pub(crate) spare: Option<Proven>,
+}
+
+/// A moving client's position in its requests.
+#[derive(Default)]
+pub(crate) struct RequestPosition {
+    /// The scanner, which holds the bytes of `first`.
+    pub(crate) scanner: RequestScanner,
+    /// The client's next command, if its head was already scanned.
+    pub(crate) first: Option<RequestHead>,
+    pub(crate) shareable: Arc<ShareableCommands>,
+    /// Released replies that the client has not yet taken.
+    pub(crate) unsent_replies: BytesMut,
+    /// The state that the client set up while the server was busy.
+    pub(crate) busy_state: BusyClientState,
+}

@@ -1,0 +1,294 @@
+//! Decides which bytes of one shared client may go to the shared connection. A *shared client* uses one server connection together with
+//! other clients.
+//!
+//! Only two things go to the shared connection:
+//!
+//! - Whole *plain* commands, unchanged. A plain command needs no state on the connection.
+//! - A stand-in command for each command that the proxy answers itself.
+//!
+//! The proxy never sends an incomplete command there, or bytes that a server could parse differently than the proxy does. This module must
+//! not access the state of other clients.
+
+use super::in_flight_limit::InFlightLimit;
+use super::pipeline::{ClientKey, Piece};
+use super::ready::{ClientWaker, ReadyList};
+use super::shareable::{ConnectionNeed, ShareableCommands};
+use crate::serve::accept::incoming::IncomingClient;
+use crate::serve::inspect::pause::WriteCommands;
+use crate::serve::inspect::{CommandAction, inspect, names_set_repl};
+use crate::session::hold::clean_reads::command_keys::KeyedCommands;
+use crate::session::hold::{Outbox, ReadKeys, runs_script};
+use crate::session::upstream::protected_connections::Peers;
+use bytes::Bytes;
+use redoubt_env::Env;
+use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
+use redoubt_types::BootTime;
+use std::sync::Arc;
+use std::task::Waker;
+
+/// The server gets this command in place of a command that the proxy answers itself. The server sends exactly one reply, which the proxy
+/// replaces with its own. MONITOR does not show this command.
+const STAND_IN: &[u8] = b"*2\r\n$4\r\nPING\r\n$7\r\nredoubt\r\n";
+
+/// A client's next step once it has all its replies.
+#[derive(Debug)]
+pub(super) enum AfterReplies {
+    /// It stays on the shared connection.
+    Stays,
+    /// It is closed, after QUIT or an error.
+    Ends,
+    /// The client moves to a dedicated connection. `Some` holds the command that caused the move, whose bytes are still in the scanner.
+    /// `None` means that the client's replies are too large, or that its group has dissolved.
+    Moves(Option<RequestHead>),
+}
+
+/// The result of scanning a client's bytes.
+#[derive(Debug)]
+pub(super) enum ParseOutcome {
+    /// A command for the server. The fields are the command's bytes, an optional reply that replaces the server's reply, and whether the
+    /// command runs a script.
+    Command(Bytes, Option<Bytes>, bool),
+    /// A read command for the server. Its reply depends only on these keys.
+    Read(Bytes, ReadKeys),
+    /// More bytes are needed.
+    Incomplete,
+    /// The client sends no more commands to the shared connection: see [`SharedClient::after_replies`].
+    Stopped,
+}
+
+/// A shared client.
+pub(super) struct SharedClient {
+    /// The client's identity in the worker.
+    pub(super) slot: ClientKey,
+    /// The state that the client keeps when it moves between connections.
+    pub(super) arrival: IncomingClient,
+    /// The state behind `waker`.
+    pub(super) waker_state: Arc<ClientWaker>,
+    /// Puts the client on the ready list.
+    pub(super) waker: Waker,
+    /// The client's replies.
+    pub(super) outbox: Outbox,
+    /// The number of commands without a reply.
+    pub(super) unanswered: usize,
+    /// The limit for `unanswered`.
+    pub(super) in_flight_limit: InFlightLimit,
+    /// Whether the worker has stopped reading from the client until more of the client's replies arrive or are written.
+    pub(super) is_full: bool,
+    /// The next command, if it was scanned ahead. Its body is still in the scanner.
+    pub(super) next: Option<RequestHead>,
+    /// The client's next step once it has all its replies.
+    pub(super) after_replies: AfterReplies,
+    /// Whether the client is on the list of clients that must wait to send.
+    pub(super) deferred: bool,
+    /// When the client's input began to wait for the server, or for backpressure to end.
+    pub(super) waiting_since: Option<BootTime>,
+    /// When the client's input was last read. This is recorded only while a script keeps the server busy.
+    pub(super) last_read_at: Option<BootTime>,
+    /// Scans the client's commands.
+    pub(super) scanner: RequestScanner,
+}
+
+impl SharedClient {
+    /// Creates the state of a client that has just arrived, and puts it on the `ready` list.
+    pub(super) fn new(slot: ClientKey, arrival: IncomingClient, ready: Arc<ReadyList>) -> Self {
+        let waker_state = ClientWaker::new(slot.key, ready);
+        SharedClient {
+            slot,
+            arrival,
+            waker: Waker::from(Arc::clone(&waker_state)),
+            waker_state,
+            outbox: Outbox::default(),
+            unanswered: 0,
+            in_flight_limit: InFlightLimit::default(),
+            is_full: false,
+            next: None,
+            after_replies: AfterReplies::Stays,
+            deferred: false,
+            waiting_since: None,
+            last_read_at: None,
+            scanner: RequestScanner::new(),
+        }
+    }
+
+    /// Takes the client's next command. If the command is a read and `keyed` knows its keys, the result includes the keys. If the command
+    /// is a write that `held_writes` lists, the client moves to a dedicated connection.
+    pub(super) fn take_command(
+        &mut self,
+        plain: &ShareableCommands,
+        peers: &Peers,
+        keyed: Option<&KeyedCommands>,
+        held_writes: Option<&WriteCommands>,
+    ) -> ParseOutcome {
+        if !matches!(self.after_replies, AfterReplies::Stays) {
+            return ParseOutcome::Stopped;
+        }
+        let (head, bytes, need) = match self.take_shareable(plain, held_writes) {
+            Ok(command) => command,
+            Err(outcome) => return outcome,
+        };
+        if need == ConnectionNeed::Names {
+            self.arrival.names.remember(&head);
+            return stand_in("+OK\r\n".to_owned());
+        }
+        match inspect(&head, || RequestHead::whole(&bytes), peers) {
+            CommandAction::Refuse(code) => stand_in(format!("-{}\r\n", code.text())),
+            CommandAction::ForwardUnlessSetRepl(code) if names_set_repl(&bytes) => {
+                stand_in(format!("-{}\r\n", code.text()))
+            }
+            _ if keyed.is_some_and(|keyed| keyed.reads_only_named(&head)) => match ReadKeys::of(&head) {
+                Some(keys) => ParseOutcome::Read(bytes, keys),
+                None => ParseOutcome::Command(bytes, None, false),
+            },
+            _ => ParseOutcome::Command(bytes, None, runs_script(&head)),
+        }
+    }
+
+    /// Answers the client's commands with `error`, which is the error of a busy server. None of the commands goes to the server. Returns
+    /// `Incomplete` if more input is needed. Returns `Stopped` if the client must be closed or moved, or must first read some of its
+    /// replies. All earlier commands MUST already have their replies.
+    pub(super) fn refuse(&mut self, plain: &ShareableCommands, error: &str) -> ParseOutcome {
+        while matches!(self.after_replies, AfterReplies::Stays) && !self.is_backlogged() {
+            match self.take_shareable(plain, None) {
+                Ok(_) => self.outbox.refuse(format!("-{error}\r\n").as_bytes()),
+                Err(ParseOutcome::Command(_, Some(last_reply), _)) => self.outbox.refuse(&last_reply),
+                Err(outcome) => return outcome,
+            }
+        }
+        ParseOutcome::Stopped
+    }
+
+    /// Takes the next command, if it is whole and lets the client stay. Otherwise returns the outcome as an error. After QUIT or a protocol
+    /// error, that outcome holds the client's last reply.
+    fn take_shareable(
+        &mut self,
+        plain: &ShareableCommands,
+        held_writes: Option<&WriteCommands>,
+    ) -> Result<(RequestHead, Bytes, ConnectionNeed), ParseOutcome> {
+        let head = match self.next_head() {
+            Ok(head) => head.ok_or(ParseOutcome::Incomplete)?,
+            Err(error) => {
+                self.after_replies = AfterReplies::Ends;
+                return Err(stand_in(format!("-ERR {error}\r\n")));
+            }
+        };
+        let need = self.connection_need(plain, &head);
+        if need == ConnectionNeed::Needs || held_writes.is_some_and(|writes| writes.may_write(&head)) {
+            self.after_replies = AfterReplies::Moves(Some(head));
+            return Err(ParseOutcome::Stopped);
+        }
+        // The command is whole, since a partial one needs a dedicated connection.
+        let Ok(Some(RequestEvent::Body { bytes, .. })) = self.scanner.next(&mut self.arrival.input) else {
+            return Err(ParseOutcome::Incomplete);
+        };
+        if need == ConnectionNeed::Quits {
+            self.after_replies = AfterReplies::Ends;
+            return Err(stand_in("+OK\r\n".to_owned()));
+        }
+        Ok((head, bytes, need))
+    }
+
+    /// Examines the next command without taking it. If the command needs a dedicated connection, the client can then move without waiting
+    /// for the shared connection.
+    pub(super) fn peek_command(&mut self, plain: &ShareableCommands) {
+        if !matches!(self.after_replies, AfterReplies::Stays) {
+            return;
+        }
+        // Ignore a protocol error here. It is found again when the command is taken.
+        if let Ok(Some(head)) = self.next_head() {
+            match self.connection_need(plain, &head) {
+                ConnectionNeed::Needs => self.after_replies = AfterReplies::Moves(Some(head)),
+                ConnectionNeed::Plain | ConnectionNeed::Names | ConnectionNeed::Quits => {
+                    self.next = Some(head)
+                }
+            }
+        }
+    }
+
+    /// Whether the client's next command runs a script, and would go to the shared connection.
+    pub(super) fn script_is_next(&mut self, plain: &ShareableCommands) -> bool {
+        if !matches!(self.after_replies, AfterReplies::Stays) {
+            return false;
+        }
+        // Ignore a protocol error here. It is found again when the command is taken.
+        self.next = self.next_head().ok().flatten();
+        self.next.as_ref().is_some_and(|head| {
+            runs_script(head) && self.connection_need(plain, head) == ConnectionNeed::Plain
+        })
+    }
+
+    fn next_head(&mut self) -> Result<Option<RequestHead>, RequestError> {
+        if let Some(head) = self.next.take() {
+            return Ok(Some(head));
+        }
+        match self.scanner.next(&mut self.arrival.input)? {
+            Some(RequestEvent::Head(head)) => Ok(Some(head)),
+            // A body follows its head, and the two are always taken together.
+            Some(RequestEvent::Body { .. }) | None => Ok(None),
+        }
+    }
+
+    /// Returns what the command needs from its connection. Its body is in the scanner.
+    fn connection_need(&self, plain: &ShareableCommands, head: &RequestHead) -> ConnectionNeed {
+        // Two kinds of command need a dedicated connection: an inline command, which the server could parse differently, and a large
+        // command that has only partly arrived.
+        if self.scanner.holds_whole_multibulk() {
+            plain.connection_need(head)
+        } else {
+            ConnectionNeed::Needs
+        }
+    }
+
+    /// Receives a piece of a reply.
+    pub(super) fn receive(&mut self, piece: Piece<'_>) {
+        piece.add_to_outbox(&mut self.outbox);
+        self.unanswered -= usize::from(piece.ends);
+        self.in_flight_limit.received(piece.bytes.len(), piece.ends);
+        if self.in_flight_limit.is_exceeded() && matches!(self.after_replies, AfterReplies::Stays) {
+            // Move the client to a dedicated connection. There, the proxy reads from the server only as fast as the client reads its
+            // replies.
+            self.after_replies = AfterReplies::Moves(None);
+        }
+    }
+
+    /// Charges the client's replies to the memory budget.
+    pub(super) fn update_charge(&mut self, env: &Env) {
+        let waker = || self.waker.clone();
+        let charge = &mut self.arrival.permit.charge;
+        charge.set(&self.outbox, self.in_flight_limit.largest(), env, waker);
+    }
+
+    /// Whether one more of the client's commands may be sent.
+    pub(super) fn has_space(&self) -> bool {
+        self.in_flight_limit.has_space(self.unanswered, self.outbox.len())
+    }
+
+    /// Whether the client must take some of its replies before it is read again.
+    pub(super) fn is_backlogged(&self) -> bool {
+        !self.in_flight_limit.has_space(0, self.outbox.len())
+    }
+
+    /// Whether the client has no pending input, commands or replies.
+    pub(super) fn is_idle(&self) -> bool {
+        let quiet = self.unanswered == 0 && self.outbox.is_empty();
+        quiet && self.arrival.input.is_empty() && self.next.is_none() && self.scanner.at_boundary()
+    }
+
+    /// Whether the client can now be closed or moved, as `after_replies` says. A drain does not wait until the client has read its replies.
+    pub(super) fn may_detach(&self, is_draining: bool) -> bool {
+        self.unanswered == 0
+            && match self.after_replies {
+                AfterReplies::Stays => false,
+                AfterReplies::Ends if !is_draining => self.outbox.is_empty(),
+                // The move waits until all replies are released, which means that the proxy may write them to the client. Released replies
+                // that are still in the outbox move with the client.
+                AfterReplies::Ends | AfterReplies::Moves(_) => !self.outbox.has_held(),
+            }
+    }
+}
+
+fn stand_in(reply: String) -> ParseOutcome {
+    ParseOutcome::Command(Bytes::from_static(STAND_IN), Some(reply.into()), false)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,186 @@
+//! Decides which commands may share a connection with other clients' commands.
+//!
+//! The decision uses the server's command table (`COMMAND`, read when a session begins) and the command's head (its name and first
+//! arguments). A command is *plain* if it neither needs nor sets state on its connection, never blocks, and has exactly one reply. Plain
+//! commands may share a connection. An unknown command is not plain, except an unknown subcommand of `CLIENT`. This module does no I/O.
+
+use crate::protocol::command_table::{Command, CommandMap};
+use crate::protocol::resp_version::is_plain_name;
+use crate::serve::rewrite::cursors::cursor_position;
+use redoubt_resp::reply::Value;
+use redoubt_resp::request::RequestHead;
+
+/// Commands that are plain although their flags don't show it. They touch only data, or nothing at all.
+const PLAIN_DESPITE_FLAGS: &[&str] = &[
+    "echo",
+    "eval",
+    "eval_ro",
+    "evalsha",
+    "evalsha_ro",
+    "fcall",
+    "fcall_ro",
+    "ping",
+    "publish",
+    "spublish",
+    "time",
+];
+/// A plain command has one of these flags.
+const DATA_FLAGS: &[&str] = &["readonly", "write"];
+/// A plain command has none of these flags.
+const UNSHAREABLE_FLAGS: &[&str] = &["admin", "blocking", "module", "noscript", "pubsub"];
+
+/// The kind of connection that a command needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectionNeed {
+    /// The command may use a shared connection.
+    Plain,
+    /// The command sets the client's name, library name or library version. The proxy must remember that value.
+    Names,
+    /// The connection must close.
+    Quits,
+    /// The command needs a dedicated connection.
+    Needs,
+}
+
+/// The server's commands, each with the kind of connection that it needs.
+#[derive(Clone, Debug, Default)]
+pub struct ShareableCommands {
+    /// A command that has subcommands has no entry of its own. Each of its subcommands has one.
+    commands: CommandMap<ConnectionNeed>,
+    users: Users,
+    /// Whether scans need a dedicated connection, which tags their cursors.
+    tags_cursors: bool,
+}
+
+/// The clients of the connection that a table applies to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Users {
+    /// The clients that have not logged in and use database 0.
+    #[default]
+    Anonymous,
+    /// No client may use the connection.
+    Nobody,
+    /// The clients of a group. They set their names and their database on their dedicated connections, where the server checks their rights.
+    Group,
+}
+
+impl ShareableCommands {
+    /// Builds the table from the reply to `COMMAND`. A command whose entry can't be parsed is not plain.
+    pub fn from_command_reply(reply: &Value) -> Self {
+        let need = |command: &Command<'_>| (!command.has_subcommands()).then(|| need_of(command));
+        ShareableCommands {
+            commands: CommandMap::from_reply(reply, need),
+            users: Users::Anonymous,
+            tags_cursors: false,
+        }
+    }
+
+    /// Returns the table for a shard's server.
+    pub(super) fn for_shard(self) -> Self {
+        ShareableCommands {
+            tags_cursors: true,
+            ..self
+        }
+    }
+
+    /// Returns the table for a connection that no client may use.
+    pub(super) fn for_nobody(self) -> Self {
+        ShareableCommands {
+            users: Users::Nobody,
+            ..self
+        }
+    }
+
+    /// Returns the table for the connection of a group.
+    pub(super) fn for_group(&self) -> Self {
+        ShareableCommands {
+            users: Users::Group,
+            ..self.clone()
+        }
+    }
+
+    /// Whether the table lets no command use the shared connection.
+    pub fn is_empty(&self) -> bool {
+        self.commands.is_empty() || self.users == Users::Nobody
+    }
+
+    /// Whether the table was built from a server's commands.
+    pub(crate) fn knows_commands(&self) -> bool {
+        !self.commands.is_empty()
+    }
+
+    /// Whether the server has this subcommand, given in lower case as `command|subcommand`.
+    pub fn knows(&self, name: &str) -> bool {
+        self.commands.contains(name)
+    }
+
+    /// Returns what this command needs from its connection.
+    pub fn connection_need(&self, head: &RequestHead) -> ConnectionNeed {
+        match (self.users, self.anonymous_need(head)) {
+            (Users::Nobody, _) | (Users::Group, ConnectionNeed::Names) => ConnectionNeed::Needs,
+            (Users::Group, _) if head.is(0, "select") => ConnectionNeed::Needs,
+            (_, need) => need,
+        }
+    }
+
+    /// Returns what this command would need if anonymous clients could share a connection.
+    pub(crate) fn anonymous_need(&self, head: &RequestHead) -> ConnectionNeed {
+        let subcommand = (head.arg_count > 1).then(|| head.arg(1));
+        let need = self.commands.get(head.name(), subcommand);
+        let need = need.or_else(|| {
+            self.is_unknown_client_command(head)
+                .then_some(ConnectionNeed::Plain)
+        });
+        match need.unwrap_or(ConnectionNeed::Needs) {
+            ConnectionNeed::Names if !is_valid_name_command(head) => ConnectionNeed::Needs,
+            // The connection of anonymous clients is always in database 0.
+            ConnectionNeed::Needs if head.is(0, "select") && head.arg_count == 2 && head.is(1, "0") => {
+                ConnectionNeed::Plain
+            }
+            ConnectionNeed::Plain if self.tags_cursors && cursor_position(head).is_some() => {
+                ConnectionNeed::Needs
+            }
+            ConnectionNeed::Quits if head.arg_count != 1 => ConnectionNeed::Needs,
+            need => need,
+        }
+    }
+
+    /// Whether a command that the table lacks is a subcommand of `CLIENT`. Libraries try such subcommands when they connect. The server
+    /// refuses them, so they leave no state. A server could find a known name in a word with other characters, such as a NUL.
+    fn is_unknown_client_command(&self, head: &RequestHead) -> bool {
+        let is_word = |arg: &[u8]| {
+            arg.iter()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
+        };
+        head.is(0, "client") && head.arg_count > 1 && is_word(head.arg(1)) && self.knows("client|setname")
+    }
+}
+
+fn need_of(command: &Command<'_>) -> ConnectionNeed {
+    match &*command.name {
+        "client|setname" | "client|setinfo" => ConnectionNeed::Names,
+        "quit" => ConnectionNeed::Quits,
+        // On newer servers these commands block the connection until the keys are deleted.
+        "flushall" | "flushdb" | "sflush" => ConnectionNeed::Needs,
+        name if PLAIN_DESPITE_FLAGS.contains(&name) => ConnectionNeed::Plain,
+        _ if command.has_any_flag(DATA_FLAGS) && !command.has_any_flag(UNSHAREABLE_FLAGS) => {
+            ConnectionNeed::Plain
+        }
+        _ => ConnectionNeed::Needs,
+    }
+}
+
+/// Whether this `CLIENT SETNAME` or `CLIENT SETINFO` has a form that all servers accept. The proxy forwards any other form to the server,
+/// which may refuse it.
+fn is_valid_name_command(head: &RequestHead) -> bool {
+    let names_library = head.is(2, "lib-name") || head.is(2, "lib-ver");
+    let value = match head.arg_count {
+        3 if head.is(1, "setname") => head.arg(2),
+        4 if head.is(1, "setinfo") && names_library => head.arg(3),
+        _ => return false,
+    };
+    !head.is_partial() && is_plain_name(value)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,401 @@
+//! Decides who answers each command at a replica. This module is pure.
+
+use super::expiry::{EXEC, Evidence, MULTI};
+use super::keys::KeyPositions;
+use super::requests::{Request, encode};
+use crate::cell::settings::names::{changed_by, parameter};
+use crate::protocol::command_table::{Command, CommandMap};
+use crate::serve::inspect::{CommandAction, inspect};
+use crate::session::hold::clean_reads::command_keys::KeyedCommands;
+use crate::session::upstream::protected_connections::Peers;
+use bytes::{Bytes, BytesMut};
+use redoubt_resp::reply::Value;
+use redoubt_resp::request::RequestHead;
+use redoubt_shards::slot_of;
+
+/// A probe needs a command for each key. A read of this many keys goes to the master.
+const PROBED_KEYS_END: usize = 10_000;
+/// How much of a command's arguments a server repeats in an error.
+const QUOTED_BYTES_MAX: usize = 128;
+const READONLY: &str = "-READONLY You can't write against a read only replica.";
+pub(super) const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot";
+const MIXED_PARAMETERS: &str = "-ERR some of these parameters belong to this replica alone, and others to the whole shard: send a \
+                                CONFIG SET for each";
+
+/// A command about the shard's data, or a transaction of such commands.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Query {
+    /// A transaction's bytes lack `MULTI` and `EXEC`.
+    pub(super) bytes: Bytes,
+    /// The number of a transaction's commands.
+    pub(super) transaction: Option<usize>,
+    pub(super) keys: Vec<Bytes>,
+    /// The slot of the keys, in a shard.
+    pub(super) slot: Option<u16>,
+    pub(super) kind: QueryKind,
+    pub(super) reads_fields: bool,
+    pub(super) loads_script: bool,
+}
+
+impl Query {
+    /// Appends the bytes for a server.
+    pub(super) fn encode(&self, output: &mut BytesMut) {
+        let (begin, end) = self.transaction.map_or((&[][..], &[][..]), |_| (MULTI, EXEC));
+        for part in [begin, &self.bytes, end] {
+            output.extend_from_slice(part);
+        }
+    }
+
+    /// Returns the number of frames with which a server answers.
+    pub(super) fn frame_count(&self) -> usize {
+        self.transaction.map_or(1, |count| count + 2)
+    }
+}
+
+/// Says which server may answer a [`Query`], and whether the proxy may repeat the query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum QueryKind {
+    /// The standby's server may answer.
+    Read(Evidence),
+    /// Only the master can give a current reply. It depends on a cursor, on unknown keys or on state that is not replicated, or the command
+    /// could keep the server busy.
+    MasterRead,
+    /// The master may wait for a write before it answers.
+    BlockingRead,
+    /// The command has an effect on the master, so it must not be repeated.
+    Change,
+}
+
+/// The treatment of a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    Query(Query),
+    /// The client gets this line.
+    Reply(String),
+    /// The client must ask the master of this slot.
+    Redirect(u16),
+    Other(Class),
+}
+
+/// The kinds of commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Class {
+    Write,
+    Read,
+    /// A read that hides no expired key, or a command that reads nothing.
+    KeylessRead,
+    /// A script that may write.
+    Script,
+    Change,
+    /// The master keeps subscriptions, because a replica in cluster mode gets no messages in its stream.
+    Subscription,
+    /// The master tracks the keys of caching clients, so that they get invalidations before a writer gets its reply.
+    Tracking,
+    /// The command may change the login, the database, the RESP version or `READONLY`.
+    Identity,
+    /// The proxy keeps the state that the command changes.
+    State,
+    /// The master can answer while the standby's server can't.
+    AnyServer,
+    /// The command concerns the standby's server.
+    OwnServer,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    class: Class,
+    arity: i64,
+    keys: KeyPositions,
+    may_block: bool,
+    /// Whether this port accepts the command.
+    is_allowed: bool,
+}
+
+/// The commands of a server.
+#[derive(Debug)]
+pub(super) struct Commands {
+    entries: CommandMap<Entry>,
+    /// The commands that have subcommands.
+    containers: CommandMap<Entry>,
+    keyed: KeyedCommands,
+    is_shard: bool,
+}
+
+fn class_of(command: &Command<'_>, keys: KeyPositions) -> Class {
+    let (name, subcommand) = command.name.split_once('|').unwrap_or((&command.name, ""));
+    match (name, subcommand) {
+        ("auth" | "hello" | "select" | "readonly" | "readwrite", _) => Class::Identity,
+        ("multi" | "exec" | "discard" | "unwatch" | "asking" | "quit" | "reset", _) | ("client", "reply") => {
+            Class::State
+        }
+        ("client", "tracking" | "trackinginfo" | "caching" | "getredir") => Class::Tracking,
+        ("dbsize", _) | ("cluster", "countkeysinslot" | "getkeysinslot") | ("function", "list" | "dump") => {
+            Class::KeylessRead
+        }
+        ("ping" | "echo" | "time" | "command" | "cluster", _)
+        | ("client", "setname" | "setinfo" | "getname" | "id" | "info" | "capa" | "no-evict" | "no-touch") => {
+            Class::AnyServer
+        }
+        ("subscribe" | "psubscribe" | "ssubscribe" | "unsubscribe" | "punsubscribe" | "sunsubscribe", _) => {
+            Class::Subscription
+        }
+        ("publish" | "spublish" | "script", _) | ("function", "kill") => Class::Change,
+        ("eval" | "evalsha" | "fcall", _) => Class::Script,
+        ("eval_ro" | "evalsha_ro" | "fcall_ro", _) => Class::Read,
+        _ if command.has_any_flag(&["write"]) => Class::Write,
+        _ if command.has_any_flag(&["readonly"]) => Class::Read,
+        // `WATCH` is an example.
+        _ if keys != KeyPositions::None => Class::Write,
+        _ if command.has_any_flag(&["module"]) => Class::Change,
+        _ => Class::OwnServer,
+    }
+}
+
+/// Whether the stale-reads port takes the command. Its clients may neither change data nor affect other clients.
+fn is_for_readers(command: &Command<'_>, class: Class) -> bool {
+    match (&*command.name, class) {
+        ("client|no-evict" | "function|kill", _) => true,
+        ("script|flush" | "script|debug", _) | (_, Class::Write) => false,
+        (name, Class::Change) => name.split('|').next() == Some("script"),
+        _ => !command.has_any_flag(&["admin"]),
+    }
+}
+
+/// Returns an argument for an error's line. As a server does, this ends it at a NUL or after `bytes_max` bytes.
+fn quoted_up_to(bytes_max: usize, arg: &[u8]) -> String {
+    let end = arg.iter().take(bytes_max).take_while(|byte| **byte != 0).count();
+    format!(
+        "'{}'",
+        String::from_utf8_lossy(&arg[..end]).replace(['\r', '\n'], " ")
+    )
+}
+
+fn quoted(arg: &[u8]) -> String {
+    quoted_up_to(QUOTED_BYTES_MAX, arg)
+}
+
+impl Commands {
+    /// Builds the table from the reply to `COMMAND`. Without shards, it allows only the commands of the stale-reads port.
+    pub(super) fn of(reply: &Value, is_shard: bool) -> Self {
+        let entry = |command: &Command<'_>, is_container| {
+            let keys = KeyPositions::of(command);
+            let class = match class_of(command, keys) {
+                // A server refuses this command unless it is in cluster mode.
+                _ if !is_shard && command.name == "asking" => Class::AnyServer,
+                class => class,
+            };
+            (command.has_subcommands() == is_container).then(|| Entry {
+                class,
+                arity: command.arity().unwrap_or(-1),
+                keys,
+                may_block: command.has_any_flag(&["blocking"]),
+                is_allowed: is_shard || is_for_readers(command, class),
+            })
+        };
+        Commands {
+            entries: CommandMap::from_reply(reply, |command| entry(command, false)),
+            containers: CommandMap::from_reply(reply, |command| entry(command, true)),
+            keyed: KeyedCommands::of(reply),
+            is_shard,
+        }
+    }
+
+    /// Whether the fields of a hash can expire.
+    pub(super) fn has_field_deadlines(&self) -> bool {
+        self.entries.contains("hpexpireat")
+    }
+
+    /// Whether no server gets the command, so that its first arguments are enough.
+    pub(super) fn is_never_run(&self, head: &RequestHead) -> bool {
+        !self.find(head).is_ok_and(|entry| entry.class != Class::Write)
+    }
+
+    /// Returns the command's entry, or the line with which a server would refuse it.
+    fn find(&self, head: &RequestHead) -> Result<Entry, String> {
+        let entry = self
+            .entries
+            .get(head.name(), head.args.get(1).map(|word| &word[..]));
+        let container = || self.containers.get(head.name(), None);
+        let name = || quoted(head.name());
+        let count = head.arg_count as i64;
+        match entry.or_else(|| container().filter(|_| count == 1)) {
+            Some(entry)
+                if entry.is_allowed
+                    && (count == entry.arity || (entry.arity < 0 && count >= -entry.arity)) =>
+            {
+                Ok(entry)
+            }
+            Some(entry) if entry.is_allowed => {
+                let name = self.full_name(head);
+                Err(format!("-ERR wrong number of arguments for {name} command"))
+            }
+            Some(_) => Err(format!(
+                "-ERR {} is not a read command, and this port serves only reads from a replica",
+                name()
+            )),
+            _ if container().is_some() => {
+                let name = name().trim_matches('\'').to_ascii_uppercase();
+                Err(format!(
+                    "-ERR unknown subcommand {}. Try {name} HELP.",
+                    quoted(head.arg(1))
+                ))
+            }
+            _ => {
+                let mut args = String::new();
+                for arg in head.args.iter().skip(1) {
+                    if args.len() < QUOTED_BYTES_MAX {
+                        args += &(quoted_up_to(QUOTED_BYTES_MAX - args.len(), arg) + " ");
+                    }
+                }
+                Err(format!(
+                    "-ERR unknown command {}, with args beginning with: {args}",
+                    name()
+                ))
+            }
+        }
+    }
+
+    /// Returns the quoted name of a command, with its subcommand.
+    fn full_name(&self, head: &RequestHead) -> String {
+        let words = 1 + usize::from(self.containers.get(head.name(), None).is_some());
+        quoted(&head.args[..words.min(head.args.len())].join(&b'|')).to_ascii_lowercase()
+    }
+
+    /// Returns the line that refuses a command of a subscriber in RESP2.
+    pub(super) fn refusal_for_subscriber(&self, head: &RequestHead) -> String {
+        self.find(head).err().unwrap_or_else(|| {
+            format!(
+                "-ERR Can't execute {}: only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+                self.full_name(head)
+            )
+        })
+    }
+
+    /// Decides about a command. `is_readonly` says whether the client has sent `READONLY`.
+    pub(super) fn route(&self, request: &Request, is_readonly: bool) -> Route {
+        let head = &request.head;
+        let entry = match self.find(head) {
+            Ok(entry) => entry,
+            Err(line) => return Route::Reply(line),
+        };
+        let keys = match entry.class {
+            Class::Write | Class::Read | Class::Script => entry.keys.keys(head),
+            _ => Vec::new(),
+        };
+        let mut slots = keys.iter().filter(|_| self.is_shard).map(|key| slot_of(key));
+        let slot = slots.next();
+        if slots.any(|other| Some(other) != slot) {
+            return Route::Reply(CROSSSLOT.to_owned());
+        }
+        let mut bytes = match (slot, entry.class, &request.bytes) {
+            (Some(slot), class, _) if class != Class::Read || !is_readonly => return Route::Redirect(slot),
+            (_, Class::Write, _) => return Route::Reply(READONLY.to_owned()),
+            (_, _, None) => {
+                return Route::Reply(
+                    "-ERR this command is too large for a replica: send it to the master".to_owned(),
+                );
+            }
+            (_, _, Some(bytes)) => bytes.clone(),
+        };
+        if let Some(line) = self.answer_without_server(head, entry.class) {
+            return Route::Reply(line);
+        }
+        let kind = match entry.class {
+            Class::Read => self.kind_of_read(head, entry, keys.len()),
+            Class::KeylessRead => QueryKind::Read(Evidence::NotNeeded),
+            Class::Script => {
+                let name = Bytes::from([head.name(), b"_RO"].concat());
+                bytes = encode(&[&[name], &head.args[1..]].concat());
+                QueryKind::MasterRead
+            }
+            Class::Change if head.is(0, "script") && head.is(1, "debug") => {
+                return Route::Reply(
+                    "-ERR a replica runs no debugger: send SCRIPT DEBUG to the master".to_owned(),
+                );
+            }
+            // These commands can be repeated, and must reach the server that runs the client's scripts.
+            Class::Change if !self.is_shard && !head.is(1, "kill") => QueryKind::MasterRead,
+            Class::Change => QueryKind::Change,
+            // This command must reach the server that keeps the clients' subscriptions.
+            Class::OwnServer if !self.is_shard && head.is(0, "pubsub") => QueryKind::MasterRead,
+            Class::OwnServer if !changed_by(head, || None).is_empty() => {
+                if head.is(0, "config") && head.args[2..].chunks(2).any(|pair| parameter(&pair[0]).is_none())
+                {
+                    return Route::Reply(MIXED_PARAMETERS.to_owned());
+                }
+                QueryKind::Change
+            }
+            class => return Route::Other(class),
+        };
+        Route::Query(Query {
+            bytes,
+            transaction: None,
+            keys,
+            slot,
+            kind,
+            loads_script: head.is(0, "script") && head.is(1, "load"),
+            reads_fields: head
+                .name()
+                .first()
+                .is_some_and(|letter| letter.eq_ignore_ascii_case(&b'h')),
+        })
+    }
+
+    /// Returns the reply to a command of the stale-reads port that the standby's server must not get.
+    fn answer_without_server(&self, head: &RequestHead, class: Class) -> Option<String> {
+        match class {
+            _ if self.is_shard => None,
+            // With the capability `redirect`, Valkey would send readers to the replay.
+            Class::AnyServer if head.is(0, "client") && head.is(1, "capa") => Some("+OK".to_owned()),
+            // The server keeps the script, and could run it after a promotion.
+            _ if matches!(class, Class::Script | Class::Change) || head.is(0, "eval_ro") => {
+                match inspect(head, || Some(head.clone()), &Peers::default()) {
+                    CommandAction::Refuse(code) | CommandAction::ForwardUnlessSetRepl(code) => {
+                        Some(format!("-{}", code.text()))
+                    }
+                    _ => None,
+                }
+            }
+            _ => None,
+        }
+    }
+
+    fn kind_of_read(&self, head: &RequestHead, entry: Entry, key_count: usize) -> QueryKind {
+        /// The reads whose keys are counted, and which run no script.
+        const COUNTED: [&str; 7] = [
+            "sintercard",
+            "sunioncard",
+            "sdiffcard",
+            "zdiff",
+            "zinter",
+            "zintercard",
+            "zunion",
+        ];
+        /// These commands show or change a consumer group's deliveries or a key's last use. A server replicates neither in full.
+        const UNREPLICATED: [&str; 4] = ["dump", "touch", "xinfo", "xpending"];
+        let is_unreplicated = UNREPLICATED.iter().any(|name| head.is(0, name))
+            || (head.is(0, "object") && (head.is(1, "idletime") || head.is(1, "freq")));
+        let name = head.name();
+        // A cursor is valid in one server only.
+        let has_cursor = name[name.len().saturating_sub(4)..].eq_ignore_ascii_case(b"scan");
+        let names_all_keys = match entry.keys {
+            KeyPositions::Counted { .. } => COUNTED.iter().any(|name| head.is(0, name)),
+            _ => self.keyed.reads_only_named(head),
+        };
+        match key_count {
+            _ if entry.may_block
+                && (!head.is(0, "xread") || (1..head.arg_count).any(|at| head.is(at, "block"))) =>
+            {
+                QueryKind::BlockingRead
+            }
+            _ if has_cursor || is_unreplicated || !names_all_keys => QueryKind::MasterRead,
+            0 | PROBED_KEYS_END.. => QueryKind::MasterRead,
+            1 => QueryKind::Read(Evidence::AnyData),
+            _ if head.is(0, "mget") => QueryKind::Read(Evidence::NoNil),
+            _ => QueryKind::Read(Evidence::Probe),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -1,0 +1,151 @@
+use super::*;
+
+fn words(line: &str) -> Vec<Value> {
+    let value = |word: &str| {
+        word.parse()
+            .map_or(Value::Bulk(word.to_owned().into()), Value::Int)
+    };
+    line.split_whitespace().map(value).collect()
+}
+
+/// `line` has a command's name and arity, its flags, its first key, last key and step, and two parts of a key specification.
+fn command(line: &str, subcommands: &[&str]) -> Value {
+    let parts = Vec::from_iter(line.split(';').chain([""; 4]).map(words));
+    let part = |name: &str, fields: &[Value]| {
+        let spec = [words("spec"), vec![Value::Array(fields.to_vec())]].concat();
+        [words(name), vec![Value::Array(spec)]].concat()
+    };
+    let specification = [part("begin_search", &parts[3]), part("find_keys", &parts[4])].concat();
+    let keys = if parts[2].is_empty() {
+        words("0 0 0")
+    } else {
+        parts[2].clone()
+    };
+    let subcommands = subcommands.iter().map(|line| command(line, &[])).collect();
+    let rest = [vec![], vec![], vec![Value::Array(specification)], subcommands].map(Value::Array);
+    Value::Array(
+        [
+            parts[0].clone(),
+            vec![Value::Array(parts[1].clone())],
+            keys,
+            rest.into(),
+        ]
+        .concat(),
+    )
+}
+
+/// Returns some commands of Redis 7.0, and of a module.
+pub(in crate::serve::replica) fn table(is_shard: bool) -> Commands {
+    let plain = [
+        "get 2; readonly; 1 1 1",
+        "hget 3; readonly; 1 1 1",
+        "xpending -3; readonly; 1 1 1",
+        "mget -2; readonly; 1 -1 1",
+        "exists -2; readonly; 1 -1 1",
+        "sscan -3; readonly; 1 1 1",
+        "pfcount -2; readonly; 1 -1 1",
+        "sort_ro -2; readonly movablekeys; 1 1 1",
+        "zunion -3; readonly movablekeys; ; index 1; keynumidx 0 firstkey 1 keystep 1",
+        "eval -3; movablekeys; ; index 2; keynumidx 0 firstkey 1 keystep 1",
+        "eval_ro -3; readonly movablekeys; ; index 2; keynumidx 0 firstkey 1 keystep 1",
+        "xread -4; readonly blocking movablekeys; ; keyword STREAMS startfrom 1",
+        "json.get -2; readonly module; 1 1 1",
+        "keys 2; readonly",
+        "dbsize 1; readonly",
+        "mset -3; write; 1 -1 2",
+        "watch -2; fast; 1 -1 1",
+        "flushall -1; write",
+        "spublish 3; pubsub; 1 1 1",
+        "info -1; loading",
+        "ping -1; fast",
+        "select 2; fast",
+    ];
+    let config = command("config -2", &["config|set -4; admin", "config|get -3; admin"]);
+    let commands = plain.iter().map(|line| command(line, &[])).chain([config]);
+    Commands::of(&Value::Array(commands.collect()), is_shard)
+}
+
+fn describe(table: &Commands, line: &str, is_readonly: bool) -> String {
+    match table.route(&Request::of(line), is_readonly) {
+        Route::Query(query) => format!("{:?} {}", query.kind, query.keys.join(&b',').escape_ascii()),
+        Route::Reply(line) => line,
+        other => format!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_shard_reads_redirects_and_refuses_as_a_replica_does() {
+    let (table, moved) = (table(true), "Redirect(15495)");
+    for (line, after_readonly, before) in [
+        ("GET a", "Read(AnyData) a", moved),
+        ("MGET a {a}b", "Read(NoNil) a,{a}b", moved),
+        ("EXISTS a {a}b", "Read(Probe) a,{a}b", moved),
+        ("ZUNION 2 a {a}b WITHSCORES", "Read(Probe) a,{a}b", moved),
+        ("SSCAN a 0", "MasterRead a", moved),
+        ("PFCOUNT a", "MasterRead a", moved),
+        ("SORT_RO a BY w*", "MasterRead a", moved),
+        ("JSON.GET a", "MasterRead a", moved),
+        ("EVAL_RO s 1 a", "MasterRead a", moved),
+        ("XREAD BLOCK 0 STREAMS a $", "BlockingRead a", moved),
+        ("XREAD STREAMS a 0", "MasterRead a", moved),
+        ("MSET a b {a}c d", moved, moved),
+        ("EVAL s 1 a", moved, moved),
+        ("WATCH a", moved, moved),
+    ] {
+        assert_eq!(
+            [true, false].map(|mode| describe(&table, line, mode)),
+            [after_readonly, before],
+            "{line}"
+        );
+    }
+    for (line, expected) in [
+        ("MGET a b", CROSSSLOT),
+        ("FLUSHALL", READONLY),
+        ("KEYS *", "MasterRead "),
+        ("DBSIZE", "Read(NotNeeded) "),
+        ("SPUBLISH a m", "Change "),
+        ("CONFIG SET maxmemory 1", "Change "),
+        ("CONFIG SET appendonly no", "Other(OwnServer)"),
+        ("CONFIG SET maxmemory 1 appendonly no", MIXED_PARAMETERS),
+        ("GET", "-ERR wrong number of arguments for 'get' command"),
+        (
+            "CONFIG GET",
+            "-ERR wrong number of arguments for 'config|get' command",
+        ),
+        ("config x", "-ERR unknown subcommand 'x'. Try CONFIG HELP."),
+        ("x y", "-ERR unknown command 'x', with args beginning with: 'y' "),
+    ] {
+        assert_eq!(
+            [true, false].map(|mode| describe(&table, line, mode)),
+            [expected; 2],
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn a_script_without_keys_can_not_write_at_the_master() {
+    let Route::Query(query) = table(true).route(&Request::of("eval s 0"), true) else {
+        panic!("the script is not run");
+    };
+    assert_eq!(
+        (query.bytes, query.kind),
+        (encode(&["eval_RO", "s", "0"]), QueryKind::MasterRead)
+    );
+}
+
+#[test]
+fn the_port_without_shards_takes_only_reads() {
+    let table = table(false);
+    assert_eq!(describe(&table, "MGET a b", false), "Read(NoNil) a,b");
+    assert_eq!(describe(&table, "EVAL s 1 a", false), "MasterRead a");
+    assert_eq!(describe(&table, "XPENDING a g", false), "MasterRead a");
+    assert!(describe(&table, "EVAL_RO set_repl 0", false).contains("set_repl"));
+    assert!(describe(&table, "x", false).starts_with("-ERR unknown command"));
+    for line in ["MSET a b", "WATCH a", "CONFIG SET maxmemory 1", "SPUBLISH a m"] {
+        assert!(
+            describe(&table, line, true).contains("is not a read command"),
+            "{line}"
+        );
+    }
+}

@@ -1,0 +1,420 @@
+//! Hides the proxy's own connections and commands in replies that list the server's connections or their commands.
+//!
+//! For example, `ROLE` and `INFO` list the server's replicas, and clients may try to read from those replicas. The proxy's replication
+//! connection (the capture link) is listed there too, but no client can connect to it, so it is hidden. Every other byte stays as the
+//! server sent it.
+//!
+//! This module does no I/O and does not track connections. It asks [`crate::serve::inspect::protected_connections`] which connections are the
+//! proxy's own.
+
+use super::proxy_commands::{OwnCommands, is_marked};
+use crate::protocol::number::parse_number;
+use crate::serve::inspect::wait;
+use crate::session::upstream::protected_connections::{OwnConnection, Peers, Purpose};
+use bytes::{BufMut, Bytes, BytesMut};
+use redoubt_resp::reply::{FrameEnd, ReplyScanner};
+use redoubt_resp::request::RequestHead;
+use redoubt_types::limits::REDACTED_BYTES_MAX;
+use std::collections::VecDeque;
+
+/// Sometimes the proxy does not know the position of the reply to redact. It then examines the content of this many replies. The number is
+/// larger than the number of messages that usually arrive before that reply. It is still kept small, because a client may read a stored
+/// value that looks like such a reply, and the proxy would redact that value by mistake.
+const REPLIES_TO_EXAMINE: u32 = 64;
+/// The default number of entries that `SLOWLOG GET` shows.
+const SLOWLOG_ENTRIES: usize = 10;
+
+/// A kind of reply that is redacted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Redacted {
+    /// The reply to `ROLE`.
+    Role,
+    /// The reply to `INFO`, or a description of the cluster from a shard's server.
+    Info,
+    /// The reply to `CLIENT LIST`.
+    ClientList,
+    /// The reply to `SLOWLOG GET` or `COMMANDLOG GET`. The value is the number of entries that the client asked for. `None` means all
+    /// entries.
+    SlowLog(Option<usize>),
+    /// The reply to `SLOWLOG LEN` or `COMMANDLOG LEN`.
+    SlowLogLength,
+    /// The reply to `EXEC`, with the positions of the queued commands whose replies are redacted.
+    Exec(Vec<(usize, Redacted)>),
+}
+
+impl Redacted {
+    /// The kinds that can be recognised by their content.
+    const KNOWN: [Redacted; 3] = [Redacted::Role, Redacted::Info, Redacted::ClientList];
+
+    /// Returns the kind of this command's reply, if it is redacted.
+    pub fn of(head: &RequestHead) -> Option<Self> {
+        let is = |word: &str| head.is(0, word);
+        let (is_slowlog, is_commandlog) = (is("slowlog"), is("commandlog"));
+        match head.arg_count {
+            1 if is("role") => Some(Redacted::Role),
+            _ if is("info") => Some(Redacted::Info),
+            _ if is("client") && head.is(1, "list") => Some(Redacted::ClientList),
+            2 if is_slowlog && head.is(1, "len") => Some(Redacted::SlowLogLength),
+            3 if is_commandlog && head.is(1, "len") => Some(Redacted::SlowLogLength),
+            2 if is_slowlog && head.is(1, "get") => Some(Redacted::SlowLog(Some(SLOWLOG_ENTRIES))),
+            3 if is_slowlog && head.is(1, "get") => entries(head.arg(2)),
+            4 if is_commandlog && head.is(1, "get") => entries(head.arg(2)),
+            _ => None,
+        }
+    }
+
+    /// Returns the command to send in place of the client's command, if the proxy needs more data to redact the reply. For example,
+    /// `SLOWLOG LEN` becomes `SLOWLOG GET -1`, so that the proxy can count only the clients' entries.
+    pub fn question(&self, head: &RequestHead) -> Option<Vec<Bytes>> {
+        if let Some(args) = crate::protocol::cluster_commands::marked(head) {
+            return Some(args);
+        }
+        if !matches!(self, Redacted::SlowLog(_) | Redacted::SlowLogLength) {
+            return None;
+        }
+        let mut args = vec![head.args.first()?.clone(), "GET".into(), "-1".into()];
+        if head.is(0, "commandlog") {
+            args.push(head.args.last()?.clone());
+        }
+        Some(args)
+    }
+
+    /// Returns the redacted `frame`, or `None` if it stays unchanged.
+    pub(crate) fn show(&self, frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
+        match self {
+            Redacted::Role => with_standbys(frame, redact_role(frame, &peers.own()), peers),
+            Redacted::Info => {
+                let shown = text(frame, |text| redact_info(text, &peers.own()));
+                with_standbys(frame, shown, peers).or_else(|| peers.shard()?.describe(frame))
+            }
+            Redacted::ClientList => text(frame, |text| redact_client_list(text, &peers.own())),
+            Redacted::SlowLog(max) => {
+                let mut entries = redact_slow_log(frame, &peers.own())?;
+                entries.truncate(max.unwrap_or(usize::MAX));
+                Some(array(&entries))
+            }
+            Redacted::SlowLogLength => {
+                let count = redact_slow_log(frame, &peers.own())?.len();
+                Some(format!(":{count}\r\n").into_bytes())
+            }
+            Redacted::Exec(queued) => {
+                let mut replies: Vec<Vec<u8>> = elements(frame)?.into_iter().map(<[u8]>::to_vec).collect();
+                for (at, redacted) in queued {
+                    let reply = replies.get_mut(*at)?;
+                    if let Some(shown) = redacted.show(reply, peers) {
+                        *reply = shown;
+                    }
+                }
+                Some(array(&replies))
+            }
+        }
+    }
+}
+
+/// Lists a shard's standbys in a reply to `ROLE` or `INFO`. `shown` is that reply without the capture link, if it had the link.
+fn with_standbys(frame: &[u8], shown: Option<Vec<u8>>, peers: &Peers) -> Option<Vec<u8>> {
+    let listed = peers
+        .shard()
+        .and_then(|view| view.describe_replication(shown.as_deref().unwrap_or(frame)));
+    listed.or(shown)
+}
+
+/// Parses the count of `SLOWLOG GET`. Returns `None` for a count that the server refuses.
+fn entries(count: &[u8]) -> Option<Redacted> {
+    let count = parse_number::<i32>(count).filter(|n| *n >= -1)?;
+    Some(Redacted::SlowLog(usize::try_from(count).ok()))
+}
+
+/// A filter that redacts some of a client's replies.
+#[derive(Debug, Default)]
+pub struct Redactor {
+    /// The replies to redact, with their numbers.
+    awaited: VecDeque<(u64, Redacted)>,
+    /// How many more replies are examined by their content.
+    replies_to_examine: u32,
+    /// The bytes received so far of a reply that may need redacting.
+    partial_reply: BytesMut,
+    /// Whether the reply that is being received is too large to examine. Such a reply passes unchanged.
+    is_too_large: bool,
+}
+
+impl Redactor {
+    /// Marks the reply with this number, counted from 1, for redaction. The numbers must grow.
+    pub fn expect(&mut self, number: u64, redacted: Redacted) {
+        self.awaited.push_back((number, redacted));
+    }
+
+    /// Expects a reply whose position is unknown, so that it must be recognised by its content.
+    pub fn expect_any(&mut self) {
+        self.replies_to_examine = REPLIES_TO_EXAMINE;
+    }
+
+    /// Whether a reply to redact may still come.
+    pub fn is_waiting(&self) -> bool {
+        self.replies_to_examine > 0 || !self.awaited.is_empty()
+    }
+
+    /// Redacts `bytes`, and appends the result to `out`. `frames` lists the frames that end in `bytes`. Redacting can change a frame's
+    /// length, so this function updates the end position of each frame. `answered` is the number of replies before these frames.
+    pub fn show(
+        &mut self,
+        bytes: &[u8],
+        frames: &mut [FrameEnd],
+        mut answered: u64,
+        peers: &Peers,
+        out: &mut BytesMut,
+    ) {
+        let (mut start, shown_from) = (0, out.len());
+        for frame in frames {
+            self.buffer_or_pass(&bytes[start..frame.end], answered + 1, out);
+            start = frame.end;
+            let partial_reply = std::mem::take(&mut self.partial_reply);
+            if frame.is_push() {
+                out.put(partial_reply);
+            } else {
+                answered += 1;
+                self.is_too_large = false;
+                let is_awaited = self.next_number().is_some_and(|number| number <= answered);
+                let awaited = is_awaited.then(|| self.awaited.pop_front()).flatten();
+                let shown = match awaited {
+                    Some((_, redacted)) => redacted.show(&partial_reply, peers),
+                    None if self.replies_to_examine > 0 => redact_by_content(&partial_reply, peers)
+                        .or_else(|| redact_exec_by_content(&partial_reply, peers)),
+                    None => None,
+                };
+                // Don't count `+QUEUED` replies. The awaited reply may be inside the reply to an EXEC, which comes after any number of
+                // `+QUEUED`.
+                let counts = partial_reply != b"+QUEUED\r\n"[..];
+                self.replies_to_examine = self.replies_to_examine.saturating_sub(u32::from(counts));
+                match shown {
+                    Some(shown) => out.extend_from_slice(&shown),
+                    None => out.put(partial_reply),
+                }
+            }
+            frame.end = out.len() - shown_from;
+        }
+        self.buffer_or_pass(&bytes[start..], answered + 1, out);
+    }
+
+    fn next_number(&self) -> Option<u64> {
+        self.awaited.front().map(|(number, _)| *number)
+    }
+
+    /// Buffers the bytes of an awaited reply, and passes all others on.
+    fn buffer_or_pass(&mut self, bytes: &[u8], number: u64, out: &mut BytesMut) {
+        let is_awaited = self.next_number() == Some(number);
+        if !(is_awaited || self.replies_to_examine > 0) || self.is_too_large {
+            return out.extend_from_slice(bytes);
+        }
+        self.partial_reply.extend_from_slice(bytes);
+        if self.partial_reply.len() > REDACTED_BYTES_MAX {
+            self.is_too_large = true;
+            out.put(std::mem::take(&mut self.partial_reply));
+        }
+    }
+}
+
+/// Splits an array into its frames.
+fn elements(frame: &[u8]) -> Option<Vec<&[u8]>> {
+    let line_end = frame.windows(2).position(|w| w == b"\r\n")?;
+    let count = std::str::from_utf8(frame[..line_end].strip_prefix(b"*")?).ok()?;
+    let count: usize = count.parse().ok()?;
+    let (mut all, mut rest) = (Vec::new(), &frame[line_end + 2..]);
+    for _ in 0..count {
+        let end = ReplyScanner::new().next_frame(rest).ok()??.end;
+        let (element, remaining) = rest.split_at(end);
+        all.push(element);
+        rest = remaining;
+    }
+    Some(all)
+}
+
+fn array(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut out = format!("*{}\r\n", elements.len()).into_bytes();
+    for element in elements {
+        out.extend_from_slice(element.as_ref());
+    }
+    out
+}
+
+/// Like [`Redacted::show`], for a reply that is recognised by its content.
+fn redact_by_content(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
+    let mut kinds = Redacted::KNOWN.iter();
+    kinds.find_map(|kind| kind.show(frame, peers))
+}
+
+/// Like `redact_by_content`, for the replies inside an `EXEC`'s reply.
+fn redact_exec_by_content(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
+    let (mut replies, mut is_changed) = (Vec::new(), false);
+    for reply in elements(frame)? {
+        let shown = redact_by_content(reply, peers);
+        is_changed |= shown.is_some();
+        replies.push(shown.unwrap_or_else(|| reply.to_vec()));
+    }
+    is_changed.then(|| array(&replies))
+}
+
+/// Returns the content of a string frame.
+fn string(frame: &[u8]) -> Option<&[u8]> {
+    let content = frame.strip_suffix(b"\r\n")?;
+    match frame.first()? {
+        b'+' | b':' => Some(&content[1..]),
+        b'$' | b'=' => {
+            let line_end = content.windows(2).position(|w| w == b"\r\n")?;
+            Some(&content[line_end + 2..])
+        }
+        _ => None,
+    }
+}
+
+/// Applies `change` to the text of a bulk or verbatim string. If `change` returns `None`, the text is unchanged and the result is `None`.
+fn text(frame: &[u8], change: impl FnOnce(&str) -> Option<String>) -> Option<Vec<u8>> {
+    let kind = char::from(*frame.first().filter(|kind| matches!(kind, b'$' | b'='))?);
+    let content = std::str::from_utf8(string(frame)?).ok()?;
+    // A verbatim string begins with its format.
+    let (format, content) = if kind == '=' {
+        content.split_at_checked(4)?
+    } else {
+        ("", content)
+    };
+    let content = change(content)?;
+    Some(format!("{kind}{}\r\n{format}{content}\r\n", format.len() + content.len()).into_bytes())
+}
+
+/// Removes the capture link from the reply to `ROLE`.
+fn redact_role(frame: &[u8], own: &[OwnConnection]) -> Option<Vec<u8>> {
+    let [role_name, offset, replicas] = elements(frame)?[..] else {
+        return None;
+    };
+    if string(role_name)? != b"master" {
+        return None;
+    }
+    let mut shown = elements(replicas)?;
+    shown.retain(|replica| {
+        let fields = elements(replica).unwrap_or_default();
+        let field = |n: usize| fields.get(n).and_then(|f| std::str::from_utf8(string(f)?).ok());
+        !is_own_replica(own, field(0), field(1))
+    });
+    Some(array(&[role_name, offset, &array(&shown)]))
+}
+
+fn is_own_replica(own: &[OwnConnection], ip: Option<&str>, port: Option<&str>) -> bool {
+    ip.zip(port)
+        .is_some_and(|(ip, port)| own.iter().any(|own| own.is_replica_at(ip, port)))
+}
+
+/// Removes the capture link from the text of `INFO`: `slave0:ip=127.0.0.1,port=7001,state=online,…`.
+fn redact_info(text: &str, own: &[OwnConnection]) -> Option<String> {
+    let is_own = |line: &str| {
+        let (name, fields) = line.split_once(':')?;
+        name.strip_prefix("slave")?.parse::<u32>().ok()?;
+        let field = |name: &str| {
+            fields
+                .split(',')
+                .find_map(|f| f.strip_prefix(name)?.strip_prefix('='))
+        };
+        Some(is_own_replica(own, field("ip"), field("port")))
+    };
+    let hidden = text.lines().filter(|line| is_own(line) == Some(true)).count();
+    if hidden == 0 {
+        return None;
+    }
+    let (mut out, mut replicas) = (String::with_capacity(text.len()), 0);
+    for line in text.split_inclusive('\n') {
+        let count = line
+            .strip_prefix("connected_slaves:")
+            .and_then(|n| n.trim_end().parse::<usize>().ok());
+        match (is_own(line.trim_end()), count) {
+            (Some(true), _) => {}
+            // Number the remaining replicas without a gap.
+            (Some(false), _) => {
+                let fields = line.split_once(':').map_or("", |(_, fields)| fields);
+                out += &format!("slave{replicas}:{fields}");
+                replicas += 1;
+            }
+            (None, Some(count)) => out += &format!("connected_slaves:{}\r\n", count.saturating_sub(hidden)),
+            (None, None) => out += line,
+        }
+    }
+    Some(out)
+}
+
+/// Removes the proxy's own connections from `CLIENT LIST`. Shared connections stay, since they represent clients. Returns `None` if nothing
+/// is removed.
+fn redact_client_list(text: &str, own: &[OwnConnection]) -> Option<String> {
+    let is_own = |line: &&str| {
+        let id = line
+            .split(' ')
+            .find_map(|field| field.strip_prefix("id=")?.parse().ok());
+        own.iter()
+            .any(|own| Some(own.id) == id && own.purpose != Purpose::Shared)
+    };
+    let shown: String = text.split_inclusive('\n').filter(|line| !is_own(line)).collect();
+    (shown.len() < text.len()).then_some(shown)
+}
+
+/// One entry of the slow log.
+struct Entry<'a> {
+    fields: Vec<&'a [u8]>,
+    from: &'a [u8],
+    /// The command as MONITOR shows it.
+    command: String,
+}
+
+impl<'a> Entry<'a> {
+    fn parse(frame: &'a [u8]) -> Option<Self> {
+        let fields = elements(frame)?;
+        let args = elements(fields.get(3)?)?;
+        let word = |arg: &&[u8]| format!("\"{}\"", string(arg).unwrap_or_default().escape_ascii());
+        Some(Entry {
+            from: fields.get(4).and_then(|addr| string(addr)).unwrap_or_default(),
+            command: args.iter().map(word).collect::<Vec<_>>().join(" "),
+            fields,
+        })
+    }
+
+    /// Returns the entry as the client should see it. The proxy replaces a client's WAIT with a script that has the WAIT command in its
+    /// arguments. An entry for that script is shown as the original WAIT.
+    fn show(&self) -> Option<Vec<u8>> {
+        let mut fields: Vec<Vec<u8>> = self.fields.iter().map(|field| field.to_vec()).collect();
+        let begins_command = |script: &&str| self.command.starts_with(*script);
+        if wait::MONITOR_PREFIXES.iter().any(begins_command) {
+            fields[3] = array(elements(&fields[3])?.get(3..)?);
+        }
+        Some(array(&fields))
+    }
+}
+
+/// Returns only the slow log entries that come from clients' commands. They are ordered newest first, as on the server.
+fn redact_slow_log(frame: &[u8], own: &[OwnConnection]) -> Option<Vec<Vec<u8>>> {
+    /// The proxy does not let clients send these commands, so their entries never come from a client.
+    const REPLICAS: [&str; 2] = ["\"REPLCONF\"", "\"PSYNC\""];
+    let entries: Option<Vec<Entry<'_>>> = elements(frame)?.into_iter().map(Entry::parse).collect();
+    let (entries, mut commands) = (entries?, OwnCommands::default());
+    let mut shown = Vec::new();
+    for (at, entry) in entries.iter().enumerate().rev() {
+        let is_own = commands.is_own_command(entry.from, entry.command.as_bytes())
+            || REPLICAS.iter().any(|word| entry.command.starts_with(word))
+            || is_from_own(entry.from, own);
+        // An AUTH is the proxy's if the next command on the same connection ends with the marker word that identifies the proxy's commands.
+        let mut later = entries[..at].iter().rev();
+        let authenticates = entry.command.starts_with("\"AUTH\"")
+            && later
+                .find(|e| e.from == entry.from)
+                .is_some_and(|e| is_marked(e.command.as_bytes()));
+        if !is_own && !authenticates {
+            shown.push(entry.show()?);
+        }
+    }
+    shown.reverse();
+    Some(shown)
+}
+
+/// Whether all commands from `addr` are the proxy's own.
+fn is_from_own(addr: &[u8], own: &[OwnConnection]) -> bool {
+    own.iter()
+        .any(|own| own.purpose != Purpose::Shared && own.is_all_from(addr))
+}
+
+#[cfg(test)]
+mod tests;

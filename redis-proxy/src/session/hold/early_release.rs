@@ -1,0 +1,229 @@
+//! Decides which replies reveal nothing about the data. The proxy may send such replies to clients while a script keeps the server busy.
+//!
+//! Normally a reply waits for a *barrier*: a query for the server's stream offset, which shows how much the journal must commit first. A
+//! busy server refuses barriers for as long as the script runs. It refuses nearly every command at once (`-BUSY …`), but lets clients
+//! authenticate, begin transactions and kill the script. The client that kills the script must get its replies, and all other clients must
+//! learn that the server is busy. So the proxy sends some replies without waiting for a barrier. None of these replies depends on any data,
+//! committed or uncommitted. This module only classifies commands and replies: it must do no I/O, and must not depend on whether the server
+//! is busy.
+//!
+//! **A reply's text proves nothing by itself.** A script can return something that looks like a refusal:
+//!
+//! ```text
+//!  EVAL "redis.call('SET', 'k', 1) return redis.error_reply('BUSY Redis is busy running a script. …')" 0
+//! ```
+//!
+//! This script has written a key, and the reply shows the script's author that the write happened. So the proxy also considers the command.
+//! Such an error proves that the command was not executed only if the command is built in and runs no script.
+//!
+//! Inside a transaction nothing is executed before EXEC, not even a script, so the replies before EXEC reveal nothing. Sending MULTI does
+//! not prove that a transaction has begun, because the user may lack the permission for MULTI. Only the reply to MULTI proves it.
+
+use crate::protocol::command_table::{Command, CommandMap};
+use redoubt_env::planted;
+use redoubt_resp::reply::Value;
+use redoubt_resp::request::RequestHead;
+use std::collections::VecDeque;
+
+/// The commands whose replies come from a client's script.
+const SCRIPTS: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"];
+
+/// The errors with which a server refuses a command before executing it. None of them depends on data.
+const REFUSALS: &[&[u8]] = &[
+    b"-BUSY ",
+    b"-NOAUTH ",
+    b"-NOPERM ",
+    b"-ERR unknown command",
+    b"-ERR unknown subcommand",
+    b"-ERR Unknown subcommand",
+    b"-ERR wrong number of arguments for ",
+];
+
+/// The kind of a command, which determines what its reply can reveal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestKind {
+    /// A command about the connection or a running script, or one that the proxy refuses. Its reply shows no data.
+    NoData,
+    /// A built-in command that changes no data.
+    Read,
+    /// Any other built-in command.
+    Command,
+    /// A command that can return any reply: a script, a function or a module's command.
+    Anything,
+    /// The start of a transaction.
+    Multi,
+    /// The end of a transaction, which executes it.
+    Exec,
+    /// The end of a transaction, which discards it.
+    Discard,
+}
+
+/// Whether a complete reply certainly means that the server itself refused to execute the command. Use it only outside a transaction.
+pub fn is_certain_refusal(kind: RequestKind, reply: &[u8]) -> bool {
+    let is_from_server = match kind {
+        RequestKind::NoData | RequestKind::Read | RequestKind::Command => true,
+        _ => planted::on("h25_any_busy_is_the_servers"),
+    };
+    is_from_server && reply.first() == Some(&b'-') && REFUSALS.iter().any(|begin| reply.starts_with(begin))
+}
+
+/// Whether this command's reply comes from a client's script.
+pub fn runs_script(head: &RequestHead) -> bool {
+    SCRIPTS.iter().any(|name| head.is(0, name))
+}
+
+/// Whether the command kills the running script. A busy server accepts such a command.
+pub(crate) fn kills_script(head: &RequestHead) -> bool {
+    (head.is(0, "script") || head.is(0, "function")) && head.is(1, "kill")
+}
+
+/// The commands whose replies come from the server itself, and not from a script or module.
+#[derive(Clone, Debug, Default)]
+pub struct ServerCommands {
+    /// Maps each of these commands to a flag that is true if the command is read-only.
+    built_in: CommandMap<bool>,
+}
+
+impl ServerCommands {
+    /// Builds the table from the reply to `COMMAND`. If a command's entry can't be parsed, the proxy assumes that the command can return
+    /// any reply.
+    pub fn of(reply: &Value) -> Self {
+        let is_read_only = |command: &Command<'_>| {
+            let can_return_any_reply =
+                SCRIPTS.contains(&command.name.as_str()) || command.has_any_flag(&["module"]);
+            (!can_return_any_reply).then(|| command.has_any_flag(&["readonly"]))
+        };
+        ServerCommands {
+            built_in: CommandMap::from_reply(reply, is_read_only),
+        }
+    }
+
+    /// Returns the kind of this command.
+    pub fn kind_of(&self, head: &RequestHead) -> RequestKind {
+        let is = |word: &str| head.is(0, word);
+        match () {
+            () if is("multi") => RequestKind::Multi,
+            () if is("exec") => RequestKind::Exec,
+            () if is("discard") || is("reset") => RequestKind::Discard,
+            () if is("auth") || is("hello") || is("quit") || is("unwatch") || is("watch") => {
+                RequestKind::NoData
+            }
+            () if kills_script(head) => RequestKind::NoData,
+            // Unlike the other `NoData` replies, the reply to `FUNCTION STATS` shows some data: information about the stored functions. So
+            // `Replies` holds this reply back while a change to the functions is uncommitted.
+            () if is("function") && head.is(1, "stats") => RequestKind::NoData,
+            () => match self.built_in.get(head.name(), None) {
+                Some(true) => RequestKind::Read,
+                Some(false) => RequestKind::Command,
+                None => RequestKind::Anything,
+            },
+        }
+    }
+}
+
+/// The properties of a reply that follow from its command and its text.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplyClass {
+    /// Whether the reply is independent of all data in the server.
+    pub reveals_nothing: bool,
+    /// Whether the command may have changed data.
+    pub changes: bool,
+}
+
+impl ReplyClass {
+    /// The properties to assume for a reply whose command is unknown.
+    pub const ANYTHING: ReplyClass = ReplyClass {
+        reveals_nothing: false,
+        changes: true,
+    };
+}
+
+/// The commands of one connection that still wait for their replies.
+#[derive(Debug, Default)]
+pub struct ExpectedReplies {
+    pending: VecDeque<RequestKind>,
+    /// Whether the server has confirmed that a transaction is open.
+    in_multi: bool,
+    /// Whether replies can no longer be matched to commands.
+    is_out_of_step: bool,
+}
+
+impl ExpectedReplies {
+    /// Records a command that was sent and has exactly one reply.
+    pub fn ask(&mut self, kind: RequestKind) {
+        if !self.is_out_of_step {
+            self.pending.push_back(kind);
+        }
+    }
+
+    /// Stops matching replies to commands. Call it when the client sends a command whose number of replies is unknown.
+    pub fn lose_count(&mut self) {
+        *self = ExpectedReplies {
+            is_out_of_step: true,
+            ..ExpectedReplies::default()
+        };
+    }
+
+    /// Records that the connection starts inside a transaction.
+    pub fn begun_in_multi(&mut self) {
+        self.in_multi = true;
+    }
+
+    /// Classifies the next complete reply, which must not be a push.
+    pub fn classify_reply(&mut self, reply: &[u8]) -> ReplyClass {
+        let Some(kind) = self.pending.pop_front() else {
+            return ReplyClass::ANYTHING;
+        };
+        let changes = self.changes(kind);
+        ReplyClass {
+            reveals_nothing: self.reveals_nothing(kind, reply),
+            changes,
+        }
+    }
+
+    /// Classifies the next reply, of which only the start has arrived.
+    pub fn begins(&self) -> ReplyClass {
+        let changes = self.pending.front().is_none_or(|kind| self.changes(*kind));
+        ReplyClass {
+            reveals_nothing: false,
+            changes,
+        }
+    }
+
+    fn changes(&self, kind: RequestKind) -> bool {
+        match kind {
+            RequestKind::Exec => true,
+            // Inside a transaction these commands are only queued.
+            RequestKind::Command | RequestKind::Anything => !self.in_multi,
+            RequestKind::NoData | RequestKind::Read | RequestKind::Multi | RequestKind::Discard => false,
+        }
+    }
+
+    fn reveals_nothing(&mut self, kind: RequestKind, reply: &[u8]) -> bool {
+        match kind {
+            // `NOTBUSY` reveals that the script has ended, so it does not count as a reply that reveals nothing.
+            RequestKind::NoData => !reply.starts_with(b"-NOTBUSY"),
+            RequestKind::Read | RequestKind::Command | RequestKind::Anything => {
+                // A reply that is neither QUEUED nor an error means that no transaction is open. A renamed command may have ended it.
+                self.in_multi &= reply.starts_with(b"+QUEUED\r\n") || reply.starts_with(b"-");
+                self.in_multi || is_certain_refusal(kind, reply)
+            }
+            RequestKind::Multi => {
+                self.in_multi |= reply.starts_with(b"+OK");
+                true
+            }
+            RequestKind::Discard => {
+                self.in_multi = false;
+                true
+            }
+            RequestKind::Exec => {
+                self.in_multi = false;
+                // An error means that nothing was executed, because the replies of executed commands come inside an array.
+                reply.starts_with(b"-")
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

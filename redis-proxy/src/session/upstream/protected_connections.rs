@@ -1,0 +1,328 @@
+//! Tracks the proxy's own connections to the server, and the ACL users that the proxy relies on. A client's command must not kill those
+//! connections or change those users.
+//!
+//! A connection is registered when the server reports its id, and stays registered until it is closed. A connection that is still being
+//! opened is not registered: if a client kills it, the proxy just opens another. A connection that becomes a client's dedicated connection
+//! no longer counts as the proxy's own. Each session has its own registry, since ids are valid only in one server process.
+
+use super::DEFAULT_USER;
+use super::server_bugs::Faults;
+use crate::protocol::command_table::CommandMap;
+use crate::protocol::port_kind::PortKind;
+use redoubt_env::blocking::lock;
+use redoubt_env::net::BoxFuture;
+use redoubt_resp::reply::Value;
+use redoubt_resp::request::RequestHead;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+/// The name of a shared connection, for people who read `CLIENT LIST`. The proxy's other connections have no name.
+pub const SHARED_NAME: &str = "redoubt-shared";
+
+/// The purpose of one of the proxy's own connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// The connection carries the proxy's own commands, or is kept ready to become a client's dedicated connection.
+    Asks,
+    /// Clients share it.
+    Shared,
+    /// It carries the master's stream. The server shows it as a replica that listens on this port.
+    Captures(u16),
+}
+
+/// One of the proxy's own connections, as the server sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OwnConnection {
+    /// The client id at the server.
+    pub id: u64,
+    /// The proxy's end of the connection.
+    pub addr: String,
+    /// The server's end of the connection.
+    pub laddr: String,
+    /// The connection's purpose.
+    pub purpose: Purpose,
+}
+
+/// Why the journal could not keep a change of a user (H32).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UserLimit {
+    /// The proxy's user may not read and write users.
+    NoRights,
+    /// The journal has no space for more users.
+    Full,
+    /// The journal has no space for more rules of the existing users either.
+    NoGrowth,
+}
+
+/// A sharded dataset, as a shard's clients see it in place of the server's own cluster.
+pub(crate) trait DatasetView: std::fmt::Debug + Send + Sync {
+    /// Returns the view for the clients at `port`.
+    fn at_port(&self, port: PortKind) -> Arc<dyn DatasetView>;
+    /// Returns the reply that a master's client gets in place of the server's description of its cluster. Returns `None` for other replies.
+    fn describe(&self, frame: &[u8]) -> Option<Vec<u8>>;
+    /// Puts the shard's cells into the server's reply to `ROLE` or `INFO`. Returns `None` for other replies.
+    fn describe_replication(&self, frame: &[u8]) -> Option<Vec<u8>>;
+    /// Returns a future that ends once the view is at least as new as this call for the shards in a move, or after a second. Returns `None`
+    /// if the proxy knows the map, and the map shows no move.
+    fn refresh(&self) -> Option<BoxFuture<'static, ()>>;
+}
+
+/// Knows how much space the journal has for users.
+pub(crate) trait UserSpace: std::fmt::Debug + Send + Sync {
+    fn limit(&self) -> Option<UserLimit>;
+    /// Whether the server has the user `name`.
+    fn has_user(&self, name: &[u8]) -> bool;
+    /// Returns the hashes of the passwords whose removal from the user `name` must succeed, even if it is repeated.
+    fn removable_passwords(&self, _name: &[u8]) -> BTreeSet<Vec<u8>> {
+        BTreeSet::new()
+    }
+}
+
+/// The proxy's own connections to one server process; cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Peers {
+    shared: Arc<Mutex<Shared>>,
+    /// The kind of port whose addresses the dataset's view shows.
+    port: PortKind,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    own: BTreeMap<u64, OwnConnection>,
+    protected_users: BTreeSet<Vec<u8>>,
+    user_space: Option<Arc<dyn UserSpace>>,
+    shard: Option<Arc<dyn DatasetView>>,
+    faults: Option<Faults>,
+    arities: CommandMap<i64>,
+}
+
+/// A guard. While it exists, its connection counts as the proxy's own.
+#[derive(Debug)]
+pub struct Registered {
+    peers: Peers,
+    pub(super) id: u64,
+}
+
+impl OwnConnection {
+    /// Parses a connection's reply to `CLIENT INFO`: `id=7 addr=127.0.0.1:5000 laddr=… …`.
+    pub fn of(client_info: &Value, purpose: Purpose) -> Option<Self> {
+        let text = client_info.as_str()?;
+        let field = |name: &str| {
+            text.split([' ', '\n'])
+                .find_map(|f| f.strip_prefix(name)?.strip_prefix('='))
+        };
+        Some(OwnConnection {
+            id: field("id")?.parse().ok()?,
+            addr: field("addr")?.to_owned(),
+            laddr: field("laddr").unwrap_or_default().to_owned(),
+            purpose,
+        })
+    }
+
+    /// Whether `addr` is the address of this connection and of no other. This is never true for a unix socket, because all its connections
+    /// share one address.
+    pub fn is_all_from(&self, addr: &[u8]) -> bool {
+        let is_alone = self.addr.parse().is_ok_and(|addr: SocketAddr| addr.port() != 0);
+        is_alone && self.addr.as_bytes() == addr
+    }
+
+    /// Whether the server shows this connection as the replica at this address.
+    pub fn is_replica_at(&self, ip: &str, port: &str) -> bool {
+        let Purpose::Captures(own_port) = self.purpose else {
+            return false;
+        };
+        let own_ip = match self.addr.parse::<SocketAddr>() {
+            Ok(addr) => addr.ip().to_string() == ip,
+            // A unix socket has no IP address, and servers differ in what they show instead.
+            Err(_) => ip.parse::<std::net::IpAddr>().is_err(),
+        };
+        own_ip && port.parse() == Ok(own_port)
+    }
+}
+
+impl Peers {
+    /// Creates an empty registry for a server where the proxy logs in as `own_user`.
+    pub fn new(own_user: &str) -> Self {
+        let peers = Peers {
+            shared: Arc::default(),
+            port: PortKind::default(),
+        };
+        peers.guard(own_user);
+        peers
+    }
+
+    /// Records that the proxy also relies on the connections of `user`.
+    pub fn guard(&self, user: &str) {
+        lock(&self.shared)
+            .protected_users
+            .insert(user.as_bytes().to_vec());
+    }
+
+    /// Whether the proxy relies on connections of the user `name`. Clients may neither change that user nor kill its connections.
+    pub fn guards(&self, name: &[u8]) -> bool {
+        lock(&self.shared).protected_users.contains(name)
+    }
+
+    pub(crate) fn limit_users(&self, space: Arc<dyn UserSpace>) {
+        lock(&self.shared).user_space = Some(space);
+    }
+
+    pub(crate) fn user_limit(&self) -> Option<UserLimit> {
+        let space = lock(&self.shared).user_space.clone();
+        space?.limit()
+    }
+
+    pub(crate) fn has_user(&self, name: &[u8]) -> bool {
+        let space = lock(&self.shared).user_space.clone();
+        space.is_some_and(|space| space.has_user(name))
+    }
+
+    pub(crate) fn removable_passwords(&self, name: &[u8]) -> BTreeSet<Vec<u8>> {
+        let space = lock(&self.shared).user_space.clone();
+        space
+            .map(|space| space.removable_passwords(name))
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn set_shard(&self, shard: Arc<dyn DatasetView>) {
+        lock(&self.shared).shard = Some(shard);
+    }
+
+    /// Returns the view of the dataset, if the server belongs to a shard.
+    pub(crate) fn shard(&self) -> Option<Arc<dyn DatasetView>> {
+        lock(&self.shared)
+            .shard
+            .as_ref()
+            .map(|view| view.at_port(self.port))
+    }
+
+    /// Returns the same registry, for a client that has connected at this kind of port.
+    pub(crate) fn for_port(&self, port: PortKind) -> Peers {
+        Peers { port, ..self.clone() }
+    }
+
+    /// Records the replication bugs that the server's version has. Returns `true` if nothing was recorded before.
+    pub fn set_faults(&self, faults: Faults) -> bool {
+        lock(&self.shared).faults.replace(faults).is_none()
+    }
+
+    /// Returns the replication bugs that the server's version has. While the version is unknown, the server is assumed to have all of them.
+    pub fn faults(&self) -> Faults {
+        lock(&self.shared).faults.unwrap_or_default()
+    }
+
+    /// Records how many arguments each command takes, from the server's reply to `COMMAND`.
+    pub(crate) fn set_arities(&self, commands: &Value) {
+        lock(&self.shared).arities = CommandMap::from_reply(commands, |command| {
+            command.arity().filter(|_| !command.has_subcommands())
+        });
+    }
+
+    /// Whether the server would reject the command because it has the wrong number of arguments, according to the server's reply to
+    /// `COMMAND`.
+    pub(crate) fn has_wrong_arity(&self, head: &RequestHead) -> bool {
+        let subcommand = head.args.get(1).map(|word| &word[..]);
+        let arity = lock(&self.shared).arities.get(head.name(), subcommand);
+        let count = head.arg_count as i64;
+        arity.is_some_and(|arity| if arity > 0 { count != arity } else { count < -arity })
+    }
+
+    /// Registers one of the proxy's own connections. The guard MUST be dropped before the connection is closed. After the close, another
+    /// connection may get the same address, and would be mistaken for the proxy's own.
+    pub fn register(&self, own: OwnConnection) -> Registered {
+        let id = own.id;
+        lock(&self.shared).own.insert(id, own);
+        Registered {
+            peers: self.clone(),
+            id,
+        }
+    }
+
+    /// Returns the proxy's current connections.
+    pub fn own(&self) -> Vec<OwnConnection> {
+        lock(&self.shared).own.values().cloned().collect()
+    }
+}
+
+impl Default for Peers {
+    fn default() -> Self {
+        Peers::new(DEFAULT_USER)
+    }
+}
+
+impl Registered {
+    /// Changes the connection's purpose.
+    pub fn set_purpose(&self, purpose: Purpose) {
+        if let Some(own) = lock(&self.peers.shared).own.get_mut(&self.id) {
+            own.purpose = purpose;
+        }
+    }
+}
+
+impl Drop for Registered {
+    fn drop(&mut self) {
+        lock(&self.peers.shared).own.remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_client_info(text: &'static str, purpose: Purpose) -> Option<OwnConnection> {
+        OwnConnection::of(&Value::Bulk(text.into()), purpose)
+    }
+
+    #[test]
+    fn a_connection_is_the_proxys_own_until_it_is_dropped() {
+        let peers = Peers::default();
+        let text = "id=7 addr=127.0.0.1:5000 laddr=127.0.0.1:6379 fd=8 name= age=0\n";
+        let own = parse_client_info(text, Purpose::Asks).unwrap();
+        assert_eq!(
+            (own.id, &*own.addr, &*own.laddr),
+            (7, "127.0.0.1:5000", "127.0.0.1:6379")
+        );
+        let registered = peers.register(own);
+        registered.set_purpose(Purpose::Shared);
+        let own = peers.own();
+        assert_eq!((own.len(), own[0].id, own[0].purpose), (1, 7, Purpose::Shared));
+        drop(registered);
+        assert_eq!(peers.own(), []);
+        assert_eq!(parse_client_info("fd=8", Purpose::Asks), None);
+        assert_eq!(OwnConnection::of(&Value::Null, Purpose::Asks), None);
+    }
+
+    #[test]
+    fn unix_socket_address_identifies_no_single_connection() {
+        for (addr, is_alone) in [
+            ("127.0.0.1:5000", true),
+            ("[::1]:5000", true),
+            ("/run/redis.sock:0", false),
+            ("redis.sock:0", false),
+        ] {
+            let own = OwnConnection {
+                id: 1,
+                addr: addr.to_owned(),
+                laddr: String::new(),
+                purpose: Purpose::Asks,
+            };
+            assert_eq!(own.is_all_from(addr.as_bytes()), is_alone, "{addr}");
+            assert!(!own.is_all_from(b"127.0.0.1:5001"));
+        }
+    }
+
+    #[test]
+    fn only_the_capture_link_is_shown_as_a_replica() {
+        let at = |addr: &'static str, purpose| {
+            let own = parse_client_info(addr, purpose).unwrap();
+            own.is_replica_at("127.0.0.1", "7001")
+        };
+        assert!(at("id=1 addr=127.0.0.1:5000", Purpose::Captures(7001)));
+        assert!(!at("id=1 addr=127.0.0.1:5000", Purpose::Captures(7002)));
+        assert!(!at("id=1 addr=10.0.0.1:5000", Purpose::Captures(7001)));
+        assert!(!at("id=1 addr=127.0.0.1:7001", Purpose::Asks));
+        let own = parse_client_info("id=1 addr=/run/redis.sock:0", Purpose::Captures(7001)).unwrap();
+        assert!(own.is_replica_at("?", "7001") && !own.is_replica_at("127.0.0.1", "7001"));
+    }
+}

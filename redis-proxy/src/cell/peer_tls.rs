@@ -8,7 +8,7 @@ use redoubt_env::Env;
 use redoubt_env::net::tls::{TlsNet, TlsServer};
 use redoubt_env::net::{Conn, Net};
 use redoubt_security::{Caller, ClusterTls, Role};
-use redoubt_types::JournalName;
+use redoubt_types::{HostPort, JournalName};
 use std::sync::Arc;
 use std::{fmt, io};
 
@@ -40,9 +40,8 @@ impl PeerPort {
 
     /// Returns the peer port of the cell that accepts clients at `advertised`.
     pub(crate) fn address_of(&self, advertised: &str) -> String {
-        let (host, _) = advertised.rsplit_once(':').unwrap_or_default();
-        let (_, port) = self.address.rsplit_once(':').unwrap_or_default();
-        format!("{host}:{port}")
+        let port = HostPort::parse(&self.address).map_or(0, HostPort::port);
+        HostPort::new(HostPort::host_of(advertised), port).to_string()
     }
 
     /// Connects to another cell's peer port. `advertised` is the address at which that cell accepts clients. The caller sets the deadline.

@@ -13,8 +13,7 @@ use crate::session::upstream::{Control, Upstream};
 use redoubt_env::{Env, planted};
 use redoubt_resp::info::{InfoError, parse_info, parse_replication, parse_server};
 use redoubt_resp::reply::Value;
-use redoubt_types::RunId;
-use redoubt_types::ServerCondition;
+use redoubt_types::{HostPort, RunId, ServerCondition};
 use std::io;
 use std::time::Duration;
 
@@ -76,11 +75,11 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn new(env: Env, upstream: Upstream, replay: &str) -> Self {
-        let (host, port) = replay.rsplit_once(':').unwrap_or((replay, "6379"));
+        let replay = HostPort::parse(replay).unwrap_or(HostPort::new(replay, 6379));
         Server {
             env,
             upstream,
-            replay: (host.to_owned(), port.to_owned()),
+            replay: (replay.host().to_owned(), replay.port().to_string()),
             control: None,
             is_in_cluster_mode: false,
             read_offset: 0,

@@ -19,7 +19,7 @@ use redoubt_security::{ClientRole, ClusterTls};
 use redoubt_types::limits::{
     LEASE, LEASE_MARGIN, LEASE_RENEW_EVERY, RELEASE_DEADLINE, REPLY_BYTES_MAX, UNCOMMITTED_BYTES_MAX,
 };
-use redoubt_types::{ClusterId, JournalName};
+use redoubt_types::{ClusterId, HostPort, JournalName};
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -318,9 +318,11 @@ impl Config {
                 false => self.peer_listen.as_ref().and(self.tls_listen.as_ref())?,
             };
             // Use the port that was bound, because the configured port may be 0. Use the configured host, because it may be a name.
-            let (host, _) = listen.rsplit_once(':')?;
-            let (_, port) = bound_address.rsplit_once(':')?;
-            (!is_wildcard(host) && self.is_reachable(listen)).then(|| format!("{host}:{port}"))
+            let (host, port) = (
+                HostPort::parse(listen)?.host(),
+                HostPort::parse(bound_address)?.port(),
+            );
+            (!is_wildcard(host) && self.is_reachable(listen)).then(|| HostPort::new(host, port).to_string())
         };
         self.advertise.clone().or_else(default_address)
     }
@@ -428,7 +430,6 @@ impl Config {
 
 /// Whether a host stands for all interfaces.
 fn is_wildcard(host: &str) -> bool {
-    let host = host.trim_start_matches('[').trim_end_matches(']');
     host.is_empty() || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 

@@ -21,7 +21,7 @@ pub use crate::compat::in_upstream::*;
 pub use check_identity::{ProveError, Proven, prove, prove_for_client};
 pub(crate) use check_identity::{connect_unproven, prove_open, prove_with_commands};
 pub use control::Control;
-pub(crate) use control::{reject_busy_replies, write_commands};
+pub(crate) use control::reject_busy_replies;
 pub(crate) use fetch_commands::{NAMES_PER_PART, call_hidden, fetch_command_table};
 pub use login::{DEFAULT_USER, Login, Upstream};
 

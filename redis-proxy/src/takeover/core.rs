@@ -48,7 +48,7 @@ use phase::{HeldEpoch, Phase};
 use redoubt_client::Grant;
 use redoubt_env::{backoff, planted};
 use redoubt_types::warning::{split_remedy, with_remedy};
-use redoubt_types::{Epoch, Offset, ReplId, RunId};
+use redoubt_types::{Epoch, HostPort, Offset, ReplId, RunId};
 use std::time::Duration;
 
 /// How often to inspect a server that is being fed, or is not running. On average, this interval delays a takeover by half its length.
@@ -345,7 +345,10 @@ impl Takeover {
     }
 
     fn follows_replay(&self, state: &ServerState) -> bool {
-        !state.is_master() && state.master_address().as_deref() == Some(self.replay.as_str())
+        !state.is_master()
+            && state
+                .master_address()
+                .is_some_and(|master| is_same_address(&master, &self.replay))
     }
 
     fn acquire(&mut self, before_grant: Option<LastWriter>) -> Action {
@@ -469,10 +472,15 @@ impl Takeover {
         match reason {
             EndReason::Fenced(why) => self.wait(RETRY_MIN, format!("fenced: {why}")),
             reason => self.start_over(format!(
-                "the session ended in which this cell was the writer, so it does not serve: {reason}"
+                "this cell's session as the writer has ended, so the cell does not serve: {reason}"
             )),
         }
     }
+}
+
+/// A server prints an IPv6 address without its brackets.
+fn is_same_address(one: &str, other: &str) -> bool {
+    HostPort::parse(one).map_or(one == other, |one| Some(one) == HostPort::parse(other))
 }
 
 fn foreign_server_reason(state: &ServerState, replay: &str) -> String {

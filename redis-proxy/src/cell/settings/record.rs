@@ -95,6 +95,13 @@ impl UserSpace for Recorder {
     }
 }
 
+/// Returns the state of the journal whose settings are `table`.
+pub(super) fn state_of(table: &SettingsTable) -> SettingsState {
+    let mut state = SettingsState::default();
+    (state.revision, state.is_on, state.bytes) = (table.revision(), table.is_on(), table.live_bytes());
+    state
+}
+
 /// Turns a journal's settings on, unless an administrator has decided first.
 pub(super) async fn turn_on(
     client: &Client,

@@ -7,7 +7,6 @@
 
 use super::server::Command;
 use super::{Failure, ShardCell};
-use crate::session::upstream::write_commands;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::net::{Conn, Net};
 use redoubt_resp::reply::ReplyScanner;
@@ -75,7 +74,7 @@ impl Link {
 
     pub(crate) async fn send(&mut self, message: &[Bytes]) -> Result<(), Failure> {
         let parts = Vec::from_iter(message.iter().map(|part| &part[..]));
-        write_commands(&mut self.0, &[&parts]).await.map_err(broken)
+        self.0.send_bytes(&[&parts]).await.map_err(broken)
     }
 
     /// Returns the next message, which has at least its name.

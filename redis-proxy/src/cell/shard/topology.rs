@@ -14,7 +14,7 @@ use crate::protocol::resp_version::Protocol;
 use bytes::BytesMut;
 use redoubt_env::net::host_of;
 use redoubt_shards::Slots;
-use redoubt_types::{JournalName, Offset};
+use redoubt_types::{HostPort, JournalName, Offset};
 use std::collections::BTreeSet;
 
 /// A cell, as a node of the cluster.
@@ -138,8 +138,7 @@ pub(crate) fn endpoint(address: &str) -> String {
 }
 
 pub(super) fn port_of(address: &str) -> u16 {
-    let port = address.rsplit(':').next();
-    port.and_then(|port| port.parse().ok()).unwrap_or(0)
+    HostPort::parse(address).map_or(0, HostPort::port)
 }
 
 pub(super) fn integer(number: u16) -> Reply {

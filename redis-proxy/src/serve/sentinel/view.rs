@@ -2,7 +2,7 @@
 
 pub(super) use crate::protocol::port_kind::PortKind;
 use redoubt_client::Cell;
-use redoubt_types::BootTime;
+use redoubt_types::{BootTime, HostPort};
 use std::fmt;
 
 /// An address, split into host and port as in Sentinel's replies.
@@ -15,10 +15,10 @@ pub(super) struct Address {
 impl Address {
     /// Parses `host:port`.
     pub(super) fn parse(address: &str) -> Option<Address> {
-        let (host, port) = address.rsplit_once(':')?;
+        let address = HostPort::parse(address)?;
         Some(Address {
-            host: host.trim_start_matches('[').trim_end_matches(']').to_owned(),
-            port: port.parse().ok()?,
+            host: address.host().to_owned(),
+            port: address.port(),
         })
     }
 

@@ -1,6 +1,7 @@
 //! Works out the addresses that a cell reports for Sentinel clients. Plain ports and TLS ports have separate fields in a report.
 
 use super::{Config, is_wildcard};
+use redoubt_types::HostPort;
 
 /// The addresses of a cell's TLS ports. An address is empty if the port does not exist, or if other hosts can't reach it.
 #[derive(Debug)]
@@ -68,15 +69,17 @@ impl Config {
     /// Returns `listen`, with a wildcard host replaced by the host from `--advertise`. Returns an empty string if there is no address to
     /// announce.
     fn announced(&self, listen: Option<&str>) -> String {
-        let Some((host, port)) = listen.and_then(|at| at.rsplit_once(':')) else {
-            return String::new();
-        };
-        let advertised = self.advertise.as_ref().and_then(|at| at.rsplit_once(':'));
-        match (is_wildcard(host), advertised) {
-            (false, _) => format!("{host}:{port}"),
-            (true, Some((host, _))) => format!("{host}:{port}"),
-            (true, None) => String::new(),
-        }
+        let announced =
+            listen
+                .and_then(HostPort::parse)
+                .and_then(|listen| match is_wildcard(listen.host()) {
+                    true => Some(HostPort::new(
+                        HostPort::parse(self.advertise.as_ref()?)?.host(),
+                        listen.port(),
+                    )),
+                    false => Some(listen),
+                });
+        announced.map(|address| address.to_string()).unwrap_or_default()
     }
 }
 

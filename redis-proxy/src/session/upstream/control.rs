@@ -7,9 +7,9 @@ use super::protected_connections::{Purpose, Registered};
 use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
-use redoubt_resp::reply::{ReplyError, ReplyScanner, Value, is_busy_or_loading, parse_frame};
-use redoubt_resp_client::{Connection, Error};
-use std::io::{self, Write};
+use redoubt_resp::reply::{ReplyScanner, Value, is_busy_or_loading};
+use redoubt_resp_client::{Connection, Server, ServerError};
+use std::io;
 use std::pin::pin;
 use std::task::Context;
 use std::time::Duration;
@@ -19,8 +19,6 @@ use tokio::io::AsyncReadExt;
 const READ_BYTES: usize = 8 * 1024;
 /// The longest reply to one of the proxy's own commands. A whole INFO has about 6 KB. COMMAND has 200 KB, and more with each module.
 const REPLY_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// A string of this size is not copied. The copy of a large key's dump could block the thread until the lease lapses.
-const UNCOPIED_BYTES_MIN: usize = 1024 * 1024;
 
 /// A server connection for the proxy's own commands.
 ///
@@ -31,11 +29,10 @@ pub struct Control {
     /// Marks the connection as the proxy's own. This field is declared before `server`, so that the mark is dropped before the connection
     /// closes.
     registered: Option<Registered>,
-    server: Connection,
+    server: Server,
     /// The login to send before the first command.
     login: Option<Login>,
-    /// The number of replies that are still unread.
-    unread_replies: usize,
+    /// Set after a failure that `server` does not know.
     failed: bool,
     /// A call waits at least this long, whatever deadline it names.
     pub(super) deadline_min: Duration,
@@ -47,14 +44,8 @@ impl Control {
     /// # Errors
     /// When connecting fails, or takes longer than `deadline`.
     pub async fn connect(env: &Env, upstream: &Upstream, deadline: Duration) -> io::Result<Self> {
-        let conn = env
-            .timeout(deadline, upstream.connect(env))
-            .await
-            .map_err(timed_out)??;
-        Ok(Control {
-            login: upstream.login().cloned(),
-            ..Control::over(env, conn)
-        })
+        let server = Server::connect_through(env, upstream.net(env), upstream.address(), deadline).await?;
+        Ok(Control::over(env, server.connection.conn).with_login_of(upstream))
     }
 
     /// Wraps an idle connection.
@@ -62,9 +53,9 @@ impl Control {
         Control {
             env: env.clone(),
             registered: None,
-            server: Connection::new(conn, READ_BYTES).with_reply_limit(REPLY_BYTES_MAX),
+            server: Server::over(env, Connection::new(conn, READ_BYTES), Duration::ZERO)
+                .with_reply_limit(REPLY_BYTES_MAX),
             login: None,
-            unread_replies: 0,
             failed: false,
             deadline_min: Duration::ZERO,
         }
@@ -101,10 +92,8 @@ impl Control {
     /// As [`Control::call`].
     pub async fn call_all(&mut self, commands: &[&[&[u8]]], deadline: Duration) -> io::Result<Vec<Value>> {
         self.check_in_step()?;
-        let env = self.env.clone();
-        let deadline = deadline.max(self.deadline_min);
-        let result = env.timeout(deadline, self.exchange(commands)).await;
-        let result = result.unwrap_or_else(|elapsed| Err(timed_out(elapsed)));
+        self.server.deadline = deadline.max(self.deadline_min);
+        let result = self.exchange(commands).await;
         self.failed = result.is_err();
         result
     }
@@ -135,7 +124,7 @@ impl Control {
     /// When the connection failed or is out of step.
     pub fn into_conn(self) -> io::Result<(Box<dyn Conn>, BytesMut)> {
         self.check_in_step()?;
-        Ok((self.server.conn, self.server.input))
+        Ok((self.server.connection.conn, self.server.connection.input))
     }
 
     /// Returns the bare connection.
@@ -144,7 +133,7 @@ impl Control {
     /// As [`Control::into_conn`], and when the server has sent bytes that no command asked for.
     pub(crate) fn into_idle_conn(self) -> io::Result<Box<dyn Conn>> {
         self.check_idle()?;
-        Ok(self.server.conn)
+        Ok(self.server.connection.conn)
     }
 
     /// Like [`Control::into_idle_conn`], for a connection that clients share. It stays registered as the proxy's own.
@@ -155,13 +144,13 @@ impl Control {
         }
         Ok(Box::new(RegisteredConn {
             _registered: self.registered,
-            conn: self.server.conn,
+            conn: self.server.connection.conn,
         }))
     }
 
     fn check_idle(&self) -> io::Result<()> {
         self.check_in_step()?;
-        if !self.server.input.is_empty() {
+        if !self.server.connection.input.is_empty() {
             return Err(io::Error::other("the server sent an unrequested reply"));
         }
         Ok(())
@@ -179,9 +168,14 @@ impl Control {
 
     /// Whether the connection is still open and has received nothing. `cx` is woken when that changes.
     pub fn poll_is_idle(&mut self, cx: &mut Context<'_>) -> bool {
-        pin!(self.server.conn.read_buf(&mut self.server.input))
-            .poll(cx)
-            .is_pending()
+        pin!(
+            self.server
+                .connection
+                .conn
+                .read_buf(&mut self.server.connection.input)
+        )
+        .poll(cx)
+        .is_pending()
     }
 
     async fn exchange(&mut self, commands: &[&[&[u8]]]) -> io::Result<Vec<Value>> {
@@ -190,28 +184,20 @@ impl Control {
         let auth = account
             .as_ref()
             .map(|(user, password)| [b"AUTH", user.as_bytes(), password.as_bytes()]);
-        self.unread_replies = commands.len() + usize::from(login.is_some());
         let all = Vec::from_iter(auth.iter().map(|auth| &auth[..]).chain(commands.iter().copied()));
-        write_commands(&mut self.server, &all).await?;
-        if let Some(login) = &login {
-            let reply = self.read_reply().await?;
-            if let Some(error) = reply.as_error() {
-                return Err(login.on_refused(&self.env, error));
-            }
-            self.unread_replies -= 1;
+        let mut replies = Vec::with_capacity(all.len());
+        let result = self.server.call_all_into(&all, &mut replies).await;
+        if let Some(login) = login.filter(|_| !replies.is_empty())
+            && let Some(error) = replies.remove(0).as_error()
+        {
+            return Err(login.on_refused(&self.env, error));
         }
-        let mut replies = Vec::with_capacity(commands.len());
-        while self.unread_replies > 0 {
-            match self.read_reply().await {
-                Ok(reply) => replies.push(reply),
-                Err(_) if replies.last().is_some_and(|a: &Value| a.as_error().is_some()) => {
-                    return Ok(replies);
-                }
-                Err(error) => return Err(error),
+        match result {
+            Err(ServerError::Broken { .. }) if replies.last().and_then(Value::as_error).is_some() => {
+                Ok(replies)
             }
-            self.unread_replies -= 1;
+            result => Ok(result.map(|()| replies)?),
         }
-        Ok(replies)
     }
 
     /// Sends an encoded command and returns its encoded reply. Don't use it on a connection that must log in first.
@@ -220,41 +206,24 @@ impl Control {
     /// As [`Control::call`].
     pub async fn pass(&mut self, command: &[u8], deadline: Duration) -> io::Result<Bytes> {
         self.check_in_step()?;
-        self.unread_replies = 1;
-        let env = self.env.clone();
+        self.failed = true;
+        let connection = &mut self.server.connection;
         let exchange = async {
-            self.server.write(command).await?;
-            self.server.frame(ReplyScanner::new()).await.map_err(io_error)
+            connection.write(command).await?;
+            connection.frame(ReplyScanner::new()).await
         };
-        let reply = env.timeout(deadline, exchange).await.map_err(timed_out)??;
-        self.unread_replies = 0;
-        Ok(reply)
-    }
-
-    async fn read_reply(&mut self) -> io::Result<Value> {
-        let frame = self
-            .server
-            .frame(ReplyScanner::shallow())
-            .await
-            .map_err(io_error)?;
-        if let [b'$', ..] = frame[..]
-            && let Some(header_end) = frame.iter().position(|byte| *byte == b'\n')
-            && frame.len() > UNCOPIED_BYTES_MIN
-        {
-            return Ok(Value::Bulk(frame.slice(header_end + 1..frame.len() - 2)));
-        }
-        let parsed = parse_frame(&frame).and_then(|parsed| parsed.ok_or(ReplyError::BadContent));
-        Ok(parsed.map_err(io::Error::other)?.0)
+        let reply = self.env.timeout(deadline, exchange).await;
+        let reply = reply.map_err(|elapsed| io::Error::new(io::ErrorKind::TimedOut, elapsed))?;
+        self.failed = reply.is_err();
+        reply.map_err(|error| error.into_io("the server's reply is too long"))
     }
 
     /// Fails if an earlier call failed or left replies unread.
     fn check_in_step(&self) -> io::Result<()> {
-        if self.failed || self.unread_replies > 0 {
-            return Err(io::Error::other(
-                "the connection to the server is unusable after an earlier failure",
-            ));
+        match self.failed {
+            true => Err(ServerError::OutOfStep.into()),
+            false => Ok(self.server.check_in_step()?),
         }
-        Ok(())
     }
 }
 
@@ -266,33 +235,6 @@ struct RegisteredConn {
 }
 
 redoubt_env::delegate_io_to_conn!(RegisteredConn);
-
-/// Sends the commands in one write, unless an argument is large.
-pub(crate) async fn write_commands(connection: &mut Connection, commands: &[&[&[u8]]]) -> io::Result<()> {
-    let mut output = Vec::new();
-    for args in commands {
-        write!(output, "*{}\r\n", args.len())?;
-        for arg in *args {
-            write!(output, "${}\r\n", arg.len())?;
-            if arg.len() < UNCOPIED_BYTES_MIN {
-                output.extend_from_slice(arg);
-            } else {
-                connection.write(&std::mem::take(&mut output)).await?;
-                connection.write(arg).await?;
-            }
-            output.extend_from_slice(b"\r\n");
-        }
-    }
-    connection.write(&output).await
-}
-
-fn io_error(error: Error) -> io::Error {
-    error.into_io("the server's reply is too long")
-}
-
-fn timed_out(elapsed: redoubt_env::Elapsed) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, elapsed)
-}
 
 /// Rejects the replies of a busy or loading server. The proxy asks the server to describe itself, and keeps the replies for a whole
 /// session. So the proxy must not keep a temporary error in place of such a reply.

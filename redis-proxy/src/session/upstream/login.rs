@@ -53,8 +53,11 @@ impl Upstream {
     /// # Errors
     /// When connecting fails.
     pub(crate) async fn connect(&self, env: &Env) -> io::Result<Box<dyn Conn>> {
-        let net = self.net.as_ref().unwrap_or_else(|| env.net());
-        net.connect(&self.address).await
+        self.net(env).connect(&self.address).await
+    }
+
+    pub(super) fn net<'a>(&'a self, env: &'a Env) -> &'a dyn Net {
+        &**self.net.as_ref().unwrap_or_else(|| env.net())
     }
 
     /// Returns `host:port` or `unix:PATH`.

@@ -2,13 +2,13 @@
 
 use super::{Applier, ApplierState, ApplyError, write_defaults};
 use crate::cell::settings::changes::Changes;
-use crate::cell::settings::record::{Recorder, turn_on};
+use crate::cell::settings::record::{Recorder, state_of, turn_on};
 use crate::cell::settings::server::USER_RIGHTS;
 use crate::cell::settings::{adopt, server};
 use crate::session::Session;
 use crate::session::limits::JOURNAL_DEADLINE;
 use crate::session::upstream::Control;
-use redoubt_client::{SettingsState, WriterError};
+use redoubt_client::WriterError;
 use redoubt_env::planted;
 use redoubt_resp::configuration::Lines;
 use redoubt_types::warning::with_remedy;
@@ -109,9 +109,7 @@ impl Applier {
             }
         }
         known.extend(server::read_all_parameters(&mut control).await?);
-        let mut journal = SettingsState::default();
-        (journal.revision, journal.is_on, journal.bytes) =
-            (table.revision(), table.is_on(), table.live_bytes());
+        let journal = state_of(table);
         let changes = Changes::new(known, table, server::count_executed(&mut control).await?);
         let has_changed = Arc::clone(&self.has_changed);
         let parts = (self.env.clone(), self.client.clone(), has_changed);

@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// How often the proxy checks whether the reason for a refusal or a warning has ended.
 const RECHECK_EVERY: Duration = Duration::from_secs(1);
+/// Missing rights are tried at only every third check, because the server counts each try as an error.
+const CHECKS_PER_RIGHTS_TRY: u64 = 3;
 
 impl Recorder {
     /// Makes `session` record its changes. The returned future must run while the session lasts.
@@ -26,7 +28,7 @@ impl Recorder {
         session.peers.limit_users(Arc::clone(&recorder) as _);
         async move {
             let mut retry = recorder.env.retry();
-            loop {
+            for check in 0_u64.. {
                 match recorder.try_commit(session.epoch, &SettingsEdit::default()).await {
                     Ok(None) => retry.succeeded(),
                     Ok(Some(why)) => {
@@ -40,14 +42,16 @@ impl Recorder {
                     Err(_) => {}
                 }
                 recorder.env.sleep(RECHECK_EVERY).await;
-                recorder.recheck_limit(&session).await;
+                recorder
+                    .recheck_limit(&session, check % CHECKS_PER_RIGHTS_TRY == 0)
+                    .await;
             }
         }
     }
 
     /// Notices that an administrator has granted rights or made space.
-    async fn recheck_limit(&self, session: &Session) -> Option<()> {
-        if self.limit()? == UserLimit::NoRights {
+    async fn recheck_limit(&self, session: &Session, tries_rights: bool) -> Option<()> {
+        if self.limit()? == UserLimit::NoRights && tries_rights {
             let mut control = prove(session, &self.env).await.ok()?.control;
             let own_user = session.upstream.own_user();
             if server::has_user_rights(&mut control, own_user).await.ok()? {
@@ -64,9 +68,10 @@ impl Recorder {
         if update.is_whole {
             let mut table = SettingsTable::default();
             table.update(update);
-            let mut journal = self.journal();
-            (journal.revision, journal.is_on, journal.bytes) =
-                (table.revision(), table.is_on(), table.live_bytes());
+            // An older leader always sends all entries. Its smaller limit is part of the known size, and must not be lost.
+            if table.revision() != revision {
+                *self.journal() = super::state_of(&table);
+            }
         }
         Some(())
     }

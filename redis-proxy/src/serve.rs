@@ -8,15 +8,16 @@
 
 pub mod accept;
 pub mod forward;
-pub(crate) mod health;
-pub(crate) mod incoming_link;
+mod health;
+mod incoming_link;
 pub mod inspect;
-pub(crate) mod lettuce;
-pub(crate) mod metrics;
-pub(crate) mod own_server;
-pub(crate) mod reader_ports;
-pub(crate) mod redirect;
+mod lettuce;
+mod metrics;
+mod own_server;
+pub(crate) mod ports;
+mod redirect;
 pub(crate) mod relay;
-pub(crate) mod replica;
+mod replica;
 pub mod rewrite;
-pub(crate) mod sentinel;
+mod sentinel;
+pub(crate) mod start;

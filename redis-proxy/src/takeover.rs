@@ -60,7 +60,7 @@ pub struct Cell {
     has_paused_writes: AtomicBool,
     serving: watch::Sender<Option<Arc<Session>>>,
     /// How many sessions have begun.
-    sessions: Arc<AtomicU64>,
+    pub(crate) sessions: Arc<AtomicU64>,
     pub(crate) durations: Durations,
     performer: Performer,
     lease: CellLease,

@@ -14,6 +14,7 @@ use redoubt_config::{bytes, milliseconds};
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles, TlsNet, TlsServer};
 use redoubt_env::net::{Net, UNIX, host_of, is_loopback};
+use redoubt_security::Reloads;
 use redoubt_security::limits::CLIENT_CONNECTION_RATE_MAX;
 use redoubt_security::{ClientRole, ClusterTls};
 use redoubt_types::limits::{
@@ -365,6 +366,25 @@ impl Config {
         let (base_net, name) = (Arc::clone(env.net()), self.upstream_server_name.clone());
         let net = TlsNet::new(base_net, Arc::clone(env.files()), files, name).map_err(|e| e.to_string())?;
         Ok(Some(net))
+    }
+
+    /// Works like [`Config::upstream`], and makes SIGHUP read its certificates and its password again.
+    pub(crate) fn reloaded_upstream(&self, env: &Env, reloads: &Reloads) -> Result<Upstream, String> {
+        let net = self.upstream_net(env)?;
+        let upstream = self.upstream(env, net.clone())?;
+        if let Some(net) = net {
+            reloads.add_certificates(
+                "the certificates for connections to the server",
+                net.certificates(),
+            );
+        }
+        if let Some(login) = upstream.login().filter(|_| self.upstream_password_file.is_some()) {
+            let (login, env) = (login.clone(), env.clone());
+            reloads.add("the contents of --upstream-password-file", move || {
+                login.read_again(&env)
+            });
+        }
+        Ok(upstream)
     }
 
     /// Returns the server's address and credentials. Connections use `tls` if it is given.

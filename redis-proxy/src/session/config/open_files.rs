@@ -40,6 +40,11 @@ impl Config {
         usize::try_from(limit.saturating_sub(taken)).unwrap_or(usize::MAX)
     }
 
+    /// Returns how many connections to servers a client of the stale-reads port may need. A current read may also need the master.
+    pub(crate) fn links_per_reader(&self) -> usize {
+        1 + usize::from(self.stale_reads_max_ms == 0)
+    }
+
     /// Reserves files for the stale-reads port, and returns its connection limit. Each of its connections takes two files from the budget
     /// for dedicated connections.
     pub fn take_stale_readers(&mut self) -> usize {

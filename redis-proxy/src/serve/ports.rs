@@ -1,0 +1,118 @@
+//! Opens the ports for clients, for Sentinel clients and for stale reads. Each kind has a plain port and a TLS port.
+
+use super::accept::listeners::{ClientPort, open_ports, prepared};
+use crate::cell::peer_tls::PeerPort;
+use crate::error::Error;
+use crate::protocol::port_kind::PortKind;
+use crate::session::config::Config;
+use redoubt_env::Env;
+use redoubt_env::net::tls::TlsServer;
+use redoubt_env::net::{Listener, Listeners};
+use redoubt_security::limits::{Limited, PortOptions, Protocol};
+use redoubt_security::{Reloads, Role};
+use redoubt_types::HostPort;
+
+/// The open ports, at which no task accepts connections yet.
+pub(crate) struct Ports {
+    pub(super) clients: Vec<ClientPort>,
+    pub(crate) peer: Option<PeerPort>,
+    /// Each Sentinel listener, with the kind of ports (plain or TLS) that it announces to its clients.
+    pub(super) sentinel: Vec<ClientPort>,
+    /// The listener for stale reads, and how many readers it admits.
+    pub(super) stale_reads: Option<(Box<dyn Listener>, usize)>,
+    pub(super) options: PortOptions,
+}
+
+impl Ports {
+    /// Listens wherever `config` says, and takes the readers' share of the open files from it. SIGHUP then reloads the certificates.
+    pub(crate) async fn open(env: &Env, config: &mut Config, reloads: Reloads) -> Result<Self, Error> {
+        let tls = config.tls(env).map_err(Error::Config)?;
+        let tls = tls.as_ref();
+        let peer = config.peer_listen.as_ref();
+        let peer = peer.map(|at| PeerPort::new(env, at, &config.cluster_tls, config.journal.clone()));
+        let peer = peer
+            .transpose()
+            .map_err(|e| Error::Config(format!("--peer-listen: {e}")))?;
+        let clients = open_ports(config, tls, peer.as_ref(), env).await;
+        let clients = clients.map_err(|(address, source)| Error::Listen { address, source })?;
+        let mut sentinel = Vec::new();
+        for (address, tls, ports) in [
+            (&config.sentinel, None, PortKind::Plain),
+            (&config.sentinel_tls_listen, tls, PortKind::Tls),
+        ] {
+            if let Some(address) = address {
+                let listener = listen(env, config, address, tls).await?;
+                let (address, tls) = (listener.local_addr(), tls.is_some());
+                tracing::info!(address, tls, "listening for Sentinel clients");
+                sentinel.push((listener, ports));
+            }
+        }
+        let mut stale_reads = Vec::new();
+        for (address, tls) in [(&config.stale_reads, None), (&config.stale_reads_tls_listen, tls)] {
+            if let Some(address) = address {
+                let listener = listen(env, config, address, tls).await?;
+                let (address, tls) = (listener.local_addr(), tls.is_some());
+                tracing::info!(
+                    address,
+                    tls,
+                    "listening for stale reads, which this cell answers while it is a standby"
+                );
+                stale_reads.push(listener);
+            }
+        }
+        let stale_reads = (!stale_reads.is_empty()).then(|| {
+            let readers = config.take_stale_readers();
+            config.own_max -= readers * (config.links_per_reader() - 1);
+            (Box::new(Listeners::new(stale_reads)) as _, readers)
+        });
+        if let Some(PeerPort { server, net, .. }) = peer.clone() {
+            reloads.add("the certificates of --peer-listen", move || {
+                server.read_again().and_then(|()| net.read_again())
+            });
+        }
+        if let Some(tls) = tls {
+            reloads.add_certificates("the TLS port's certificates", tls.certificates());
+        }
+        let options = PortOptions {
+            connection_rate_max: config.connection_rate_max,
+            reloads,
+        };
+        // Limit only the connection rate here. `ClientLimit` limits the number of clients.
+        let limit = |(listener, kind)| {
+            let limits = options.limits(usize::MAX, 0);
+            (
+                Limited::wrap(env, listener, "client", Protocol::Resp, limits),
+                kind,
+            )
+        };
+        Ok(Ports {
+            clients: clients.into_iter().map(limit).collect(),
+            peer,
+            sentinel,
+            stale_reads,
+            options,
+        })
+    }
+
+    /// Returns the port that clients connect to, and the address at which other cells reach this cell.
+    pub(crate) fn client_address(&self, config: &Config) -> Result<(u16, Option<String>), Error> {
+        let bound = self.clients.first().map(|(listener, _)| listener.local_addr());
+        let bound = bound.unwrap_or_default();
+        let reached_at = config.reached_at(&bound);
+        config
+            .check_tls_sentinel(reached_at.as_deref())
+            .map_err(Error::Config)?;
+        Ok((HostPort::parse(&bound).map_or(0, HostPort::port), reached_at))
+    }
+}
+
+async fn listen(
+    env: &Env,
+    config: &Config,
+    address: &str,
+    tls: Option<&TlsServer>,
+) -> Result<Box<dyn Listener>, Error> {
+    let failed = |source| Error::listen(address, source);
+    let listener = env.net().listen(address).await.map_err(failed)?;
+    prepared(env, config, listener, false, tls, Role::Reader).map_err(failed)
+}

@@ -10,7 +10,6 @@ pub(crate) use open::{at, at_with, client_in, describe_all, read_variables, read
 use crate::args::Archived;
 use crate::failure::Failure;
 use crate::output::{self, Output};
-use crate::verify as checks;
 use list::GapView;
 use redoubt_env::Env;
 use serde::Serialize;
@@ -41,9 +40,9 @@ pub(crate) async fn verify(env: &Env, args: Archived) -> Result<(), Failure> {
     let place = at(env, &args.url).map_err(unchecked)?;
     let archive = place.find(args.cluster, &args.journal).await;
     let archive = archive.map_err(to_failure).map_err(unchecked)?;
-    let bar = checks::progress_bar(&args.url);
+    let bar = output::progress_bar(&args.url);
     let read = redoubt_archive::verify(env, &archive, None, |bytes| {
-        checks::set_progress(&bar, bytes, bytes)
+        output::set_progress(&bar, bytes, bytes)
     })
     .await;
     bar.finish_and_clear();

@@ -22,7 +22,7 @@ pub(crate) use adopt::*;
 pub(crate) use archive::*;
 pub(crate) use certs::Certs;
 pub(crate) use common::{Journal, Running, Scratch, Source};
-pub(crate) use dev::{DevCommand, Up};
+pub(crate) use dev::{ComponentKind, DevCommand, RestartPolicy, Up};
 pub(crate) use health::Health;
 pub(crate) use journal::{Deletion, JournalCommand, Limits};
 pub(crate) use member::MemberCommand;

@@ -3,9 +3,11 @@
 mod recovered;
 
 use crate::args::Journal;
-use redoubt_client::{Client, ClientConfig, ClientError, NodeStatus};
+use crate::failure::Failure;
+use redoubt_client::{Client, ClientConfig, ClientError, ListedJournal, NodeStatus};
 use redoubt_env::Env;
-use redoubt_types::JournalName;
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{ClusterId, JournalName};
 use std::time::Duration;
 
 pub(crate) use recovered::{leave_out_old_nodes, list_without_old_nodes};
@@ -35,4 +37,40 @@ pub(crate) fn plain_client(env: &Env, endpoints: &[String]) -> Client {
         cluster: None,
     };
     Client::new(env.clone(), config)
+}
+
+/// Returns the journal `default` on the nodes of `journal`, for commands that act on the nodes as a whole.
+///
+/// A cell's configuration file may name the cell's journal and that journal's cluster id. This function checks that the nodes have a
+/// journal with that id. So the id still prevents a command from reaching the wrong nodes, although the command uses `default`.
+///
+/// # Errors
+/// When the nodes have no journal with that cluster id.
+pub(crate) async fn default_journal_of(env: &Env, journal: Journal) -> Result<Journal, Failure> {
+    if journal.journal.is_default() {
+        return Ok(journal);
+    }
+    let mut default = Journal::default_at(journal.endpoints, None);
+    if let Some(wanted) = journal.cluster {
+        let list = client(env, default.clone()).journals(RPC_DEADLINE).await;
+        let list =
+            list.map_err(|e| Failure::from_client_error(format_args!("can't look up cluster {wanted}"), &e))?;
+        if !list.journals.iter().any(|j| cluster_of(j) == Some(wanted)) {
+            return Err(Failure::failed(format!(
+                "no journal on these nodes has the cluster id {wanted}: check --endpoints and --cluster"
+            )));
+        }
+        default.cluster = list.get(&default.journal).and_then(cluster_of);
+    }
+    Ok(default)
+}
+
+/// Returns a client of [`default_journal_of`].
+pub(crate) async fn default_client(env: &Env, journal: Journal) -> Result<Client, Failure> {
+    let default = default_journal_of(env, journal).await?;
+    Ok(client(env, default))
+}
+
+pub(crate) fn cluster_of(journal: &ListedJournal) -> Option<ClusterId> {
+    journal.described()?.cluster
 }

@@ -3,7 +3,7 @@
 use crate::args::Journal;
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
-use crate::leader::{Leader, LeaderView, SILENT_PROXY, reason_of};
+use crate::leader::{Leader, LeaderView, SETTINGS_WAIT, SILENT_PROXY, reason_of};
 use crate::output;
 use redoubt_client::{Cell, Client, Writer, WriterError};
 use redoubt_env::Env;
@@ -16,8 +16,6 @@ use std::time::Duration;
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long the leader may take to learn of a cell, if the cell has just started or the leader was just elected.
 const CELL_DISCOVERY_WAIT: Duration = Duration::from_secs(2);
-/// How long a cell may take to report its settings after a start or a change.
-pub(crate) const SETTINGS_WAIT: Duration = Duration::from_secs(8);
 /// The leader forgets a handover that has not begun within this time. Until then, the writer may still withdraw a refusal.
 const PLAN_EXPIRY: Duration = Duration::from_secs(6);
 /// The pause between attempts.

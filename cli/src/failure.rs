@@ -1,9 +1,12 @@
 //! The failure of a command: a sentence for people, and an exit code for scripts.
 
-use redoubt_client::ClientError;
+use redoubt_client::{ClientError, Reason, WriterError};
 use std::io;
 use std::path::Path;
 use std::process::ExitCode;
+
+pub(crate) const USE_ADMIN: &str = "use the administrator's certificate. After `redoubt setup DIR`, that is `--config DIR/admin/redoubt.toml` on the \
+                         administrator's machine";
 
 /// The reason that a command did not complete.
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +31,20 @@ impl From<redoubt_dataset::Error> for Failure {
         match error {
             redoubt_dataset::Error::Unavailable(why) => Failure::unavailable(why),
             error => Failure::failed(error.to_string()),
+        }
+    }
+}
+
+impl From<WriterError> for Failure {
+    fn from(error: WriterError) -> Self {
+        match error {
+            WriterError::Refused {
+                reason: Reason::Forbidden,
+                message,
+                ..
+            } => Failure::failed(format!("{message}: {USE_ADMIN}")),
+            WriterError::Refused { message, .. } => Failure::failed(message),
+            error => Failure::unavailable(error.to_string()),
         }
     }
 }

@@ -3,8 +3,8 @@
 mod delete;
 pub(crate) mod list;
 
-use crate::args::{Journal, JournalCommand, Limits};
-use crate::connect::REQUEST_TIMEOUT;
+use crate::args::{JournalCommand, Limits};
+use crate::connect::{REQUEST_TIMEOUT, default_client};
 use crate::failure::{Failure, cause_of};
 use crate::output;
 use futures_util::{StreamExt, stream};
@@ -40,44 +40,6 @@ pub(crate) async fn run(env: &Env, command: JournalCommand) -> Result<(), Failur
         JournalCommand::Quota { name, limits, .. } => set_quota(&client, &name, limits).await,
         JournalCommand::Delete { asked, .. } => delete::run(env, &client, asked).await,
     }
-}
-
-/// Returns the journal `default` on the nodes of `journal`, for commands that act on the nodes as a whole.
-///
-/// A cell's configuration file may name the cell's journal and that journal's cluster id. This function checks that the nodes have a
-/// journal with that id. So the id still prevents a command from reaching the wrong nodes, although the command uses `default`.
-///
-/// # Errors
-/// When the nodes have no journal with that cluster id.
-pub(crate) async fn default_journal_of(env: &Env, journal: Journal) -> Result<Journal, Failure> {
-    if journal.journal.is_default() {
-        return Ok(journal);
-    }
-    let mut default = Journal::default_at(journal.endpoints, None);
-    if let Some(wanted) = journal.cluster {
-        let list = crate::connect::client(env, default.clone())
-            .journals(RPC_DEADLINE)
-            .await;
-        let list =
-            list.map_err(|e| Failure::from_client_error(format_args!("can't look up cluster {wanted}"), &e))?;
-        if !list.journals.iter().any(|j| cluster_of(j) == Some(wanted)) {
-            return Err(Failure::failed(format!(
-                "no journal on these nodes has the cluster id {wanted}: check --endpoints and --cluster"
-            )));
-        }
-        default.cluster = list.get(&default.journal).and_then(cluster_of);
-    }
-    Ok(default)
-}
-
-/// Returns a client of [`default_journal_of`].
-pub(crate) async fn default_client(env: &Env, journal: Journal) -> Result<Client, Failure> {
-    let default = default_journal_of(env, journal).await?;
-    Ok(crate::connect::client(env, default))
-}
-
-fn cluster_of(journal: &ListedJournal) -> Option<ClusterId> {
-    journal.described()?.cluster
 }
 
 /// Creates one journal and waits until it serves. Returns whether the journal already existed, and its cluster id.

@@ -8,6 +8,10 @@ use redoubt_env::Env;
 use redoubt_types::warning::Topic;
 use redoubt_types::{BootTime, HolderId};
 use redoubt_verdict::is_silent;
+use std::time::Duration;
+
+/// How long a cell may take to report its settings after a start or a change.
+pub(crate) const SETTINGS_WAIT: Duration = Duration::from_secs(8);
 
 pub(crate) const SILENT_PROXY: &str = "its proxy does not report to the journal. Check that its `redoubt-proxy` runs, and reaches the journal nodes";
 

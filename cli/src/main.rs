@@ -31,7 +31,6 @@ mod mirror;
 mod operator;
 mod output;
 mod quote;
-mod rebuild;
 mod recover;
 mod redis;
 mod restore;
@@ -104,7 +103,7 @@ async fn run(env: &Env, tls: &ClusterTls, mut command: Command) -> Result<(), Fa
         Command::Ui(args) => ui::run(env, args).await,
         Command::Tail(args) => tail::run(env, args).await,
         Command::Rebuild { source, into } => {
-            rebuild::run(env, reader(env, source).await?, into, Moment::Tail).await
+            restore::rebuild::run(env, reader(env, source).await?, into, Moment::Tail).await
         }
         Command::Restore(args) => restore::run(env, *args).await,
         Command::Export(args) => restore::export(env, args).await,
@@ -129,7 +128,7 @@ async fn run(env: &Env, tls: &ClusterTls, mut command: Command) -> Result<(), Fa
             verify::cluster::run(&client(env, journal), &endpoints, output).await
         }
         Command::Bootstrap { journal, timeout } => {
-            bootstrap::run(&journal::default_client(env, journal).await?, timeout).await
+            bootstrap::run(&connect::default_client(env, journal).await?, timeout).await
         }
         Command::Journal { command } => journal::run(env, command).await,
         Command::Shards { command } => shards::run(env, command).await,

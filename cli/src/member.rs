@@ -4,7 +4,7 @@ use crate::args::{Journal, MemberCommand};
 use crate::bootstrap::even_voters_warning;
 use crate::connect::{REQUEST_TIMEOUT, client, plain_client};
 use crate::duration;
-use crate::failure::{Failure, cause_of};
+use crate::failure::{Failure, USE_ADMIN, cause_of};
 use crate::output::{self, Output};
 use redoubt_client::{
     Client, ClientError, Follows, Member, MemberChange, MemberStanding, NodeIdentity, NodeStatus, Reason,
@@ -19,9 +19,6 @@ use std::time::Duration;
 /// The interval at which the leader is asked for the next step.
 const STEP_INTERVAL: Duration = Duration::from_millis(300);
 
-pub(crate) const USE_ADMIN: &str = "use the administrator's certificate. After `redoubt setup DIR`, that is `--config DIR/admin/redoubt.toml` on the \
-                         administrator's machine";
-
 /// Runs the subcommand.
 ///
 /// # Errors
@@ -33,7 +30,7 @@ pub(crate) async fn run(env: &Env, command: MemberCommand) -> Result<(), Failure
     | MemberCommand::Move { journal, .. }
     | MemberCommand::Replace { journal, .. }) = &command;
     // The command changes the members of the journal `default`. All named journals then adopt the same members.
-    let journal = crate::journal::default_journal_of(env, journal.clone()).await?;
+    let journal = crate::connect::default_journal_of(env, journal.clone()).await?;
     let client = client(env, journal.clone());
     match command {
         MemberCommand::List { output, .. } => list(&client, journal.cluster, output).await?,

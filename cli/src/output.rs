@@ -5,6 +5,7 @@ use clap::ValueEnum;
 use comfy_table::presets::NOTHING;
 use comfy_table::{ContentArrangement, Table};
 use console::Term;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use redoubt_client::printable_lines;
 use redoubt_env::Env;
 use redoubt_types::{BootTime, JournalName};
@@ -80,6 +81,27 @@ pub(crate) fn progress_printer(env: &Env) -> impl Fn(String) + Send + Sync + use
             note(&format!("  {text}"));
         }
     }
+}
+
+/// The interval at which a progress bar redraws, to show activity while a disk is slow.
+const TICK: Duration = Duration::from_millis(200);
+
+/// Returns a progress bar for bytes. It draws on stderr if that is a terminal.
+pub(crate) fn progress_bar(name: &str) -> ProgressBar {
+    let progress_bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
+    let style = "{prefix} {bar:30} {bytes} of {total_bytes}, {bytes_per_sec} {msg}";
+    if let Ok(style) = ProgressStyle::with_template(style) {
+        progress_bar.set_style(style);
+    }
+    progress_bar.set_prefix(name.to_owned());
+    progress_bar.enable_steady_tick(TICK);
+    progress_bar
+}
+
+/// Sets `progress_bar` to `bytes` out of the estimated total `total`.
+pub(crate) fn set_progress(progress_bar: &ProgressBar, bytes: u64, total: u64) {
+    progress_bar.set_length(total.max(bytes));
+    progress_bar.set_position(bytes);
 }
 
 /// Returns the width of stdout, if it is a terminal.

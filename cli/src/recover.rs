@@ -7,9 +7,8 @@ mod owner;
 
 use crate::args::Recover;
 use crate::failure::Failure;
-use crate::output::{self, Output};
+use crate::output::{self, Output, progress_bar, set_progress};
 use crate::timestamp;
-use crate::verify::{progress_bar, set_progress};
 use live_nodes::refuse_if_member_answers;
 use named::NamedJournal;
 use redoubt_env::Env;

@@ -1,16 +1,17 @@
-//! `redoubt restore` and `redoubt export`: reproduce the dataset as of one moment.
+//! `redoubt restore`, `redoubt export` and `redoubt rebuild`: reproduce the dataset as of one moment.
 
 pub(crate) mod choose;
 pub(crate) mod dataset;
 mod live;
 pub(crate) mod notes;
+pub(crate) mod rebuild;
 mod replaced;
 pub(crate) mod scratch;
 mod source;
 
 use crate::args::{Destination, Export, ExportFormat, Merge, Restore, Scratch};
 use crate::failure::Failure;
-use crate::{output, rebuild, timestamp};
+use crate::{output, timestamp};
 use choose::Wish;
 use notes::{describe_dataset, warn_if_shard};
 use redoubt_client::Client;

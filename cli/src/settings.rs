@@ -3,10 +3,9 @@
 use crate::args::{Journal, SettingKind, SettingsCommand, Source};
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
-use crate::member::USE_ADMIN;
 use crate::output::{self, Output};
 use crate::small_files;
-use redoubt_client::{Client, Reason, WriterError, printable, settings_from_file, settings_to_file};
+use redoubt_client::{Client, printable, settings_from_file, settings_to_file};
 use redoubt_env::Env;
 use redoubt_proxy::configuration::read_file;
 use redoubt_resp::configuration::{Lines, NewName};
@@ -50,10 +49,7 @@ pub(crate) async fn run(env: &Env, command: SettingsCommand) -> Result<(), Failu
                 must_store
             };
             let client = crate::connect::client(env, journal);
-            client
-                .change_settings(None, REQUEST_TIMEOUT, off)
-                .await
-                .map_err(failure)?;
+            client.change_settings(None, REQUEST_TIMEOUT, off).await?;
             if had_new_names {
                 output::note(
                     "warning: compactions and restores now fail if a client uses a renamed command that writes",
@@ -116,7 +112,7 @@ pub(crate) async fn describe_adopted(client: &Client) -> String {
 
 async fn read(env: &Env, source: Source) -> Result<Settings, Failure> {
     let client = crate::archive::reader(env, source).await?;
-    client.settings(REQUEST_TIMEOUT).await.map_err(failure)
+    client.settings(REQUEST_TIMEOUT).await.map_err(Failure::from)
 }
 
 /// Gives the journal the new names that it lacks. The serving cell checks each at its server, and removes a wrong name again.
@@ -170,19 +166,7 @@ async fn change(
         edit(settings);
         *settings != before
     });
-    changed.await.map_err(failure)
-}
-
-pub(crate) fn failure(error: WriterError) -> Failure {
-    match error {
-        WriterError::Refused {
-            reason: Reason::Forbidden,
-            message,
-            ..
-        } => Failure::failed(format!("{message}: {USE_ADMIN}")),
-        WriterError::Refused { message, .. } => Failure::failed(message),
-        error => Failure::unavailable(error.to_string()),
-    }
+    changed.await.map_err(Failure::from)
 }
 
 fn counts(settings: &Settings) -> String {

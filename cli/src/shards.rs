@@ -5,9 +5,9 @@ pub(crate) mod list;
 mod moves;
 
 use crate::args::{Consent, DatasetNodes, Placement, ShardsCommand};
-use crate::connect::REQUEST_TIMEOUT;
+use crate::connect::{REQUEST_TIMEOUT, default_client};
 use crate::failure::Failure;
-use crate::journal::{confirmed_list, default_client, delete_journal, warn_about_pair};
+use crate::journal::{confirmed_list, delete_journal, warn_about_pair};
 use crate::output::{self, Output, prompt};
 use moves::Mover;
 use redoubt_client::Client;

@@ -1,9 +1,8 @@
 //! Compares a server's configuration with that of the cells, before an adoption changes anything.
 
 use super::server::{ask, ask_for_text, connect};
-use crate::failover::SETTINGS_WAIT;
 use crate::failure::Failure;
-use crate::leader::reason_of;
+use crate::leader::{SETTINGS_WAIT, reason_of};
 use crate::output;
 use redoubt_client::{Cell, Client};
 use redoubt_env::Env;

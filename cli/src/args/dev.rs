@@ -1,10 +1,9 @@
 //! The arguments of `redoubt dev`.
 
-use crate::dev::core::RestartPolicy;
-use crate::dev::layout::ComponentKind;
 use crate::duration;
 use crate::output::Output;
 use clap::Subcommand;
+use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -96,6 +95,68 @@ pub(crate) struct Up {
     pub(crate) output: Output,
 }
 
+/// The policy for a component that dies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RestartPolicy {
+    /// It stays dead until `dev start`.
+    Never,
+    /// It is restarted after this delay.
+    After(Duration),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ComponentKind {
+    /// A node of the journal.
+    Journal,
+    /// The redis-server that is to be promoted.
+    Master,
+    /// A redis-server that stays a replica.
+    Replica,
+    /// The proxy that clients connect to.
+    Proxy,
+    /// The replay that feeds the redis-servers.
+    Replay,
+}
+
+impl ComponentKind {
+    /// All kinds in shutdown order. While a component stops, it may still need the kinds that come later in this list. The proxy answers its
+    /// clients and appends the master's last bytes to the journal, and the replay feeds them to the replicas.
+    pub(crate) const SHUTDOWN_ORDER: [ComponentKind; 5] = [
+        Self::Proxy,
+        Self::Master,
+        Self::Replica,
+        Self::Replay,
+        Self::Journal,
+    ];
+
+    /// Returns the word for this kind in component names, in cluster.json and on the command line.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Journal => "journal",
+            Self::Master => "master",
+            Self::Replica => "replica",
+            Self::Proxy => "proxy",
+            Self::Replay => "replay",
+        }
+    }
+
+    /// Whether it is a stock server.
+    pub(crate) fn is_server(self) -> bool {
+        matches!(self, Self::Master | Self::Replica)
+    }
+}
+
+impl std::str::FromStr for ComponentKind {
+    type Err = String;
+    fn from_str(word: &str) -> Result<Self, String> {
+        let known = Self::SHUTDOWN_ORDER.into_iter().find(|k| k.word() == word);
+        known.ok_or_else(|| {
+            format!("{word:?} is not a kind of component: choose journal, master, replica, proxy or replay")
+        })
+    }
+}
+
 fn restart(text: &str) -> Result<RestartPolicy, String> {
     if text == "never" {
         Ok(RestartPolicy::Never)
@@ -115,7 +176,6 @@ fn parse_extra_arg(text: &str) -> Result<(ComponentKind, OsString), String> {
 mod tests {
     use super::super::{Args, Command};
     use super::*;
-    use crate::dev::layout::{JOURNALS, PORT_BASE};
     use clap::Parser;
 
     #[test]
@@ -136,8 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_those_of_the_documentation() {
-        assert_eq!((PORT_BASE, JOURNALS), (7000, 3));
+    fn a_restart_policy_is_a_duration() {
         assert_eq!(restart("1s"), Ok(RestartPolicy::After(Duration::from_secs(1))));
         assert!(restart("soon").is_err());
     }

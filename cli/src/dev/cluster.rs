@@ -3,7 +3,7 @@
 //! Tests and third-party tools rely on its format. The file exists only while the cluster is up. It is first written when all components
 //! are healthy, and removed when the shutdown begins.
 
-use super::layout::ComponentKind;
+use crate::args::ComponentKind;
 use serde::{Deserialize, Serialize};
 
 /// The file's content.

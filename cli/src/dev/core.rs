@@ -11,10 +11,11 @@
 
 mod actions;
 
-pub(crate) use actions::{Action, Event, Notice, RestartPolicy, Ticket};
+pub(crate) use actions::{Action, Event, Notice, Ticket};
 
-use super::layout::ComponentKind::{self, Journal, Master, Proxy, Replay, Replica};
 use super::layout::ComponentSpec;
+use crate::args::ComponentKind::{self, Journal, Master, Proxy, Replay, Replica};
+use crate::args::RestartPolicy;
 use redoubt_types::BootTime;
 use std::time::Duration;
 

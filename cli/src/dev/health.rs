@@ -2,7 +2,8 @@
 //!
 //! It queries all components concurrently, so a component that hangs delays no other.
 
-use super::layout::{ComponentKind, ComponentSpec, endpoints, shard_proxies};
+use super::layout::{ComponentSpec, endpoints, shard_proxies};
+use crate::args::ComponentKind;
 use crate::redis;
 use futures_util::future::join_all;
 use redoubt_client::{Client, ClientError, Description, Reason};

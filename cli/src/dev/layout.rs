@@ -16,7 +16,7 @@
 //!
 //! A second region has the same layout at B+500. Its components continue the numbers of the first region.
 
-use ComponentKind::{Journal, Master, Proxy, Replay, Replica};
+use crate::args::ComponentKind::{self, Journal, Master, Proxy, Replay, Replica};
 use redoubt_shards::shard_name;
 use redoubt_types::JournalName;
 use serde::{Deserialize, Serialize};
@@ -40,53 +40,6 @@ const MASTERS_MAX: u16 = 100;
 const FURTHER_CELLS_FROM: u16 = 400;
 /// The distance between the ports of two regions.
 const REGION_DISTANCE: u16 = 500;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum ComponentKind {
-    /// A node of the journal.
-    Journal,
-    /// The redis-server that is to be promoted.
-    Master,
-    /// A redis-server that stays a replica.
-    Replica,
-    /// The proxy that clients connect to.
-    Proxy,
-    /// The replay that feeds the redis-servers.
-    Replay,
-}
-
-impl ComponentKind {
-    /// All kinds in shutdown order. While a component stops, it may still need the kinds that come later in this list. The proxy answers its
-    /// clients and appends the master's last bytes to the journal, and the replay feeds them to the replicas.
-    pub(crate) const SHUTDOWN_ORDER: [ComponentKind; 5] = [Proxy, Master, Replica, Replay, Journal];
-
-    /// Returns the word for this kind in component names, in cluster.json and on the command line.
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            Journal => "journal",
-            Master => "master",
-            Replica => "replica",
-            Proxy => "proxy",
-            Replay => "replay",
-        }
-    }
-
-    /// Whether it is a stock server.
-    pub(crate) fn is_server(self) -> bool {
-        matches!(self, Master | Replica)
-    }
-}
-
-impl std::str::FromStr for ComponentKind {
-    type Err = String;
-    fn from_str(word: &str) -> Result<Self, String> {
-        let known = Self::SHUTDOWN_ORDER.into_iter().find(|k| k.word() == word);
-        known.ok_or_else(|| {
-            format!("{word:?} is not a kind of component: choose journal, master, replica, proxy or replay")
-        })
-    }
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ComponentSpec {
@@ -443,6 +396,11 @@ fn shard_journal(number: u16) -> JournalName {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn defaults_are_those_of_the_documentation() {
+        assert_eq!((PORT_BASE, JOURNALS), (7000, 3));
+    }
 
     #[test]
     fn ports_match_the_documentation() {

@@ -4,9 +4,9 @@
 //! process by its working directory. This module never stops an unrelated process: see [`proc::is_alive`].
 
 use super::core::stop_timeout;
-use super::layout::ComponentKind;
 use super::paths::{Paths, kind_of};
 use super::proc::{self, Identity};
+use crate::args::ComponentKind;
 use crate::failure::Failure;
 use crate::{duration, output, small_files};
 use redoubt_env::Env;

@@ -5,9 +5,10 @@
 use super::cluster::Cluster;
 use super::core::{LAST_BYTES_WAIT, Notice};
 use super::health::Health;
-use super::layout::{ComponentKind, ComponentSpec, endpoints};
+use super::layout::{ComponentSpec, endpoints};
 use super::paths::Paths;
 use super::shards;
+use crate::args::ComponentKind;
 use crate::duration;
 use crate::output::{self, Output};
 use crate::quote::shell_word;

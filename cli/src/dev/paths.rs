@@ -1,6 +1,7 @@
 //! Builds the paths of the files in a local cluster's directory (DIR on the command line).
 
-use super::layout::{ComponentKind, ComponentSpec};
+use super::layout::ComponentSpec;
+use crate::args::ComponentKind;
 use std::path::{Path, PathBuf};
 
 /// The absolute directory of a cluster on one machine.

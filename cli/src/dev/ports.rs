@@ -95,8 +95,8 @@ fn listening_inode(table: &str, port: u16) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::layout::ComponentKind;
     use super::*;
+    use crate::args::ComponentKind;
 
     #[test]
     fn a_listening_socket_is_found_by_its_port() {

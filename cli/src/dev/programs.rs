@@ -1,7 +1,8 @@
 //! Finds the programs of a cluster and builds their command lines.
 
-use super::layout::{ComponentKind, ComponentSpec, endpoints};
+use super::layout::{ComponentSpec, endpoints};
 use super::paths::Paths;
+use crate::args::ComponentKind;
 use crate::failure::Failure;
 use redoubt_config::cell::{Cell, Description};
 use std::ffi::OsString;

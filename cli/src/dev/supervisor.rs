@@ -6,7 +6,7 @@
 use super::children::Children;
 use super::cluster::{Cluster, Component};
 use super::control::{Client, Control, ControlResponse, Request};
-use super::core::{Action, Core, Event, RestartPolicy, Ticket};
+use super::core::{Action, Core, Event, Ticket};
 use super::health::{Health, HealthChecker};
 use super::kill_scripts;
 use super::layout::{ComponentSpec, find};
@@ -16,6 +16,7 @@ use super::programs::Programs;
 use super::signals::Signals;
 use super::starting::{self, TaskEvent};
 use super::up::remove_cluster_file;
+use crate::args::RestartPolicy;
 use crate::failure::Failure;
 use crate::output;
 use crate::small_files;

@@ -8,14 +8,14 @@
 //! 5. Check the ports.
 
 use super::control::{self, Control};
-use super::layout::{ComponentKind, JOURNALS, Layout, PORT_BASE, Shape, endpoints};
+use super::layout::{JOURNALS, Layout, PORT_BASE, Shape, endpoints};
 use super::output::DevOutput;
 use super::paths::Paths;
 use super::programs::Programs;
 use super::signals::Signals;
 use super::supervisor::{Setup, Supervisor};
 use super::{orphans, ports};
-use crate::args::{Health, Ui, Up};
+use crate::args::{ComponentKind, Health, Ui, Up};
 use crate::certs;
 use crate::failure::Failure;
 use crate::output;

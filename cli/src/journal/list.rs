@@ -1,6 +1,6 @@
 //! `redoubt journal list`, and its summary for `redoubt status`.
 
-use super::{REQUEST_TIMEOUT, cluster_of};
+use crate::connect::{REQUEST_TIMEOUT, cluster_of};
 use crate::failure::Failure;
 use crate::output::{self, Output, size};
 use redoubt_client::{Client, JournalList, ListedJournal, Writer};

@@ -2,7 +2,6 @@
 
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
-use crate::settings::failure;
 use crate::{duration, output};
 use redoubt_client::{Client, RegionAction, RegionReading};
 use redoubt_env::Env;
@@ -40,7 +39,7 @@ impl Region {
     }
 
     pub(crate) async fn read(&self) -> Result<RegionReading, Failure> {
-        self.client.region(REQUEST_TIMEOUT).await.map_err(failure)
+        self.client.region(REQUEST_TIMEOUT).await.map_err(Failure::from)
     }
 
     pub(super) async fn read_paired(&self) -> Result<RegionReading, Failure> {
@@ -57,7 +56,7 @@ impl Region {
         self.client
             .check_region_change(seen.status.own.revision, action)
             .await
-            .map_err(failure)
+            .map_err(Failure::from)
     }
 
     /// Requests `action`, and checks that the journal's state then `is_done`.
@@ -69,8 +68,7 @@ impl Region {
     ) -> Result<RegionReading, Failure> {
         self.client
             .change_region(seen.status.own.revision, action)
-            .await
-            .map_err(failure)?;
+            .await?;
         let after = Some(self.read().await?).filter(|after| is_done(&after.status));
         after.ok_or_else(|| {
             Failure::unavailable(

@@ -4,7 +4,6 @@ use super::region::{Region, silence};
 use crate::args::Scratch;
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
-use crate::settings::failure;
 use crate::tail::printer::Printer;
 use crate::tail::read::{next_event, read_from};
 use crate::{output, restore, timestamp};
@@ -108,7 +107,11 @@ pub(super) async fn run(
 }
 
 async fn settings_of(region: &Region) -> Result<Settings, Failure> {
-    region.client.settings(REQUEST_TIMEOUT).await.map_err(failure)
+    region
+        .client
+        .settings(REQUEST_TIMEOUT)
+        .await
+        .map_err(Failure::from)
 }
 
 pub(super) fn beside(path: &Path, suffix: &str) -> PathBuf {

@@ -2,7 +2,6 @@
 
 use super::region::{POLL_EVERY, Region, silence};
 use crate::failure::Failure;
-use crate::settings::failure;
 use redoubt_client::{RegionAction, RegionReading};
 use redoubt_types::{RegionRole, RegionStatus};
 use std::time::Duration;
@@ -105,7 +104,7 @@ async fn request(
             .client
             .change_region(revision, action)
             .await
-            .map_err(failure)
+            .map_err(Failure::from)
     };
     let (mut accepted_at, mut result) = (None, Ok(()));
     while region.read().await?.status.own.revision == revision {

@@ -81,7 +81,7 @@ pub(crate) async fn note_left_out_settings(journals: &[Client], remedy: &str) {
 }
 
 /// Warns that a shard's data is not a dataset (S16). If the journal does not answer, the caller's own request reports that.
-pub(crate) async fn warn_if_shard(client: &Client) {
+pub(super) async fn warn_if_shard(client: &Client) {
     if let Some((dataset, _)) = split_shard_name(client.journal())
         && let Ok(Some(shard)) = client.shard(RECORD_TIMEOUT).await
     {

@@ -5,8 +5,8 @@ mod restore;
 mod stock_cluster;
 
 use crate::args::{DataCommand, Journal};
+use crate::connect::default_client;
 use crate::failure::Failure;
-use crate::journal::default_client;
 use redoubt_env::Env;
 
 pub(super) async fn run(env: &Env, command: DataCommand) -> Result<(), Failure> {

@@ -1,9 +1,8 @@
 //! `redoubt verify --endpoints`: checks that all nodes of a running cluster hold the same, undamaged journal.
 
-use super::{progress_bar, set_progress};
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::{Failure, cause_of};
-use crate::output::{self, Output};
+use crate::output::{self, Output, progress_bar, set_progress};
 use futures_util::future::join_all;
 use indicatif::MultiProgress;
 use redoubt_client::{CheckFound, Client};

@@ -1,8 +1,8 @@
 //! `redoubt verify PATH`: checks one node's data directory for damage.
 
-use super::{as_named_copy, progress_bar, set_progress};
+use super::as_named_copy;
 use crate::failure::Failure;
-use crate::output::{self, Output};
+use crate::output::{self, Output, progress_bar, set_progress};
 use redoubt_env::Env;
 use redoubt_journal::storage::OpenError;
 use redoubt_journal::verify::{NamedCopy, Progress, Report, directory, is_damage};

@@ -2,15 +2,6 @@
 
 use std::time::Duration;
 
-/// The policy for a component that dies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RestartPolicy {
-    /// It stays dead until `dev start`.
-    Never,
-    /// It is restarted after this delay.
-    After(Duration),
-}
-
 /// Identifies a client that waits for a response on the control socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(pub(crate) u64);

@@ -3,9 +3,9 @@
 //! The replay crate does the work. This module handles Ctrl-C: the server replicates from this process, so it must be detached before the
 //! process exits.
 
+use super::notes::{COPY_SETTINGS, note_left_out_settings, warn_if_shard};
+use super::scratch::moment_failure;
 use crate::failure::Failure;
-use crate::restore::notes::{COPY_SETTINGS, note_left_out_settings, warn_if_shard};
-use crate::restore::scratch::moment_failure;
 use crate::{output, redis, timestamp};
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -28,7 +28,7 @@ pub(crate) async fn run(env: &Env, client: Client, into: String, moment: Moment)
 }
 
 /// Works like [`run`], for `redoubt restore`. That command can also write to a server that is in use, so a refusal says how.
-pub(crate) async fn restore(env: &Env, client: Client, into: String, moment: Moment) -> Result<(), Failure> {
+pub(super) async fn restore(env: &Env, client: Client, into: String, moment: Moment) -> Result<(), Failure> {
     let hint = ". To restore into a server that is in use or has a password, pass --into redis://HOST:PORT";
     fill(env, client, into, moment, hint).await
 }

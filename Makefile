@@ -133,6 +133,7 @@ help:
 	@echo 'make record-release  record the API, flags and exported Rust items of a commit, which later code must keep (RELEASE=COMMIT)'
 	@echo 'make exports  check that every Rust item of the last release keeps its path, fields and signature (LAST_RELEASE=COMMIT)'
 	@echo 'make lint   check formatting, clippy, the dependencies, import cycles, and that each planted bug has a test and is in no release build'
+	@echo 'make proto  generate proto/generated again, after a change of a .proto file'
 	@echo 'make advisories  check the dependencies against the RustSec advisories; needs the network'
 	@echo 'make outages  how long nothing is written when something dies: $(OUTAGE_ROUNDS) of each kind (OUTAGE_ROUNDS=N)'
 	@echo 'make planned-events  BullMQ and redis-py through $(PLANNED_EVENTS) handovers and restarts; no job may be lost or run twice (PLANNED_EVENTS=N)'
@@ -443,6 +444,10 @@ lint: ruff
 	@if $(CARGO) tree --workspace --edges features,normal,build --invert redoubt-env | grep -Eq 'planted-bugs|"simulation"'; then \
 		echo 'planted bugs or the simulation are in the default features of some crate: release builds would have them' >&2; exit 1; \
 	fi
+
+.PHONY: proto
+proto:
+	REGENERATE=1 $(CARGO) test --package redoubt-schema --package redoubt-features $(PLANTED) --test generated
 
 advisories:
 	@$(FETCH) cargo-deny

@@ -10,11 +10,11 @@
     reason = "generated"
 )]
 pub mod v1 {
-    tonic::include_proto!("redoubt.v1");
+    include!("../generated/redoubt.v1.rs");
 }
 
 /// The descriptors of all messages and services, for gRPC reflection.
-pub const DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("redoubt");
+pub const DESCRIPTORS: &[u8] = include_bytes!("../generated/redoubt.bin");
 
 /// The [`v1::ReplicaReport::state`] of a running server that is being adopted. None of the server's data is durable until the journal has
 /// stored the server's dataset.

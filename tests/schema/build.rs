@@ -1,10 +1,12 @@
-//! Compiles the .proto files. The machine does not need `protoc` for this.
+//! Generates the code and the descriptors of the .proto files in `proto/`. The machine does not need `protoc` for this.
+//!
+//! The generators run in a build script, so they share their build with that of the agent, and change no feature of a program.
 #![allow(
     clippy::disallowed_methods,
     reason = "a build script has no environment but the machine"
 )]
 
-use prost::Message;
+use protox::prost::Message;
 
 /// The messages and enums that were released without `non_exhaustive`, so they can't gain fields or values. Never add a name. Every other
 /// type is `non_exhaustive`, and other crates build it from `Default`.
@@ -46,7 +48,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "redoubt/v1/checkpoint.proto",
         "redoubt/v1/archive.proto",
     ];
-    let descriptors = protox::compile(files, ["."])?;
+    let descriptors = protox::compile(files, ["../../proto"])?;
     // The descriptors for gRPC reflection.
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("redoubt.bin"), descriptors.encode_to_vec())?;
@@ -74,6 +76,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         path,
         String::from_iter(code.split_inclusive("pub mod ").map(choose_codec)),
     )?;
-    println!("cargo:rerun-if-changed=redoubt");
+    println!("cargo:rerun-if-changed=../../proto/redoubt");
     Ok(())
 }

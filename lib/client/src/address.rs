@@ -1,5 +1,6 @@
 //! Validates addresses, and suggests a correction for invalid ones.
 
+use redoubt_types::HostPort;
 use std::net::Ipv6Addr;
 
 /// Parses the `HOST:PORT` address of a journal node, ignoring surrounding whitespace.
@@ -9,18 +10,17 @@ use std::net::Ipv6Addr;
 pub fn parse_address(text: &str) -> Result<String, String> {
     let text = refuse_url(text.trim())?;
     let no_address = || format!("{text:?} is not an address; write HOST:PORT");
-    let (host, port) = text.rsplit_once(':').ok_or_else(no_address)?;
-    if !port.parse::<u16>().is_ok_and(|port| port > 0) {
-        return Err(format!("{}, with a port from 1 to 65535", no_address()));
-    }
-    let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    if bracketed.is_none() && host.parse::<Ipv6Addr>().is_ok() {
-        return Err(format!("{text:?} is not an address; write [{host}]:{port}"));
-    }
-    let is_name = |c: char| {
-        c.is_alphanumeric() || matches!(c, '.' | '-' | '_') || (bracketed.is_some() && matches!(c, ':' | '%'))
+    let Some(address) = HostPort::parse(&text).filter(|address| address.port() > 0) else {
+        return Err(match text.contains(':') {
+            true => format!("{}, with a port from 1 to 65535", no_address()),
+            false => no_address(),
+        });
     };
-    let host = bracketed.unwrap_or(host);
+    let (host, is_bracketed) = (address.host(), text.starts_with('['));
+    if !is_bracketed && host.parse::<Ipv6Addr>().is_ok() {
+        return Err(format!("{text:?} is not an address; write {address}"));
+    }
+    let is_name = |c: char| c.is_alphanumeric() || ".-_".contains(c) || (is_bracketed && ":%".contains(c));
     if host.is_empty() || !host.chars().all(is_name) {
         return Err(no_address());
     }
@@ -49,10 +49,10 @@ pub fn refuse_url(text: &str) -> Result<String, String> {
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     // Drop the part before the @, which may hold a password.
     let address = authority.rsplit('@').next().unwrap_or_default();
-    let address = match address.rsplit_once(':') {
-        _ if address.is_empty() => "HOST:PORT".to_owned(),
-        Some((_, port)) if port.parse::<u16>().is_ok() => address.to_owned(),
-        _ => format!("{}:PORT", address.trim_end_matches(':')),
+    let address = match HostPort::parse(address) {
+        Some(_) => address.to_owned(),
+        None if address.is_empty() => "HOST:PORT".to_owned(),
+        None => format!("{}:PORT", address.trim_end_matches(':')),
     };
     Err(format!(
         "a URL is not an address; write {address}, without {scheme}://"

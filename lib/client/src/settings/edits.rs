@@ -2,12 +2,13 @@
 
 use crate::client::Client;
 use crate::error::WriterError;
-use crate::refusal::Refusal;
+use crate::refusal::{NodeError, Refusal};
 use redoubt_proto::settings::{edit_to_wire, update_from_wire};
 use redoubt_proto::v1;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{Epoch, Settings, SettingsEdit, SettingsUpdate};
 use std::time::Duration;
+use tonic::{Response, Status};
 
 /// The pause between two requests to a leader that can't wait for a change.
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -48,9 +49,7 @@ impl Client {
                 (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
                 request.edit = Some(edit_to_wire(epoch.get(), revision + 1, edit));
                 let rpc = service.edit_settings(request);
-                let response = nodes.call_if_known(timeout, rpc).await?;
-                let refused = response.as_ref().and_then(|response| response.refused.clone());
-                Refusal::check(&refused).map(|()| response)
+                self.call_if_accepted(timeout, rpc, |it| &it.refused).await
             };
             let Some(response) = self.call_leader(deadline, send).await? else {
                 return self.edit_whole_settings(epoch, edit, deadline).await;
@@ -134,9 +133,7 @@ impl Client {
             request.revision = revision;
             request.wait_ms = wait_ms.try_into().unwrap_or(u32::MAX);
             let rpc = service.watch_settings(request);
-            let response = nodes.call_if_known(timeout, rpc).await?;
-            let refused = response.as_ref().and_then(|response| response.refused.clone());
-            Refusal::check(&refused).map(|()| response)
+            self.call_if_accepted(timeout, rpc, |it| &it.refused).await
         };
         let response = self.call_leader_within(wait + RPC_DEADLINE, deadline, send);
         let Some(response) = response.await? else {
@@ -148,5 +145,17 @@ impl Client {
             return Ok(update);
         };
         Ok(update_from_wire(response))
+    }
+
+    /// Returns a response without a refusal, or `None` if the node may not know the method.
+    async fn call_if_accepted<T>(
+        &self,
+        timeout: Duration,
+        rpc: impl Future<Output = Result<Response<T>, Status>>,
+        refused: fn(&T) -> &Option<v1::Refusal>,
+    ) -> Result<Option<T>, NodeError> {
+        let response = self.inner.nodes.call_if_known(timeout, rpc).await?;
+        Refusal::check(response.as_ref().map_or(&None, refused))?;
+        Ok(response)
     }
 }

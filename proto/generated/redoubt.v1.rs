@@ -1084,6 +1084,9 @@ pub mod journal_client {
     ///
     /// A refusal is a normal response, not a gRPC error: every response holds the result or a `Refusal`. gRPC errors are reserved for the
     /// transport, for messages that can't be decoded, and for `REASON_FORBIDDEN`.
+    ///
+    /// A node whose copy of the journal is closed fails any method of any service with UNAVAILABLE. The error's metadata `redoubt-closed-bin`
+    /// is one byte: 0 if the copy has failed, 1 if it is opening, 2 if it waits for space, and 3 if it is being repaired.
     #[derive(Debug, Clone)]
     pub struct JournalClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1165,6 +1168,7 @@ pub mod journal_client {
             self
         }
         /// Returns the journal's state. `confirmed` says whether a quorum confirmed it. Any node.
+        /// For a paired journal, the metadata `redoubt-region-bin` is a RegionStatus. Reports.GetStatus returns that message as a field.
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeRequest>,
@@ -1190,6 +1194,8 @@ pub mod journal_client {
             self.inner.unary(req, path, codec).await
         }
         /// Raises the epoch, which fences every earlier writer for ever, and grants a lease. Leader only.
+        /// A shard refuses this method and RecordSession without the metadata `redoubt-shard: 1`, with which the writer promises to keep to the
+        /// shard's slots.
         pub async fn acquire_writer(
             &mut self,
             request: impl tonic::IntoRequest<super::AcquireWriterRequest>,
@@ -1339,6 +1345,8 @@ pub mod journal_client {
             self.inner.streaming(req, path, codec).await
         }
         /// Streams admitted entries from an offset on. Each lineage change is sent at the offset where it happened. Any node.
+        /// A mirror spreads one stream over eight connections. Its metadata `redoubt-lane-bin` has the connection's number in one byte, and the
+        /// stream's id in eight bytes. Other readers send none.
         pub async fn tail(
             &mut self,
             request: impl tonic::IntoRequest<super::TailRequest>,
@@ -1361,6 +1369,7 @@ pub mod journal_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// Reports the progress of replicas, for `redoubt status`. The report is not replicated. Any node.
+        /// Reports.ReportReplay replaces this method.
         pub async fn report_replicas(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportReplicasRequest>,
@@ -1487,6 +1496,7 @@ pub mod journal_client {
             self.inner.unary(req, path, codec).await
         }
         /// Offers to compact the journal, or reports a compaction's progress. A replay calls it every second or two. Leader only.
+        /// With the metadata `redoubt-resting: 1`, the replay asks for urgent compactions only.
         pub async fn offer_fold(
             &mut self,
             request: impl tonic::IntoRequest<super::OfferFoldRequest>,
@@ -1588,6 +1598,7 @@ pub mod journal_client {
         }
         /// Reports a cell's state. The response says whether the cell must hand over. A cell calls it every half second, and the report is not
         /// replicated. Leader only.
+        /// Reports.Report replaces this method, and its metadata `redoubt-cell-bin`, `redoubt-zone` and `redoubt-service-bin`.
         pub async fn report_cell(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportCellRequest>,
@@ -1653,6 +1664,7 @@ pub mod journal_server {
     #[async_trait]
     pub trait Journal: std::marker::Send + std::marker::Sync + 'static {
         /// Returns the journal's state. `confirmed` says whether a quorum confirmed it. Any node.
+        /// For a paired journal, the metadata `redoubt-region-bin` is a RegionStatus. Reports.GetStatus returns that message as a field.
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeRequest>,
@@ -1661,6 +1673,8 @@ pub mod journal_server {
             tonic::Status,
         >;
         /// Raises the epoch, which fences every earlier writer for ever, and grants a lease. Leader only.
+        /// A shard refuses this method and RecordSession without the metadata `redoubt-shard: 1`, with which the writer promises to keep to the
+        /// shard's slots.
         async fn acquire_writer(
             &self,
             request: tonic::Request<super::AcquireWriterRequest>,
@@ -1718,11 +1732,14 @@ pub mod journal_server {
             + std::marker::Send
             + 'static;
         /// Streams admitted entries from an offset on. Each lineage change is sent at the offset where it happened. Any node.
+        /// A mirror spreads one stream over eight connections. Its metadata `redoubt-lane-bin` has the connection's number in one byte, and the
+        /// stream's id in eight bytes. Other readers send none.
         async fn tail(
             &self,
             request: tonic::Request<super::TailRequest>,
         ) -> std::result::Result<tonic::Response<Self::TailStream>, tonic::Status>;
         /// Reports the progress of replicas, for `redoubt status`. The report is not replicated. Any node.
+        /// Reports.ReportReplay replaces this method.
         async fn report_replicas(
             &self,
             request: tonic::Request<super::ReportReplicasRequest>,
@@ -1770,6 +1787,7 @@ pub mod journal_server {
             tonic::Status,
         >;
         /// Offers to compact the journal, or reports a compaction's progress. A replay calls it every second or two. Leader only.
+        /// With the metadata `redoubt-resting: 1`, the replay asks for urgent compactions only.
         async fn offer_fold(
             &self,
             request: tonic::Request<super::OfferFoldRequest>,
@@ -1812,6 +1830,7 @@ pub mod journal_server {
         >;
         /// Reports a cell's state. The response says whether the cell must hand over. A cell calls it every half second, and the report is not
         /// replicated. Leader only.
+        /// Reports.Report replaces this method, and its metadata `redoubt-cell-bin`, `redoubt-zone` and `redoubt-service-bin`.
         async fn report_cell(
             &self,
             request: tonic::Request<super::ReportCellRequest>,
@@ -1839,6 +1858,9 @@ pub mod journal_server {
     ///
     /// A refusal is a normal response, not a gRPC error: every response holds the result or a `Refusal`. gRPC errors are reserved for the
     /// transport, for messages that can't be decoded, and for `REASON_FORBIDDEN`.
+    ///
+    /// A node whose copy of the journal is closed fails any method of any service with UNAVAILABLE. The error's metadata `redoubt-closed-bin`
+    /// is one byte: 0 if the copy has failed, 1 if it is opening, 2 if it waits for space, and 3 if it is being repaired.
     #[derive(Debug)]
     pub struct JournalServer<T> {
         inner: Arc<T>,
@@ -3204,6 +3226,7 @@ pub mod cluster_client {
             self
         }
         /// Returns this node's identity. Any node, even before bootstrap.
+        /// The metadata `redoubt-zone` tells other nodes this node's zone. Reports.GetStatus returns the zone as a field.
         pub async fn identify(
             &mut self,
             request: impl tonic::IntoRequest<super::IdentifyRequest>,
@@ -3324,6 +3347,8 @@ pub mod cluster_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns the state of the node, and of the cluster as far as the node knows it.
+        /// Reports.GetStatus returns more. It replaces this method's metadata `redoubt-wants-vitals`, `redoubt-vitals-bin` and
+        /// `redoubt-region-bin`.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
@@ -3382,6 +3407,7 @@ pub mod cluster_server {
     #[async_trait]
     pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
         /// Returns this node's identity. Any node, even before bootstrap.
+        /// The metadata `redoubt-zone` tells other nodes this node's zone. Reports.GetStatus returns the zone as a field.
         async fn identify(
             &self,
             request: tonic::Request<super::IdentifyRequest>,
@@ -3420,6 +3446,8 @@ pub mod cluster_server {
             tonic::Status,
         >;
         /// Returns the state of the node, and of the cluster as far as the node knows it.
+        /// Reports.GetStatus returns more. It replaces this method's metadata `redoubt-wants-vitals`, `redoubt-vitals-bin` and
+        /// `redoubt-region-bin`.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
@@ -4426,6 +4454,7 @@ pub mod raft_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns log records from this node's own disk, so that the caller can fill gaps in its log (H7). Needs no leader.
+        /// A refusal has the metadata `redoubt-fetch-error: trimmed` if the records lie before the beginning of the node's log.
         pub async fn fetch_entries(
             &mut self,
             request: impl tonic::IntoRequest<super::RaftFetchRequest>,
@@ -4587,6 +4616,7 @@ pub mod raft_server {
             tonic::Status,
         >;
         /// Returns log records from this node's own disk, so that the caller can fill gaps in its log (H7). Needs no leader.
+        /// A refusal has the metadata `redoubt-fetch-error: trimmed` if the records lie before the beginning of the node's log.
         async fn fetch_entries(
             &self,
             request: tonic::Request<super::RaftFetchRequest>,
@@ -5645,6 +5675,9 @@ pub mod catalog_client {
             self.inner.unary(req, path, codec).await
         }
         /// Lists the journals that the caller may read, with the state of this node's copies. Any node.
+        /// The metadata `redoubt-closed-bin` has one byte for each closed copy, with the codes of journal.proto. If any journal is paired,
+        /// `redoubt-roles-bin` has one byte for each journal: its RegionRole, or 255. Reports.GetStatus gives both facts for one journal.
+        /// A node sends `redoubt-for-node`, and then gets the cluster ids of the Raft groups, which a rejoin does not change.
         pub async fn list_journals(
             &mut self,
             request: impl tonic::IntoRequest<super::ListJournalsRequest>,
@@ -5709,6 +5742,9 @@ pub mod catalog_server {
             tonic::Status,
         >;
         /// Lists the journals that the caller may read, with the state of this node's copies. Any node.
+        /// The metadata `redoubt-closed-bin` has one byte for each closed copy, with the codes of journal.proto. If any journal is paired,
+        /// `redoubt-roles-bin` has one byte for each journal: its RegionRole, or 255. Reports.GetStatus gives both facts for one journal.
+        /// A node sends `redoubt-for-node`, and then gets the cluster ids of the Raft groups, which a rejoin does not change.
         async fn list_journals(
             &self,
             request: tonic::Request<super::ListJournalsRequest>,
@@ -6108,6 +6144,7 @@ pub mod groups_client {
             self
         }
         /// One heartbeat for all named journals that the caller leads.
+        /// The response's metadata `redoubt-catalog-version` is the node's version of the catalog.
         pub async fn beat(
             &mut self,
             request: impl tonic::IntoRequest<super::BeatRequest>,
@@ -6192,6 +6229,7 @@ pub mod groups_server {
     #[async_trait]
     pub trait Groups: std::marker::Send + std::marker::Sync + 'static {
         /// One heartbeat for all named journals that the caller leads.
+        /// The response's metadata `redoubt-catalog-version` is the node's version of the catalog.
         async fn beat(
             &self,
             request: tonic::Request<super::BeatRequest>,
@@ -10270,6 +10308,773 @@ pub mod regions_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "redoubt.v1.Regions";
     impl<T> tonic::server::NamedService for RegionsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetStatusRequest {
+    #[prost(string, tag = "1")]
+    pub journal: ::prost::alloc::string::String,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetStatusResponse {
+    #[prost(message, optional, tag = "1")]
+    pub status: ::core::option::Option<StatusResponse>,
+    /// The role that the node believes it has. A deposed leader may not know it yet, so also check `status.description.confirmed`.
+    #[prost(enumeration = "NodeRole", tag = "2")]
+    pub role: i32,
+    /// Absent if the node has no copy of the journal.
+    #[prost(message, optional, tag = "3")]
+    pub vitals: ::core::option::Option<Vitals>,
+    /// The node's zone. Empty if it has none, or does not place leaders by zone.
+    #[prost(string, tag = "4")]
+    pub zone: ::prost::alloc::string::String,
+}
+/// A node's measurements, and the warnings that it knows.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Vitals {
+    /// The disk lacks the space for another editlog.
+    #[prost(bool, tag = "1")]
+    pub is_disk_full: bool,
+    /// The time until the disk is full, if it fills steadily and that time is short.
+    #[prost(uint64, optional, tag = "2")]
+    pub disk_full_in_seconds: ::core::option::Option<u64>,
+    /// The texts of those `warnings` that are about a certificate.
+    #[prost(string, repeated, tag = "3")]
+    pub certificate_texts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of appends to this journal that the node has committed as the leader, and the sum of their durations.
+    #[prost(uint64, tag = "4")]
+    pub commits: u64,
+    #[prost(uint64, tag = "5")]
+    pub commit_microseconds: u64,
+    /// The texts of the other `warnings`.
+    #[prost(string, repeated, tag = "6")]
+    pub other_texts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The node has begun to lead so recently that some cells may not have reported to it yet.
+    #[prost(bool, tag = "7")]
+    pub is_new_leader: bool,
+    /// The details of the cells in `StatusResponse.cells`, by `Cell.holder`.
+    #[prost(btree_map = "uint64, message", tag = "8")]
+    pub cells: ::prost::alloc::collections::BTreeMap<u64, CellDetails>,
+    /// The node's own warnings.
+    #[prost(message, repeated, tag = "9")]
+    pub warnings: ::prost::alloc::vec::Vec<Warning>,
+    /// The warnings that replays reported to this node within the last 10 s.
+    #[prost(message, repeated, tag = "10")]
+    pub replay_warnings: ::prost::alloc::vec::Vec<ReplayWarning>,
+    /// The journal's pair, if it has a mirror or is one.
+    #[prost(message, optional, tag = "11")]
+    pub region: ::core::option::Option<RegionStatus>,
+}
+/// A problem that a program has found.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Warning {
+    #[prost(enumeration = "WarningTopic", tag = "1")]
+    pub topic: i32,
+    /// A human-readable clause that names the cause. At most 1,024 bytes.
+    #[prost(string, tag = "2")]
+    pub cause: ::prost::alloc::string::String,
+    /// Human-readable sentences that say what to do. At most 1,024 bytes. Empty if a program of version 0.1.0 sent the warning.
+    #[prost(string, tag = "3")]
+    pub remedy: ::prost::alloc::string::String,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayWarning {
+    /// The replay's name.
+    #[prost(string, tag = "1")]
+    pub replay: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub warning: ::core::option::Option<Warning>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CellDetails {
+    /// The proxy's version and commit.
+    #[prost(string, optional, tag = "1")]
+    pub version: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(enumeration = "ServerCondition", tag = "2")]
+    pub server: i32,
+    /// The serving cell asks for a handover to a fit standby.
+    #[prost(bool, tag = "3")]
+    pub gives_way: bool,
+    /// The cell's wall clock, if the cell serves.
+    #[prost(uint64, optional, tag = "4")]
+    pub serving_wall_ms: ::core::option::Option<u64>,
+    /// The cell never takes over. Such a cell always has a reason in `Cell.unfit`.
+    #[prost(bool, tag = "5")]
+    pub is_read_replica: bool,
+    /// The cell is a read replica whose server is in order.
+    #[prost(bool, tag = "6")]
+    pub is_well_read_replica: bool,
+    /// The proxy knows that a journal can be a mirror.
+    #[prost(bool, tag = "7")]
+    pub knows_regions: bool,
+    /// The CRC-32 of its master's name, if the cell has a Sentinel.
+    #[prost(fixed32, optional, tag = "8")]
+    pub master_name_crc: ::core::option::Option<u32>,
+    /// At most 32. `Cell.warnings` has their texts.
+    #[prost(message, repeated, tag = "9")]
+    pub warnings: ::prost::alloc::vec::Vec<Warning>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportRequest {
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub journal: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub cell: ::core::option::Option<Cell>,
+    #[prost(message, optional, tag = "4")]
+    pub details: ::core::option::Option<CellDetails>,
+    /// The cell's zone. Empty if it has none.
+    #[prost(string, tag = "5")]
+    pub zone: ::prost::alloc::string::String,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportResponse {
+    #[prost(message, optional, tag = "1")]
+    pub refused: ::core::option::Option<Refusal>,
+    /// If set, the reporting cell must end this epoch in an orderly way, so that another cell can take over.
+    #[prost(uint64, optional, tag = "2")]
+    pub hand_over: ::core::option::Option<u64>,
+    /// The journal's tail, which no quorum has confirmed. Absent in a refusal.
+    #[prost(uint64, optional, tag = "3")]
+    pub tail: ::core::option::Option<u64>,
+    /// The serving cell's warning, if that cell serves no client.
+    #[prost(message, optional, tag = "4")]
+    pub outage: ::core::option::Option<Warning>,
+    /// The writer's wall clock, which the next writer's clock must pass (H10).
+    #[prost(uint64, optional, tag = "5")]
+    pub writer_wall_ms: ::core::option::Option<u64>,
+    /// Only the cells of a source can take over.
+    #[prost(enumeration = "RegionRole", tag = "6")]
+    pub region_role: i32,
+    /// The journal has a partner in another region.
+    #[prost(bool, tag = "7")]
+    pub is_paired: bool,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportReplayRequest {
+    #[prost(message, optional, tag = "1")]
+    pub report: ::core::option::Option<ReportReplicasRequest>,
+    /// `report.warnings` has their texts.
+    #[prost(message, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<Warning>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportReplayResponse {
+    #[prost(message, optional, tag = "1")]
+    pub response: ::core::option::Option<ReportReplicasResponse>,
+}
+/// A node's role in the Raft group of one journal.
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum NodeRole {
+    Unspecified = 0,
+    NotBootstrapped = 1,
+    Learner = 2,
+    Follower = 3,
+    Candidate = 4,
+    Leader = 5,
+    Stopped = 6,
+}
+impl NodeRole {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "NODE_ROLE_UNSPECIFIED",
+            Self::NotBootstrapped => "NODE_ROLE_NOT_BOOTSTRAPPED",
+            Self::Learner => "NODE_ROLE_LEARNER",
+            Self::Follower => "NODE_ROLE_FOLLOWER",
+            Self::Candidate => "NODE_ROLE_CANDIDATE",
+            Self::Leader => "NODE_ROLE_LEADER",
+            Self::Stopped => "NODE_ROLE_STOPPED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NODE_ROLE_UNSPECIFIED" => Some(Self::Unspecified),
+            "NODE_ROLE_NOT_BOOTSTRAPPED" => Some(Self::NotBootstrapped),
+            "NODE_ROLE_LEARNER" => Some(Self::Learner),
+            "NODE_ROLE_FOLLOWER" => Some(Self::Follower),
+            "NODE_ROLE_CANDIDATE" => Some(Self::Candidate),
+            "NODE_ROLE_LEADER" => Some(Self::Leader),
+            "NODE_ROLE_STOPPED" => Some(Self::Stopped),
+            _ => None,
+        }
+    }
+}
+/// Later versions may add topics.
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum WarningTopic {
+    Unspecified = 0,
+    /// The serving cell serves no client.
+    Outage = 1,
+    /// The serving cell answers reads, but no write succeeds.
+    WritesFail = 2,
+    /// The server refuses some of the clients' commands because of its own state.
+    Refusals = 3,
+    /// A cell's replay does not run.
+    Replay = 4,
+    /// A task keeps failing.
+    Retry = 5,
+    /// A task keeps failing, because its program does not reach the journal's nodes.
+    Nodes = 6,
+    /// A replay would not be able to compact.
+    Compaction = 7,
+    /// A replay can't write its archive.
+    Archive = 8,
+    /// An archive lacks old writes.
+    LateArchive = 9,
+    /// A certificate expires soon.
+    Certificate = 10,
+    /// A setting is unsafe. Every warning without another topic has this one.
+    Setting = 11,
+}
+impl WarningTopic {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "WARNING_TOPIC_UNSPECIFIED",
+            Self::Outage => "WARNING_TOPIC_OUTAGE",
+            Self::WritesFail => "WARNING_TOPIC_WRITES_FAIL",
+            Self::Refusals => "WARNING_TOPIC_REFUSALS",
+            Self::Replay => "WARNING_TOPIC_REPLAY",
+            Self::Retry => "WARNING_TOPIC_RETRY",
+            Self::Nodes => "WARNING_TOPIC_NODES",
+            Self::Compaction => "WARNING_TOPIC_COMPACTION",
+            Self::Archive => "WARNING_TOPIC_ARCHIVE",
+            Self::LateArchive => "WARNING_TOPIC_LATE_ARCHIVE",
+            Self::Certificate => "WARNING_TOPIC_CERTIFICATE",
+            Self::Setting => "WARNING_TOPIC_SETTING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "WARNING_TOPIC_UNSPECIFIED" => Some(Self::Unspecified),
+            "WARNING_TOPIC_OUTAGE" => Some(Self::Outage),
+            "WARNING_TOPIC_WRITES_FAIL" => Some(Self::WritesFail),
+            "WARNING_TOPIC_REFUSALS" => Some(Self::Refusals),
+            "WARNING_TOPIC_REPLAY" => Some(Self::Replay),
+            "WARNING_TOPIC_RETRY" => Some(Self::Retry),
+            "WARNING_TOPIC_NODES" => Some(Self::Nodes),
+            "WARNING_TOPIC_COMPACTION" => Some(Self::Compaction),
+            "WARNING_TOPIC_ARCHIVE" => Some(Self::Archive),
+            "WARNING_TOPIC_LATE_ARCHIVE" => Some(Self::LateArchive),
+            "WARNING_TOPIC_CERTIFICATE" => Some(Self::Certificate),
+            "WARNING_TOPIC_SETTING" => Some(Self::Setting),
+            _ => None,
+        }
+    }
+}
+/// The state of a cell's server at the proxy's last inspection.
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ServerCondition {
+    Answers = 0,
+    Loading = 1,
+    /// The server answers that it runs a long script.
+    Busy = 2,
+    Silent = 3,
+}
+impl ServerCondition {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Answers => "SERVER_CONDITION_ANSWERS",
+            Self::Loading => "SERVER_CONDITION_LOADING",
+            Self::Busy => "SERVER_CONDITION_BUSY",
+            Self::Silent => "SERVER_CONDITION_SILENT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SERVER_CONDITION_ANSWERS" => Some(Self::Answers),
+            "SERVER_CONDITION_LOADING" => Some(Self::Loading),
+            "SERVER_CONDITION_BUSY" => Some(Self::Busy),
+            "SERVER_CONDITION_SILENT" => Some(Self::Silent),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod reports_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Collects the state of cells and replays, and returns it with the state of a node. No report is replicated.
+    ///
+    /// Nodes up to version 0.1.1 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED. Then use Cluster.Status,
+    /// Journal.ReportCell and Journal.ReportReplicas. Programs of those versions know only the text of a warning, so each warning also travels
+    /// as a text. Never parse that text.
+    #[derive(Debug, Clone)]
+    pub struct ReportsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ReportsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ReportsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ReportsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ReportsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the state of the node, and of the journal as far as the node knows it. Any node. A caller needs the reader's role.
+        pub async fn get_status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PreallocatingCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.Reports/GetStatus",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.Reports", "GetStatus"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports a cell's state. A cell calls it every half second. Leader only. A caller needs the writer's role.
+        pub async fn report(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PreallocatingCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.Reports/Report",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("redoubt.v1.Reports", "Report"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports a replay's state. Any node. A caller needs the writer's role.
+        pub async fn report_replay(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportReplayRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportReplayResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PreallocatingCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.Reports/ReportReplay",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.Reports", "ReportReplay"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod reports_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ReportsServer.
+    #[async_trait]
+    pub trait Reports: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the state of the node, and of the journal as far as the node knows it. Any node. A caller needs the reader's role.
+        async fn get_status(
+            &self,
+            request: tonic::Request<super::GetStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStatusResponse>,
+            tonic::Status,
+        >;
+        /// Reports a cell's state. A cell calls it every half second. Leader only. A caller needs the writer's role.
+        async fn report(
+            &self,
+            request: tonic::Request<super::ReportRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status>;
+        /// Reports a replay's state. Any node. A caller needs the writer's role.
+        async fn report_replay(
+            &self,
+            request: tonic::Request<super::ReportReplayRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportReplayResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Collects the state of cells and replays, and returns it with the state of a node. No report is replicated.
+    ///
+    /// Nodes up to version 0.1.1 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED. Then use Cluster.Status,
+    /// Journal.ReportCell and Journal.ReportReplicas. Programs of those versions know only the text of a warning, so each warning also travels
+    /// as a text. Never parse that text.
+    #[derive(Debug)]
+    pub struct ReportsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ReportsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ReportsServer<T>
+    where
+        T: Reports,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/redoubt.v1.Reports/GetStatus" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetStatusSvc<T: Reports>(pub Arc<T>);
+                    impl<T: Reports> tonic::server::UnaryService<super::GetStatusRequest>
+                    for GetStatusSvc<T> {
+                        type Response = super::GetStatusResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetStatusRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Reports>::get_status(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetStatusSvc(inner);
+                        let codec = crate::PreallocatingCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redoubt.v1.Reports/Report" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportSvc<T: Reports>(pub Arc<T>);
+                    impl<T: Reports> tonic::server::UnaryService<super::ReportRequest>
+                    for ReportSvc<T> {
+                        type Response = super::ReportResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Reports>::report(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportSvc(inner);
+                        let codec = crate::PreallocatingCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redoubt.v1.Reports/ReportReplay" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportReplaySvc<T: Reports>(pub Arc<T>);
+                    impl<
+                        T: Reports,
+                    > tonic::server::UnaryService<super::ReportReplayRequest>
+                    for ReportReplaySvc<T> {
+                        type Response = super::ReportReplayResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportReplayRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Reports>::report_replay(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportReplaySvc(inner);
+                        let codec = crate::PreallocatingCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ReportsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "redoubt.v1.Reports";
+    impl<T> tonic::server::NamedService for ReportsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -32,6 +32,7 @@ mod codec;
 mod convert;
 pub mod lanes;
 pub mod region;
+pub mod reports;
 pub mod resting;
 pub mod service;
 pub mod settings;

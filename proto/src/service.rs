@@ -1,72 +1,76 @@
-//! Carries a cell's details and the state of the journal's service in the metadata of `ReportCell`. Version 0.1.0 ignores the metadata.
+//! Translates between `Report` and the older method `ReportCell`, whose metadata carries the further facts. Version 0.1.0 ignores the
+//! metadata.
 
+use crate::reports::{details_from, details_to, warning_from, warning_to};
+use crate::{v1, zone};
 use prost::Message;
-use redoubt_types::{CellDetails, Offset, ServerCondition, WallTime};
+use redoubt_types::warning::Warning;
+use redoubt_types::{CellDetails, Offset, WallTime, Zone};
 use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Request, Response};
 
 const REQUEST_KEY: &str = "redoubt-cell-bin";
 const RESPONSE_KEY: &str = "redoubt-service-bin";
-/// The leader keeps each cell's version, and sends them all in the metadata of one response.
-const VERSION_BYTES_MAX: usize = 64;
 
-/// A condition's code is its index. Add new conditions at the end.
-const CONDITIONS: [ServerCondition; 4] = [
-    ServerCondition::Answers,
-    ServerCondition::Loading,
-    ServerCondition::Busy,
-    ServerCondition::Silent,
-];
-
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct WireDetails {
-    #[prost(string, optional, tag = "1")]
-    version: Option<String>,
-    #[prost(uint32, tag = "2")]
-    server: u32,
-    #[prost(bool, tag = "3")]
-    gives_way: bool,
-    #[prost(uint64, optional, tag = "4")]
-    serving_wall_ms: Option<u64>,
-    #[prost(bool, tag = "5")]
-    is_read_replica: bool,
-    #[prost(bool, tag = "6")]
-    is_well_read_replica: bool,
-    #[prost(bool, tag = "7")]
-    knows_regions: bool,
-    #[prost(fixed32, optional, tag = "8")]
-    master_name_crc: Option<u32>,
+/// Returns a report as an older leader takes it.
+pub fn to_older_request(report: v1::ReportRequest) -> Request<v1::ReportCellRequest> {
+    let mut request = Request::new(v1::ReportCellRequest {
+        cluster_id: report.cluster_id,
+        journal: report.journal,
+        cell: report.cell,
+    });
+    zone::write(request.metadata_mut(), Zone::parse(&report.zone).ok().as_ref());
+    if let Some(details) = report.details {
+        write_details(request.metadata_mut(), &details_from(details));
+    }
+    request
 }
 
-impl From<&CellDetails> for WireDetails {
-    fn from(details: &CellDetails) -> Self {
-        let server = CONDITIONS.iter().position(|known| *known == details.server);
-        WireDetails {
-            version: details.version.clone(),
-            server: server.unwrap_or_default() as u32,
-            gives_way: details.gives_way,
-            serving_wall_ms: details.serving_wall.map(WallTime::ms),
-            is_read_replica: details.is_read_replica,
-            is_well_read_replica: details.is_well_read_replica,
-            knows_regions: details.knows_regions,
-            master_name_crc: details.master_name_crc,
-        }
-    }
+/// Returns the report of an older cell.
+pub fn from_older_request(request: Request<v1::ReportCellRequest>) -> Request<v1::ReportRequest> {
+    let (zone, details) = (zone::read(request.metadata()), read_details(request.metadata()));
+    request.map(|older| v1::ReportRequest {
+        cluster_id: older.cluster_id,
+        journal: older.journal,
+        cell: older.cell,
+        details: details.as_ref().map(details_to),
+        zone: zone.as_ref().map_or("", Zone::as_str).to_owned(),
+    })
 }
 
-impl From<WireDetails> for CellDetails {
-    fn from(wire: WireDetails) -> Self {
-        let is_valid = |v: &String| v.len() <= VERSION_BYTES_MAX && v.bytes().all(|b| b.is_ascii_graphic());
-        let mut details = CellDetails::default();
-        details.version = wire.version.filter(is_valid);
-        details.server = CONDITIONS.get(wire.server as usize).copied().unwrap_or_default();
-        details.gives_way = wire.gives_way;
-        details.serving_wall = wire.serving_wall_ms.map(WallTime::from_ms);
-        details.is_read_replica = wire.is_read_replica;
-        details.is_well_read_replica = wire.is_well_read_replica;
-        details.knows_regions = wire.knows_regions;
-        details.master_name_crc = wire.master_name_crc;
-        details
+/// Returns a response as an older cell takes it.
+pub fn to_older_response(answer: v1::ReportResponse) -> Response<v1::ReportCellResponse> {
+    let (refused, hand_over) = (answer.refused, answer.hand_over);
+    let mut response = Response::new(v1::ReportCellResponse { refused, hand_over });
+    if let Some(tail) = answer.tail {
+        let state = ServiceState {
+            tail,
+            outage: answer.outage.map(|outage| warning_from(outage).to_string()),
+            writer_wall_ms: answer.writer_wall_ms,
+            role: answer.region_role,
+            is_paired: answer.is_paired,
+        };
+        state.write(response.metadata_mut());
     }
+    response
+}
+
+/// Returns the response of an older leader.
+pub fn from_older_response(response: Response<v1::ReportCellResponse>) -> Response<v1::ReportResponse> {
+    let state = ServiceState::read(response.metadata());
+    let tail = state.as_ref().map(|state| state.tail);
+    let state = state.unwrap_or_default();
+    response.map(|older| v1::ReportResponse {
+        refused: older.refused,
+        hand_over: older.hand_over,
+        tail,
+        outage: state
+            .outage
+            .map(|text| warning_to(&Warning::of_older_peer(&text))),
+        writer_wall_ms: state.writer_wall_ms,
+        region_role: state.role,
+        is_paired: state.is_paired,
+    })
 }
 
 /// The state of a journal's service, as the leader knows it.
@@ -118,21 +122,57 @@ impl ServiceState {
     }
 }
 
-/// Adds a cell's details to its report.
+/// Adds a cell's details to its report. The warnings are left out, because metadata has little room.
 pub fn write_details(metadata: &mut MetadataMap, details: &CellDetails) {
-    let bytes = WireDetails::from(details).encode_to_vec();
-    metadata.insert_bin(REQUEST_KEY, MetadataValue::from_bytes(&bytes));
+    let mut wire = details_to(details);
+    wire.warnings.clear();
+    metadata.insert_bin(REQUEST_KEY, MetadataValue::from_bytes(&wire.encode_to_vec()));
 }
 
 /// Returns the details in a report, unless they are missing or invalid.
 pub fn read_details(metadata: &MetadataMap) -> Option<CellDetails> {
-    let wire = WireDetails::decode(metadata.get_bin(REQUEST_KEY)?.to_bytes().ok()?);
-    Some(wire.ok()?.into())
+    let wire = v1::CellDetails::decode(metadata.get_bin(REQUEST_KEY)?.to_bytes().ok()?);
+    wire.ok().map(details_from)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use redoubt_types::ServerCondition;
+    use redoubt_types::warning::Topic;
+
+    #[test]
+    fn the_older_method_carries_a_report_and_its_response() {
+        let report = v1::ReportRequest {
+            cluster_id: "c".to_owned(),
+            journal: "j".to_owned(),
+            cell: Some(v1::Cell::default()),
+            details: Some(v1::CellDetails {
+                gives_way: true,
+                ..Default::default()
+            }),
+            zone: "east".to_owned(),
+        };
+        assert_eq!(
+            from_older_request(to_older_request(report.clone())).into_inner(),
+            report
+        );
+        let response = v1::ReportResponse {
+            refused: None,
+            hand_over: Some(3),
+            tail: Some(0),
+            outage: Some(warning_to(&Warning::new(Topic::Outage, "it is busy", "Wait."))),
+            writer_wall_ms: Some(9),
+            region_role: v1::RegionRole::Mirror.into(),
+            is_paired: true,
+        };
+        for response in [response, v1::ReportResponse::default()] {
+            assert_eq!(
+                from_older_response(to_older_response(response.clone())).into_inner(),
+                response
+            );
+        }
+    }
 
     #[test]
     fn details_keep_their_encoding_and_a_version_with_control_characters_is_dropped() {

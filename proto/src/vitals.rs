@@ -1,34 +1,14 @@
-//! Carries a node's [`Vitals`] in the metadata of a `Status` response, if the request asks for them. Earlier releases ignore the metadata.
+//! Carries a node's [`Vitals`] in the metadata of the older method `Status`, if the request asks for them. Version 0.1.0 ignores the
+//! metadata.
 
-use crate::service::WireDetails;
+use crate::reports::{vitals_from, vitals_to};
+use crate::v1;
 use prost::Message;
-use redoubt_types::{HolderId, Vitals};
-use std::collections::BTreeMap;
-use std::time::Duration;
+use redoubt_types::Vitals;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 const REQUEST_KEY: &str = "redoubt-wants-vitals";
 const RESPONSE_KEY: &str = "redoubt-vitals-bin";
-
-#[derive(Message)]
-struct WireVitals {
-    #[prost(bool, tag = "1")]
-    is_disk_full: bool,
-    #[prost(uint64, optional, tag = "2")]
-    disk_full_in_seconds: Option<u64>,
-    #[prost(string, repeated, tag = "3")]
-    certificate_warnings: Vec<String>,
-    #[prost(uint64, tag = "4")]
-    commits: u64,
-    #[prost(uint64, tag = "5")]
-    commit_microseconds: u64,
-    #[prost(string, repeated, tag = "6")]
-    warnings: Vec<String>,
-    #[prost(bool, tag = "7")]
-    is_new_leader: bool,
-    #[prost(btree_map = "uint64, message", tag = "8")]
-    cells: BTreeMap<u64, WireDetails>,
-}
 
 /// Makes a request ask for the vitals.
 pub fn request(metadata: &mut MetadataMap) {
@@ -40,36 +20,20 @@ pub fn are_requested(metadata: &MetadataMap) -> bool {
     metadata.contains_key(REQUEST_KEY)
 }
 
-/// Adds the vitals to a response.
-pub fn write(metadata: &mut MetadataMap, vitals: Vitals) {
-    crate::region::write(metadata, vitals.region);
-    let cells = vitals.cells.iter();
-    let wire = WireVitals {
-        is_disk_full: vitals.is_disk_full,
-        disk_full_in_seconds: vitals.disk_full_in.map(|time| time.as_secs()),
-        certificate_warnings: vitals.certificate_warnings,
-        commits: vitals.commits,
-        commit_microseconds: vitals.commit_time.as_micros() as u64,
-        warnings: vitals.warnings,
-        is_new_leader: vitals.is_new_leader,
-        cells: cells.map(|(holder, cell)| (holder.get(), cell.into())).collect(),
-    };
+/// Adds the vitals to a response. Of the warnings it adds only the node's texts, because metadata has little room.
+pub fn write(metadata: &mut MetadataMap, mut vitals: Vitals) {
+    crate::region::write(metadata, vitals.region.take());
+    let mut wire = vitals_to(vitals);
+    wire.warnings.clear();
+    wire.replay_warnings.clear();
+    wire.cells.values_mut().for_each(|cell| cell.warnings.clear());
     metadata.insert_bin(RESPONSE_KEY, MetadataValue::from_bytes(&wire.encode_to_vec()));
 }
 
 /// Returns the vitals of a response, unless they are missing or invalid.
 pub fn read(metadata: &MetadataMap) -> Option<Vitals> {
-    let wire = WireVitals::decode(metadata.get_bin(RESPONSE_KEY)?.to_bytes().ok()?).ok()?;
-    let mut vitals = Vitals::default();
-    vitals.is_disk_full = wire.is_disk_full;
-    vitals.disk_full_in = wire.disk_full_in_seconds.map(Duration::from_secs);
-    vitals.certificate_warnings = wire.certificate_warnings;
-    vitals.commits = wire.commits;
-    vitals.commit_time = Duration::from_micros(wire.commit_microseconds);
-    vitals.warnings = wire.warnings;
-    vitals.is_new_leader = wire.is_new_leader;
-    let cell = |(holder, cell): (u64, WireDetails)| Some((HolderId::new(holder)?, cell.into()));
-    vitals.cells = wire.cells.into_iter().filter_map(cell).collect();
+    let wire = v1::Vitals::decode(metadata.get_bin(RESPONSE_KEY)?.to_bytes().ok()?).ok()?;
+    let mut vitals = vitals_from(wire).ok()?;
     vitals.region = crate::region::read(metadata).ok()?;
     Some(vitals)
 }
@@ -77,6 +41,7 @@ pub fn read(metadata: &MetadataMap) -> Option<Vitals> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[test]
     fn vitals_keep_their_encoding_and_may_be_missing() {

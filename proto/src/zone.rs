@@ -1,5 +1,5 @@
-//! Carries a zone in gRPC metadata: a cell's zone in the request of `ReportCell`, and a node's zone in the response of `Identify`. Earlier
-//! releases ignore the metadata.
+//! Carries a zone in gRPC metadata: a cell's zone in the request of the older method `ReportCell`, and a node's zone in the response of
+//! `Identify`. Version 0.1.0 ignores the metadata.
 
 use redoubt_types::Zone;
 use tonic::metadata::MetadataMap;

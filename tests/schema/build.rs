@@ -45,6 +45,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "redoubt/v1/shards.proto",
         "redoubt/v1/reads.proto",
         "redoubt/v1/regions.proto",
+        "redoubt/v1/reports.proto",
         "redoubt/v1/checkpoint.proto",
         "redoubt/v1/archive.proto",
     ];
@@ -63,6 +64,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     builder
         .bytes(".")
+        .btree_map(".redoubt.v1.Vitals.cells")
         .codec_path("crate::PreallocatingCodec")
         .compile_fds(descriptors)?;
     // tonic takes one codec for all services. Give the services between nodes their own.

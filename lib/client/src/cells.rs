@@ -6,13 +6,13 @@ use crate::error::WriterError;
 use crate::printable;
 use crate::refusal::{NodeError, Refusal};
 use crate::types::Cell;
-use redoubt_proto::service;
 use redoubt_proto::v1::{self, hand_over_response::Outcome};
-use redoubt_types::warning::Topic;
+use redoubt_proto::{region, reports, service};
+use redoubt_types::warning::{Topic, fill_for_older_peer};
 use redoubt_types::{CellDetails, Epoch, Offset, RegionRole, Vitals, WallTime, Zone};
 use std::time::Duration;
 
-/// The leader's response to a cell's report. A leader of an earlier release sets only `hand_over`.
+/// The leader's response to a cell's report. A leader of version 0.1.0 sets only `hand_over`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CellResponse {
@@ -31,11 +31,12 @@ pub struct CellResponse {
 }
 
 impl Cell {
-    /// Returns the cell's details. `leader` has the vitals of the node that lists this cell.
+    /// Returns the cell's details, with its warnings. `leader` has the vitals of the node that lists this cell.
     pub fn details(&self, leader: Option<&Vitals>) -> CellDetails {
         let sent = leader.and_then(|vitals| vitals.cells.get(&self.holder));
-        sent.cloned()
-            .unwrap_or_else(|| CellDetails::of_older_cell(&self.unfit))
+        let mut details = sent.map_or_else(|| CellDetails::of_older_cell(&self.unfit), Clone::clone);
+        fill_for_older_peer(&mut details.warnings, &self.warnings);
+        details
     }
 
     /// Returns the cell's first warning about `topic`.
@@ -71,32 +72,26 @@ impl Client {
     ) -> Result<CellResponse, WriterError> {
         let nodes = &self.inner.nodes;
         let send_request = |node, cluster_id, timeout| async move {
-            let mut journal = nodes.journal(node)?;
-            let request = v1::ReportCellRequest {
-                cluster_id,
-                journal: self.inner.journal.clone(),
-                cell: Some(convert::cell_to(cell)),
+            let (mut service, mut journal) = (nodes.reports(node)?, nodes.journal(node)?);
+            let mut report = v1::ReportRequest::default();
+            (report.cluster_id, report.journal) = (cluster_id, self.inner.journal.clone());
+            (report.cell, report.details) = (Some(convert::cell_to(cell)), details.map(reports::details_to));
+            report.zone = self.zone.as_ref().map_or("", Zone::as_str).to_owned();
+            let rpc = service.report(report.clone());
+            let older_rpc = async {
+                let response = journal.report_cell(service::to_older_request(report)).await;
+                response.map(service::from_older_response)
             };
-            let mut request = tonic::Request::new(request);
-            redoubt_proto::zone::write(request.metadata_mut(), self.zone.as_ref());
-            if let Some(details) = details {
-                service::write_details(request.metadata_mut(), details);
-            }
-            let mut state = None;
-            let call = async {
-                let response = journal.report_cell(request).await;
-                response.inspect(|response| state = service::ServiceState::read(response.metadata()))
-            };
-            let response = nodes.call(timeout, call).await?;
+            let response = nodes.call_or_older(node, timeout, rpc, older_rpc).await?;
             Refusal::check(&response.refused)?;
-            let state = state.as_ref();
+            let outage = response.outage.map(reports::warning_from);
             Ok(CellResponse {
                 hand_over: response.hand_over.and_then(Epoch::new),
-                tail: state.map(|state| state.tail()),
-                role: redoubt_proto::region::role_from(state.map_or(0, |state| state.role))?,
-                is_paired: state.is_some_and(|state| state.is_paired),
-                outage: state.and_then(|state| state.outage.as_deref()).map(printable),
-                writer_wall: state.and_then(|state| state.writer_wall_ms.map(WallTime::from_ms)),
+                tail: response.tail.map(Offset::new),
+                role: region::role_from(response.region_role)?,
+                is_paired: response.is_paired,
+                outage: outage.map(|outage| printable(&outage.to_string())),
+                writer_wall: response.writer_wall_ms.map(WallTime::from_ms),
             })
         };
         self.call_leader(deadline, send_request).await

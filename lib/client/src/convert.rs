@@ -6,7 +6,7 @@ use crate::types::{
     NodeIdentity, NodeStatus, ReplicaReport, Upstream, Writer,
 };
 use redoubt_proto::{InvalidField, required, v1};
-use redoubt_types::{BootTime, Chain, Db, Epoch, HolderId, Offset, Position, Session, WallTime};
+use redoubt_types::{BootTime, Chain, Db, Epoch, HolderId, Offset, Position, Session, Vitals, WallTime};
 use std::time::Duration;
 
 pub(crate) fn position(p: &v1::Position) -> Result<Position, InvalidField> {
@@ -228,6 +228,23 @@ fn member_standing(s: &v1::MemberStanding) -> Result<MemberStanding, InvalidFiel
         lacks: s.lacks_entries,
         heard: s.heard_ms_ago.map(Duration::from_millis),
     })
+}
+
+pub(crate) fn printable_vitals(mut vitals: Vitals) -> Vitals {
+    let mut texts = Vec::from_iter(vitals.certificate_warnings.iter_mut().chain(&mut vitals.warnings));
+    let mut warnings = Vec::from_iter(&mut vitals.node_warnings);
+    warnings.extend(vitals.cells.values_mut().flat_map(|cell| &mut cell.warnings));
+    for (replay, warning) in &mut vitals.replay_warnings {
+        texts.push(replay);
+        warnings.push(warning);
+    }
+    texts.extend(
+        warnings
+            .into_iter()
+            .flat_map(|it| [&mut it.cause, &mut it.remedy]),
+    );
+    texts.into_iter().for_each(|text| *text = printable(text));
+    vitals
 }
 
 pub(crate) fn status(s: &v1::StatusResponse) -> Result<NodeStatus, InvalidField> {

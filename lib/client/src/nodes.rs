@@ -13,6 +13,7 @@ use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_proto::v1::reads_client::ReadsClient;
 use redoubt_proto::v1::regions_client::RegionsClient;
+use redoubt_proto::v1::reports_client::ReportsClient;
 use redoubt_proto::v1::settings_client::SettingsClient;
 use redoubt_proto::v1::settings_edits_client::SettingsEditsClient;
 use redoubt_proto::v1::shard_masters_client::ShardMastersClient;
@@ -32,12 +33,17 @@ use tonic::{Code, ConnectError, Response, Status};
 /// the client started.
 const LEARNED_MAX: usize = 32;
 
+/// The answers of a node that lacks a method. With TLS, it denies every unknown method to all callers except admins.
+const UNKNOWN_METHOD: &[Code] = &[Code::Unimplemented, Code::PermissionDenied];
+
 /// The configured nodes, and the learned nodes. The client learns a node when another node reports its address.
 pub(crate) struct Nodes {
     env: Env,
     endpoints: Vec<String>,
     learned: [OnceLock<String>; LEARNED_MAX],
     channels: Vec<OnceLock<Channel>>,
+    /// Whether each node lacks the service `Reports`. An upgrade breaks the node's connections, so each new connection clears the mark.
+    is_older: Arc<[AtomicBool]>,
     health: Mutex<Health>,
     pub(crate) user_agent: Option<&'static str>,
     /// Whether a node replied with TLS on the latest connection, although this program does not use TLS.
@@ -55,6 +61,7 @@ impl Nodes {
             env,
             endpoints,
             learned: [const { OnceLock::new() }; LEARNED_MAX],
+            is_older: channels.iter().map(|_| AtomicBool::new(false)).collect(),
             channels,
             health,
             user_agent,
@@ -177,6 +184,11 @@ impl Nodes {
         Ok(ClusterClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
+    /// Returns a client of the node's Reports service.
+    pub(crate) fn reports(&self, node: usize) -> Result<ReportsClient<Channel>, NodeFault> {
+        Ok(ReportsClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+    }
+
     /// Returns a client of the node's Shards service.
     pub(crate) fn shards(&self, node: usize) -> Result<ShardsClient<Channel>, NodeFault> {
         Ok(ShardsClient::new(self.channel(node)?))
@@ -231,14 +243,40 @@ impl Nodes {
         }
     }
 
-    /// Like [`Nodes::call`], but returns `None` if the node may not know the method. With TLS, an earlier release denies unknown methods.
+    /// Like [`Nodes::call`], but returns `None` if the node may not know the method.
     pub(crate) async fn call_if_known<T>(
         &self,
         timeout: Duration,
         rpc: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<Option<T>, NodeFault> {
-        self.call_unless(&[Code::Unimplemented, Code::PermissionDenied], timeout, rpc)
-            .await
+        self.call_unless(UNKNOWN_METHOD, timeout, rpc).await
+    }
+
+    /// Like [`Nodes::call`], for a method of `Reports`. Awaits `older_rpc` instead if the node lacks that service.
+    pub(crate) async fn call_or_older<T>(
+        &self,
+        node: usize,
+        timeout: Duration,
+        rpc: impl Future<Output = Result<Response<T>, Status>>,
+        older_rpc: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, NodeFault> {
+        let is_older = &self.is_older[node];
+        let is_unknown = |status: &Status| UNKNOWN_METHOD.contains(&status.code());
+        let response = async {
+            if !is_older.load(Ordering::Relaxed) {
+                match rpc.await {
+                    Err(status) if is_unknown(&status) => is_older.store(true, Ordering::Relaxed),
+                    response => return response,
+                }
+            }
+            let response = older_rpc.await;
+            // A node that denies both methods denies this caller, whatever its version.
+            if response.as_ref().is_err_and(is_unknown) {
+                is_older.store(false, Ordering::Relaxed);
+            }
+            response
+        };
+        self.call(timeout, response).await
     }
 
     /// Like [`Nodes::call`], but returns `None` if the call fails with one of `codes`.
@@ -288,9 +326,10 @@ impl Nodes {
             let named = endpoint.user_agent(agent);
             endpoint = named.map_err(|e| NodeFault::new(e.to_string()))?;
         }
-        let saw_alert = self.saw_tls_alert.clone();
+        let (saw_alert, is_older) = (self.saw_tls_alert.clone(), self.is_older.clone());
         let (env, address) = (self.env.clone(), self.endpoint(node).to_owned());
         let connector = tower::service_fn(move |_: Uri| {
+            is_older[node].store(false, Ordering::Relaxed);
             let (env, address, saw_alert) = (env.clone(), address.clone(), saw_alert.clone());
             async move {
                 let conn = env.connect_to_node(&address, CONNECT_DEADLINE).await;

@@ -6,8 +6,9 @@ use crate::types::{ReplicaReport, Upstream};
 use futures_util::future::join_all;
 use redoubt_env::Env;
 use redoubt_env::files::read_small;
-use redoubt_proto::v1;
+use redoubt_proto::{reports, v1};
 use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::warning::{Warning, texts};
 use std::path::Path;
 
 /// The leader's response to a replay's report. It is empty if no leader responds.
@@ -32,7 +33,7 @@ pub fn own_network(env: &Env) -> String {
 }
 
 impl Client {
-    /// Calls [`Client::report_replay`] with an empty list of warnings. Returns the replicas that differ from the journal, according to
+    /// Calls [`Client::report_as_replay`] with an empty list of warnings. Returns the replicas that differ from the journal, according to
     /// another replay.
     pub async fn report_replicas(
         &self,
@@ -40,12 +41,11 @@ impl Client {
         replicas: &[ReplicaReport],
         differing: &[String],
     ) -> Vec<String> {
-        let response = self.report_replay(replay, replicas, differing, &[]).await;
+        let response = self.report_as_replay(replay, replicas, differing, &[]).await;
         response.differing
     }
 
-    /// Sends a replay's report to every node, and ignores failures. The report lists the progress of the replay's replicas, the replicas
-    /// that differ from the journal, and warnings for the verdict.
+    /// Calls [`Client::report_as_replay`] with the texts of warnings.
     pub async fn report_replay(
         &self,
         replay: &str,
@@ -53,30 +53,52 @@ impl Client {
         differing: &[String],
         warnings: &[String],
     ) -> ReplayResponse {
+        let warnings = Vec::from_iter(warnings.iter().map(|text| Warning::of_older_peer(text)));
+        self.report_as_replay(replay, replicas, differing, &warnings)
+            .await
+    }
+
+    /// Sends a replay's report to every node, and ignores failures. The report lists the progress of the replay's replicas, the replicas
+    /// that differ from the journal, and warnings for the verdict.
+    pub async fn report_as_replay(
+        &self,
+        replay: &str,
+        replicas: &[ReplicaReport],
+        differing: &[String],
+        warnings: &[Warning],
+    ) -> ReplayResponse {
         let nodes = &self.inner.nodes;
         let now = self.inner.env.now();
-        let request = &v1::ReportReplicasRequest {
+        let report = &v1::ReportReplicasRequest {
             cluster_id: self.inner.cluster_id(),
             journal: self.inner.journal.clone(),
             replay: replay.to_owned(),
             replicas: replicas.iter().map(convert::report_to).collect(),
             differing: differing.to_vec(),
-            warnings: warnings.to_vec(),
+            warnings: texts(warnings),
         };
-        let reports = (0..nodes.known_count()).map(|node| async move {
+        let sending = (0..nodes.known_count()).map(|node| async move {
             if nodes.health().is_backing_off(node, now) {
                 return None;
             }
             let sent = async {
-                let mut journal = nodes.journal(node)?;
-                let rpc = journal.report_replicas(request.clone());
-                nodes.call(RPC_DEADLINE, rpc).await
+                let (mut service, mut journal) = (nodes.reports(node)?, nodes.journal(node)?);
+                let mut request = v1::ReportReplayRequest::default();
+                (request.report, request.warnings) = (Some(report.clone()), reports::warnings_to(warnings));
+                let rpc = async {
+                    Ok(service
+                        .report_replay(request)
+                        .await?
+                        .map(|it| it.response.unwrap_or_default()))
+                };
+                let older_rpc = journal.report_replicas(report.clone());
+                nodes.call_or_older(node, RPC_DEADLINE, rpc, older_rpc).await
             };
             let sent = sent.await;
             sent.inspect_err(|fault| nodes.record_failure(node, fault)).ok()
         });
         let mut merged = ReplayResponse::default();
-        for response in join_all(reports).await.into_iter().flatten() {
+        for response in join_all(sending).await.into_iter().flatten() {
             merged.differing.extend(response.differing);
             let upstreams = response.upstreams.into_iter().map(convert::upstream);
             merged.upstreams.extend(upstreams);

@@ -4,15 +4,15 @@ use crate::client::Client;
 use crate::convert;
 use crate::error::ClientError;
 use crate::fault::NodeFault;
-use crate::printable::printable;
 use crate::types::NodeStatus;
 use futures_util::future::join_all;
-use redoubt_proto::{v1, vitals};
+use redoubt_proto::{reports, required, v1, vitals};
 use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::warning::Warning;
 use redoubt_types::{JournalName, NodeId, Unavailable, Vitals};
 use std::collections::BTreeMap;
 
-/// The vitals of each node that reported them. A node of an earlier release reports none.
+/// The vitals of each node that reported them. A node of version 0.1.0 reports none.
 pub type VitalsByNode = BTreeMap<NodeId, Vitals>;
 
 /// An endpoint and its answer.
@@ -32,6 +32,20 @@ pub struct Survey {
 
 /// A node's status and its vitals.
 type Answer = Result<(NodeStatus, Option<Vitals>), NodeFault>;
+
+impl NodeStatus {
+    /// Returns the recent warnings of replays, each with its replay's name. `vitals` are those of this node.
+    pub fn warnings_of_replays(&self, vitals: Option<&Vitals>) -> Vec<(String, Warning)> {
+        if let Some(vitals) = vitals.filter(|vitals| !vitals.replay_warnings.is_empty()) {
+            return vitals.replay_warnings.clone();
+        }
+        let texts = self
+            .replay_warnings
+            .iter()
+            .filter_map(|text| text.split_once(": "));
+        Vec::from_iter(texts.map(|(replay, text)| (replay.to_owned(), Warning::of_older_peer(text))))
+    }
+}
 
 impl Client {
     /// Returns each node's endpoint and status, in the configured order. A leader that is not configured is added at the end.
@@ -80,23 +94,27 @@ impl Client {
 
     pub(crate) async fn ask_node(&self, node: usize, journal: &JournalName, wants_vitals: bool) -> Answer {
         let nodes = &self.inner.nodes;
-        let mut request = tonic::Request::new(v1::StatusRequest {
-            journal: journal.as_str().to_owned(),
-        });
-        if wants_vitals {
-            vitals::request(request.metadata_mut());
+        let (mut service, mut cluster) = (nodes.reports(node)?, nodes.cluster(node)?);
+        let journal = journal.as_str().to_owned();
+        let mut request = v1::GetStatusRequest::default();
+        request.journal.clone_from(&journal);
+        let mut older_request = tonic::Request::new(v1::StatusRequest { journal });
+        if !wants_vitals {
+            let status = nodes.call(RPC_DEADLINE, cluster.status(older_request)).await?;
+            return Ok((convert::status(&status)?, None));
         }
-        let (mut cluster, mut reported) = (nodes.cluster(node)?, None);
-        let call = async {
-            let response = cluster.status(request).await;
-            response.inspect(|response| reported = vitals::read(response.metadata()))
+        let rpc = async {
+            let response = service.get_status(request).await?;
+            Ok(response.map(|it| (it.status, it.vitals.and_then(|it| reports::vitals_from(it).ok()))))
         };
-        let status = convert::status(&nodes.call(RPC_DEADLINE, call).await?)?;
-        if let Some(vitals) = &mut reported {
-            for warning in vitals.certificate_warnings.iter_mut().chain(&mut vitals.warnings) {
-                *warning = printable(warning);
-            }
-        }
-        Ok((status, reported))
+        let older_rpc = async {
+            vitals::request(older_request.metadata_mut());
+            let response = cluster.status(older_request).await?;
+            let reported = vitals::read(response.metadata());
+            Ok(response.map(|status| (Some(status), reported)))
+        };
+        let (status, reported) = nodes.call_or_older(node, RPC_DEADLINE, rpc, older_rpc).await?;
+        let status = convert::status(&required("status", status)?)?;
+        Ok((status, reported.map(convert::printable_vitals)))
     }
 }

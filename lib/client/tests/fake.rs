@@ -3,6 +3,7 @@
 //! Each node has its own thread and runtime. So killing a node closes all its connections, as if its process had died.
 
 mod cluster;
+pub(crate) mod reports;
 mod service;
 
 use bytes::Bytes;
@@ -141,6 +142,8 @@ pub(crate) struct Faults {
     pub(crate) foreign: Option<ClusterId>,
     /// Gives no leader hint in its refusals.
     pub(crate) no_hint: bool,
+    /// Fails the methods of `Reports` with this code, as an older node does.
+    pub(crate) lacks_reports: Option<tonic::Code>,
 }
 
 /// The state of a node that survives a restart.

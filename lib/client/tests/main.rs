@@ -10,5 +10,6 @@ mod append;
 mod bootstrap;
 mod client;
 mod fake;
+mod older_nodes;
 mod send_bounds;
 mod tail;

@@ -40,6 +40,8 @@ pub fn needed(path: &str) -> Role {
         ("redoubt.v1.ShardMasters", "ListCopies" | "GetSpace") => Role::Reader,
         ("redoubt.v1.ShardMasters", "NextQuestion") => Role::Writer,
         ("redoubt.v1.Reads", "ConfirmTail") | ("redoubt.v1.Regions", "GetRegion") => Role::Reader,
+        ("redoubt.v1.Reports", "GetStatus") => Role::Reader,
+        ("redoubt.v1.Reports", "Report" | "ReportReplay") => Role::Writer,
         _ => Role::Admin,
     }
 }
@@ -83,6 +85,9 @@ mod tests {
         assert_eq!(needed("/redoubt.v1.Groups/Beat"), Role::Node);
         assert_eq!(needed("/redoubt.v1.ShardMasters/AskMaster"), Role::Admin);
         assert_eq!(needed("/redoubt.v1.Reads/ConfirmTail"), Role::Reader);
+        assert_eq!(needed("/redoubt.v1.Reports/GetStatus"), Role::Reader);
+        assert_eq!(needed("/redoubt.v1.Reports/Report"), Role::Writer);
+        assert_eq!(needed("/redoubt.v1.Reports/ReportReplay"), Role::Writer);
         assert_eq!(needed(""), Role::Admin);
         assert_eq!(needed("/redoubt.v1.Journal/Other"), Role::Admin);
     }

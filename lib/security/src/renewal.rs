@@ -16,8 +16,13 @@ const WARNINGS_MAX: usize = 4;
 const PATH_CHARS_MAX: usize = 200;
 
 impl Reloads {
-    /// Returns one warning for each registered certificate file that expires soon.
+    /// Returns the texts of [`Reloads::expiry_warnings`].
     pub fn certificate_warnings(&self, env: &Env) -> Vec<String> {
+        redoubt_types::warning::texts(&self.expiry_warnings(env))
+    }
+
+    /// Returns one warning for each registered certificate file that expires soon.
+    pub fn expiry_warnings(&self, env: &Env) -> Vec<Warning> {
         let mut files = BTreeMap::<_, Vec<_>>::new();
         for expiry in self.expiries() {
             let validity = expiry.valid_from_unix_seconds..expiry.unix_seconds;
@@ -30,7 +35,7 @@ impl Reloads {
             let state = near_expiry(validities, *is_ca, env.wall().ms() / 1000)?;
             let file = file.to_string_lossy();
             let cause = format!("{file:.PATH_CHARS_MAX$} {state}");
-            Some(Warning::new(Topic::Certificate, cause, RENEW_CERTIFICATE).to_string())
+            Some(Warning::new(Topic::Certificate, cause, RENEW_CERTIFICATE))
         });
         warnings.take(WARNINGS_MAX).collect()
     }

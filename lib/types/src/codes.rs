@@ -3,6 +3,7 @@
 //! A program of version 0.1.0 sends no codes, and matches the words. So the messages that this file quotes must not change.
 
 use crate::WallTime;
+use crate::warning::{Topic, Warning};
 
 /// Why a node gave no usable response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,9 +91,17 @@ pub struct CellDetails {
     pub knows_regions: bool,
     /// The checksum of its master's name, if the cell has a Sentinel. The name itself might not fit into gRPC metadata.
     pub master_name_crc: Option<u32>,
+    /// The cell's warnings.
+    pub warnings: Vec<Warning>,
 }
 
 impl CellDetails {
+    /// Returns the cell's first warning about `topic`.
+    #[must_use]
+    pub fn warning(&self, topic: Topic) -> Option<&Warning> {
+        self.warnings.iter().find(|warning| warning.topic == topic)
+    }
+
     /// Returns the cell's reason `unfit`, unless that is empty or only says that the cell is a read replica.
     #[must_use]
     pub fn fault<'a>(&self, unfit: &'a str) -> Option<&'a str> {

@@ -1,5 +1,6 @@
 //! Defines the measurements that a node reports beside its status.
 
+use crate::warning::Warning;
 use crate::{CellDetails, HolderId, RegionStatus};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,18 +13,22 @@ pub struct Vitals {
     pub is_disk_full: bool,
     /// The time until the disk is full, if it fills steadily and that time is short.
     pub disk_full_in: Option<Duration>,
-    /// One warning for each certificate file that expires soon.
+    /// The texts of those `node_warnings` that are about a certificate.
     pub certificate_warnings: Vec<String>,
     /// The number of appends to this journal that the node has committed as the leader.
     pub commits: u64,
     /// The sum of the durations of those commits.
     pub commit_time: Duration,
-    /// The node's other [warnings](crate::warning).
+    /// The texts of the other `node_warnings`.
     pub warnings: Vec<String>,
     /// Whether the node has begun to lead this journal so recently that some cells may not have reported to it yet.
     pub is_new_leader: bool,
-    /// The details of the cells that report to this node, by the holder id of their proxy. A proxy of version 0.1.0 sends none.
+    /// The details of the cells that report to this node, by the holder id of their proxy. An older node may list none.
     pub cells: BTreeMap<HolderId, CellDetails>,
     /// The journal's pair, if it has a mirror or is one.
     pub region: Option<RegionStatus>,
+    /// The node's own warnings.
+    pub node_warnings: Vec<Warning>,
+    /// The recent warnings of replays, each with its replay's name. A node of version 0.1.1 sends only their texts, in its status.
+    pub replay_warnings: Vec<(String, Warning)>,
 }

@@ -1,7 +1,7 @@
 //! Defines the warnings that programs report for the verdict.
 //!
-//! A warning travels as one string, so nodes and commands of every release can pass it on and print it. The string has three fields: the
-//! cause, the topic's code, and the remedy. The codes and the separator before the remedy must not change:
+//! A [`Warning`] travels as fields. Programs up to version 0.1.1 know only its text, so that travels too. The text has the cause, the
+//! topic's code, and the remedy. The codes and the separator before the remedy must not change:
 //!
 //! ```text
 //! writes fail: the server answers OOM [writes-fail]. To mend it: Run `CONFIG SET maxmemory SIZE`.
@@ -66,6 +66,11 @@ const TOPICS: [(Topic, &str, &str); 10] = [
 ];
 
 impl Topic {
+    fn code_and_words(self) -> (&'static str, &'static str) {
+        let known = TOPICS.iter().find(|(topic, ..)| *topic == self);
+        known.map_or(("", ""), |(_, code, words)| (code, words))
+    }
+
     /// Returns the topic of a reported text, which may begin with a program's name.
     pub fn of(text: &str) -> Topic {
         match text.rsplit_once(BEFORE_REMEDY) {
@@ -91,7 +96,7 @@ pub struct Warning {
     pub topic: Topic,
     /// A clause that names the cause.
     pub cause: String,
-    /// Whole sentences that name the program, and the setting or command.
+    /// Whole sentences that name the program, and the setting or command. Version 0.1.0 sends none.
     pub remedy: String,
 }
 
@@ -104,13 +109,48 @@ impl Warning {
             remedy: remedy.into(),
         }
     }
+
+    /// Creates a warning about a setting from a text of [`with_remedy`].
+    pub fn about_setting(text: &str) -> Self {
+        let (cause, remedy) = split_remedy(text);
+        Warning::new(Topic::Setting, cause, remedy.unwrap_or_default())
+    }
+
+    /// Reads the text of a peer that sends no fields.
+    pub fn of_older_peer(text: &str) -> Self {
+        let (topic, (cause, remedy)) = (Topic::of(text), split_remedy(text));
+        let cause = cause.strip_prefix(topic.code_and_words().1).unwrap_or(cause);
+        Warning::new(topic, cause, remedy.unwrap_or_default())
+    }
+
+    /// Returns the cause after the topic's words, as in `writes fail: the server answers OOM`.
+    pub fn summary(&self) -> String {
+        format!("{}{}", self.topic.code_and_words().1, self.cause)
+    }
 }
 
 impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let known = TOPICS.iter().find(|(topic, ..)| *topic == self.topic);
-        let (code, words) = known.map_or(("", ""), |(_, code, words)| (code, words));
-        f.write_str(&join(&format!("{words}{}", self.cause), code, &self.remedy))
+        match self.topic == Topic::Setting && self.remedy.is_empty() {
+            true => f.write_str(cut(&self.cause, TEXT_BYTES_MAX)),
+            false => f.write_str(&join(
+                &self.summary(),
+                self.topic.code_and_words().0,
+                &self.remedy,
+            )),
+        }
+    }
+}
+
+/// Returns the texts of `warnings`.
+pub fn texts(warnings: &[Warning]) -> Vec<String> {
+    warnings.iter().map(Warning::to_string).collect()
+}
+
+/// Fills `warnings` from their `texts`, if the peer has sent only those.
+pub fn fill_for_older_peer<'a>(warnings: &mut Vec<Warning>, texts: impl IntoIterator<Item = &'a String>) {
+    if warnings.is_empty() {
+        warnings.extend(texts.into_iter().map(|text| Warning::of_older_peer(text)));
     }
 }
 
@@ -166,6 +206,19 @@ mod tests {
         assert!(text.len() <= TEXT_BYTES_MAX);
         assert_eq!(Topic::of(&format!("replay-1: {text}")), Topic::Retry);
         assert_eq!(split_remedy(&text).1, Some("Start it."));
+    }
+
+    #[test]
+    fn an_older_peers_text_gives_the_same_warning() {
+        for topic in TOPICS
+            .map(|(topic, ..)| topic)
+            .into_iter()
+            .chain([Topic::Setting])
+        {
+            let warning = Warning::new(topic, "it is busy", "Wait.");
+            assert_eq!(Warning::of_older_peer(&warning.to_string()), warning);
+        }
+        assert_eq!(Warning::of_older_peer("it is open").to_string(), "it is open");
     }
 
     #[test]

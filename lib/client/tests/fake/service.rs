@@ -4,6 +4,7 @@ use super::{Disk, Faults, SharedJournal};
 use redoubt_env::Env;
 use redoubt_proto::v1::cluster_server::ClusterServer;
 use redoubt_proto::v1::journal_server::{Journal, JournalServer};
+use redoubt_proto::v1::reports_server::ReportsServer;
 use redoubt_proto::v1::{self, Reason};
 use redoubt_test_server::unimplemented_calls;
 use redoubt_types::Chain;
@@ -43,6 +44,7 @@ impl Service {
     pub(crate) async fn serve(self, incoming: TcpIncoming) -> Result<(), tonic::transport::Error> {
         Server::builder()
             .add_service(JournalServer::new(self.clone()))
+            .add_service(ReportsServer::new(self.clone()))
             .add_service(ClusterServer::new(self))
             .serve_with_incoming(incoming)
             .await

@@ -1,0 +1,138 @@
+//! Converts warnings, a cell's details and a node's vitals to and from their messages.
+
+use crate::{InvalidField, region, v1};
+use redoubt_types::warning::{Topic, Warning, fill_for_older_peer, fit};
+use redoubt_types::{CellDetails, HolderId, ServerCondition, Vitals, WallTime};
+use std::time::Duration;
+
+/// The leader keeps each cell's version, and sends them all in the metadata of the older method `Status`.
+const VERSION_BYTES_MAX: usize = 64;
+/// A node keeps this many warnings of one program.
+const WARNINGS_MAX: usize = 32;
+
+const TOPICS: [(Topic, v1::WarningTopic); 11] = [
+    (Topic::Outage, v1::WarningTopic::Outage),
+    (Topic::WritesFail, v1::WarningTopic::WritesFail),
+    (Topic::Refusals, v1::WarningTopic::Refusals),
+    (Topic::Replay, v1::WarningTopic::Replay),
+    (Topic::Retry, v1::WarningTopic::Retry),
+    (Topic::Nodes, v1::WarningTopic::Nodes),
+    (Topic::Compaction, v1::WarningTopic::Compaction),
+    (Topic::Archive, v1::WarningTopic::Archive),
+    (Topic::LateArchive, v1::WarningTopic::LateArchive),
+    (Topic::Certificate, v1::WarningTopic::Certificate),
+    (Topic::Setting, v1::WarningTopic::Setting),
+];
+
+/// A condition's index is its number in the schema.
+const CONDITIONS: [ServerCondition; 4] = [
+    ServerCondition::Answers,
+    ServerCondition::Loading,
+    ServerCondition::Busy,
+    ServerCondition::Silent,
+];
+
+/// Converts a warning to its message.
+pub fn warning_to(warning: &Warning) -> v1::Warning {
+    let known = TOPICS.iter().find(|(topic, _)| *topic == warning.topic);
+    v1::Warning {
+        topic: known.map_or(0, |(_, wire)| *wire as i32),
+        cause: fit(&warning.cause),
+        remedy: fit(&warning.remedy),
+    }
+}
+
+/// Converts a message to a warning. A topic of a later release becomes [`Topic::Setting`].
+pub fn warning_from(m: v1::Warning) -> Warning {
+    let known = TOPICS.iter().find(|(_, wire)| *wire == m.topic());
+    let topic = known.map_or(Topic::Setting, |(topic, _)| *topic);
+    Warning::new(topic, fit(&m.cause), fit(&m.remedy))
+}
+
+/// Converts one program's warnings to their messages.
+pub fn warnings_to(warnings: &[Warning]) -> Vec<v1::Warning> {
+    warnings.iter().map(warning_to).collect()
+}
+
+/// Converts the messages of one program to warnings, and drops those beyond the limit.
+pub fn warnings_from(messages: Vec<v1::Warning>) -> Vec<Warning> {
+    Vec::from_iter(messages.into_iter().take(WARNINGS_MAX).map(warning_from))
+}
+
+/// Converts a cell's details to their message.
+pub fn details_to(details: &CellDetails) -> v1::CellDetails {
+    let server = CONDITIONS.iter().position(|known| *known == details.server);
+    v1::CellDetails {
+        version: details.version.clone(),
+        server: server.unwrap_or_default() as i32,
+        gives_way: details.gives_way,
+        serving_wall_ms: details.serving_wall.map(WallTime::ms),
+        is_read_replica: details.is_read_replica,
+        is_well_read_replica: details.is_well_read_replica,
+        knows_regions: details.knows_regions,
+        master_name_crc: details.master_name_crc,
+        warnings: warnings_to(&details.warnings),
+    }
+}
+
+/// Converts a message to a cell's details. It drops a version that is too long or not printable.
+pub fn details_from(m: v1::CellDetails) -> CellDetails {
+    let is_valid = |v: &String| v.len() <= VERSION_BYTES_MAX && v.bytes().all(|b| b.is_ascii_graphic());
+    let mut details = CellDetails::default();
+    details.version = m.version.filter(is_valid);
+    details.server = CONDITIONS.get(m.server as usize).copied().unwrap_or_default();
+    details.gives_way = m.gives_way;
+    details.serving_wall = m.serving_wall_ms.map(WallTime::from_ms);
+    details.is_read_replica = m.is_read_replica;
+    details.is_well_read_replica = m.is_well_read_replica;
+    details.knows_regions = m.knows_regions;
+    details.master_name_crc = m.master_name_crc;
+    details.warnings = warnings_from(m.warnings);
+    details
+}
+
+/// Converts a node's vitals to their message.
+pub fn vitals_to(vitals: Vitals) -> v1::Vitals {
+    let cells = vitals.cells.iter();
+    let of_replay = |(replay, warning)| v1::ReplayWarning {
+        replay,
+        warning: Some(warning_to(&warning)),
+    };
+    v1::Vitals {
+        is_disk_full: vitals.is_disk_full,
+        disk_full_in_seconds: vitals.disk_full_in.map(|time| time.as_secs()),
+        certificate_texts: vitals.certificate_warnings,
+        commits: vitals.commits,
+        commit_microseconds: vitals.commit_time.as_micros() as u64,
+        other_texts: vitals.warnings,
+        is_new_leader: vitals.is_new_leader,
+        cells: cells.map(|(id, cell)| (id.get(), details_to(cell))).collect(),
+        warnings: warnings_to(&vitals.node_warnings),
+        replay_warnings: vitals.replay_warnings.into_iter().map(of_replay).collect(),
+        region: vitals.region.as_ref().map(region::to_wire),
+    }
+}
+
+/// Converts a message to a node's vitals.
+///
+/// # Errors
+/// When the state of the regions can't be read.
+pub fn vitals_from(m: v1::Vitals) -> Result<Vitals, InvalidField> {
+    let cell = |(holder, cell)| Some((HolderId::new(holder)?, details_from(cell)));
+    let of_replay = |it: v1::ReplayWarning| Some((it.replay, warning_from(it.warning?)));
+    let mut vitals = Vitals::default();
+    vitals.node_warnings = warnings_from(m.warnings);
+    let texts = m.certificate_texts.iter().chain(&m.other_texts);
+    fill_for_older_peer(&mut vitals.node_warnings, texts);
+    vitals.is_disk_full = m.is_disk_full;
+    vitals.disk_full_in = m.disk_full_in_seconds.map(Duration::from_secs);
+    vitals.certificate_warnings = m.certificate_texts;
+    vitals.commits = m.commits;
+    vitals.commit_time = Duration::from_micros(m.commit_microseconds);
+    vitals.warnings = m.other_texts;
+    vitals.is_new_leader = m.is_new_leader;
+    vitals.cells = m.cells.into_iter().filter_map(cell).collect();
+    vitals.replay_warnings = m.replay_warnings.into_iter().filter_map(of_replay).collect();
+    vitals.region = m.region.map(region::from_wire).transpose()?;
+    Ok(vitals)
+}

@@ -14,7 +14,8 @@ mod program;
 mod service;
 
 mod declaration;
-mod observe;
+mod observed;
+mod observer;
 mod record;
 mod version;
 

@@ -28,7 +28,7 @@ pub(crate) use changes::{Change, Interruption, changes};
 pub(crate) use inputs::Plan;
 
 use crate::declaration::Declaration;
-use crate::observe::{JournalState, ObservedInstance};
+use crate::observed::{JournalState, ObservedInstance};
 use crate::record::Record;
 use crate::task::Task;
 use inputs::{JOURNAL_GONE, PlanInputs};
@@ -41,7 +41,7 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
         record,
         observed,
         wanted_counts: placement::place(declaration, record, observed),
-        master: observed.master(record),
+        master: record.serving_master(observed),
     };
     let mut plan = Plan::default();
     if record.instance.pause {

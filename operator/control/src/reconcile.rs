@@ -6,7 +6,8 @@ mod start;
 
 use crate::context::Context;
 use crate::monitor;
-use crate::observe::{ObservedInstance, Observer};
+use crate::observed::ObservedInstance;
+use crate::observer::Observer;
 use crate::perform::{TaskContext, TaskOutcome};
 use crate::plan::{Plan, plan};
 use crate::record::Record;
@@ -126,7 +127,7 @@ impl Reconciler {
         self.record.removal = self.store.removal(&self.name)?;
         let before = self.record.clone();
         self.record.update_from(&declaration, observed);
-        self.saw_failure &= observed.master(&self.record).is_none();
+        self.saw_failure &= self.record.serving_master(observed).is_none();
         if self.record != before {
             self.store.commit(self.put_record()?).await?;
         }

@@ -6,8 +6,8 @@
 mod refusal;
 
 use crate::declaration::{Counts, Declaration, Instance};
-use crate::observe::{JournalState, ObservedContainer, ObservedInstance, RestoreState, Role};
-use crate::task::{RecordChange, Target, Task};
+use crate::observed::{JournalState, ObservedContainer, ObservedInstance, RestoreState, Role};
+use crate::task::{LastBase, RecordChange, Target, Task};
 use redoubt_workload::Workload;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,22 +58,6 @@ pub(crate) enum Removal {
     WithDataset,
 }
 
-/// A *last base* is the RDB file to which the operator exports an instance's data before it deletes the instance.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LastBase {
-    /// The file's path, and the name of the operator that has the file.
-    pub(crate) place: String,
-    /// The journal position that the base covers. `None` for plain servers.
-    pub(crate) end: Option<JournalEnd>,
-}
-
-/// The tail of one particular journal.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct JournalEnd {
-    pub(crate) cluster: String,
-    pub(crate) offset: u64,
-}
-
 impl Record {
     pub(crate) fn new(instance: Instance) -> Record {
         Record {
@@ -100,6 +84,13 @@ impl Record {
 
     pub(crate) fn master_address(&self) -> Option<&str> {
         self.master.as_ref()?.address.as_deref()
+    }
+
+    /// Returns the recorded master's container, if that container serves.
+    pub(crate) fn serving_master<'a>(&self, observed: &'a ObservedInstance) -> Option<&'a ObservedContainer> {
+        let master = self.master.as_ref()?;
+        let container = observed.container(&master.container)?;
+        (container.role == Role::Master && container.run_id() == master.run_id.as_ref()).then_some(container)
     }
 
     /// Updates the record from the declaration and an observation.
@@ -143,7 +134,7 @@ impl Record {
                 self.master = observed.container(writer).map(Target::from_observed);
             }
         }
-        if !self.instance.journal && observed.master(self).is_some() {
+        if !self.instance.journal && self.serving_master(observed).is_some() {
             self.in_sync.retain(|name, _| observed.container(name).is_some());
             for container in &observed.containers {
                 match (&container.role, &container.probe) {

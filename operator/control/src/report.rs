@@ -2,7 +2,8 @@
 
 use crate::context::Context;
 use crate::flags::Output;
-use crate::observe::{ObservedContainer, ObservedInstance, Observer};
+use crate::observed::{ObservedContainer, ObservedInstance};
+use crate::observer::Observer;
 use crate::perform::settings_refusal;
 use crate::plan::{Change, Interruption, changes};
 use crate::quorum;
@@ -153,7 +154,9 @@ async fn plan_instances(
         if !record.instance.journal {
             report.add_note(name, PLAIN_RISK);
         }
-        let master = observed.master(&record).map(|container| &container.report);
+        let master = record
+            .serving_master(&observed)
+            .map(|container| &container.report);
         report.instances.push(InstanceMaster {
             name: name.clone(),
             master: master.map(|master| master.name.clone()),

@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::declaration::{Instance, MARK_SETTING};
-use crate::observe::ServerState;
+use crate::observed::ServerState;
 use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_executor::{Command, Failure, Pool, Weight};

@@ -1,8 +1,7 @@
 //! Defines the tasks of an instance. Each task is idempotent, so the next operator can repeat a task that was interrupted.
 
 use crate::declaration::{Counts, RestoreSource};
-use crate::observe::{JournalState, ObservedContainer, ObservedInstance, SiteState};
-use crate::record::LastBase;
+use crate::observed::{JournalEnd, JournalState, ObservedContainer, ObservedInstance, SiteState};
 use redoubt_config::size_shown;
 use redoubt_types::Quota;
 use redoubt_workload::Workload;
@@ -111,6 +110,15 @@ impl Target {
             run_id: found.run_id().cloned(),
         }
     }
+}
+
+/// A *last base* is the RDB file to which the operator exports an instance's data before it deletes the instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastBase {
+    /// The file's path, and the name of the operator that has the file.
+    pub(crate) place: String,
+    /// The journal position that the base covers. `None` for plain servers.
+    pub(crate) end: Option<JournalEnd>,
 }
 
 /// The change that a finished task makes to the record.

@@ -1,8 +1,8 @@
 //! Carries out the operator's tasks that work through requests to the journal, such as a handover or the deletion of a journal.
 
 use super::job::{TaskContext, TaskOutcome, done};
-use crate::observe::{RESTORE_WRITER, is_mirror, serving_cell};
-use crate::record::JournalEnd;
+use crate::observed::{JournalEnd, RESTORE_WRITER};
+use crate::observer::{is_mirror, serving_cell};
 use crate::task::{RecordChange, Target};
 use redoubt_client::{Client, Description, WriterError};
 use redoubt_executor::{Command, Failure, Weight};

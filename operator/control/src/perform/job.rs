@@ -2,9 +2,9 @@
 
 use crate::context::Context;
 use crate::declaration::Instance;
-use crate::record::{JournalEnd, LastBase};
+use crate::observed::JournalEnd;
 use crate::stored::OperatorStore;
-use crate::task::RecordChange;
+use crate::task::{LastBase, RecordChange};
 use redoubt_env::files::remove_if_present;
 use redoubt_executor::{Command, Failure};
 use redoubt_workload::Token;

@@ -13,7 +13,7 @@ use super::cells::{REQUEST_TIMEOUT, command, describe, to_failure};
 use super::job::{EXPORT_MAX, TaskContext, TaskOutcome, done};
 use super::settings;
 use crate::declaration::RestoreSource;
-use crate::observe::{RESTORE_WRITER, RestoreState, has_had_a_master, restore_state};
+use crate::observed::{RESTORE_WRITER, RestoreState, has_had_a_master, restore_state};
 use crate::task::RecordChange;
 use crate::version::is_too_old;
 use commands::Commands;

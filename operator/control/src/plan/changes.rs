@@ -8,7 +8,7 @@ mod values;
 
 use super::placement::place;
 use crate::declaration::{Counts, Declaration, Instance};
-use crate::observe::{ObservedInstance, ObservedSite};
+use crate::observed::{ObservedInstance, ObservedSite};
 use crate::record::Record;
 use redoubt_workload::{Kind, Options, Server, Settings};
 use serde::Serialize;
@@ -69,7 +69,7 @@ fn interruption(
     record: &Record,
     observed: &ObservedInstance,
 ) -> Option<Interruption> {
-    let (instance, master) = (&record.instance, observed.master(record)?);
+    let (instance, master) = (&record.instance, record.serving_master(observed)?);
     declaration.of(instance)?;
     let site = declaration.sites.get(&master.site);
     let is_away = site.is_none_or(|site| site.cluster != instance.home);

@@ -8,9 +8,9 @@
 
 use super::inputs::{JOURNAL_GONE, Plan, PlanInputs};
 use super::{failover, repair};
-use crate::observe::{FoundJournal, JournalState, ObservedSite, SiteState};
-use crate::record::{LastBase, Removal};
-use crate::task::{Target, Task};
+use crate::observed::{FoundJournal, JournalState, ObservedSite, SiteState};
+use crate::record::Removal;
+use crate::task::{LastBase, Target, Task};
 
 const DELETION_REASON: &str = "the declaration says delete = true";
 

@@ -1,7 +1,7 @@
 //! Decides that a master has failed, and chooses its successor.
 
 use super::inputs::{Plan, PlanInputs};
-use crate::observe::{FoundJournal, JournalState, ObservedContainer, ObservedSite, Role, ServerState};
+use crate::observed::{FoundJournal, JournalState, ObservedContainer, ObservedSite, Role, ServerState};
 use crate::task::{Target, Task};
 use std::cmp::Reverse;
 

@@ -1,7 +1,7 @@
 //! Defines a plan, and the inputs that all rules of the planner read.
 
 use crate::declaration::{ActionDelays, Counts, Declaration, SiteAccess};
-use crate::observe::{ObservedContainer, ObservedInstance};
+use crate::observed::{ObservedContainer, ObservedInstance};
 use crate::record::Record;
 use crate::task::Task;
 use redoubt_workload::Workload;

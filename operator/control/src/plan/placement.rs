@@ -1,7 +1,7 @@
 //! Chooses the sites of an instance's containers and read replicas.
 
 use crate::declaration::{Counts, Declaration, SiteAccess};
-use crate::observe::{ObservedInstance, ObservedSite};
+use crate::observed::{ObservedInstance, ObservedSite};
 use crate::record::Record;
 use std::collections::BTreeMap;
 

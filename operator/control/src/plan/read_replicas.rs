@@ -6,7 +6,7 @@ use super::deletion::remove_from_site;
 use super::inputs::{Plan, PlanInputs};
 use super::rollout::{report_other_versions, restart_unready};
 use crate::declaration::Counts;
-use crate::observe::{JournalState, ObservedContainer};
+use crate::observed::{JournalState, ObservedContainer};
 use crate::task::Task;
 use redoubt_workload::ANSWER_LIFE;
 

@@ -2,7 +2,7 @@
 
 use super::inputs::{Plan, PlanInputs};
 use crate::declaration::Counts;
-use crate::observe::{JournalState, ObservedContainer, Role, SiteState};
+use crate::observed::{JournalState, ObservedContainer, Role, SiteState};
 use crate::task::{Restart, RestartCause, Target, Task};
 use redoubt_workload::Status;
 use std::time::Duration;

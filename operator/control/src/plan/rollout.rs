@@ -5,7 +5,7 @@ use super::deletion::remove_from_site;
 use super::failover::preference;
 use super::inputs::{Plan, PlanInputs};
 use crate::declaration::Counts;
-use crate::observe::{JournalState, ObservedContainer};
+use crate::observed::{JournalState, ObservedContainer};
 use crate::task::{Target, Task};
 use redoubt_workload::ANSWER_LIFE;
 use std::time::Duration;

@@ -8,7 +8,7 @@ mod shards;
 mod world;
 
 use crate::declaration::Counts;
-use crate::observe::ServiceFault;
+use crate::observed::ServiceFault;
 use effects::Delivery;
 use proptest::prelude::*;
 use world::{ProcessState, World};

@@ -4,7 +4,7 @@
 //! A cell that has reported a fault waits 8.5 minutes, and an hour from the second time on. A cell that only gave its lease back may have
 //! obeyed `redoubt failover`. It waits 2 s, and four times as long each further time. A restart of its container ends the wait.
 
-use crate::observe::{JournalState, ObservedInstance};
+use crate::observed::{JournalState, ObservedInstance};
 use redoubt_types::BootTime;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //! not show a failed start. This module is pure.
 
 use crate::declaration::{Declaration, SiteAccess};
-use crate::observe::{ObservedContainer, ObservedInstance, SiteState};
+use crate::observed::{ObservedContainer, ObservedInstance, SiteState};
 use crate::stored::TaskResult;
 use crate::task::{Restart, Task};
 use redoubt_workload::Status;

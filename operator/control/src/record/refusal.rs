@@ -2,7 +2,7 @@
 
 use super::Record;
 use crate::declaration::{Instance, SHARDS_KEY_IS_FIXED};
-use crate::observe::{ObservedInstance, RestoreState};
+use crate::observed::{ObservedInstance, RestoreState};
 use crate::version::is_too_old;
 use redoubt_workload::Deployed;
 

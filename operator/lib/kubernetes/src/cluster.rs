@@ -1,9 +1,11 @@
 //! Holds the state that the actions, the observer and the controller share. Their work on the API server goes through the executor.
 
+mod observer;
+
 use crate::KubernetesConfig;
 use crate::api::{Api, Error, without_kube_log};
 use crate::backlog::Backlog;
-use crate::observer::Observer;
+use observer::Observer;
 use redoubt_env::Env;
 use redoubt_executor::{Command, Executor, Failure, Pool};
 use serde_json::Value;

@@ -6,8 +6,7 @@
 
 use crate::api::{Api, Error, ObjectKind, SILENCE_MAX, name_of, without_kube_log};
 use crate::cluster::Cluster;
-use crate::group::labelled_workload;
-use crate::objects::WORKLOAD_LABEL;
+use crate::group::{WORKLOAD_LABEL, labelled_workload};
 use crate::reconcile::reconcile;
 use futures_util::StreamExt;
 use futures_util::future::{join_all, join3};

@@ -15,7 +15,6 @@ mod config;
 mod controller;
 mod group;
 mod objects;
-mod observer;
 mod pod;
 mod reconcile;
 mod report;

@@ -1,16 +1,10 @@
 //! Builds the Kubernetes objects that a custom resource requires.
 
-use crate::api::{Error, MANAGER, ObjectKind, list_items, name_of};
-use crate::group::Group;
+use crate::api::{Error, ObjectKind, list_items, name_of};
+use crate::group::{DATA_VOLUME, Group, WORKLOAD_LABEL, labels};
 use crate::resource::WorkloadSpec;
 use crate::{KubernetesConfig, pod};
 use serde_json::{Value, json};
-
-/// The label that names the workload. All objects, Pods and volume claims of the workload carry this label.
-/// For its value on Pods and claims, see [`Group::label`].
-pub(crate) const WORKLOAD_LABEL: &str = "redoubt.io/workload";
-/// The name of each Pod's persistent volume.
-pub(crate) const DATA_VOLUME: &str = "data";
 
 /// One of the objects that each [`Group`] of a workload has.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +34,7 @@ impl WorkloadPart {
 
     pub(crate) fn name(self, group: Group, workload: &str) -> String {
         match self {
-            Self::HeadlessService => format!("{}-pods", group.name(workload)),
+            Self::HeadlessService => group.headless_service(workload),
             _ => group.name(workload),
         }
     }
@@ -157,13 +151,4 @@ pub(crate) fn belongs_to(object: &Value, resource: &Value) -> bool {
 pub(crate) fn blank_object(kind: ObjectKind, name: &str) -> Value {
     let resource = kind.resource();
     json!({ "apiVersion": resource.api_version, "kind": resource.kind, "metadata": { "name": name } })
-}
-
-pub(crate) fn labels(workload: &str) -> Value {
-    json!({
-        WORKLOAD_LABEL: workload,
-        "app.kubernetes.io/name": "redoubt",
-        "app.kubernetes.io/instance": workload,
-        "app.kubernetes.io/managed-by": MANAGER,
-    })
 }

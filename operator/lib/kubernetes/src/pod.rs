@@ -3,8 +3,7 @@
 //! Any change to the template's checksum makes all running Pods outdated, and the operator then restarts them one by one.
 
 use crate::api::{Error, text};
-use crate::group::Group;
-use crate::objects::{DATA_VOLUME, WORKLOAD_LABEL, WorkloadPart, labels};
+use crate::group::{DATA_VOLUME, Group, WORKLOAD_LABEL, labels};
 use crate::resource::WorkloadSpec;
 use crate::{AntiAffinity, KubernetesConfig, Requirements, TlsKeys};
 use redoubt_config::cell::{Description, SYNC_AT_ONCE};
@@ -158,7 +157,7 @@ struct PodBuilder<'a> {
 
 impl PodBuilder<'_> {
     fn describe(&self, cell: &Cell) -> Description {
-        let service = WorkloadPart::HeadlessService.name(self.group, &self.spec.workload.name);
+        let service = self.group.headless_service(&self.spec.workload.name);
         let host = match &self.config.peer_domain {
             Some(domain) => format!("$(POD).{service}.{}.svc.{domain}", self.config.namespace),
             None if self.config.ipv6 => "[$(POD_IP)]".to_owned(),

@@ -8,8 +8,8 @@
 use crate::actions::set_finalizer;
 use crate::api::{Api, Error, ObjectKind, is_deleted};
 use crate::cluster::Cluster;
-use crate::group::Group;
-use crate::objects::{WORKLOAD_LABEL, WorkloadPart, belongs_to, is_surplus};
+use crate::group::{Group, WORKLOAD_LABEL};
+use crate::objects::{WorkloadPart, belongs_to, is_surplus};
 use crate::report;
 use crate::resource::WorkloadSpec;
 use redoubt_env::blocking::lock;

@@ -1,8 +1,7 @@
 //! Derives a workload's state from its resource and its Pods, for the operator and for the resource's status.
 
 use crate::api::{Error, is_deleted, list_items, name_of, text};
-use crate::group::Group;
-use crate::objects::WORKLOAD_LABEL;
+use crate::group::{Group, WORKLOAD_LABEL};
 use crate::resource::WorkloadSpec;
 use crate::{KubernetesConfig, pod};
 use redoubt_workload::{Container, Deployed, Status};

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::{Service, flags};
+use crate::Service;
 use redoubt_client::parse_address;
 use redoubt_workload::{Settings, check_name, from_toml};
 use serde::Deserialize;
@@ -18,6 +18,13 @@ const HUNG_AFTER: Duration = Duration::from_secs(30);
 const REPLACE_AFTER: Duration = Duration::from_secs(600);
 /// The minimum for `hung-after` and `replace-after`. With a shorter time, a normal start would count as a failure.
 const DELAY_MIN: Duration = Duration::from_secs(1);
+
+// The flags of etcd that the operator sets, and that the file must not set.
+pub(crate) const PEER_URL: &str = "initial-advertise-peer-urls";
+pub(crate) const CLIENT_URL: &str = "advertise-client-urls";
+pub(crate) const CLUSTER: &str = "initial-cluster";
+pub(crate) const STATE: &str = "initial-cluster-state";
+pub(crate) const TOKEN: &str = "initial-cluster-token";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MembersFile {
@@ -190,7 +197,7 @@ fn setting(service: Service, key: &str, value: &toml::Value) -> Result<String, S
             "{key:?} is not a setting: write a flag's name without the leading dashes"
         ));
     }
-    if flags::is_reserved(service, key) {
+    if is_reserved(service, key) {
         return Err(format!(
             "the operator controls {key}: remove it from the settings"
         ));
@@ -200,6 +207,19 @@ fn setting(service: Service, key: &str, value: &toml::Value) -> Result<String, S
         toml::Value::Integer(number) => Ok(number.to_string()),
         toml::Value::Boolean(flag) => Ok(flag.to_string()),
         _ => Err(format!("{key} must be a string, a whole number or a boolean")),
+    }
+}
+
+/// Whether this flag is reserved. The members file must not set a reserved flag.
+fn is_reserved(service: Service, flag: &str) -> bool {
+    match service {
+        Service::Journal => matches!(flag, "name" | "listen" | "dir"),
+        Service::Etcd => {
+            matches!(flag, PEER_URL | CLIENT_URL | CLUSTER | STATE | TOKEN)
+                || matches!(flag, "name" | "data-dir" | "wal-dir" | "config-file")
+                || matches!(flag, "force-new-cluster" | "enable-grpc-gateway")
+                || flag.starts_with("discovery")
+        }
     }
 }
 

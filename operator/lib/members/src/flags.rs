@@ -14,28 +14,8 @@
 //! A journal node does not need to be sealed. Its id is on its disk, and a node with an empty disk waits to be added.
 
 use crate::Service;
-use crate::file::ListedMember;
-use crate::observed::Roster;
+use crate::file::{CLIENT_URL, CLUSTER, ListedMember, PEER_URL, STATE, TOKEN};
 use redoubt_workload::{Etcd, Kind, Node, Settings, Workload};
-
-const PEER_URL: &str = "initial-advertise-peer-urls";
-const CLIENT_URL: &str = "advertise-client-urls";
-const CLUSTER: &str = "initial-cluster";
-const STATE: &str = "initial-cluster-state";
-const TOKEN: &str = "initial-cluster-token";
-
-/// Whether this flag is reserved. The members file must not set a reserved flag.
-pub(crate) fn is_reserved(service: Service, flag: &str) -> bool {
-    match service {
-        Service::Journal => matches!(flag, "name" | "listen" | "dir"),
-        Service::Etcd => {
-            matches!(flag, PEER_URL | CLIENT_URL | CLUSTER | STATE | TOKEN)
-                || matches!(flag, "name" | "data-dir" | "wal-dir" | "config-file")
-                || matches!(flag, "force-new-cluster" | "enable-grpc-gateway")
-                || flag.starts_with("discovery")
-        }
-    }
-}
 
 /// The workload of an established member.
 pub(crate) fn workload(service: Service, listed: &ListedMember) -> Workload {
@@ -74,12 +54,14 @@ pub(crate) fn founding_workload(listed: &ListedMember, nonce: u64) -> Workload {
 
 /// Returns the workload of an etcd learner that has never run. Its flags list the other members by id instead of by name. Names are not
 /// always unique: a member that moves has the same name at its old and its new address.
-pub(crate) fn joining_workload(listed: &ListedMember, roster: &Roster) -> Workload {
-    let peers = roster.members.iter().map(|member| &member.peer);
-    let others = peers.filter(|peer| peer.address != listed.address);
+pub(crate) fn joining_workload<'a>(
+    listed: &ListedMember,
+    peers: impl Iterator<Item = (u64, &'a str)>,
+) -> Workload {
+    let others = peers.filter(|(_, address)| *address != listed.address);
     with_etcd_flags(workload(Service::Etcd, listed), |flags| {
         let cluster = flags.entry(CLUSTER.to_owned()).or_default();
-        cluster.extend(others.map(|peer| format!(",{:016x}={}", peer.id, peer.address)));
+        cluster.extend(others.map(|(id, address)| format!(",{id:016x}={address}")));
     })
 }
 

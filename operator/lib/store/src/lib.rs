@@ -17,7 +17,6 @@ mod writer;
 mod image;
 mod reader;
 
-mod compact;
 mod rdb;
 
 pub use lease::Lease;

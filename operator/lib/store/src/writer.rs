@@ -1,7 +1,9 @@
 //! Runs the store's background work: it renews the lease, appends commits in order, and compacts. All work ends when the lease is lost.
 
+mod compact;
+
+use crate::StoreError;
 use crate::image::Image;
-use crate::{StoreError, compact};
 use bytes::Bytes;
 use redoubt_client::{AppendError, AppendStart, Appender, Client, Grant};
 use redoubt_env::{Env, blocking};
@@ -29,9 +31,9 @@ pub(crate) struct Commit {
 
 /// The holder's state as the journal's writer, for one epoch.
 pub(crate) struct Writer {
-    pub(crate) env: Env,
-    pub(crate) client: Client,
-    pub(crate) replid: ReplId,
+    env: Env,
+    client: Client,
+    replid: ReplId,
     epoch: Epoch,
     holder: HolderId,
     duration: Duration,

@@ -2,8 +2,7 @@
 
 use super::world::{ProcessState, SimulatedContainer, World};
 use crate::declaration::Counts;
-use crate::record::LastBase;
-use crate::task::{RecordChange, Restart, Task};
+use crate::task::{LastBase, RecordChange, Restart, Task};
 use redoubt_workload::Workload;
 
 /// The outcome of the tasks of one step: they succeed, their requests are lost, or their responses are lost.

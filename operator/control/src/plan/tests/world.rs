@@ -2,12 +2,12 @@
 //! second, in which a client makes one write.
 
 use crate::declaration::{Declaration, parse};
-use crate::observe::{
-    FoundJournal, JournalState, ObservedContainer, ObservedInstance, ObservedSite, RestoreState, Role,
-    ServerState, ServiceFault, SiteState,
+use crate::observed::{
+    FoundJournal, JournalEnd, JournalState, ObservedContainer, ObservedInstance, ObservedSite, RestoreState,
+    Role, ServerState, ServiceFault, SiteState,
 };
 use crate::plan::{Plan, plan};
-use crate::record::{JournalEnd, Record};
+use crate::record::Record;
 use redoubt_types::Quota;
 use redoubt_workload::{Cell, Container, Deployed, Kind, Status, Workload};
 use std::collections::{BTreeMap, BTreeSet};

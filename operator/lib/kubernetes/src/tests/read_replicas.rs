@@ -1,8 +1,8 @@
 //! Tests the objects and the reports of read replicas.
 
 use super::{cell, config, server};
-use crate::group::{Group, labelled_workload};
-use crate::objects::{WORKLOAD_LABEL, WorkloadPart, is_surplus};
+use crate::group::{Group, WORKLOAD_LABEL, labelled_workload};
+use crate::objects::{WorkloadPart, is_surplus};
 use crate::resource::WorkloadSpec;
 use crate::{pod, report};
 use serde_json::{Value, json};

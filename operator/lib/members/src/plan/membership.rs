@@ -100,7 +100,8 @@ impl Planner<'_> {
             )));
         }
         let host = self.observed.reachable_host(listed)?;
-        let workload = flags::joining_workload(listed, roster);
+        let peers = roster.members.iter().map(|member| &member.peer);
+        let workload = flags::joining_workload(listed, peers.map(|peer| (peer.id, &*peer.address)));
         match self.observed.process(listed) {
             Some(process) if process.has_ended() && !flags::is_sealed(&process.workload) => {
                 configure(process, workload)

@@ -6,7 +6,7 @@
 //! commit, the log grows until a new base covers that commit. If no commit follows the base, no new base is needed, because the nodes trim
 //! the renewals by themselves.
 
-use crate::writer::Writer;
+use super::Writer;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use redoubt_client::{Chunks, Client, ClientConfig};
@@ -26,7 +26,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 const STEP_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Writes a base whenever one is due. Never returns.
-pub(crate) async fn run(writer: &Writer) {
+pub(super) async fn run(writer: &Writer) {
     let mut base = None;
     loop {
         writer.env.sleep(CHECK_INTERVAL).await;

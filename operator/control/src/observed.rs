@@ -1,16 +1,12 @@
 //! Describes the observed state of one instance. These types are the planner's only source of information about the outside world.
 
-mod journal;
-mod observer;
 mod restore;
 
-pub(crate) use journal::{is_mirror, serving_cell};
-pub(crate) use observer::Observer;
 pub(crate) use restore::{RESTORE_WRITER, has_had_a_master, restore_state};
 
-use crate::record::{JournalEnd, Record};
 use redoubt_types::Quota;
 use redoubt_workload::{Container, Deployed, Options, Status};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -103,6 +99,13 @@ pub(crate) struct FoundJournal {
     pub(crate) is_fenced: bool,
 }
 
+/// The tail of one particular journal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JournalEnd {
+    pub(crate) cluster: String,
+    pub(crate) offset: u64,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct ObservedContainer {
     pub(crate) site: String,
@@ -176,13 +179,6 @@ impl ObservedInstance {
     /// Whether the site is declared, and answers.
     pub(crate) fn answers(&self, site: &str) -> bool {
         self.sites.get(site).is_some_and(|site| !site.is_silent())
-    }
-
-    /// Returns the container that `record` names as master, if that container serves.
-    pub(crate) fn master(&self, record: &Record) -> Option<&ObservedContainer> {
-        let master = record.master.as_ref()?;
-        let container = self.container(&master.container)?;
-        (container.role == Role::Master && container.run_id() == master.run_id.as_ref()).then_some(container)
     }
 
     /// Whether the container `name` is the only observed master.

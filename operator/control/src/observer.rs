@@ -1,12 +1,16 @@
 //! Gathers the responses of the sites, the journal and the servers, and measures how long each state has lasted.
 
-use super::journal::{JournalReader, JournalView};
-use super::{JournalState, ObservedContainer, ObservedInstance, ObservedSite, Role, SiteState};
+mod journal;
+
+pub(crate) use journal::{is_mirror, serving_cell};
+
 use crate::context::Context;
 use crate::declaration::Instance;
+use crate::observed::{JournalState, ObservedContainer, ObservedInstance, ObservedSite, Role, SiteState};
 use crate::record::Record;
 use crate::server::{ProbeReply, Servers};
 use futures_util::future::join_all;
+use journal::{JournalReader, JournalView};
 use redoubt_executor::Failure;
 use redoubt_types::BootTime;
 use redoubt_workload::{Container, Deployed, Kind, PollResult, PollResults, Poller, Status};

@@ -4,9 +4,9 @@
 //! large, so they are read when a resource has changed. That is enough, because the controller updates the resource's status after every
 //! relevant change of a Pod. The Pods are also read every few seconds, in case no controller runs.
 
+use super::Cluster;
 use crate::api::{Api, Error, ObjectKind};
-use crate::cluster::Cluster;
-use crate::objects::WORKLOAD_LABEL;
+use crate::group::WORKLOAD_LABEL;
 use crate::report;
 use crate::resource::WorkloadSpec;
 use redoubt_executor::{Command, Failure, Weight};

@@ -1,9 +1,9 @@
 //! Asks the leader of an instance's journal for the state of that instance's cells.
 
-use super::restore::restore_state;
-use super::{FoundJournal, JournalState, RestoreState, Role, ServiceFault};
 use crate::context::Context;
-use crate::record::JournalEnd;
+use crate::observed::{
+    FoundJournal, JournalEnd, JournalState, RestoreState, Role, ServiceFault, restore_state,
+};
 use crate::version::is_too_old;
 use redoubt_client::{Cell, Client, ClientError, Description, EventKind, NodeStatus, Reason, Writer};
 use redoubt_executor::Failure;

@@ -3,20 +3,16 @@
 use crate::context::Context;
 use crate::declaration::{Instance, MARK_SETTING};
 use crate::observed::ServerState;
-use redoubt_env::Env;
+use bytes::Bytes;
 use redoubt_env::files::read_password;
 use redoubt_executor::{Command, Failure, Pool, Weight};
-use redoubt_rdb::Transfer;
 use redoubt_resp::info::{Role, parse_info, parse_replication};
-use redoubt_resp::reply::Value;
+use redoubt_resp_client::{Server, ServerError};
+use redoubt_types::HostPort;
 use std::sync::Arc;
 use std::time::Duration;
 
 const REPLY_BYTES_MAX: usize = 1 << 20;
-const READ_BYTES: usize = 16 * 1024;
-const CHUNK_BYTES: usize = 1 << 20;
-/// The longest silence during the transfer of a dataset. A master sends a newline each second while it prepares its dataset.
-const TRANSFER_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// A replica counts as connected to its master if their last contact is at most this old. A master pings each second, and a replica reports
 /// the time in whole seconds.
 const MASTER_SILENCE_SECONDS_MAX: u64 = 2;
@@ -27,7 +23,7 @@ pub(crate) struct Servers {
     context: Arc<Context>,
     secret: Option<String>,
     mark: String,
-    pool: Pool<Connection>,
+    pool: Pool<Server>,
 }
 
 impl Servers {
@@ -40,18 +36,20 @@ impl Servers {
         }
     }
 
-    pub(crate) async fn connect(&self, address: &str) -> Result<Connection, Failure> {
-        let net = self.context.env.net();
-        let conn = net.connect(address).await.map_err(Failure::transient)?;
-        let conn = redoubt_resp_client::Connection::new(conn, READ_BYTES);
-        let mut server = Connection(conn.with_reply_limit(REPLY_BYTES_MAX));
+    pub(crate) async fn connect(&self, address: &str) -> Result<Server, Failure> {
+        // The executor limits the time of each command.
+        let server = Server::connect(&self.context.env, address, Duration::MAX).await;
+        let mut server = server.map_err(to_failure)?.with_reply_limit(REPLY_BYTES_MAX);
         if let Some(secret) = &self.secret {
             let path = self.context.flags.secrets_dir.join(secret);
             let password = self.context.on_disk(path, read_password).await?;
-            server.call(&["AUTH", &password]).await?;
+            server.log_in(None, &password).await.map_err(to_failure)?;
         }
         // Check that the server belongs to this instance. Making somebody else's server a replica would erase its data.
-        let mark = server.call(&["CONFIG", "GET", MARK_SETTING]).await?;
+        let mark = server
+            .call(&["CONFIG", "GET", MARK_SETTING])
+            .await
+            .map_err(to_failure)?;
         match mark.as_array().and_then(|pair| pair.get(1)?.as_str()) == Some(&self.mark) {
             true => Ok(server),
             false => Err(Failure::transient(
@@ -63,15 +61,15 @@ impl Servers {
     /// Asks a server for its state.
     pub(crate) async fn probe(self, address: String) -> Result<ProbeReply, Failure> {
         let (servers, address) = (&self, &address);
-        let attempt = |idle: Option<Connection>| async move {
+        let attempt = |idle: Option<Server>| async move {
             // Demoting a master closes its idle connections, so a failure here is normal. Try again on a new connection.
             if let Some(mut server) = idle
-                && let Ok(info) = server.info().await
+                && let Ok(info) = read_info(&mut server).await
             {
                 return Ok((parse_state(&info), server));
             }
             let mut server = servers.connect(address).await?;
-            Ok((parse_state(&server.info().await?), server))
+            Ok((parse_state(&read_info(&mut server).await?), server))
         };
         let command = Command::new(Weight::Low, address, "ask the server for its role").once();
         let executor = &self.context.executor;
@@ -86,11 +84,8 @@ fn parse_state(text: &[u8]) -> ProbeReply {
     let info = parse_info(text);
     let replication = parse_replication(text).map_err(|error| error.to_string())?;
     let master_address = (replication.role != Role::Master).then(|| {
-        let port = replication.master_port.unwrap_or(0);
-        match replication.master_host.as_deref().unwrap_or_default() {
-            host if host.contains(':') => format!("[{host}]:{port}"),
-            host => format!("{host}:{port}"),
-        }
+        let host = replication.master_host.as_deref().unwrap_or_default();
+        HostPort::new(host, replication.master_port.unwrap_or(0)).to_string()
     });
     let databases = info.fields().filter(|(name, _)| name.starts_with(b"db"));
     let keys = databases.filter_map(|(_, value)| {
@@ -116,41 +111,15 @@ fn parse_state(text: &[u8]) -> ProbeReply {
     })
 }
 
-pub(crate) struct Connection(redoubt_resp_client::Connection);
+/// Returns the sections of `INFO` that the operator reads.
+pub(crate) async fn read_info(server: &mut Server) -> Result<Bytes, Failure> {
+    let sections = ["server", "persistence", "replication", "keyspace"];
+    server.info(&sections).await.map_err(to_failure)
+}
 
-impl Connection {
-    pub(crate) async fn info(&mut self) -> Result<Vec<u8>, Failure> {
-        let command = ["INFO", "server", "persistence", "replication", "keyspace"];
-        let text = self.call(&command).await?.as_bytes().map(<[u8]>::to_vec);
-        text.ok_or_else(|| Failure::transient("the server's reply to INFO is not a string"))
-    }
-
-    pub(crate) async fn call(&mut self, command: &[&str]) -> Result<Value, Failure> {
-        self.send(&[command]).await?;
-        self.read_reply(command[0]).await
-    }
-
-    pub(crate) async fn read_reply(&mut self, command: &str) -> Result<Value, Failure> {
-        let reply = self.0.reply().await.map_err(Failure::transient)?;
-        reply.reject_error(|error| Failure::Refused(format!("the server answers {command} with {error}")))
-    }
-
-    /// Sends the commands in one write, so that the server runs nothing between them.
-    pub(crate) async fn send(&mut self, commands: &[&[&str]]) -> Result<(), Failure> {
-        self.0.send(commands).await.map_err(Failure::transient)
-    }
-
-    /// Reads the next chunk of the RDB file that the server sends in reply to `SYNC`.
-    pub(crate) async fn next_chunk(
-        &mut self,
-        env: &Env,
-        transfer: &mut Transfer,
-    ) -> Result<Vec<u8>, Failure> {
-        let mut chunk = Vec::new();
-        while chunk.len() < CHUNK_BYTES && !transfer.is_whole() {
-            let bytes = self.0.rdb_bytes(env, transfer, TRANSFER_SILENCE_MAX, |_| {});
-            chunk.extend_from_slice(&bytes.await.map_err(Failure::transient)?);
-        }
-        Ok(chunk)
+pub(crate) fn to_failure(error: ServerError) -> Failure {
+    match error {
+        ServerError::LoginRefused(_) | ServerError::Refused { .. } => Failure::Refused(error.to_string()),
+        _ => Failure::transient(error),
     }
 }

@@ -1,13 +1,15 @@
 //! Carries out the operator's tasks on plain servers. A plain server is a stock server without a proxy or a journal.
 
 use super::job::{EXPORT_MAX, TaskContext, TaskOutcome, done};
-use crate::server::{Connection, Servers};
+use crate::server::{Servers, read_info, to_failure};
 use crate::task::{RecordChange, Target};
+use bytes::Bytes;
 use redoubt_env::files::Mode;
-use redoubt_env::net::host_of;
 use redoubt_executor::{Command, Failure, Weight};
 use redoubt_rdb::Transfer;
 use redoubt_resp::info::parse_info;
+use redoubt_resp_client::{Connection, Server};
+use redoubt_types::HostPort;
 use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +18,10 @@ use std::time::Duration;
 /// How long a handover may pause writes while the replica catches up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const DISCONNECT_CLIENTS: &[&str] = &["CLIENT", "KILL", "TYPE", "normal"];
+const CHUNK_BYTES: usize = 1 << 20;
+/// The longest silence during the transfer of a dataset. A master sends a newline each second while it prepares its dataset.
+const TRANSFER_SILENCE_MAX: Duration = Duration::from_secs(60);
+const DISCONNECT_CLIENTS: &[&[u8]] = &[b"CLIENT", b"KILL", b"TYPE", b"normal"];
 /// The settings that stop writes. They require more replicas than a master can have. The master therefore refuses writes, but still serves
 /// a full sync.
 const WRITES_BLOCKED: [(&str, &str); 2] = [
@@ -58,27 +63,27 @@ pub(super) async fn follow(
     replica: &Target,
     master: &Target,
 ) -> Result<TaskOutcome, Failure> {
-    let address = host_and_port(master)?;
+    let (host, port) = host_and_port(master)?;
     let command = command(Weight::High, replica, "make the server a replica").once();
-    job.run(command, || replicate(job, replica, address)).await?;
+    job.run(command, || replicate(job, replica, (host, &port)))
+        .await?;
     done(format!("it follows {}", master.container), RecordChange::None)
 }
 
 async fn replicate(job: &TaskContext, target: &Target, (host, port): (&str, &str)) -> Result<(), Failure> {
     let (mut server, info) = connect(job, target).await?;
-    let replicaof = ["REPLICAOF", host, port];
+    let replicaof = ["REPLICAOF", host, port].map(str::as_bytes);
     let mut commands = vec![&replicaof[..]];
     // If the successor died during a handover, the master waits for ever and refuses `REPLICAOF`. `FAILOVER ABORT` ends the wait, but also
     // resumes the paused clients. The server must become a replica before it serves those clients, so both commands are sent in one write.
     if is_handing_over(&info) {
-        commands.insert(0, &["FAILOVER", "ABORT"]);
+        commands.insert(0, &[b"FAILOVER", b"ABORT"]);
     }
     if port != "ONE" && (is_master(&info) || is_handing_over(&info)) {
         commands.push(DISCONNECT_CLIENTS);
     }
-    server.send(&commands).await?;
-    for command in commands {
-        server.read_reply(command[0]).await?;
+    for reply in server.call_all(&commands).await.map_err(to_failure)? {
+        reply.reject_error(|error| Failure::Refused(format!("the server refuses its new role: {error}")))?;
     }
     Ok(())
 }
@@ -91,19 +96,20 @@ pub(super) async fn hand_over(job: &TaskContext, from: &Target, to: Target) -> R
         let (mut old, info) = connect(job, from).await?;
         if is_master(&info) && !is_handing_over(&info) {
             let timeout = CATCH_UP_MAX.as_millis().to_string();
-            old.call(&["FAILOVER", "TO", host, port, "TIMEOUT", &timeout])
-                .await?;
+            old.call(&["FAILOVER", "TO", host, &port, "TIMEOUT", &timeout])
+                .await
+                .map_err(to_failure)?;
         }
-        while is_handing_over(&old.info().await?) {
+        while is_handing_over(&read_info(&mut old).await?) {
             job.context.env.sleep(POLL_INTERVAL).await;
         }
-        if is_master(&old.info().await?) || !is_master(&connect(job, &to).await?.1) {
+        if is_master(&read_info(&mut old).await?) || !is_master(&connect(job, &to).await?.1) {
             return Err(Failure::Refused(format!(
                 "the handover failed: {} did not catch up with the master within {CATCH_UP_MAX:?}",
                 to.container
             )));
         }
-        old.call(DISCONNECT_CLIENTS).await
+        old.call(DISCONNECT_CLIENTS).await.map_err(to_failure)
     };
     let command = command(Weight::High, from, "hand over")
         .lasting(CATCH_UP_MAX)
@@ -119,9 +125,12 @@ pub(super) async fn export(job: &TaskContext, master: &Target) -> Result<TaskOut
     let export = || async {
         let (mut server, _) = connect(job, master).await?;
         for (key, value) in WRITES_BLOCKED {
-            server.call(&["CONFIG", "SET", key, value]).await?;
+            server
+                .call(&["CONFIG", "SET", key, value])
+                .await
+                .map_err(to_failure)?;
         }
-        download(job, server, &path).await
+        download(job, server.connection, &path).await
     };
     let command = command(Weight::Normal, master, "export a last base")
         .lasting(EXPORT_MAX)
@@ -140,10 +149,14 @@ async fn download(job: &TaskContext, mut server: Connection, path: &Path) -> Res
             files.open(partial, Mode::CreateNew)
         })
         .await?;
-    server.send(&[&["SYNC"]]).await?;
+    server.send(&[&["SYNC"]]).await.map_err(Failure::transient)?;
     let (mut transfer, mut written) = (Transfer::default(), 0);
     while !transfer.is_whole() {
-        let chunk = server.next_chunk(&context.env, &mut transfer).await?;
+        let mut chunk = Vec::new();
+        while chunk.len() < CHUNK_BYTES && !transfer.is_whole() {
+            let bytes = server.rdb_bytes(&context.env, &mut transfer, TRANSFER_SILENCE_MAX, |_| {});
+            chunk.extend_from_slice(&bytes.await.map_err(Failure::transient)?);
+        }
         let (file, offset) = (Arc::clone(&file), written);
         written += chunk.len() as u64;
         context
@@ -168,7 +181,10 @@ pub(super) async fn allow_writes(job: &TaskContext, target: &Target) -> Result<T
         let (mut server, _) = connect(job, target).await?;
         for (names, default) in WRITES_ALLOWED {
             let value = declared_number(&job.instance.server.directives, names).unwrap_or(default);
-            server.call(&["CONFIG", "SET", names[0], value]).await?;
+            server
+                .call(&["CONFIG", "SET", names[0], value])
+                .await
+                .map_err(to_failure)?;
         }
         Ok(())
     };
@@ -189,11 +205,11 @@ fn declared_number<'a>(config: &'a [String], names: [&str; 2]) -> Option<&'a str
 }
 
 /// Connects to the server, and checks that it is still the process that the planner saw. Also returns its `INFO`.
-async fn connect(job: &TaskContext, target: &Target) -> Result<(Connection, Vec<u8>), Failure> {
+async fn connect(job: &TaskContext, target: &Target) -> Result<(Server, Bytes), Failure> {
     let servers = Servers::new(&job.context, &job.instance);
     let address = target.address.as_deref().unwrap_or_default();
     let mut server = servers.connect(address).await?;
-    let info = server.info().await?;
+    let info = read_info(&mut server).await?;
     if parse_info(&info).get("run_id") != target.run_id.as_deref() {
         let why = format!("{} has restarted since the task was planned", target.container);
         return Err(Failure::Refused(why));
@@ -212,9 +228,9 @@ fn is_handing_over(info: &[u8]) -> bool {
         .is_some_and(|state| state != "no-failover")
 }
 
-fn host_and_port(target: &Target) -> Result<(&str, &str), Failure> {
-    let address = target.address.as_deref();
-    let split = address.and_then(|address| Some((host_of(address), address.rsplit_once(':')?.1)));
+fn host_and_port(target: &Target) -> Result<(&str, String), Failure> {
+    let address = target.address.as_deref().and_then(HostPort::parse);
+    let split = address.map(|address| (address.host(), address.port().to_string()));
     split.ok_or_else(|| Failure::Refused(format!("the address of {} is not known", target.container)))
 }
 

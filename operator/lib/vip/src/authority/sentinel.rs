@@ -7,13 +7,13 @@ use crate::limits::REPLY_BYTES_MAX;
 use crate::network::Network;
 use crate::settings::Voters;
 use redoubt_env::Env;
-use redoubt_env::net::Conn;
 use redoubt_resp::reply::Value;
-use redoubt_resp_client::Connection;
+use redoubt_resp_client::Server;
 use redoubt_types::BootTime;
 use redoubt_types::limits::LEASE;
 use std::io;
 use std::net::IpAddr;
+use std::time::Duration;
 
 pub(super) struct SentinelWatch(Polls<Vec<IpAddr>>);
 
@@ -46,19 +46,25 @@ struct SentinelProbe {
 }
 
 impl Probe for SentinelProbe {
-    type Connection = Box<dyn Conn>;
+    type Connection = Server;
     type Response = Vec<IpAddr>;
 
-    async fn connect(&self, env: &Env, sentinel: &str) -> io::Result<Box<dyn Conn>> {
-        let mut connection = env.net().connect(sentinel).await?;
+    async fn connect(&self, env: &Env, sentinel: &str) -> io::Result<Server> {
+        // The poll limits the time.
+        let server = Server::connect(env, sentinel, Duration::MAX).await?;
+        let mut server = server.with_reply_limit(REPLY_BYTES_MAX);
         if let Some(password) = &self.password {
-            call(&mut connection, &["AUTH", password]).await?;
+            server.log_in(None, password).await?;
         }
-        Ok(connection)
+        Ok(server)
     }
 
-    async fn query(&mut self, connection: &mut Box<dyn Conn>, _: &str) -> io::Result<Option<Vec<IpAddr>>> {
-        let reply = call(connection, &["SENTINEL", "get-master-addr-by-name", &self.master]).await?;
+    async fn query(&mut self, server: &mut Server, _: &str) -> io::Result<Option<Vec<IpAddr>>> {
+        // Extra bytes after the previous reply must not count as this reply.
+        server.connection.input.clear();
+        let reply = server
+            .call(&["SENTINEL", "get-master-addr-by-name", &self.master])
+            .await?;
         if reply == Value::Null {
             return Ok(None);
         }
@@ -70,17 +76,10 @@ impl Probe for SentinelProbe {
     }
 }
 
-async fn call(connection: &mut Box<dyn Conn>, words: &[&str]) -> io::Result<Value> {
-    // Each call uses a new buffer. So if extra bytes follow a reply in the buffer, they are never mistaken for the next reply.
-    let mut sentinel = Connection::new(connection, 0).with_reply_limit(REPLY_BYTES_MAX - 1);
-    let reply = sentinel.call(words).await;
-    let reply = reply.map_err(|error| error.into_io("the Sentinel's reply is too long"))?;
-    reply.reject_error(|error| io::Error::other(error))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use redoubt_resp_client::Connection;
 
     #[tokio::test]
     async fn a_sentinel_reply_gives_an_address_an_abstention_or_an_error() {
@@ -101,8 +100,11 @@ mod tests {
         ];
         for (reply, expected) in rows {
             let replies = io::Cursor::new(reply.to_owned());
-            let mut connection: Box<dyn Conn> = Box::new(tokio::io::join(replies, tokio::io::sink()));
-            let found = format!("{:?}", probe.query(&mut connection, "").await);
+            let connection: Connection =
+                Connection::new(Box::new(tokio::io::join(replies, tokio::io::sink())), 0);
+            let mut server =
+                Server::over(&Env::real(), connection, Duration::MAX).with_reply_limit(REPLY_BYTES_MAX);
+            let found = format!("{:?}", probe.query(&mut server, "").await);
             assert!(found.contains(expected), "{reply:?}: {found}");
         }
     }

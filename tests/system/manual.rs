@@ -61,7 +61,10 @@ fn every_command_has_a_test_or_a_reason() {
 
 #[test]
 fn every_make_target_exists() {
-    let makefile = fs::read_to_string(root().join("Makefile")).unwrap();
+    let read = |path: &str| fs::read_to_string(root().join(path)).unwrap();
+    let main = read("Makefile");
+    let included = main.lines().filter_map(|line| line.strip_prefix("include "));
+    let makefile = main.clone() + &String::from_iter(included.flat_map(str::split_whitespace).map(read));
     let mut checked = 0;
     for page in Page::all() {
         for command in page.commands.iter().chain(&page.spans) {

@@ -113,11 +113,15 @@ upgrade: servers
 	UPGRADE_FROM_BIN_DIR="$$release/bin" REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" RUST_BACKTRACE=0 \
 		$(CARGO) test --workspace $(PLANTED) --test system -- --nocapture --test-threads=1 releases::upgrade::
 
-help.record-release = record the API, flags and exported Rust items of a commit, which later code must keep (RELEASE=COMMIT)
+# Prints the version of the workspace in the folder $(1).
+version_in = sed -n 's/^version = "\(.*\)"$$/\1/p' $(1)/Cargo.toml
+
+help.record-release = record the version, API, flags and exported Rust items of a commit, which later code must keep (RELEASE=COMMIT)
 record-release: clients
 	release=$$(CARGO="$(CARGO)" tests/released/build $(RELEASE) $(TARGET)/releases) && \
 	$(CLIENTS)/python/bin/python -B tests/released/releases.py record \
-		"$$(git log -1 --format=%cs-%h --abbrev=7 $(RELEASE))" "$$release/source" "$$release/bin"
+		"$$(git log -1 --format=%cs-%h --abbrev=7 $(RELEASE))" "$$release/source" "$$release/bin" && \
+	$(call version_in,"$$release/source") >tests/released/version.txt
 	record=$$(CARGO="$(CARGO)" tests/released/exports-of $(RELEASE) $(TARGET)/releases) && cp "$$record" tests/released/exports.txt
 
 # This runs clippy exactly as `make lint` does, so only one of the two targets has to check the crates.
@@ -133,8 +137,11 @@ clippy = $(CARGO) clippy --workspace --all-targets $(PLANTED) --features redoubt
 # The checks that are written in Python with type annotations.
 TYPED_CHECKS := tests/import-cycles tests/unused-planted-bugs tests/slowest-tests tests/released/exports.py tests/harness/src/regions/link.py
 
-help.lint = check formatting, clippy, the dependencies, import cycles, and that each planted bug has a test and is in no release build
+help.lint = check formatting, clippy, the version, the dependencies, import cycles, and that each planted bug has a test and is in no release build
 lint: ruff
+	@released=$$(cat tests/released/version.txt) && if [ "$$($(call version_in,.))" = "$$released" ]; then \
+		echo "the last release has the version $$released too: raise it, as \"Making a release\" in CONTRIBUTING.md says" >&2; exit 1; \
+	fi
 	@$(FETCH) cargo-deny mypy
 	ruff check --no-cache --select E4,E7,E9,F $$(git ls-files '*.py') $(TYPED_CHECKS)
 	mypy --strict --ignore-missing-imports --cache-dir $(TARGET)/mypy --scripts-are-modules examples/python $(TYPED_CHECKS)

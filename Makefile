@@ -88,13 +88,17 @@ PLANTED_TESTS := kind(test) & test(/(^|::)(catches_|planted_bugs_|h19_planted_bu
 QUICK_TESTS := -E 'not ($(PLANTED_TESTS))'
 SYSTEM_TESTS := --ignore-default-filter -E 'not default() & not ($(PLANTED_TESTS))'
 HAS_FILTER = $(findstring -E,$(TESTS))
+# `make test` runs none of the operator's system tests, so it builds them only for a filter. That changes no crate's features, because
+# redoubt-features has those of the whole workspace.
+QUICK_PACKAGES = --workspace$(if $(HAS_FILTER),, --exclude redoubt-operator-tests)
 
 help.test = run the unit, property and model tests, and system tests of each guarantee; needs no root
-test: servers nextest test-build
+test: servers nextest
+	$(CARGO) build $(QUICK_PACKAGES) --bins --tests $(PLANTED)
 	@$(FETCH) curl
-	@$(NEXTEST) run --workspace --tests $(PLANTED) $(if $(HAS_FILTER),--ignore-default-filter,$(QUICK_TESTS)) $(TESTS); status=$$?; \
-	left=$$($(NEXTEST) list --workspace --tests $(PLANTED) $(SYSTEM_TESTS) --cargo-quiet --message-format oneline | wc -l); \
-	echo "$$left tests are left to \`make test-system\`."; \
+	@$(NEXTEST) run $(QUICK_PACKAGES) --tests $(PLANTED) $(if $(HAS_FILTER),--ignore-default-filter,$(QUICK_TESTS)) $(TESTS); status=$$?; \
+	left=$$($(NEXTEST) list $(QUICK_PACKAGES) --tests $(PLANTED) $(SYSTEM_TESTS) --cargo-quiet --message-format oneline | wc -l); \
+	echo "$$left tests$(if $(HAS_FILTER),, and the operator's system tests) are left to \`make test-system\`."; \
 	exit $$status
 
 help.test-system = run all other tests of the product, as root; lists and installs the system packages that are missing

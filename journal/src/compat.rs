@@ -3,8 +3,6 @@
 //! A module `in_x` holds the old names of the module `x`, which exports them again.
 #![allow(missing_docs, deprecated, reason = "each alias points to the documented item")]
 
-#[deprecated]
-pub use crate::host::catalog;
 #[deprecated = "use `admission`"]
 pub mod append {
     pub use crate::admission::{
@@ -18,32 +16,51 @@ pub mod segment {
 
 pub(crate) mod in_base {
     #[deprecated]
-    pub use crate::base::{
-        BaseSpaceReport as ShelfRoom, CompactionSchedule as Turns, CompactionState as Folding,
-        CompactionThresholds as FoldAfter, RetainedHistory as Kept,
+    pub use crate::base::BaseSpaceReport as ShelfRoom;
+    #[deprecated]
+    pub use crate::compaction::{
+        CompactionSchedule, CompactionSchedule as Turns, CompactionState, CompactionState as Folding,
+        CompactionThresholds, CompactionThresholds as FoldAfter, Offer, RetainedHistory,
+        RetainedHistory as Kept, Retention,
     };
+}
+
+pub(crate) mod in_host {
+    #[deprecated]
+    pub use crate::catalog;
+}
+
+pub(crate) mod in_space {
+    #[deprecated = "use `raft::Condition`"]
+    pub mod disk_state {
+        pub use crate::raft::Condition;
+    }
 }
 
 pub(crate) mod in_raft {
     #[deprecated]
     pub use crate::base::commit::{BaseCheckError as BaseDoubt, BaseCommand, StreamPosition as Standpoint};
     #[deprecated]
-    pub use crate::raft::{
-        ChangeProgress as Changing, JournalCopy as Node, MemberHealth as Standing,
-        PendingProposal as Proposed,
+    pub use crate::config::{MetadataStore, NodeConfig, NodeError};
+    #[deprecated]
+    pub use crate::copy::{JournalCopy, JournalCopy as Node, RaftService};
+    #[deprecated]
+    pub use crate::members::{
+        Change, ChangeProgress, ChangeProgress as Changing, MEMBERS_MAX, MemberHealth,
+        MemberHealth as Standing,
     };
+    #[deprecated]
+    pub use crate::proposal::{PendingProposal, PendingProposal as Proposed};
     #[deprecated]
     pub use crate::recover::{LogEnd, Survivor, SurvivorError, WriteRate as Pace, furthest};
     #[deprecated]
     pub use crate::repair::{Repair, RepairService};
     #[deprecated]
-    pub use crate::space::disk_state::Condition;
-    #[deprecated]
     pub use crate::space::quota::Usage;
 }
 
 pub(crate) mod in_server {
-    use crate::raft::{NodeConfig, NodeError};
+    use crate::config::{NodeConfig, NodeError};
     use crate::server::{NodeArguments, Placement, start};
     use redoubt_env::Env;
     use redoubt_env::net::BoxFuture;
@@ -91,7 +108,7 @@ impl crate::admission::Admission {
     }
 }
 
-impl crate::base::Retention {
+impl crate::compaction::Retention {
     #[deprecated = "use `history_to_keep`"]
     pub fn keeps(
         &self,
@@ -99,32 +116,32 @@ impl crate::base::Retention {
         tail: redoubt_types::Offset,
         bases: &[redoubt_types::Base],
         now: redoubt_types::WallTime,
-    ) -> crate::base::RetainedHistory {
+    ) -> crate::compaction::RetainedHistory {
         self.history_to_keep(beginning, tail, bases, now)
     }
 }
 
-impl crate::base::CompactionSchedule {
+impl crate::compaction::CompactionSchedule {
     #[deprecated = "use `cancel_request`"]
     pub fn nothing_to_fold(&mut self) {
         self.cancel_request()
     }
 }
 
-impl crate::raft::NodeError {
+impl crate::config::NodeError {
     #[deprecated = "use `is_for_want_of_space`"]
     pub fn is_for_want_of_room(&self) -> bool {
         self.is_for_want_of_space()
     }
 }
 
-impl crate::raft::JournalCopy {
+impl crate::copy::JournalCopy {
     #[deprecated = "use `disk_counters`"]
     pub fn tally(&self) -> crate::storage::DiskTally {
         self.disk_counters()
     }
     #[deprecated = "use `compaction_schedule`"]
-    pub fn turns(&self) -> std::sync::MutexGuard<'_, crate::base::CompactionSchedule> {
+    pub fn turns(&self) -> std::sync::MutexGuard<'_, crate::compaction::CompactionSchedule> {
         self.compaction_schedule()
     }
     #[deprecated = "use `want_compaction`"]

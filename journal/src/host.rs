@@ -1,4 +1,4 @@
-//! This module hosts the journals of one process. The [`catalog`] lists them.
+//! This module hosts the journals of one process. The [catalog](crate::catalog) lists them.
 //!
 //! Each journal has a [`CopyHandle`], which requests look up. Each journal also has a task that opens, repairs and closes this node's copy
 //! (`lifecycle`). The module `copies` starts and ends those tasks according to the catalog, and `heartbeats` sends the heartbeats of the
@@ -13,12 +13,12 @@
 //! host's own loops run on thread 0, as `default` does.
 
 mod allowance;
-pub mod catalog;
 pub(crate) mod copies;
 mod copy_handle;
 pub(crate) mod heartbeats;
 mod jobs;
 pub(crate) mod lifecycle;
+pub(crate) mod listing;
 pub(crate) mod place_leaders;
 pub(crate) mod placement;
 pub(crate) mod poll_copies;
@@ -27,15 +27,15 @@ mod stalls;
 pub(crate) mod survey;
 pub(crate) mod sync_members;
 mod thread_loads;
-pub(crate) mod warnings;
 
-pub(crate) use copy_handle::{CopyHandle, CopyState, OpenCopy};
+pub use crate::compat::in_host::*;
+pub(crate) use copy_handle::{CopyHandle, CopyState};
 
-use super::server::audit::AuditLog;
 use crate::budget::Budget;
-use crate::host::catalog::{Catalog, DEFAULT_NUMBER};
+use crate::catalog::{Catalog, DEFAULT_NUMBER};
+use crate::config::NodeConfig;
 use crate::mirror::remote::Remote;
-use crate::raft::{NodeConfig, Peers};
+use crate::raft::Peers;
 use crate::space::budget::DiskNeeds;
 use crate::storage::Options;
 use jobs::LateJobs;
@@ -70,7 +70,6 @@ pub(super) struct Host {
     pub(super) disk_needs: DiskNeeds,
     /// The memory budget that all readers share.
     pub(super) budget: Budget,
-    pub(super) audit: AuditLog,
     pub(super) peers: Peers,
     pub(super) remote: Remote,
     pub(super) questions: Questions,
@@ -106,7 +105,6 @@ impl Host {
             questions: Questions::default(),
             disk_needs: DiskNeeds::default(),
             budget: Budget::new(config.limits.reader_memory_bytes),
-            audit: AuditLog::new(&env),
             is_stopping: AtomicBool::new(false),
             stalls: Mutex::default(),
             late_jobs: (0..env.threads()).map(|_| Mutex::default()).collect(),

@@ -1,40 +1,74 @@
 //! This crate is one node of the journal. A node is a process, and holds one copy of each journal.
 //!
-//! The modules are listed in the order in which data passes through them.
+//! A module imports only those that are listed after it.
 
-// An append arrives at the port, and is routed to its journal's copy.
+// A request arrives at the port, and is routed to its journal.
 pub mod server;
 
+// The host opens and closes the copies of all journals.
 pub mod host;
-
-// Raft replicates the append, and the storage writes it to a majority of the disks.
-pub mod raft;
-
-pub use redoubt_journal_storage::{self as storage, workers};
-
-// Appends are added to the journal in the order of the Raft log.
-pub mod admission;
-
-// Readers follow the journal, within a memory budget.
-mod budget;
-pub mod tail;
-
-// A base replaces the oldest part of the log, which frees disk space.
-pub mod base;
-pub mod space;
 
 // A mirror copies the journal to the nodes of another region.
 mod mirror;
 
-// A node finds damage, and repairs it with data from its peers. If a majority of the nodes is lost, a new cluster can start from a
-// surviving data directory.
+// An open copy keeps the reports of its cells and replays in memory.
+mod open_copy;
+mod reports;
+
+// A new cluster can start from one surviving data directory.
+pub mod recover;
+
+// A check looks for damage.
 pub mod verify;
 
-pub mod recover;
+// Readers follow the journal.
+pub mod tail;
+
+// A copy of one journal starts the jobs below.
+pub mod copy;
+
+// A copy repairs its damage with data from its peers.
 pub mod repair;
 
+// The leader adds and removes members.
+pub mod members;
+
+// The configuration has a part for each job below.
+pub mod config;
+
+// A base replaces the oldest part of the log.
+pub mod compaction;
+
+// The leader proposes an entry.
+pub mod proposal;
+
+// Heartbeats and elections choose the leader.
+mod election;
+
+// The log and the bases share the disk.
+pub mod space;
+
+// A node stores bases beside its log, and checks them against the log.
+pub mod base;
+
+// Raft replicates the entry.
+pub mod raft;
+
+// A node remembers the last answers of the other region.
+mod region_link;
+
+// Entries join the journal in the order of the Raft log. The log of `default` also lists the other journals.
+pub mod admission;
+pub mod catalog;
+
+// The storage writes the entry to the disk.
+pub use redoubt_journal_storage::{self as storage, workers};
+
+// These modules import no other module.
+mod budget;
 mod causes;
 mod limits;
+mod warnings;
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

@@ -1,6 +1,9 @@
-//! Defines the limits that a node puts on its readers and on new connections.
+//! Defines the limits that a node puts on the members, on its readers and on new connections.
 
 use redoubt_security::limits::{LOBBY_MAX, ROLE_CONNECTIONS_MAX};
+
+/// The maximum number of members. A larger Raft group only gets slower.
+pub const MEMBERS_MAX: usize = 9;
 
 /// Some connection limits are derived from the limit on open files. Such a limit is never lower than this value.
 const LIMIT_MIN: usize = 128;

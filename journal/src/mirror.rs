@@ -1,6 +1,6 @@
 //! Runs a journal's part in a pair of regions. A journal without a partner runs only `twin`, and only before its first use.
 //!
-//! Every node reads the other journal's state (`poll`), and remembers it (`link`). The leader acts on those readings: it changes the role and
+//! Every node reads the other journal's state (`poll`), and remembers it (`region_link.rs`). The leader acts on those readings: it changes the role and
 //! copies the writer and the settings (`steer`), copies the stream (`stream`), the bases (`bases`) and a shard's `slots`, and yields in a
 //! switch (`switch`). `admin` checks an administrator's requests, and `status` reports the pair.
 //!
@@ -9,7 +9,6 @@
 pub(crate) mod admin;
 mod bases;
 mod copier;
-pub(crate) mod link;
 mod poll;
 pub(crate) mod remote;
 pub(crate) mod slots;
@@ -21,17 +20,19 @@ mod switch;
 mod tests;
 mod twin;
 
-use crate::host::{Host, OpenCopy};
+use crate::open_copy::OpenCopy;
 use copier::{CHECK_EVERY, Copier, Readings};
 use redoubt_env::blocking::lock;
 use redoubt_types::RegionRole;
+use remote::Remote;
+use slots::OtherShards;
 use std::convert::Infallible;
 use std::future::pending;
 use tokio::sync::watch;
 
 /// Runs for as long as the copy is open.
-pub(crate) async fn run(open: &OpenCopy, host: &Host) -> Infallible {
-    let (copy, remote) = (&open.copy, &host.remote);
+pub(crate) async fn run(open: &OpenCopy, remote: &Remote, other_shards: OtherShards<'_>) -> Infallible {
+    let copy = &open.copy;
     let mut revisions = copy.consensus.machine.region_revision.subscribe();
     let partner_now = || copy.state().admission.region().partner;
     loop {
@@ -46,7 +47,7 @@ pub(crate) async fn run(open: &OpenCopy, host: &Host) -> Infallible {
             let tasks = async {
                 tokio::join!(
                     poll::run(copy, remote, partner, sender),
-                    act(open, host, readings)
+                    act(open, remote, other_shards, readings)
                 )
             };
             Box::pin(tasks).await.0
@@ -61,8 +62,13 @@ pub(crate) async fn run(open: &OpenCopy, host: &Host) -> Infallible {
 }
 
 /// Runs the jobs of this node's role. They begin again whenever the record's revision or this node's leadership changes.
-async fn act(open: &OpenCopy, host: &Host, readings: Readings) -> Infallible {
-    let (copy, remote) = (&*open.copy, &host.remote);
+async fn act(
+    open: &OpenCopy,
+    remote: &Remote,
+    other_shards: OtherShards<'_>,
+    readings: Readings,
+) -> Infallible {
+    let copy = &*open.copy;
     let mut revisions = copy.consensus.machine.region_revision.subscribe();
     let term_now = || copy.consensus.leading().ok().map(|(_, term)| term);
     loop {
@@ -85,7 +91,7 @@ async fn act(open: &OpenCopy, host: &Host, readings: Readings) -> Infallible {
                 never = steer::run(&copier) => never,
                 never = switch::run(open, &copier), if role == RegionRole::Source => never,
                 never = bases::run(&copier), if matches!(role, RegionRole::Joining | RegionRole::Mirror) => never,
-                never = slots::run(&copier, host), if role == RegionRole::Mirror => never,
+                never = slots::run(&copier, other_shards), if role == RegionRole::Mirror => never,
                 never = stream::run(&copier), if role == RegionRole::Mirror => never,
             }
         };

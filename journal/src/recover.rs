@@ -51,7 +51,7 @@ use super::raft::checkpoint::Checkpoint;
 use super::raft::types::{EncodedCommand, Entry, Membership, Peer, entry_from_disk, entry_to_disk, log_id};
 use crate::admission::{Admission, AdmissionOutcome, Command, LogEntry, Position};
 use crate::base::BaseStore;
-use crate::host::catalog::Catalog;
+use crate::catalog::Catalog;
 use crate::storage::{
     ClusterMembershipSeed, Done, Execution, LogRecord, MapMetadata, Metadata, OpenError, Options, ReadError,
     Salvage, SeedMember, Storage, Vote, metadata_at,

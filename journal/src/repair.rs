@@ -26,13 +26,12 @@ pub(crate) mod wire;
 pub use service::RepairService;
 
 use super::raft::checkpoint::Checkpoint;
-use super::raft::config::{NodeConfig, NodeError};
-use super::raft::members::addresses::Caller;
-use super::raft::open::CopyConfig;
 use super::raft::transport::connections::Peers;
 use super::raft::transport::envelope::{call_within, envelope};
 use super::raft::types::{Membership, Peer, entry_from_disk};
 use crate::base::BaseStore;
+use crate::config::{CopyConfig, NodeConfig, NodeError};
+use crate::members::addresses::Caller;
 use crate::storage::{ClusterMembershipSeed, Gap, LogRecord, Metadata, RecordKind, Salvage};
 use crate::workers;
 use futures_util::future::join_all;

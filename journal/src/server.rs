@@ -5,17 +5,15 @@
 //! responses. `audit` records the requests of admins. `metrics` and `readiness` serve the metrics port.
 
 mod appends;
-pub(crate) mod audit;
+mod audit;
 mod authorize;
 mod base;
-pub(crate) mod cells;
 mod cluster;
 mod connection;
 mod connection_limits;
 mod health;
 mod journal;
 mod lease;
-pub(crate) mod listing;
 mod meter;
 mod metrics;
 mod movable;
@@ -23,22 +21,20 @@ mod own_certificate;
 mod port;
 mod readiness;
 mod reflection;
-pub(crate) mod replicas;
 mod request;
 mod responses;
 mod route;
 mod watch_writer;
-mod writer_clock;
 
 pub use crate::causes::with_causes;
 pub use crate::compat::in_server::*;
 pub use crate::host::placement::Placement;
 pub use crate::limits::ConnectionLimits;
 
+use crate::config::{CopyConfig, NodeConfig, NodeError};
 use crate::host::copies::CopyTasks;
 use crate::host::{CopyState, Host, heartbeats, lifecycle, place_leaders, poll_copies, sync_members};
 use crate::mirror::remote::Remote;
-use crate::raft::{CopyConfig, NodeConfig, NodeError};
 use crate::storage::Options;
 use authorize::is_open_to_all;
 use futures_util::future::maybe_done;
@@ -46,6 +42,7 @@ use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, ServiceState, Task};
 use redoubt_metrics::MetricsPort;
 use redoubt_security::ClusterTls;
+use route::Router;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -166,6 +163,7 @@ async fn run_until(
         endpoints: remote_endpoints,
     };
     let host = Host::new(env, config.clone(), named, placement, compacts_by_cost, remote);
+    let router = Router::new(host.clone());
     let _metrics = match &config.metrics {
         None => None,
         Some(place) => Some(serve_metrics(&host, place.clone()).await?),
@@ -190,7 +188,7 @@ async fn run_until(
         biased; // Check `stop` first, so that a requested stop takes priority over a simultaneous error from `serve`.
         () = stop => Ok(()),
         () = &mut default => Ok(()),
-        served = serve(&host, listen, &mut copies) => served,
+        served = serve(&router, listen, &mut copies) => served,
     };
     host.default.stop();
     tokio::join!(&mut default, copies.stop());
@@ -198,7 +196,8 @@ async fn run_until(
 }
 
 /// Runs all tasks of the process, except the task that runs this node's copy of the journal `default`.
-async fn serve(host: &Arc<Host>, listen: String, copies: &mut CopyTasks) -> Result<(), NodeError> {
+async fn serve(router: &Router, listen: String, copies: &mut CopyTasks) -> Result<(), NodeError> {
+    let host = &router.host;
     let mut states = host.default.state.subscribe();
     // After the first attempt to open `default`, the directory is known to belong to this node, and no other process holds it.
     host.default.wait_for_first_open().await;
@@ -241,7 +240,7 @@ async fn serve(host: &Arc<Host>, listen: String, copies: &mut CopyTasks) -> Resu
         biased; // only one of them ends
         never = reporting => never,
         never = copies.follow_catalog() => never,
-        served = port::serve(host, listener) => return served.map_err(|e| NodeError::Server(e.to_string())),
+        served = port::serve(router, listener) => return served.map_err(|e| NodeError::Server(e.to_string())),
     };
     match never {}
 }

@@ -1,6 +1,7 @@
 //! Tracks the space on a node's disk, and divides it between logs, bases and journals.
 
 pub(crate) mod budget;
-pub mod disk_state;
 pub mod quota;
 pub(crate) mod trend;
+
+pub use crate::compat::in_space::*;

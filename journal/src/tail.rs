@@ -11,7 +11,8 @@ pub(crate) mod lanes;
 
 use crate::admission::{AppendEntry, Command, IndexEntry, LogEntry, Seek};
 use crate::budget::{Account, BufferCharge};
-use crate::raft::{JournalCopy, ProposeError};
+use crate::copy::JournalCopy;
+use crate::raft::ProposeError;
 use crate::storage::{ReadError, RecordKind};
 use redoubt_types::limits::TAIL_MARK_EVERY;
 use redoubt_types::{BootTime, Chain, Lineage, LineageStep, Offset};

@@ -12,8 +12,9 @@ pub mod writer;
 
 use redoubt_env::ports::free_address;
 use redoubt_env::{Env, Task};
-use redoubt_journal::base::{CompactionThresholds, Retention};
-use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig, NodeError};
+use redoubt_journal::compaction::{CompactionThresholds, Retention};
+use redoubt_journal::config::{MetadataStore, NodeConfig, NodeError};
+use redoubt_journal::raft::CheckpointEvery;
 use redoubt_journal::server::{self, NodeArguments};
 use redoubt_journal::storage::Options;
 use redoubt_proto::v1;

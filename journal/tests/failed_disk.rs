@@ -4,7 +4,7 @@ use crate::cluster::power::SimNode;
 use crate::cluster::writer::{Written, acquire, bootstrap, load, read_journal, within};
 use redoubt_env::ports::free_address;
 use redoubt_env::sim_files::{Call, Fault, SimFiles};
-use redoubt_journal::raft::NodeError;
+use redoubt_journal::config::NodeError;
 use redoubt_journal::storage::Options;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

@@ -5,7 +5,9 @@ use crate::cluster::{
 };
 use redoubt_env::Env;
 use redoubt_env::ports::free_address;
-use redoubt_journal::raft::{CheckpointEvery, JournalCopy, NodeConfig};
+use redoubt_journal::config::NodeConfig;
+use redoubt_journal::copy::JournalCopy;
+use redoubt_journal::raft::CheckpointEvery;
 use redoubt_journal::storage::{ClusterMembershipSeed, SeedMember};
 use redoubt_proto::v1::{self, Reason};
 use redoubt_types::Chain;

@@ -4,7 +4,7 @@
 use crate::cluster::{REPLID, Trio, append, bytes, outcome, send, tail};
 use redoubt_env::Env;
 use redoubt_env::net::{BoxFuture, Conn, Listener, Net, RealNet};
-use redoubt_journal::base::Retention;
+use redoubt_journal::compaction::Retention;
 use redoubt_types::Chain;
 use std::io;
 use std::sync::Arc;

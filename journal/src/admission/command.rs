@@ -1,7 +1,7 @@
 //! Defines the commands of the log and their encoding. The byte tables are in docs/internals/disk-format.md.
 
 use super::Session;
-use crate::host::catalog::CatalogChange;
+use crate::catalog::CatalogChange;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use redoubt_types::{

@@ -460,4 +460,4 @@ impl BaseDirectory {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+pub(super) mod tests;

@@ -2,7 +2,6 @@
 //! threads run the blocking file operations, one at a time.
 
 use super::directory::{BaseDirectory, BaseSpaceReport, PartialBase, PutError, ReadBaseError};
-use super::retention::BASE_IN_USE_FOR;
 use crate::workers::RecurringJob;
 use bytes::Bytes;
 use redoubt_env::Env;
@@ -12,7 +11,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
 use tokio::sync::{oneshot, watch};
+
+/// A base stays for this long after its capture, and after its last read. A reader may have chosen it.
+pub(crate) const BASE_IN_USE_FOR: Duration = Duration::from_secs(60);
 
 type Job = Box<dyn FnOnce(&mut BaseDirectory) + Send>;
 

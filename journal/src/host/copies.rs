@@ -3,12 +3,12 @@
 //! The catalog (the list of named journals) is stored in the journal `default`. A copy that is already on the disk starts without waiting
 //! for the catalog, so that damage to `default` does not delay that copy.
 
-use super::warnings::failing_loop;
 use super::{CopyHandle, CopyState, Host, lifecycle};
+use crate::catalog::{JOURNALS, copy_dir, parse_copy_dir};
 use crate::causes::with_causes;
-use crate::host::catalog::{JOURNALS, copy_dir, parse_copy_dir};
-use crate::raft::{CopyConfig, MetadataStore, NamedJournal, NodeConfig};
+use crate::config::{CopyConfig, MetadataStore, NamedJournal, NodeConfig};
 use crate::storage::{MapMetadata, SharedDisk};
+use crate::warnings::failing_loop;
 use crate::workers;
 use futures_util::future::join_all;
 use redoubt_env::Task;

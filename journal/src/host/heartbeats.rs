@@ -1,13 +1,14 @@
 //! Runs one heartbeat timer for all named journals. Each journal is a Raft group, but this node sends only one request to each other node,
-//! with the heartbeats of all those Raft groups. `raft/election/heartbeat.rs` has the rules.
+//! with the heartbeats of all those Raft groups. `election/heartbeat.rs` has the rules.
 //!
 //! Each journal does its part on its own thread. A stalled thread sends its journals' heartbeats in a later round, and the other
 //! journals' go on.
 
+use super::Host;
 use super::allowance::Allowance;
 use super::jobs::RunningJobs;
-use super::{Host, OpenCopy};
-use crate::raft::election::catalog_version::CatalogVersion;
+use crate::election::catalog_version::CatalogVersion;
+use crate::open_copy::OpenCopy;
 use futures_util::stream::{self, StreamExt};
 use redoubt_env::Task;
 use redoubt_proto::v1::group_echo::Kind;

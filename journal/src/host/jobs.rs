@@ -2,7 +2,8 @@
 //! cheap. A thread without jobs is not woken. No caller waits for a stalled thread without a limit.
 
 use super::stalls::STALLED_AFTER;
-use super::{CopyHandle, Host, OpenCopy};
+use super::{CopyHandle, Host};
+use crate::open_copy::OpenCopy;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use redoubt_env::blocking::lock;

@@ -1,11 +1,16 @@
 //! Runs the life cycle of this node's copy of one journal: it opens the copy, serves, closes it for a repair, and opens it again.
 
-use super::{CopyHandle, CopyState, Host, OpenCopy};
-use crate::raft::{CopyConfig, JournalCopy, NodeError};
+use super::{CopyHandle, CopyState, Host};
+use crate::config::{CopyConfig, NodeError};
+use crate::copy::JournalCopy;
+use crate::open_copy::OpenCopy;
 use crate::repair::{FULL_DISK_PAUSE, Repair};
 use crate::storage::{DiskTally, Gap, OpenError};
 use crate::{mirror, workers};
+use futures_util::FutureExt;
 use redoubt_env::simulation::{self, Fact};
+use redoubt_shards::{SlotRecord, split_shard_name};
+use redoubt_types::{JournalName, RegionRole};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -139,6 +144,8 @@ impl<'a> Lifecycle<'a> {
             closed,
         ));
         let published = self.publish(CopyState::Open(open.clone()));
+        let (host, name) = (self.host, &self.handle.name);
+        let other_shards = || other_shards(host, name).boxed();
         let result = tokio::select! {
             biased; // Check for a stop request first. A requested stop is not a failure, even if the copy fails at the same time.
             () = self.handle.stopping() => Ok(CloseReason::Stopped),
@@ -149,7 +156,7 @@ impl<'a> Lifecycle<'a> {
                 Ok(CloseReason::ForRepair)
             }
             error = self.follow_catalog(&copy) => Err(error),
-            never = mirror::run(&open, self.host) => match never {},
+            never = mirror::run(&open, &host.remote, &other_shards) => match never {},
         };
         drop((open, published, alive));
         let is_clean = copy.shutdown().await;
@@ -205,4 +212,25 @@ impl<'a> Lifecycle<'a> {
             }
         }
     }
+}
+
+/// Returns this node's records of the dataset's other shards. An outdated record is good enough, because no shard gives up a slot before a
+/// later owner has it.
+async fn other_shards(host: &Host, own: &JournalName) -> Vec<Arc<SlotRecord>> {
+    let dataset = |journal| split_shard_name(journal).map(|(dataset, _)| dataset);
+    let (handles, mut jobs) = (host.named(), Vec::new());
+    for handle in handles
+        .iter()
+        .filter(|it| it.name != *own && dataset(&it.name) == dataset(own))
+    {
+        jobs.push(host.job(handle.number, |open| {
+            let state = open.copy.state();
+            let is_abandoned = matches!(
+                state.admission.region().role,
+                RegionRole::Fenced | RegionRole::Joining
+            );
+            (!is_abandoned).then(|| state.shard.clone())
+        }));
+    }
+    Vec::from_iter(host.run_jobs(jobs).await.into_iter().flatten().flatten())
 }

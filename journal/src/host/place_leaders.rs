@@ -1,12 +1,13 @@
-//! Moves the leader of each journal to a node near the journal's serving cell. `raft/election/nearness.rs` has the rules.
+//! Moves the leader of each journal to a node near the journal's serving cell. `election/nearness.rs` has the rules.
 //! The leader and the cell can then be lost at once, so this module also starts the election sooner.
 
+use super::Host;
 use super::allowance::Allowance;
 use super::heartbeats::{ELECTIONS_PER_TICK, start_handover};
-use super::{Host, OpenCopy};
-use crate::raft::election::nearness::{Location, Voter};
-use crate::raft::election::timer::EARLY_SILENCE_MAX;
-use crate::space::disk_state::Condition;
+use crate::election::nearness::{Location, Voter};
+use crate::election::timer::EARLY_SILENCE_MAX;
+use crate::open_copy::OpenCopy;
+use crate::raft::disk_state::Condition;
 use crate::storage::SeedMember;
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;

@@ -4,9 +4,9 @@
 use super::Host;
 use super::survey::{Plan, Survey, Voter};
 use crate::admission::Command;
-use crate::host::catalog::CatalogChange;
-use crate::raft::JournalCopy;
-use crate::server::listing;
+use crate::catalog::CatalogChange;
+use crate::copy::JournalCopy;
+use crate::host::listing;
 use crate::storage::{ClusterMembershipSeed, SeedMember};
 use futures_util::future::join_all;
 use redoubt_proto::v1::catalog_client::CatalogClient;

@@ -7,7 +7,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::host::catalog::{Catalog, member_to_wire};
+use crate::catalog::{Catalog, member_to_wire};
 use crate::storage::SeedMember;
 use redoubt_proto::v1::{JoinRequest, JournalCopy, ListedJournal, Member};
 use redoubt_types::{JournalName, NodeId};

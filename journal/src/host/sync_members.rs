@@ -3,12 +3,12 @@
 //!
 //! The task stores no state. It derives each step from the latest survey (a poll of all voters' copies), so a new leader continues where
 //! the old one stopped. The task only requests a step. The named journal's own leader carries the step out, under the rules of
-//! `raft/members.rs`. A request that is based on an outdated survey can therefore waste time, but can never lose data.
+//! `members.rs`. A request that is based on an outdated survey can therefore waste time, but can never lose data.
 
 use super::Host;
 use super::survey::{MemberSync, Plan};
-use super::warnings::failing_loop;
 use crate::raft::call_within;
+use crate::warnings::failing_loop;
 use redoubt_proto::v1::groups_client::GroupsClient;
 use redoubt_proto::v1::{AlignGroupRequest, AlignGroupResponse, JoinGroupRequest, RaftEnvelope};
 use redoubt_types::JournalName;

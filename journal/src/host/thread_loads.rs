@@ -1,7 +1,7 @@
 //! Chooses the thread of each named journal. This module is pure.
 //!
 //! A new journal gets a thread with the fewest named journals. A leader costs more than a follower, and with three nodes a node leads every
-//! third journal (`raft/election/placement.rs`). So the journals of each *class*, which is the number modulo 3, are spread evenly too:
+//! third journal (`election/placement.rs`). So the journals of each *class*, which is the number modulo 3, are spread evenly too:
 //!
 //! | thread | journal numbers |
 //! |---|---|

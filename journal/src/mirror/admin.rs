@@ -1,10 +1,10 @@
 //! Checks an administrator's request against this journal, and against a new reading of the other one.
 
-use super::link::Reading;
 use super::remote::{Remote, read};
 use super::switch;
 use crate::admission::{Admission, RegionChange};
-use crate::host::OpenCopy;
+use crate::open_copy::OpenCopy;
+use crate::region_link::Reading;
 use redoubt_client::RegionAction;
 use redoubt_shards::SlotRecord;
 use redoubt_types::RegionRole::{Fenced, Joining, Mirror, Source};

@@ -3,12 +3,13 @@
 //! Usually the base then replaces the mirror's base, as after a compaction. A mirror that can't continue its stream begins again at the base.
 
 use super::copier::{CHECK_EVERY, Copier, check_outcome};
-use super::link::Reading;
 use super::slots;
 use crate::admission::{NewBase, RegionChange};
 use crate::base::PutError;
 use crate::base::commit::BaseCommand;
-use crate::raft::{JournalCopy, ProposeError};
+use crate::copy::JournalCopy;
+use crate::raft::ProposeError;
+use crate::region_link::Reading;
 use redoubt_env::Retry;
 use redoubt_types::{Base, Lineage, Offset, RegionRole, RegionStatus};
 use std::convert::Infallible;

@@ -1,10 +1,10 @@
 //! Holds the values that a leader's jobs share at one revision of the region record.
 
-use super::link::Reading;
 use super::remote::Remote;
 use crate::admission::{AdmissionOutcome, RegionChange, RegionEntry, RegionRecord};
-use crate::host::warnings::failing_loop;
-use crate::raft::JournalCopy;
+use crate::copy::JournalCopy;
+use crate::region_link::Reading;
+use crate::warnings::failing_loop;
 use redoubt_client::Client;
 use redoubt_env::Retry;
 use std::sync::Arc;

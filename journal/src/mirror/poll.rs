@@ -1,8 +1,8 @@
 //! Reads the other journal's state again and again.
 
-use super::link::Reading;
 use super::remote::{Remote, read};
-use crate::raft::JournalCopy;
+use crate::copy::JournalCopy;
+use crate::region_link::Reading;
 use redoubt_env::blocking::lock;
 use redoubt_types::{ClusterId, RegionRole};
 use std::convert::Infallible;

@@ -1,8 +1,8 @@
 //! Reaches the nodes of the other region.
 
-use super::link::Reading;
 use crate::admission::SourceWriter;
-use crate::raft::JournalCopy;
+use crate::copy::JournalCopy;
+use crate::region_link::Reading;
 use redoubt_client::{Client, ClientConfig, Reason, RegionReading, WriterError};
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;

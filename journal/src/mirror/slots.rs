@@ -7,16 +7,19 @@ mod tests;
 pub(crate) use rules::mirrored_part;
 
 use super::copier::Copier;
-use super::link::Reading;
 use crate::admission::RegionChange;
-use crate::host::Host;
-use crate::host::warnings::failing_loop;
-use crate::raft::JournalCopy;
-use redoubt_shards::{SlotRecord, split_shard_name};
-use redoubt_types::{JournalName, Offset, RegionRole};
+use crate::copy::JournalCopy;
+use crate::region_link::Reading;
+use crate::warnings::failing_loop;
+use redoubt_env::net::BoxFuture;
+use redoubt_shards::SlotRecord;
+use redoubt_types::{Offset, RegionRole};
 use rules::{Comparison, Step};
 use std::convert::Infallible;
 use std::sync::Arc;
+
+/// Asks for this node's slot records of the dataset's other shards.
+pub(crate) type OtherShards<'a> = &'a (dyn Fn() -> BoxFuture<'a, Vec<Arc<SlotRecord>>> + Sync);
 
 fn compare<T>(copy: &JournalCopy, source: &Reading, decide: impl FnOnce(Comparison<'_>) -> T) -> T {
     let state = copy.state();
@@ -47,14 +50,14 @@ pub(super) async fn prepare_reset(copier: &Copier<'_>, at: Offset) -> Result<(),
     }
 }
 
-pub(super) async fn run(copier: &Copier<'_>, host: &Host) -> Infallible {
+pub(super) async fn run(copier: &Copier<'_>, other_shards: OtherShards<'_>) -> Infallible {
     let (copy, env) = (copier.copy, copier.copy.env());
     let (mut retry, mut readings) = (env.retry(), copier.readings.clone());
     loop {
         copier
             .source(|source| compare(copy, source, |it| it.next_step(&[])).is_some())
             .await;
-        let others = other_shards(host, copy.journal()).await;
+        let others = other_shards().await;
         // An older reading could undo `prepare_reset`, and leave the mirror with slots whose keys its new base lacks.
         let source = copier.source(|_| true).await;
         match compare(copy, &source, |it| it.next_step(&others)) {
@@ -77,25 +80,4 @@ pub(super) async fn run(copier: &Copier<'_>, host: &Host) -> Infallible {
             None => {}
         }
     }
-}
-
-/// Returns this node's records of the dataset's other shards. An outdated record is good enough, because no shard gives up a slot before a
-/// later owner has it.
-async fn other_shards(host: &Host, own: &JournalName) -> Vec<Arc<SlotRecord>> {
-    let dataset = |journal| split_shard_name(journal).map(|(dataset, _)| dataset);
-    let (handles, mut jobs) = (host.named(), Vec::new());
-    for handle in handles
-        .iter()
-        .filter(|it| it.name != *own && dataset(&it.name) == dataset(own))
-    {
-        jobs.push(host.job(handle.number, |open| {
-            let state = open.copy.state();
-            let is_abandoned = matches!(
-                state.admission.region().role,
-                RegionRole::Fenced | RegionRole::Joining
-            );
-            (!is_abandoned).then(|| state.shard.clone())
-        }));
-    }
-    Vec::from_iter(host.run_jobs(jobs).await.into_iter().flatten().flatten())
 }

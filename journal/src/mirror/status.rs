@@ -1,7 +1,7 @@
 //! Reports a pair of regions, in responses and in the metrics.
 
-use crate::host::OpenCopy;
-use crate::space::disk_state::Condition;
+use crate::open_copy::OpenCopy;
+use crate::raft::disk_state::Condition;
 use redoubt_env::blocking::lock;
 use redoubt_metrics::Page;
 use redoubt_resp::compatibility::ServerCapabilities;

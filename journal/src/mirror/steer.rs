@@ -1,9 +1,9 @@
 //! Decides from each reading of the other journal whether this journal changes its role, or copies the writer or the settings.
 
 use super::copier::Copier;
-use super::link::Reading;
 use super::remote::read;
 use crate::admission::{Admission, RegionChange, SourceWriter};
+use crate::region_link::Reading;
 use redoubt_client::Client;
 use redoubt_env::planted;
 use redoubt_types::RegionRole::{Fenced, Mirror, Yielded};

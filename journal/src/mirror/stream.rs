@@ -6,7 +6,7 @@
 use super::copier::{Copier, check_outcome};
 use super::slots;
 use crate::admission::{AppendEntry, RegionChange};
-use crate::raft::PendingProposal;
+use crate::proposal::PendingProposal;
 use redoubt_client::{Client, TailEvent};
 use redoubt_env::{Retry, simulation};
 use redoubt_types::limits::APPEND_WINDOW_BYTES;

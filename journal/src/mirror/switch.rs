@@ -2,7 +2,7 @@
 
 use super::copier::{CHECK_EVERY, Copier};
 use crate::admission::RegionChange;
-use crate::host::OpenCopy;
+use crate::open_copy::OpenCopy;
 use redoubt_env::blocking::lock;
 use redoubt_env::planted;
 use redoubt_types::WallTime;
@@ -24,7 +24,12 @@ fn due_yield(open: &OpenCopy) -> Option<RegionChange> {
     let is_free = writer.is_none_or(|it| it.released || state.lease.remaining(it, now).is_zero());
     let is_due = lock(&open.copy.consensus.link).is_switching(state.admission.region(), now);
     (is_due && (is_free || planted::on("r02_yields_under_a_lease"))).then(|| {
-        let ended = writer.map(|it| (open.cells.time_to_pass(it, now), open.served_after_renewal(it)));
+        let ended = writer.map(|it| {
+            (
+                open.cells.time_to_pass(it, now),
+                open.cells.served_after_renewal(it),
+            )
+        });
         let (renewed, served) = ended.unwrap_or_default();
         RegionChange::Yield {
             seen_renewals: state.admission.renewals(),

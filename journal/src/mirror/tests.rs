@@ -1,11 +1,11 @@
 //! Drives two journals' admission with the copier's decisions, without any I/O.
 
-use super::link::{Link, Reading};
 use super::steer::{Step, adapt_settings, decide};
 use crate::admission::{
     Acquire, Admission, AdmissionOutcome, AppendEntry, Command, Genesis, LogEntry, RegionChange, RegionEntry,
     RegionRecord, SourceWriter, copy_settings,
 };
+use crate::region_link::{Link, Reading};
 use redoubt_env::planted::assert_catches;
 use redoubt_types::RegionRole::{self, Fenced, Mirror, Source, Yielded};
 use redoubt_types::{

@@ -4,7 +4,7 @@
 
 use super::remote::Remote;
 use crate::admission::Admission;
-use crate::raft::JournalCopy;
+use crate::copy::JournalCopy;
 use redoubt_client::{Client, WriterError};
 use redoubt_env::blocking::lock;
 use redoubt_env::planted;

@@ -19,7 +19,7 @@ use super::types::{
 use crate::admission::{
     Admission, AdmissionState, Command, Event, EventKind, RegionRecord, Seek, WriterState,
 };
-use crate::host::catalog::Catalog;
+use crate::catalog::Catalog;
 use crate::storage::{Metadata, RecordKind, Storage};
 use prost::Message;
 use redoubt_env::planted;

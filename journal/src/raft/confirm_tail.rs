@@ -4,7 +4,7 @@
 //! node reports its term. The leader adds its voters, and the journal's state after its commit index. A client that can't reach the leader
 //! and a majority lets one node do all the work.
 
-use super::config::ProposeError;
+use super::ProposeError;
 use super::read_index::{QuorumReads, read_raft_state};
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::blocking::lock;

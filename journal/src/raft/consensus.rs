@@ -1,13 +1,12 @@
 //! Holds the state that the jobs of one copy of a journal share: the copy's identity, its state machine and its Raft handle. Also provides
 //! queries on that state.
 
-use super::config::ProposeError;
-use super::members::address_table::{AddressTable, Addresses};
+use super::address_table::{AddressTable, Addresses};
 use super::state_machine::{JournalState, Progress, StateMachine};
 use super::transport::connections::Peers;
 use super::transport::envelope::check_envelope;
 use super::types::{Peer, TypeConfig, membership_to_wire};
-use crate::mirror::link::Link;
+use crate::region_link::Link;
 use crate::storage::{Identity, SeedMember};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
@@ -20,6 +19,34 @@ use std::sync::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+
+/// The reason why this node did not apply a proposal. After any error except `NotLeader`, other nodes may still apply the proposal.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProposeError {
+    /// The node has no cluster yet.
+    #[error(
+        "the node belongs to no cluster yet: bootstrap it only if all nodes are new; if it lost its data, run `redoubt member replace`"
+    )]
+    NotBootstrapped,
+    /// Another node leads, or none does.
+    #[error("this node is not the leader")]
+    NotLeader {
+        /// `host:port` of the leader, if known.
+        leader: Option<String>,
+    },
+    /// Too few nodes have disk space for data.
+    #[error("the disks of the journal's nodes are full: fewer than a majority have space for data")]
+    NoRoom,
+    /// The journal has used up its disk quota.
+    #[error("the journal has reached its disk quota of {bytes} bytes")]
+    OverQuota {
+        /// The quota.
+        bytes: u64,
+    },
+    /// There is no quorum, or the leader has not yet applied an entry of its own term.
+    #[error("temporarily unavailable: {0}")]
+    NotReady(String),
+}
 
 /// The role of a copy in its Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -167,7 +167,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         // openraft purges only entries that a snapshot covers, and a snapshot is built only for entries that a base covers
-        // (`base/trim.rs`).
+        // (`compaction/trim.rs`).
         self.machine.trim(log_id).await
     }
 }

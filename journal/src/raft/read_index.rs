@@ -12,7 +12,7 @@
 //! response to an earlier request as a response to later requests too, if the later requests carry no entries. openraft could thus count a
 //! voter that has since followed another leader (H8).
 
-use super::config::ProposeError;
+use super::ProposeError;
 use super::consensus::{Consensus, Raft, RaftRole};
 use super::types::{LogId, TypeConfig, Vote, has_joint_majority, log_id_from_wire};
 use crate::admission::Refused;

@@ -8,7 +8,7 @@ use crate::admission::{
     Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper, LogEntry, RegionChange,
     RegionEntry, WriterState, await_other_shards, copy_settings, copy_slots,
 };
-use crate::host::catalog::Catalog;
+use crate::catalog::Catalog;
 use crate::storage::Storage;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -17,6 +17,7 @@ use openraft::{EntryPayload, OptionalSend};
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_env::simulation::{self, Fact};
+use redoubt_proto::v1;
 use redoubt_shards::SlotRecord;
 use redoubt_types::{BootTime, Epoch, Offset, SettingsTable};
 use std::io;
@@ -53,6 +54,24 @@ pub struct JournalState {
 }
 
 impl JournalState {
+    /// Describes the newest writer. Only the leader knows the rest of the lease, so only the leader passes its time as `leader_now`.
+    pub(crate) fn writer_to_wire(&self, leader_now: Option<BootTime>) -> v1::Writer {
+        let w = self.admission.writer();
+        let lease_remaining = w.zip(leader_now).map(|(w, now)| self.lease.remaining(w, now));
+        v1::Writer {
+            epoch: w.map_or(0, |w| w.epoch.get()),
+            holder: w.map_or(0, |w| w.holder.get()),
+            holder_name: w.map(|w| w.called().to_owned()).unwrap_or_default(),
+            holder_address: w.and_then(|w| w.address()).unwrap_or_default().to_owned(),
+            since_wall_ms: w.map_or(0, |w| w.since.ms()),
+            lease_ms: w.map_or(0, |w| w.lease.as_millis() as u64),
+            released: w.is_some_and(|w| w.released),
+            session: self.admission.session().map(redoubt_proto::session),
+            lease_remaining_ms: lease_remaining.map(|d| d.as_millis() as u64),
+            renewed_wall_ms: w.map_or(0, |w| w.renewed_wall.ms()),
+        }
+    }
+
     /// Returns the state at `checkpoint`, or before the first entry if there is none.
     pub(crate) fn from_checkpoint(checkpoint: Option<Checkpoint>, every: CheckpointEvery, env: &Env) -> Self {
         let beginning = JournalState {

@@ -6,5 +6,4 @@ pub(crate) mod client;
 mod coalesce;
 pub(crate) mod connections;
 pub(crate) mod envelope;
-pub(crate) mod service;
 mod split_stream;

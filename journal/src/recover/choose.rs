@@ -59,7 +59,7 @@ mod tests {
             members: Vec::new(),
             lacks_base: None,
             damage: Vec::new(),
-            catalog: crate::host::catalog::Catalog::default(),
+            catalog: crate::catalog::Catalog::default(),
         }
     }
 

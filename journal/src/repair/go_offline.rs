@@ -8,8 +8,8 @@
 //! repair does not respond, so the second node normally sees that the first has left. If both nodes leave anyway, the quorum returns once
 //! they are repaired, because a repair needs no leader.
 
+use crate::election::leader_transfer::LeaderTransfer;
 use crate::raft::consensus::Consensus;
-use crate::raft::election::leader_transfer::LeaderTransfer;
 use crate::raft::types::has_joint_majority;
 use crate::storage::{Rot, Storage};
 use futures_util::future::join_all;

@@ -2,7 +2,7 @@
 
 use super::KnownPeers;
 use super::wire::{FetchError, fetch_response, to_grpc};
-use crate::raft::members::addresses::Caller;
+use crate::members::addresses::Caller;
 use crate::raft::transport::envelope::check_envelope;
 use crate::storage::Salvage;
 use crate::{ResponseStream, RpcResult};

@@ -8,7 +8,7 @@ use super::connection_limits::{Peer, Quotas};
 use super::meter::Meter;
 use super::request::meant;
 use crate::budget::{Account, Budget, Exhausted};
-use crate::raft::NodeConfig;
+use crate::config::NodeConfig;
 use futures_util::TryFutureExt;
 use futures_util::future::{Either, Ready, ready};
 use redoubt_env::Env;

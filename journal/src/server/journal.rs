@@ -3,13 +3,13 @@
 use super::base::DIFFERING_MAX;
 use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, check, check_count, check_length};
 use super::responses::{
-    self, admission_refusal, invalid, proposal_refusal, refusal, tail_refusal, unexpected_outcome,
+    admission_refusal, invalid, proposal_refusal, refusal, tail_refusal, unexpected_outcome,
 };
 use crate::ResponseStream;
 use crate::admission::{AdmissionOutcome, AppendEntry, Command};
 use crate::budget::Account;
-use crate::host::OpenCopy;
-use crate::raft::JournalCopy;
+use crate::copy::JournalCopy;
+use crate::open_copy::OpenCopy;
 use crate::tail::{Cursor, TailEvent};
 use futures_util::stream::{self, StreamExt};
 use redoubt_proto::{InvalidField, epoch, holder, lineage_step, lineage_step_from, lineage_to, required, v1};
@@ -45,7 +45,7 @@ pub(crate) fn describe(copy: &JournalCopy, confirmed: bool) -> Option<v1::Descri
         position: Some(redoubt_proto::position(&state.admission.position())),
         confirmed,
         lineage: lineage_to(lineage),
-        writer: Some(responses::writer(&state, leader_now)),
+        writer: Some(state.writer_to_wire(leader_now)),
         leader,
         beginning: state.beginning().get(),
         base: base.as_ref().map(redoubt_proto::base),
@@ -253,7 +253,7 @@ impl OpenCopy {
             let reported = reported.filter(|a| schedule.differing().any(|d| d == *a));
             differing.extend(reported.cloned());
             self.replica_reports.put(env, r);
-            upstreams = super::replicas::upstreams(self.cells.all(env.now()));
+            upstreams = crate::reports::replicas::upstreams(self.cells.all(env.now()));
         }
         v1::ReportReplicasResponse {
             refused,

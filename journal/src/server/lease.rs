@@ -3,8 +3,8 @@
 
 use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, check_count, check_leader, check_length};
 use super::responses::{invalid, invalid_field, proposal_refusal, refusal, unexpected_outcome};
-use crate::admission::{Acquire, AdmissionOutcome, Command, LeaseDecision, WriterState};
-use crate::host::OpenCopy;
+use crate::admission::{Acquire, AdmissionOutcome, Command, LeaseDecision};
+use crate::open_copy::OpenCopy;
 use crate::raft::JournalState;
 use redoubt_env::blocking::lock;
 use redoubt_proto::service::ServiceState;
@@ -52,7 +52,7 @@ impl OpenCopy {
             lineage: lineage_to(&grant.lineage),
             session: grant.session.as_ref().map(redoubt_proto::session),
             previous_wall_ms: previous.map_or(0, |w| self.cells.time_to_pass(w, env.now()).ms()),
-            previous_lease_ms: previous.map_or(0, |w| self.served_after_renewal(w).as_millis() as u64),
+            previous_lease_ms: previous.map_or(0, |w| self.cells.served_after_renewal(w).as_millis() as u64),
         })
     }
 
@@ -83,18 +83,6 @@ impl OpenCopy {
                 return;
             }
         }
-    }
-
-    /// Returns how long `writer` may have served clients after its last renewal, measured by the writer's wall clock (H10). The result is
-    /// the full duration of the lease, unless the writer reported when it stopped.
-    pub(crate) fn served_after_renewal(&self, writer: &WriterState) -> Duration {
-        let ended = self.cells.end_time(writer.epoch, writer.holder);
-        let ended = ended.filter(|_| writer.released);
-        // The subtraction fails if the recorded renewal time is later than the stop time. That can happen because the recorded time never
-        // decreases, even when the writer changes: it may come from an earlier writer whose clock was ahead. The result is then the full
-        // duration of the lease.
-        let served_ms = ended.and_then(|at| at.ms().checked_sub(writer.renewed_wall.ms()));
-        served_ms.map_or(writer.lease, |ms| Duration::from_millis(ms).min(writer.lease))
     }
 
     fn claim(

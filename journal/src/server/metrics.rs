@@ -4,9 +4,10 @@
 //! current copy.
 
 use super::authorize::is_open_to_all;
-use super::replicas::ReplicaReports;
-use crate::host::{CopyHandle, CopyState, Host, OpenCopy};
-use crate::raft::JournalCopy;
+use crate::copy::JournalCopy;
+use crate::host::{CopyHandle, CopyState, Host};
+use crate::open_copy::OpenCopy;
+use crate::reports::replicas::ReplicaReports;
 use crate::storage::DiskTally;
 use redoubt_metrics::{Page, Value};
 use redoubt_proto::ADOPTING;

@@ -9,8 +9,8 @@ use super::connection::{Framed, Incoming};
 use super::movable::Movable;
 use super::route::Router;
 use super::{health, reflection};
+use crate::config::NodeError;
 use crate::host::Host;
-use crate::raft::NodeError;
 use futures_util::stream::StreamExt;
 use futures_util::{FutureExt, TryFutureExt};
 use redoubt_env::Env;
@@ -34,7 +34,6 @@ use redoubt_types::limits::{
     GRPC_CONNECTION_WINDOW_BYTES, GRPC_FRAME_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX, GRPC_STREAM_WINDOW_BYTES,
 };
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, watch};
@@ -123,7 +122,7 @@ async fn serve_frames(framed: Framed, limited_log: PacedLog, router: Router) {
         mut conn,
         first_bytes,
     } = framed;
-    let (env, peer) = (router.0.env.clone(), conn.connect_info());
+    let (env, peer) = (router.host.env.clone(), conn.connect_info());
     let served = async {
         let input = first_bytes.as_slice().chain(&mut conn);
         let method = frames::read_greeting(input, &[Method::Append, Method::AppendEntries]).await?;
@@ -191,17 +190,17 @@ fn add_services(routes: Routes, router: &Router) -> Routes {
 
 /// Serves all journals. Dropping the future breaks all connections.
 pub(crate) async fn serve(
-    host: &Arc<Host>,
+    router: &Router,
     listener: Acceptor,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let (env, router) = (&host.env, Router(host.clone()));
+    let (env, host) = (&router.host.env, &router.host);
     let (health, _health_task) = health::health(host);
     let standard = reflection::add_to(Routes::new(health));
     let limited_log = PacedLog::new(env);
     let service = Movable {
         env: env.clone(),
         inner: Authorized {
-            inner: add_services(standard, &router).prepare(),
+            inner: add_services(standard, router).prepare(),
             limited_log: limited_log.clone(),
         },
     };

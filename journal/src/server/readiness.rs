@@ -6,7 +6,8 @@
 
 mod outage;
 
-use crate::host::{Host, OpenCopy};
+use crate::host::Host;
+use crate::open_copy::OpenCopy;
 use futures_util::future::try_join_all;
 use redoubt_env::blocking::lock;
 use redoubt_metrics::JsonResponse;

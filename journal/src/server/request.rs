@@ -2,8 +2,9 @@
 //! are not too long.
 
 use super::responses::{proposal_refusal, refusal};
+use crate::copy::JournalCopy;
+use crate::raft::ProposeError;
 use crate::raft::consensus::RaftRole;
-use crate::raft::{JournalCopy, ProposeError};
 use redoubt_proto::v1::Reason;
 use redoubt_proto::{InvalidField, v1};
 use redoubt_types::{ClusterId, JournalName};

@@ -1,11 +1,10 @@
 //! Converts admission results and errors to gRPC responses.
 
 use crate::admission::{AdmissionOutcome, Refused};
-use crate::raft::{JournalState, ProposeError};
+use crate::raft::ProposeError;
 use crate::tail::TailError;
 pub(crate) use redoubt_proto::refusal;
-use redoubt_proto::{InvalidField, position, session, v1};
-use redoubt_types::BootTime;
+use redoubt_proto::{InvalidField, position, v1};
 use std::time::Duration;
 use v1::Reason;
 
@@ -70,24 +69,6 @@ pub(crate) fn tail_refusal(e: TailError) -> v1::Refusal {
         TailError::BeforeBeginning { .. } => refusal(Reason::BeforeBeginning, message),
         TailError::BeyondEnd { .. } => refusal(Reason::BeyondEnd, message),
         TailError::Damaged { .. } | TailError::Confused { .. } => refusal(Reason::Damaged, message),
-    }
-}
-
-/// Describes the newest writer. Only the leader knows the rest of the lease, so only the leader passes its time as `leader_now`.
-pub(crate) fn writer(state: &JournalState, leader_now: Option<BootTime>) -> v1::Writer {
-    let w = state.admission.writer();
-    let lease_remaining = w.zip(leader_now).map(|(w, now)| state.lease.remaining(w, now));
-    v1::Writer {
-        epoch: w.map_or(0, |w| w.epoch.get()),
-        holder: w.map_or(0, |w| w.holder.get()),
-        holder_name: w.map(|w| w.called().to_owned()).unwrap_or_default(),
-        holder_address: w.and_then(|w| w.address()).unwrap_or_default().to_owned(),
-        since_wall_ms: w.map_or(0, |w| w.since.ms()),
-        lease_ms: w.map_or(0, |w| w.lease.as_millis() as u64),
-        released: w.is_some_and(|w| w.released),
-        session: state.admission.session().map(session),
-        lease_remaining_ms: lease_remaining.map(|d| d.as_millis() as u64),
-        renewed_wall_ms: w.map_or(0, |w| w.renewed_wall.ms()),
     }
 }
 

@@ -18,9 +18,11 @@ mod shard_masters;
 mod shards;
 mod support;
 
+use super::audit::AuditLog;
 use super::authorize::Access;
 use super::responses::refusal;
-use crate::host::{Host, OpenCopy};
+use crate::host::Host;
+use crate::open_copy::OpenCopy;
 use crate::{ResponseStream, RpcResult};
 use redoubt_proto::v1::{Reason, Refusal};
 use std::sync::Arc;
@@ -28,9 +30,17 @@ use tonic::{Request, Status};
 
 /// Implements every service of `redoubt.v1`.
 #[derive(Clone)]
-pub(crate) struct Router(pub(crate) Arc<Host>);
+pub(crate) struct Router {
+    pub(super) host: Arc<Host>,
+    audit: Arc<AuditLog>,
+}
 
 impl Router {
+    pub(super) fn new(host: Arc<Host>) -> Self {
+        let audit = Arc::new(AuditLog::new(&host.env));
+        Router { host, audit }
+    }
+
     /// Moves a request that concerns one journal to that journal's thread, and returns the copy.
     async fn copy_for<T>(
         &self,
@@ -39,13 +49,13 @@ impl Router {
     ) -> Result<Arc<OpenCopy>, Status> {
         let journal = journal(request.get_ref());
         Access::from_request(request)?.require_journal(journal)?;
-        self.0.copy_by_name(journal).enter().await
+        self.host.copy_by_name(journal).enter().await
     }
 
     /// Moves a request that concerns all journals to the thread of `default`, and returns that journal's copy.
     async fn default_copy<T>(&self, request: &Request<T>) -> Result<Arc<OpenCopy>, Status> {
         Access::from_request(request)?.require_all_journals()?;
-        self.0.default.enter().await
+        self.host.default.enter().await
     }
 }
 

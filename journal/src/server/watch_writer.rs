@@ -1,9 +1,10 @@
 //! Streams the current writer, and the history of writers, to watchers.
 
 use super::request::check;
-use super::responses::{self, proposal_refusal};
+use super::responses::proposal_refusal;
 use crate::ResponseStream;
-use crate::raft::{JournalCopy, WriterSummary, event_to_wire};
+use crate::copy::JournalCopy;
+use crate::raft::{WriterSummary, event_to_wire};
 use futures_util::stream::{self, StreamExt};
 use redoubt_proto::v1;
 use redoubt_types::BootTime;
@@ -42,7 +43,7 @@ impl WriterWatch {
                     self.confirm_at = now.plus(TAIL_MARK_EVERY);
                 }
                 self.last_sent = Some(current);
-                return Some(Event::Writer(responses::writer(&self.copy.state(), None)));
+                return Some(Event::Writer(self.copy.state().writer_to_wire(None)));
             }
             let wait = self.confirm_at.since(now);
             let changed = self.copy.env().timeout(wait, changes.changed()).await;

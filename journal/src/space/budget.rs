@@ -13,14 +13,14 @@
 //! 12           other files took the space. No base fits, so the log may use the rest
 //! ```
 
-use super::disk_state::{Condition, Conditions};
 use super::quota::QuotaMeter;
 use super::trend::DiskTrend;
 use crate::admission::Command;
-use crate::base::{BaseStore, CompactionThresholds};
-use crate::host::catalog::{CatalogChange, DEFAULT_NUMBER};
-use crate::raft::config::{NodeConfig, ProposeError};
+use crate::base::BaseStore;
+use crate::catalog::{CatalogChange, DEFAULT_NUMBER};
+use crate::raft::ProposeError;
 use crate::raft::consensus::{Consensus, Raft};
+use crate::raft::disk_state::{Condition, Conditions};
 use crate::storage::{FreeSpace, NextBase, Storage};
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::Env;
@@ -174,7 +174,9 @@ fn abandoned_bases(settled: BTreeSet<BaseName>, refused: u64, hears_of_commits: 
 /// Decides which commands fit on the members' disks, and keeps space free for the next base.
 pub(crate) struct DiskSpace {
     pub(crate) env: Env,
-    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) editlog_bytes: u64,
+    /// The usual threshold for compaction.
+    pub(crate) compact_at_bytes: u64,
     pub(crate) consensus: Arc<Consensus>,
     pub(crate) storage: Storage,
     pub(crate) bases: BaseStore,
@@ -182,15 +184,17 @@ pub(crate) struct DiskSpace {
     /// The disk conditions that followers have reported to this node as leader.
     pub(crate) conditions: Conditions,
     pub(crate) disk_needs: DiskNeeds,
+    /// The latest forecast for this node's disk.
+    pub(crate) budget: Mutex<DiskBudget>,
 }
 
 impl DiskSpace {
     pub(crate) async fn check_free_space(&self) -> std::io::Result<()> {
-        let editlog = u64::from(self.config.storage.segment_bytes);
+        let (editlog, compact_at_bytes) = (self.editlog_bytes, self.compact_at_bytes);
         let lacks_space = self.storage.is_refused();
         // A new base must not take space that a healthy log still needs. If the log is short of space already, the base may take all free
         // space, because the new base lets the node trim the log.
-        let min_free_bytes = match lacks_space || self.conditions.disks().disk_budget.is_short {
+        let min_free_bytes = match lacks_space || lock(&self.budget).is_short {
             true => 0,
             false => 2 * editlog,
         };
@@ -199,11 +203,6 @@ impl DiskSpace {
             newest: self.consensus.state().admission.base().map_or(0, |b| b.bytes),
             refused: base_space.refused,
             incoming: base_space.coming,
-        };
-        let compact_at_bytes = match self.config.fold_after.bytes {
-            // Compaction by cost has no fixed threshold. It is due long before this one, unless the base is large too.
-            u64::MAX => CompactionThresholds::default().bytes,
-            bytes => bytes,
         };
         let (bytes_since_base, free) = (self.since_base().0, base_space.volume.free);
         let forecast = |bases| DiskBudget::forecast(bases, bytes_since_base, free, editlog, compact_at_bytes);
@@ -221,7 +220,7 @@ impl DiskSpace {
         self.disk_needs.record_need(self.consensus.number, need, free);
         let is_short =
             budget.is_short || self.disk_needs.is_short() || self.quota.usage().is_short(bases.newest);
-        self.conditions.disks().disk_budget = DiskBudget {
+        *lock(&self.budget) = DiskBudget {
             abandoned_bases,
             is_short,
             ..budget
@@ -250,8 +249,8 @@ impl DiskSpace {
         }
         let now = self.env.now();
         let base = self.consensus.state().admission.base().map_or(0, |b| b.bytes);
-        let disks = self.conditions.disks();
-        let is_nearly_full = (disks.disk_budget.is_short && disks.disk_budget.fits) || disks.is_any_low(now);
+        let budget = lock(&self.budget);
+        let is_nearly_full = (budget.is_short && budget.fits) || self.conditions.disks().is_any_low(now);
         is_nearly_full && bytes_since_base >= base / GAIN_DIVISOR
     }
 
@@ -264,7 +263,7 @@ impl DiskSpace {
             (at, state.admission.position().tail)
         };
         let bytes = tail.since(at).unwrap_or(0);
-        (bytes, bytes / u64::from(self.config.storage.segment_bytes).max(1))
+        (bytes, bytes / self.editlog_bytes.max(1))
     }
 
     /// The condition of this node's disk.

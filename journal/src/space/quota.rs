@@ -2,7 +2,7 @@
 //! quota only refuses or delays proposals.
 
 use crate::base::BaseStore;
-use crate::raft::config::ProposeError;
+use crate::raft::ProposeError;
 use crate::raft::state_machine::StateMachine;
 use crate::storage::Storage;
 use crate::workers;

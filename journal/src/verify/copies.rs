@@ -3,7 +3,7 @@
 //! A running node locks `DIR/journals` as a whole, so a lock on the directory of one copy would not keep the node out. A copy must
 //! therefore be opened only with [`NamedCopy::env`], which holds the lock on `DIR/journals`.
 
-use crate::host::catalog::{JOURNALS, parse_copy_dir};
+use crate::catalog::{JOURNALS, parse_copy_dir};
 use crate::storage::{Metadata, OpenError, SharedDisk};
 use redoubt_env::Env;
 use redoubt_types::JournalName;

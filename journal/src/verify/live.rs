@@ -1,7 +1,7 @@
 //! Checks the data of a running node. The check first rereads every file. It then reads the journal as a reader would, up to an offset that
 //! the caller gives, and recomputes the journal's *chain*, the running checksum of the stream.
 
-use crate::raft::JournalCopy;
+use crate::copy::JournalCopy;
 use crate::tail::{Cursor, TailEvent};
 use crate::workers::{self, TimeSlice};
 use redoubt_types::{BootTime, Chain, Offset, payload_crc};

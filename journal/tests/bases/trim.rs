@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster;
-use redoubt_journal::base::Retention;
+use redoubt_journal::compaction::Retention;
 use redoubt_proto::v1;
 
 /// A retention that keeps no history for restores.

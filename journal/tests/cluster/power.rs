@@ -2,7 +2,7 @@
 
 use redoubt_env::Env;
 use redoubt_env::sim_files::SimFiles;
-use redoubt_journal::raft::{MetadataStore, NodeConfig, NodeError};
+use redoubt_journal::config::{MetadataStore, NodeConfig, NodeError};
 use redoubt_journal::server::{self, NodeArguments};
 use redoubt_journal::storage::Options;
 use std::path::Path;

@@ -19,7 +19,7 @@ use crate::machine::steps::Step;
 use clap::ValueEnum;
 use extras::Extras;
 use focus::Aim;
-use redoubt_journal::base::Retention;
+use redoubt_journal::compaction::Retention;
 use standbys::Standbys;
 use std::time::Duration;
 

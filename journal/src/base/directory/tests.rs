@@ -7,7 +7,7 @@ use redoubt_types::{BaseChecksum, Chain, Db, ReplId, WallTime};
 const DATA: &str = "/node";
 
 /// The manifest of `bytes` at an offset.
-pub(in crate::base) fn base_of(at: u64, bytes: &[u8]) -> Base {
+pub(crate) fn base_of(at: u64, bytes: &[u8]) -> Base {
     Base {
         name: BaseName {
             at: Offset::new(at),

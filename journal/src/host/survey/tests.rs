@@ -1,5 +1,5 @@
 use super::*;
-use crate::host::catalog::CatalogChange;
+use crate::catalog::CatalogChange;
 use crate::storage::ClusterMembershipSeed;
 use NodeReport::{Empty, Joined, NoCopy, NoResponse};
 use redoubt_proto::v1::{RaftMembership, raft_membership};

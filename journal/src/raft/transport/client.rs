@@ -5,13 +5,13 @@ use super::coalesce::coalesced;
 use super::connections::Peers;
 use super::envelope::{call_within, envelope};
 use super::split_stream::send_as_split_stream;
+use crate::raft::address_table::Addresses;
 use crate::raft::checkpoint::Checkpoint;
-use crate::raft::members::address_table::Addresses;
+use crate::raft::disk_state::{Condition, Conditions};
 use crate::raft::state_machine::{Progress, Snapshot};
 use crate::raft::types::{
     Peer, TypeConfig, Vote, entry_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
 };
-use crate::space::disk_state::{Condition, Conditions};
 use futures_util::stream::{Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};

@@ -6,7 +6,8 @@
 //!
 //! Only a refused connection shows that a node is down. A silent node may be serving on the other side of a network partition.
 
-use crate::raft::{JournalCopy, channel};
+use crate::copy::JournalCopy;
+use crate::raft::channel;
 use futures_util::future::join_all;
 use redoubt_env::Env;
 use redoubt_proto::v1::IdentifyRequest;

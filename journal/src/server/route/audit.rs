@@ -16,8 +16,8 @@ impl Audit for Router {
         let (open, r) = (self.copy_for(&request, |r| &r.journal).await?, request.get_ref());
         let response = match check(&open.copy, &r.cluster_id, &r.journal) {
             Ok(()) => v1::ListActionsResponse {
-                node: self.0.config.name.clone(),
-                ..self.0.audit.list(r, &Access::from_request(&request)?)
+                node: self.host.config.name.clone(),
+                ..self.audit.list(r, &Access::from_request(&request)?)
             },
             Err(refused) => v1::ListActionsResponse {
                 refused: Some(refused),

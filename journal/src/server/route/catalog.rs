@@ -2,10 +2,11 @@
 
 use super::{Router, RpcResult};
 use crate::admission::{AdmissionOutcome, Command};
-use crate::host::catalog::{CatalogChange, DEFAULT_NUMBER};
-use crate::raft::{JournalCopy, describe_status};
+use crate::catalog::{CatalogChange, DEFAULT_NUMBER};
+use crate::copy::JournalCopy;
+use crate::host::listing;
+use crate::raft::describe_status;
 use crate::server::authorize::Access;
-use crate::server::listing;
 use crate::server::request::{check, check_leader, meant};
 use crate::server::responses::{invalid_field, proposal_refusal, refusal};
 use futures_util::future::try_join_all;
@@ -44,7 +45,7 @@ impl Router {
     /// Checks that the node at `address` can read catalog entries in the Raft log. Returns a refusal if the node is too old or does not
     /// answer.
     pub(super) async fn check_catalog_support(&self, name: &str, address: &str) -> Result<(), Refusal> {
-        match self.0.list_journals_at(address).await {
+        match self.host.list_journals_at(address).await {
             Ok(_) => Ok(()),
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
                 let why =
@@ -64,9 +65,9 @@ impl Router {
     fn validate_quota(&self, journal: &JournalName, quota: Option<v1::Quota>) -> Result<Quota, Refusal> {
         let quota = quota_from(quota);
         let storage = if journal.is_default() {
-            &self.0.config.storage
+            &self.host.config.storage
         } else {
-            &self.0.named_storage
+            &self.host.named_storage
         };
         let disk_min = Quota::DISK_BYTES_MIN.max(QUOTA_EDITLOGS_MIN * u64::from(storage.segment_bytes));
         let rate_min = Quota::BYTES_PER_SECOND_MIN;
@@ -159,7 +160,7 @@ impl Catalog for Router {
         let r = request.get_ref();
         let (journal, quota) = (meant(&r.journal), format_quota(r.quota));
         let action = format!("create the journal {journal}: {quota}");
-        let action = self.0.audit.begin_in_catalog(&request, &r.journal, &action)?;
+        let action = self.audit.begin_in_catalog(&request, &r.journal, &action)?;
         let created = self.create(&default.copy, request.into_inner()).await;
         match &created {
             // The Kubernetes operator asks to create its journals each time that it starts. So don't record a request that changed nothing.
@@ -179,7 +180,7 @@ impl Catalog for Router {
         let default = self.default_copy(&request).await?;
         let journal = meant(&request.get_ref().journal);
         let action = format!("delete the journal {journal}");
-        let action = self.0.audit.begin_in_catalog(&request, journal, &action)?;
+        let action = self.audit.begin_in_catalog(&request, journal, &action)?;
         let refused = self.delete(&default.copy, request.into_inner()).await.err();
         action.end_with_response(refused.as_ref());
         Ok(Response::new(v1::DeleteJournalResponse { refused }))
@@ -190,7 +191,7 @@ impl Catalog for Router {
         let r = request.get_ref();
         let (journal, quota) = (meant(&r.journal), format_quota(r.quota));
         let action = format!("set the quota of {journal}: {quota}");
-        let action = self.0.audit.begin_in_catalog(&request, &r.journal, &action)?;
+        let action = self.audit.begin_in_catalog(&request, &r.journal, &action)?;
         let refused = self.change_quota(&default.copy, request.into_inner()).await.err();
         action.end_with_response(refused.as_ref());
         Ok(Response::new(v1::SetQuotaResponse { refused }))
@@ -200,7 +201,7 @@ impl Catalog for Router {
         &self,
         request: Request<v1::ListJournalsRequest>,
     ) -> RpcResult<v1::ListJournalsResponse> {
-        let (host, access, r) = (&self.0, Access::from_request(&request)?, request.get_ref());
+        let (host, access, r) = (&self.host, Access::from_request(&request)?, request.get_ref());
         let default = host.default.enter().await?;
         let copy = &default.copy;
         if let Err(refused) = check(copy, &r.cluster_id, JournalName::DEFAULT) {

@@ -1,12 +1,13 @@
 //! Implements the gRPC service `redoubt.v1.Cluster`: status, checks, bootstrap and membership changes.
 
 use super::{ResponseStream, Router, RpcResult};
-use crate::host::catalog::member_from_wire;
-use crate::host::warnings;
-use crate::raft::{Change, ChangeProgress, JournalCopy};
+use crate::catalog::member_from_wire;
+use crate::copy::JournalCopy;
+use crate::members::{Change, ChangeProgress};
 use crate::server::audit;
 use crate::server::request::meant;
 use crate::storage::SeedMember;
+use crate::warnings;
 use redoubt_proto::v1::cluster_server::Cluster;
 use redoubt_proto::{InvalidField, required, v1, vitals};
 use redoubt_types::{JournalName, Vitals};
@@ -45,7 +46,7 @@ fn format_change(change: Result<&Change, &InvalidField>) -> String {
 
 impl Router {
     fn vitals(&self, copy: &JournalCopy) -> Vitals {
-        let (host, commits) = (&self.0, &copy.appends.durations);
+        let (host, commits) = (&self.host, &copy.appends.durations);
         let mut vitals = host.disk_needs.vitals();
         vitals.certificate_warnings = host.config.ports.reloads.certificate_warnings(&host.env);
         vitals.warnings = warnings::of_copy(copy.env());
@@ -63,7 +64,7 @@ impl Router {
     ) -> Result<Result<ChangeProgress, v1::Refusal>, Status> {
         let default = self.default_copy(request).await?;
         let action = format_change(change.as_ref());
-        let action = self.0.audit.begin(request, JournalName::DEFAULT, &action)?;
+        let action = self.audit.begin(request, JournalName::DEFAULT, &action)?;
         let changing = self.change(&default.copy, cluster, change).await;
         match &changing {
             Ok(ChangeProgress::GoesOn(_)) => action.end(audit::Outcome::Started),
@@ -78,9 +79,9 @@ impl Cluster for Router {
     type CheckStream = ResponseStream<v1::CheckResponse>;
 
     async fn identify(&self, _: Request<v1::IdentifyRequest>) -> RpcResult<v1::IdentifyResponse> {
-        let default = self.0.default.enter().await?;
+        let default = self.host.default.enter().await?;
         let mut response = Response::new(default.identity());
-        redoubt_proto::zone::write(response.metadata_mut(), self.0.placement.active_zone());
+        redoubt_proto::zone::write(response.metadata_mut(), self.host.placement.active_zone());
         Ok(response)
     }
 
@@ -105,7 +106,7 @@ impl Cluster for Router {
 
     async fn check(&self, request: Request<v1::CheckRequest>) -> RpcResult<Self::CheckStream> {
         let open = self.copy_for(&request, |r| &r.journal).await?;
-        let (audit, r) = (&self.0.audit, request.get_ref());
+        let (audit, r) = (&self.audit, request.get_ref());
         let action = audit.begin(&request, &r.journal, "verify the node's files")?;
         action.end(audit::Outcome::Started);
         let responses = open.span.in_scope(|| open.check_files(r));
@@ -115,7 +116,7 @@ impl Cluster for Router {
     async fn bootstrap(&self, request: Request<v1::BootstrapRequest>) -> RpcResult<v1::BootstrapResponse> {
         let default = self.default_copy(&request).await?;
         let action = format!("bootstrap the cluster {}", request.get_ref().cluster_id);
-        let action = self.0.audit.begin(&request, JournalName::DEFAULT, &action)?;
+        let action = self.audit.begin(&request, JournalName::DEFAULT, &action)?;
         let refused = default.bootstrap(request.get_ref()).await.err();
         action.end_with_response(refused.as_ref());
         Ok(Response::new(v1::BootstrapResponse { refused }))
@@ -124,7 +125,7 @@ impl Cluster for Router {
     async fn join(&self, request: Request<v1::JoinRequest>) -> RpcResult<v1::JoinResponse> {
         let default = self.default_copy(&request).await?;
         let action = format!("join the cluster {}", request.get_ref().cluster_id);
-        let action = self.0.audit.begin(&request, JournalName::DEFAULT, &action)?;
+        let action = self.audit.begin(&request, JournalName::DEFAULT, &action)?;
         let refused = default.join(request.get_ref()).await.err();
         action.end_with_response(refused.as_ref());
         Ok(Response::new(v1::JoinResponse { refused }))

@@ -2,7 +2,7 @@
 
 use super::shards::refuse_writer;
 use super::{ResponseStream, Router, RpcResult};
-use crate::host::OpenCopy;
+use crate::open_copy::OpenCopy;
 use crate::server::authorize::Access;
 use crate::server::{appends, base, watch_writer};
 use crate::value_and_refusal;
@@ -27,7 +27,7 @@ impl Router {
         access: Access,
         requests: Messages<v1::AppendRequest>,
     ) -> Messages<v1::AppendResponse> {
-        let host = self.0.clone();
+        let host = self.host.clone();
         let mut requests =
             requests.map(move |r| r.and_then(|r| access.require_journal(&r.journal).map(|()| r)));
         let responses = async move {
@@ -62,7 +62,7 @@ impl Journal for Router {
         &self,
         request: Request<Streaming<v1::PutBaseRequest>>,
     ) -> RpcResult<Self::PutBaseStream> {
-        let (host, access) = (self.0.clone(), Access::from_request(&request)?);
+        let (host, access) = (self.host.clone(), Access::from_request(&request)?);
         let mut parts = request.into_inner();
         let responses = async move {
             let first = base::next_part(&mut parts).await;
@@ -102,7 +102,7 @@ impl Journal for Router {
             let outcome = Some(Outcome::Refused(refused));
             return Ok(Response::new(v1::AcquireWriterResponse { outcome }));
         }
-        let (audit, r) = (&self.0.audit, request.get_ref());
+        let (audit, r) = (&self.audit, request.get_ref());
         let action = audit.begin_if_admin(&request, &r.journal, "become the writer")?;
         let grant = open.acquire(r).instrument(open.span.clone()).await;
         match grant {
@@ -155,9 +155,7 @@ impl Journal for Router {
         let r = request.get_ref();
         // Record only valid requests. Otherwise a reader could flood the audit log with invented journal names.
         if open.check(&r.cluster_id, &r.journal).is_ok() {
-            self.0
-                .audit
-                .record_read(&request, &r.journal, "read the stream")?;
+            self.audit.record_read(&request, &r.journal, "read the stream")?;
         }
         let account = Access::from_request(&request)?.account();
         let responses = match redoubt_proto::lanes::read(request.metadata()) {
@@ -211,7 +209,7 @@ impl Journal for Router {
         let open = self.copy_for(&request, |r| &r.journal).await?;
         let r = request.get_ref();
         let action = format!("hand over to {}", r.to.as_deref().unwrap_or("any fit cell"));
-        let action = self.0.audit.begin(&request, &r.journal, &action)?;
+        let action = self.audit.begin(&request, &r.journal, &action)?;
         let successor = open.span.in_scope(|| open.plan_hand_over(r));
         action.end_with_response(successor.as_ref().err());
         let outcome = Some(successor.map_or_else(Outcome::Refused, Outcome::To));
@@ -230,7 +228,7 @@ impl Journal for Router {
         let open = self.copy_for(&request, |r| &r.journal).await?;
         let r = request.get_ref();
         if open.check(&r.cluster_id, &r.journal).is_ok() {
-            self.0.audit.record_read(&request, &r.journal, "read a base")?;
+            self.audit.record_read(&request, &r.journal, "read a base")?;
         }
         let account = Access::from_request(&request)?.account();
         let chunks = base::get(open.copy.clone(), account, request.into_inner());
@@ -247,7 +245,7 @@ impl Journal for Router {
             Some(_) => "adopt a server's dataset",
             None => "commit a base",
         };
-        let action = self.0.audit.begin_unless_routine(&request, &r.journal, action)?;
+        let action = self.audit.begin_unless_routine(&request, &r.journal, action)?;
         let commit = base::commit(&open.copy, request.into_inner());
         let refused = commit.instrument(open.span.clone()).await.err();
         action.end_with_response(refused.as_ref());
@@ -272,7 +270,7 @@ impl Journal for Router {
     async fn compact(&self, request: Request<v1::CompactRequest>) -> RpcResult<v1::CompactResponse> {
         let open = self.copy_for(&request, |r| &r.journal).await?;
         let r = request.get_ref();
-        let action = self.0.audit.begin(&request, &r.journal, "request a compaction")?;
+        let action = self.audit.begin(&request, &r.journal, "request a compaction")?;
         let refused = open.span.in_scope(|| base::compact(&open.copy, r)).err();
         action.end_with_response(refused.as_ref());
         Ok(Response::new(v1::CompactResponse { refused }))

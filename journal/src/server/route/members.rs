@@ -3,7 +3,8 @@
 
 use super::Router;
 use super::support::Feature;
-use crate::raft::{Change, ChangeProgress, JournalCopy};
+use crate::copy::JournalCopy;
+use crate::members::{Change, ChangeProgress};
 use crate::server::responses::{invalid, proposal_refusal, refusal};
 use crate::storage::SeedMember;
 use redoubt_proto::InvalidField;
@@ -68,7 +69,7 @@ impl Router {
         let voters = default.consensus.settled_voters()?.into_iter();
         let mut voters = voters.filter(|voter| new.is_none_or(|new| new.node != voter.node));
         let leaving = voters.find(|voter| voter.name == old || voter.node.to_string() == old)?;
-        let Some(survey) = self.0.survey().await else {
+        let Some(survey) = self.host.survey().await else {
             return Some("waiting for a quorum to confirm the list of journals".to_owned());
         };
         let journal = survey.journal_depending_on(leaving.node)?;
@@ -79,7 +80,7 @@ impl Router {
 
     /// Returns the progress of the change in the named journals.
     async fn progress(&self, new: Option<&SeedMember>) -> ChangeProgress {
-        let Some(survey) = self.0.survey().await else {
+        let Some(survey) = self.host.survey().await else {
             return ChangeProgress::GoesOn(
                 "the journal `default` has the new members; waiting for the other journals to follow"
                     .to_owned(),
@@ -96,7 +97,7 @@ impl Router {
         };
         let all = survey.catalog.journals().len() + 1;
         let done = all - unfinished.len();
-        let note = self.0.members_note(&survey, *number).unwrap_or_default();
+        let note = self.host.members_note(&survey, *number).unwrap_or_default();
         ChangeProgress::GoesOn(format!(
             "{done} of {all} journals have the new members; {name}: {note}"
         ))

@@ -1,7 +1,8 @@
 //! Implements the gRPC service `redoubt.v1.Raft`. The cluster id in a request's envelope chooses the journal.
 
 use super::{ResponseStream, Router, RpcResult};
-use crate::host::{CopyHandle, CopyState, OpenCopy};
+use crate::host::{CopyHandle, CopyState};
+use crate::open_copy::OpenCopy;
 use futures_util::stream::{self, StreamExt};
 use redoubt_frames::Messages;
 use redoubt_proto::v1;
@@ -12,7 +13,7 @@ use tracing::{Instrument, Span};
 
 impl Router {
     pub(super) fn target_copy(&self, envelope: Option<&v1::RaftEnvelope>) -> Arc<CopyHandle> {
-        self.0.copy_by_cluster(envelope.map_or("", |e| &e.cluster_id))
+        self.host.copy_by_cluster(envelope.map_or("", |e| &e.cluster_id))
     }
 
     /// Moves the request to the thread of the copy that `envelope` names. Returns that copy and its tracing span.

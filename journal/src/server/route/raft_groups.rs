@@ -1,9 +1,9 @@
 //! Implements the gRPC service `redoubt.v1.Groups`, with which nodes manage the Raft groups of named journals.
 
 use super::{Router, RpcResult};
-use crate::host::catalog::member_from_wire;
+use crate::catalog::member_from_wire;
 use crate::host::heartbeats;
-use crate::raft::ChangeProgress;
+use crate::members::ChangeProgress;
 use crate::storage::ClusterMembershipSeed;
 use redoubt_proto::v1::groups_server::Groups;
 use redoubt_proto::{cluster_id, replid, v1};
@@ -17,7 +17,7 @@ impl Router {
         let join = request
             .join
             .ok_or("the request to join a journal lacks the field `join`")?;
-        let handle = self.0.copy_by_number(request.number);
+        let handle = self.host.copy_by_number(request.number);
         let handle = handle.ok_or("this node has no such journal")?;
         let open = handle.enter().await;
         let open = open.map_err(|status| status.message().to_owned())?;
@@ -39,7 +39,7 @@ impl Router {
 #[tonic::async_trait]
 impl Groups for Router {
     async fn beat(&self, request: Request<v1::BeatRequest>) -> RpcResult<v1::BeatResponse> {
-        Ok(heartbeats::respond(&self.0, request.into_inner()).await)
+        Ok(heartbeats::respond(&self.host, request.into_inner()).await)
     }
 
     async fn join_group(&self, request: Request<v1::JoinGroupRequest>) -> RpcResult<v1::JoinGroupResponse> {

@@ -3,9 +3,9 @@
 use super::support::Feature;
 use super::{Router, RpcResult};
 use crate::admission::{RegionChange, RegionEntry};
-use crate::host::OpenCopy;
+use crate::copy::JournalCopy;
 use crate::mirror::{admin, slots, status};
-use crate::raft::JournalCopy;
+use crate::open_copy::OpenCopy;
 use crate::server::authorize::{Access, OPERATOR_JOURNAL};
 use crate::server::journal::describe;
 use crate::server::request::check_leader;
@@ -98,7 +98,7 @@ impl Router {
                 "the operator's own journal can't have a mirror",
             ));
         }
-        let prepared = admin::prepare(open, &self.0.remote, action, (revision, r.only_check)).await;
+        let prepared = admin::prepare(open, &self.host.remote, action, (revision, r.only_check)).await;
         let Some(change) = prepared.map_err(|why| refusal(Reason::Invalid, why))? else {
             return Ok(());
         };
@@ -138,8 +138,8 @@ impl regions_server::Regions for Router {
             Err(error) => response.refused = Some(invalid(error)),
             Ok((action, text)) => {
                 let record = match r.only_check {
-                    true => self.0.audit.unrecorded(),
-                    false => self.0.audit.begin(&request, &r.journal, &text)?,
+                    true => self.audit.unrecorded(),
+                    false => self.audit.begin(&request, &r.journal, &text)?,
                 };
                 response.refused = self.change_pair(&open, r, action).await.err();
                 record.end_with_response(response.refused.as_ref());

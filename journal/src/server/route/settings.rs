@@ -3,7 +3,7 @@
 use super::support::Feature;
 use super::{Router, RpcResult};
 use crate::admission::{AdmissionOutcome, SettingsChange};
-use crate::raft::JournalCopy;
+use crate::copy::JournalCopy;
 use crate::server::authorize::Access;
 use crate::server::request::{check, check_leader, meant};
 use crate::server::responses::{admission_refusal, proposal_refusal, refusal};
@@ -167,7 +167,7 @@ impl settings_edits_server::SettingsEdits for Router {
             drop(open);
             let wait = Duration::from_millis(r.wait_ms.into()).min(WATCH_WAIT_MAX);
             let newer = async { drop(revisions.wait_for(|revision| *revision > r.revision).await) };
-            let _in_time = self.0.env.timeout(wait, newer).await;
+            let _in_time = self.host.env.timeout(wait, newer).await;
             open = self.copy_for(&request, |r| &r.journal).await?;
             checked = check_watch(&open.copy, &access, r);
         }
@@ -202,8 +202,8 @@ impl settings_server::Settings for Router {
         let (access, r) = (Access::from_request(&request)?, request.get_ref());
         let by_admin = r.change.as_ref().filter(|change| change.epoch == 0);
         let action = match by_admin.and_then(|change| change.settings.as_ref()) {
-            Some(settings) => self.0.audit.begin(&request, &r.journal, &describe(settings))?,
-            None => self.0.audit.unrecorded(),
+            Some(settings) => self.audit.begin(&request, &r.journal, &describe(settings))?,
+            None => self.audit.unrecorded(),
         };
         let stored = self.put(&open.copy, access, request.into_inner()).await;
         match &stored {

@@ -1,7 +1,8 @@
 //! Reads this node's copies of the shards in a listing, each on its own thread.
 
-use crate::host::{CopyHandle, Host, OpenCopy};
-use crate::raft::JournalCopy;
+use crate::copy::JournalCopy;
+use crate::host::{CopyHandle, Host};
+use crate::open_copy::OpenCopy;
 use futures_util::future::join_all;
 use redoubt_env::net::BoxFuture;
 use redoubt_proto::v1::ListShardsRequest;

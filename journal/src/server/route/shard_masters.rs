@@ -2,7 +2,7 @@
 
 use super::shards::WAIT_MAX;
 use super::{Router, RpcResult};
-use crate::host::OpenCopy;
+use crate::open_copy::OpenCopy;
 use crate::server::request::check_leader;
 use crate::server::responses::refusal;
 use crate::value_and_refusal;
@@ -55,7 +55,7 @@ impl shard_masters_server::ShardMasters for Router {
         request: Request<v1::ListShardsRequest>,
     ) -> RpcResult<v1::ListCopiesResponse> {
         let listed = self.list(&request, |_| Ok(())).await?;
-        let (host, mut jobs) = (&self.0, Vec::new());
+        let (host, mut jobs) = (&self.host, Vec::new());
         for shard in &listed.shards {
             let handle = host.copy_by_name(&shard.journal);
             if handle.name.as_str() == shard.journal.as_str() {
@@ -84,7 +84,7 @@ impl shard_masters_server::ShardMasters for Router {
         let (open, r) = (self.copy_for(&request, |r| &r.journal).await?, request.get_ref());
         let (copy, usage) = (&open.copy, *open.copy.usage());
         let base_bytes = copy.state().admission.base().map_or(0, |base| base.bytes);
-        let volume = self.0.env.files().volume(&self.0.config.dir);
+        let volume = self.host.env.files().volume(&self.host.config.dir);
         let mut response = v1::GetSpaceResponse::default();
         response.refused = check_leader(copy, &r.cluster_id, &r.journal).err();
         response.quota_bytes = usage.quota.disk_bytes;
@@ -100,17 +100,17 @@ impl shard_masters_server::ShardMasters for Router {
         let action = match wire::question_from(question.clone()) {
             Some(Question::Discard(slots)) => {
                 let action = format!("discard the leftovers in the slots {slots:.100}");
-                self.0.audit.begin(&request, &r.journal, &action)?
+                self.audit.begin(&request, &r.journal, &action)?
             }
-            _ => self.0.audit.unrecorded(),
+            _ => self.audit.unrecorded(),
         };
         let ask = async {
             check_leader(&open.copy, &r.cluster_id, &r.journal)?;
-            let (env, journal) = (&self.0.env, open.copy.journal());
+            let (env, journal) = (&self.host.env, open.copy.journal());
             let silent = format!(
                 "the master of {journal} does not answer: check that a cell serves it, with an up-to-date proxy"
             );
-            let answer = self.0.questions.ask(env, journal, question).await;
+            let answer = self.host.questions.ask(env, journal, question).await;
             let answer = answer.ok_or_else(|| refusal(Reason::Invalid, silent))?;
             match &answer.error {
                 Some(why) => Err(refusal(Reason::Invalid, format!("{journal}: {why}"))),
@@ -132,7 +132,7 @@ impl shard_masters_server::ShardMasters for Router {
             self.copy_for(&request, |r| &r.journal).await?,
             request.into_inner(),
         );
-        let (copy, questions) = (&open.copy, &self.0.questions);
+        let (copy, questions) = (&open.copy, &self.host.questions);
         let epoch = copy.state().shard.master.as_ref().map(|it| it.epoch.get());
         let mut response = v1::NextQuestionResponse::default();
         if let Err(refused) = check_leader(copy, &r.cluster_id, &r.journal) {
@@ -147,7 +147,7 @@ impl shard_masters_server::ShardMasters for Router {
                 questions.answer(copy.journal(), r.id, answer);
             }
             let next = questions.take(copy.journal());
-            if let Ok(Some((id, question))) = self.0.env.timeout(WAIT_MAX, next).await {
+            if let Ok(Some((id, question))) = self.host.env.timeout(WAIT_MAX, next).await {
                 (response.id, response.question) = (id, Some(question));
             }
         }

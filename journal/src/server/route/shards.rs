@@ -5,7 +5,7 @@ use super::shard_copies::ShardCopies;
 use super::support::Feature;
 use super::{Router, RpcResult, default_is_closed};
 use crate::admission::{AdmissionOutcome, ShardChange};
-use crate::raft::JournalCopy;
+use crate::copy::JournalCopy;
 use crate::server::authorize::Access;
 use crate::server::request::{check, check_leader};
 use crate::server::responses::{admission_refusal, proposal_refusal, refusal};
@@ -109,7 +109,7 @@ impl Router {
         check_role: fn(&JournalCopy) -> Result<(), Refusal>,
     ) -> Result<v1::ListShardsResponse, Status> {
         let (access, r) = (Access::from_request(request)?, request.get_ref());
-        let open = self.0.copy_by_name(&r.journal).enter().await?;
+        let open = self.host.copy_by_name(&r.journal).enter().await?;
         if !open.copy.journal().is_default() {
             access.require_journal(&r.journal)?;
         }
@@ -131,7 +131,7 @@ impl Router {
         access: Access,
         r: &v1::ListShardsRequest,
     ) -> Result<v1::ListShardsResponse, Refusal> {
-        let (env, default) = (&self.0.env, &self.0.default);
+        let (env, default) = (&self.host.env, &self.host.default);
         if r.confirm_all {
             // The catalog says which journals exist.
             let confirmed = default.call(|open| async move { open.copy.confirm().await });
@@ -146,9 +146,9 @@ impl Router {
             _ if copy.journal().is_default() => access.covers(journal.as_str()),
             dataset => dataset == dataset_of(copy.journal()) && (is_shard || access.covers(journal.as_str())),
         };
-        let mut handles = self.0.named();
+        let mut handles = self.host.named();
         handles.retain(|handle| is_listed(&handle.name));
-        let copies = ShardCopies::confirm(&self.0, &handles, r, WAIT_MAX).await;
+        let copies = ShardCopies::confirm(&self.host, &handles, r, WAIT_MAX).await;
         if let Some(known) = r.known_revisions {
             // The wait for a stalled thread counts too, so that the response still reaches the caller.
             let until = env.now().plus(WAIT_MAX);
@@ -231,7 +231,7 @@ impl shards_server::Shards for Router {
         let open = self.copy_for(&request, |r| &r.journal).await?;
         let (access, r) = (Access::from_request(&request)?, request.get_ref());
         let change = r.change.clone().and_then(ShardChange::from_wire);
-        let audit = &self.0.audit;
+        let audit = &self.audit;
         let action = match change.as_ref().filter(|change| change.epoch.is_none()) {
             Some(by_admin) => audit.begin(&request, &r.journal, &describe(&by_admin.change))?,
             None => audit.unrecorded(),

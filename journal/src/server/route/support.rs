@@ -1,7 +1,8 @@
 //! Checks that other nodes can read a new kind of log entry. A node of an earlier release would exit at such an entry.
 
 use super::{Router, default_is_closed};
-use crate::raft::{JournalCopy, describe_status};
+use crate::copy::JournalCopy;
+use crate::raft::describe_status;
 use crate::server::responses::refusal;
 use futures_util::future::try_join_all;
 use redoubt_proto::v1::regions_client::RegionsClient;
@@ -40,7 +41,7 @@ impl Router {
     /// Whether the log of any journal has entries of the feature. All nodes can then read them. A closed copy counts as `if_closed`,
     /// and so does a copy on a stalled thread. So `if_closed` must be the answer that makes the caller check the other nodes.
     pub(super) async fn uses(&self, feature: Feature, if_closed: bool) -> bool {
-        let host = &self.0;
+        let host = &self.host;
         let jobs = host.jobs(&host.all(), move |open| feature.is_used_in(&open.copy));
         let answers = host.run_jobs(jobs).await;
         answers.into_iter().any(|is_used| is_used.unwrap_or(if_closed))
@@ -53,7 +54,7 @@ impl Router {
         name: &str,
         address: &str,
     ) -> Result<(), Refusal> {
-        let channel = self.0.peers.channel(address);
+        let channel = self.host.peers.channel(address);
         let call = async {
             match feature {
                 Feature::Settings => {
@@ -86,7 +87,7 @@ impl Router {
             Feature::Shards => "slot records",
             Feature::Regions => "the entries of a mirror",
         };
-        let response = self.0.env.timeout(SUPPORT_TIMEOUT, call).await;
+        let response = self.host.env.timeout(SUPPORT_TIMEOUT, call).await;
         match response.unwrap_or_else(|e| Err(Status::unavailable(e.to_string()))) {
             Ok(()) => Ok(()),
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
@@ -130,7 +131,7 @@ impl Router {
             return Ok(());
         }
         // A new node joins `default` before the named journals.
-        let default = &self.0.default;
+        let default = &self.host.default;
         let others = default.call(|open| async move { Vec::from_iter(open.copy.consensus.other_members()) });
         let others = others.await.map_err(default_is_closed)?;
         let checks = others.into_iter().map(|(_, peer)| async move {

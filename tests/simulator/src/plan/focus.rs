@@ -4,7 +4,7 @@ use super::script::ScriptedFault;
 use super::{Fault, KIB, Kind, Place, Program, Setup, draw_place};
 use crate::machine::random::Random;
 use clap::ValueEnum;
-use redoubt_journal::base::Retention;
+use redoubt_journal::compaction::Retention;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use super::focus::{self, Setting};
 use super::{Fault, Focus, KIB, Kind, Setup, draw_faults, script};
 use crate::machine::random::Random;
-use redoubt_journal::base::Retention;
+use redoubt_journal::compaction::Retention;
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug)]

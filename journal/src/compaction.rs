@@ -1,0 +1,14 @@
+//! Replaces the oldest part of the log with a [base](crate::base).
+//!
+//! The `leader` decides when the next base is `due`, and chooses the replay that makes it (`schedule`). It then makes that base the
+//! journal's base with a log entry ([`crate::admission::NewBase`]). On each node, `retention` decides how much history to keep, and `trim`
+//! removes the rest.
+
+mod due;
+pub(crate) mod leader;
+mod retention;
+mod schedule;
+pub(crate) mod trim;
+
+pub use retention::{RetainedHistory, Retention};
+pub use schedule::{CompactionSchedule, CompactionState, CompactionThresholds, Offer};

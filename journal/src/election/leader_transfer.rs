@@ -1,0 +1,94 @@
+//! Hands the leadership over to another voter: on request, or when the disk is slow or short of space.
+
+use super::heartbeat::Heartbeats;
+use crate::raft::consensus::Consensus;
+use crate::raft::disk_state::Condition;
+use crate::space::budget::DiskSpace;
+use openraft::async_runtime::WatchReceiver;
+use redoubt_env::Env;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often a node checks the condition of its own disk.
+const CHECK_DISK_EVERY: Duration = Duration::from_millis(250);
+/// The pause after an attempt to hand over the leadership, which gives the next leader time to appear.
+const PAUSE_AFTER_HANDOVER: Duration = Duration::from_secs(5);
+/// How long a leader waits for its successor.
+const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
+
+/// Chooses this leader's successor, and transfers the leadership to it.
+pub(crate) struct LeaderTransfer {
+    pub(crate) env: Env,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(crate) space: Arc<DiskSpace>,
+    pub(crate) heartbeats: Arc<Heartbeats>,
+}
+
+impl LeaderTransfer {
+    /// Hands the leadership over if this node's disk is slow or short of space, and a follower's disk is healthy. Returns the pause until
+    /// the next check.
+    pub(crate) async fn check_disk(&self) -> Duration {
+        let condition = self.space.condition();
+        if condition == Condition::Well {
+            return CHECK_DISK_EVERY;
+        }
+        let now = self.env.now();
+        let well = |id| self.space.conditions.disks().is_well(id, now);
+        let Some(to) = self.most_advanced_follower(well) else {
+            return CHECK_DISK_EVERY;
+        };
+        tracing::warn!(
+            ?condition,
+            "this node's disk is full or slow, so another node takes over as leader. Look for what fills or slows the disk"
+        );
+        self.hand_over_to(to).await;
+        PAUSE_AFTER_HANDOVER
+    }
+
+    /// Transfers the leadership, if this node leads and another voter can take over. After a timeout it stops waiting, and an ordinary
+    /// election chooses the leader.
+    pub(crate) async fn hand_over(&self) {
+        let is_well = |id| self.space.conditions.disks().is_well(id, self.env.now());
+        let well = self.most_advanced_follower(is_well);
+        if let Some(to) = well.or_else(|| self.most_advanced_follower(|_| true)) {
+            self.hand_over_to(to).await;
+        }
+    }
+
+    /// Tries to transfer the leadership to node `to`.
+    pub(crate) async fn hand_over_to(&self, to: u64) {
+        let Ok(raft) = self.consensus.raft() else { return };
+        tracing::info!(to, "handing the leadership over to another node");
+        self.heartbeats.heartbeat_state().handed_over_term =
+            Some(raft.metrics().borrow_watched().current_term);
+        if raft.trigger().transfer_leader(to).await.is_err() {
+            return;
+        }
+        let me = self.consensus.identity().node.get();
+        let mut metrics = raft.metrics();
+        let new_leader = metrics.wait_until(move |now| now.current_leader.is_some_and(|id| id != me));
+        if self.env.timeout(HAND_OVER_WITHIN, new_leader).await.is_err() {
+            tracing::warn!(
+                to,
+                "the handover of the leadership timed out: no other node has become the leader yet"
+            );
+        }
+    }
+
+    /// Among the other voters that `suitable` accepts, returns the voter with the longest log. Returns `None` if this node does not lead.
+    pub(crate) fn most_advanced_follower(&self, suitable: impl Fn(u64) -> bool) -> Option<u64> {
+        let metrics = self.consensus.raft().ok()?.metrics();
+        let metrics = metrics.borrow_watched();
+        let me = self.consensus.identity().node.get();
+        if metrics.current_leader != Some(me) {
+            return None;
+        }
+        let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
+        let followers = metrics.replication.as_ref()?.iter();
+        followers
+            .filter(|(id, _)| **id != me && voters.contains(id) && suitable(**id))
+            .max_by_key(|(_, matched)| matched.as_ref().map(|id| id.index))
+            .map(|(id, _)| *id)
+    }
+}

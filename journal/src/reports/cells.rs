@@ -1,0 +1,568 @@
+//! Keeps the cells' latest reports in the leader's memory, and picks the cell that should take over.
+//!
+//! No guarantee depends on this module, because the log decides which cell may write. This module only gives one cell priority: the cell
+//! that an administrator named, or else the cell whose server is nearest to the journal's tail. A read replica always reports
+//! itself as unfit, so it never gets priority.
+
+mod regions;
+
+use super::writer_clock::WriterClock;
+use crate::admission::WriterState;
+use crate::election::nearness::Location;
+use redoubt_env::blocking::lock;
+use redoubt_env::net::host_of;
+use redoubt_proto::v1;
+use redoubt_types::warning::{Topic, with_remedy};
+use redoubt_types::{BootTime, CellDetails, Epoch, HolderId, Offset, WallTime, Zone};
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+/// The maximum number of cells that are remembered. The cell with the oldest report is dropped first.
+const CELLS_MAX: usize = 64;
+/// The age at which a cell's report is outdated. A cell reports twice a second.
+const REPORT_FRESH_FOR: Duration = Duration::from_secs(2);
+/// Age at which a cell is forgotten.
+const FORGET_CELL_AFTER: Duration = Duration::from_secs(60);
+/// A new leader has a report of every running cell after this time. A cell's report may wait 2 s for the former leader.
+const FIRST_REPORTS_WITHIN: Duration = Duration::from_secs(3);
+/// A silent cell counts as reporting again once its reports have arrived over this time. When a cut link returns, it first delivers old
+/// reports, all at once.
+const RETURN_AFTER: Duration = Duration::from_millis(400);
+/// How long the successor may take to catch up. The current writer keeps serving during this time.
+const CATCH_UP_MAX: Duration = Duration::from_secs(10);
+/// How long a planned handover reserves the lease for the successor.
+const HAND_OVER_MAX: Duration = Duration::from_secs(5);
+/// How long a claimant must wait for a free lease if another cell's server is nearer to the tail.
+const NEAREST_CELL_HEAD_START: Duration = Duration::from_millis(150);
+
+/// A requested handover.
+#[derive(Clone, Copy)]
+struct HandOver {
+    /// The epoch that must end.
+    epoch: Epoch,
+    to: HolderId,
+    until: BootTime,
+}
+
+impl HandOver {
+    /// Whether this handover ends `epoch`, and has not expired.
+    fn applies(&self, epoch: Epoch, now: BootTime) -> bool {
+        self.epoch == epoch && now < self.until
+    }
+}
+
+#[derive(Default)]
+struct CellReports {
+    /// The Raft term in which this node has collected the reports, and since when.
+    term: (u64, BootTime),
+    /// How often the journal had rejoined when the reports arrived.
+    rejoins: u32,
+    cells: BTreeMap<u64, (v1::Cell, BootTime)>,
+    /// The details of those cells that have sent any.
+    details: BTreeMap<HolderId, CellDetails>,
+    writer_clock: WriterClock,
+    /// For each cell that was silent, when a report arrived again.
+    returning: BTreeMap<u64, BootTime>,
+    /// A planned handover, and the offset that the successor's server must reach before the handover begins. The wait matters if the replay
+    /// that feeds the successor's server stalls. Without the wait, the writer would already have stopped, and no cell would accept writes
+    /// until that replay continued.
+    catching_up: Option<(HandOver, Offset)>,
+    hand_over: Option<HandOver>,
+    /// The zone that the writer of this epoch has reported.
+    writer_zone: Option<(Epoch, Option<Zone>)>,
+    /// The epoch whose lease was found free, and when this was first noticed.
+    free: Option<(Epoch, BootTime)>,
+    /// The latest report that a holder has stopped serving: the epoch, the holder, and the time at which it stopped, by its own wall clock.
+    ended: Option<((Epoch, HolderId), WallTime)>,
+}
+
+impl CellReports {
+    /// Returns the time to record for a report of `holder` that arrives `now`.
+    fn time_of_report(&mut self, holder: u64, now: BootTime) -> BootTime {
+        self.returning
+            .retain(|_, since| now.since(*since) < REPORT_FRESH_FOR);
+        let last = self.cells.get(&holder).map(|(_, at)| *at);
+        let Some(last) = last.filter(|last| now.since(*last) > FIRST_REPORTS_WITHIN) else {
+            return now;
+        };
+        match now.since(*self.returning.entry(holder).or_insert(now)) < RETURN_AFTER {
+            true => last,
+            false => now,
+        }
+    }
+
+    fn details_of(&self, cell: &v1::Cell) -> Option<&CellDetails> {
+        self.details.get(&HolderId::new(cell.holder)?)
+    }
+
+    fn is_read_replica(&self, cell: &v1::Cell) -> bool {
+        self.details_of(cell)
+            .is_some_and(|details| details.is_read_replica)
+    }
+
+    /// Whether a handover away from the writer of `epoch` is planned, or has begun.
+    fn hands_over(&self, epoch: Epoch, now: BootTime) -> bool {
+        let planned = [self.hand_over, self.catching_up.map(|(planned, _)| planned)];
+        planned.iter().flatten().any(|p| p.applies(epoch, now))
+    }
+
+    /// Begins the planned handover, if the successor has caught up in time.
+    fn begin_hand_over(&mut self, now: BootTime) {
+        let caught_up = |(planned, tail): &mut (HandOver, Offset)| {
+            let next = self.cells.get(&planned.to.get());
+            now < planned.until
+                && next.is_some_and(|(cell, _)| cell.unfit.is_empty() && cell.offset >= tail.get())
+        };
+        if let Some((planned, _)) = self.catching_up.take_if(caught_up) {
+            let until = now.plus(HAND_OVER_MAX);
+            self.hand_over = Some(HandOver { until, ..planned });
+        }
+    }
+}
+
+/// Whether the cell served clients when it sent this report.
+fn has_session(cell: &v1::Cell) -> bool {
+    cell.upstream.as_ref().is_some_and(|upstream| upstream.is_master)
+}
+
+/// Returns why `cell` can't take over from `writer`, or an empty text. A former writer that is frozen, cut off or dead leaves a report
+/// behind that names no reason, and whose offset may lie beyond the tail.
+fn why_unfit(cell: &v1::Cell, writer: HolderId) -> String {
+    if cell.holder == writer.get() || !has_session(cell) {
+        return cell.unfit.clone();
+    }
+    with_remedy(
+        "it has not reported since it was the writer",
+        "Wait a few seconds. If this lasts, check that the cell's `redoubt-proxy` runs, and that its host can reach the journal nodes.",
+    )
+}
+
+/// The cells' reports and the planned handover.
+#[derive(Default)]
+pub(crate) struct Cells(Mutex<CellReports>);
+
+impl Cells {
+    /// Returns how long `writer` may have served clients after its last renewal, measured by the writer's wall clock (H10). The result is
+    /// the full duration of the lease, unless the writer reported when it stopped.
+    pub(crate) fn served_after_renewal(&self, writer: &WriterState) -> Duration {
+        let ended = self.end_time(writer.epoch, writer.holder);
+        let ended = ended.filter(|_| writer.released);
+        // The subtraction fails if the recorded renewal time is later than the stop time. That can happen because the recorded time never
+        // decreases, even when the writer changes: it may come from an earlier writer whose clock was ahead. The result is then the full
+        // duration of the lease.
+        let served_ms = ended.and_then(|at| at.ms().checked_sub(writer.renewed_wall.ms()));
+        served_ms.map_or(writer.lease, |ms| Duration::from_millis(ms).min(writer.lease))
+    }
+
+    /// Records that this node leads in `term`. Returns whether some cells may not have reported in that term yet.
+    ///
+    /// The reports from an earlier term are forgotten. Their age would make running cells look silent.
+    pub(crate) fn lead(&self, term: u64, now: BootTime) -> bool {
+        let mut reports = lock(&self.0);
+        if reports.term.0 != term {
+            reports.term = (term, now);
+            reports.cells.clear();
+            reports.writer_clock = WriterClock::default();
+        }
+        now.since(reports.term.1) < FIRST_REPORTS_WITHIN
+    }
+
+    /// Returns the warning of the cell `holder`, if it serves no client.
+    pub(crate) fn outage_of(&self, holder: HolderId) -> Option<String> {
+        let reports = lock(&self.0);
+        let mut warnings = reports.cells.get(&holder.get())?.0.warnings.iter();
+        warnings.find(|text| Topic::of(text) == Topic::Outage).cloned()
+    }
+
+    /// Plans a handover for a writer that can't serve, unless one is planned already or no standby is fit. Returns the successor.
+    pub(crate) fn give_way(&self, writer: (Epoch, HolderId, Offset), now: BootTime) -> Option<v1::Cell> {
+        let hands_over = lock(&self.0).hands_over(writer.0, now);
+        (!hands_over).then(|| self.plan(writer, None, now).ok())?
+    }
+
+    /// Records a cell's report.
+    pub(crate) fn put(&self, cell: v1::Cell, now: BootTime) {
+        let mut reports = lock(&self.0);
+        let reported_at = reports.time_of_report(cell.holder, now);
+        // A restarted proxy has a new holder id, but belongs to the same cell. So the name and the address identify a cell.
+        let is_same_cell = |old: &v1::Cell| (&old.name, &old.address) == (&cell.name, &cell.address);
+        reports
+            .cells
+            .retain(|_, (old, at)| now.since(*at) < FORGET_CELL_AFTER && !is_same_cell(old));
+        reports.cells.insert(cell.holder, (cell, reported_at));
+        reports.begin_hand_over(now);
+        if reports.cells.len() > CELLS_MAX
+            && let Some((&oldest, _)) = reports.cells.iter().min_by_key(|(_, (_, at))| *at)
+        {
+            reports.cells.remove(&oldest);
+        }
+    }
+
+    /// Records the details in the report of `holder`, and forgets those of forgotten cells.
+    pub(crate) fn put_details(&self, holder: HolderId, new: CellDetails) {
+        let CellReports { cells, details, .. } = &mut *lock(&self.0);
+        details.insert(holder, new);
+        details.retain(|holder, _| cells.contains_key(&holder.get()));
+    }
+
+    /// Returns the details of all known cells.
+    pub(crate) fn details(&self) -> BTreeMap<HolderId, CellDetails> {
+        lock(&self.0).details.clone()
+    }
+
+    /// Records that `writer` serves clients, and that its clock showed `wall`.
+    pub(crate) fn record_writer_clock(&self, writer: &WriterState, wall: WallTime, now: BootTime) {
+        lock(&self.0).writer_clock.record(writer, wall, now);
+    }
+
+    /// Returns the time that the clock of the writer after `writer` must pass (H10).
+    pub(crate) fn time_to_pass(&self, writer: &WriterState, now: BootTime) -> WallTime {
+        lock(&self.0).writer_clock.time_to_pass(writer, now)
+    }
+
+    /// Records the zone of the writer of `epoch`.
+    pub(crate) fn record_writer_zone(&self, epoch: Epoch, zone: Option<Zone>) {
+        lock(&self.0).writer_zone = Some((epoch, zone));
+    }
+
+    /// Returns the location of `writer`, if it has recently reported that its server is the master, and no handover is planned.
+    pub(crate) fn serving_location(&self, writer: &WriterState, now: BootTime) -> Option<Location> {
+        let reports = lock(&self.0);
+        let (cell, at) = reports.cells.get(&writer.holder.get())?;
+        let (_, zone) = reports
+            .writer_zone
+            .clone()
+            .filter(|(epoch, _)| *epoch == writer.epoch)?;
+        let hands_over = reports.hands_over(writer.epoch, now);
+        let host = host_of(&cell.address).to_owned();
+        (has_session(cell) && !hands_over && now.since(*at) < REPORT_FRESH_FOR)
+            .then_some(Location { zone, host })
+    }
+
+    /// Returns all known cells, with the age of their reports.
+    pub(crate) fn all(&self, now: BootTime) -> Vec<v1::CellStatus> {
+        let status = |(cell, at): &(v1::Cell, BootTime)| v1::CellStatus {
+            cell: Some(cell.clone()),
+            age_ms: now.since(*at).as_millis() as u64,
+        };
+        lock(&self.0).cells.values().map(status).collect()
+    }
+
+    /// Works like [`Cells::all`], but also marks the former writers before `writer` as unfit.
+    pub(crate) fn all_beside(&self, writer: Option<HolderId>, now: BootTime) -> Vec<v1::CellStatus> {
+        let mut all = self.all(now);
+        if let Some(writer) = writer {
+            for cell in all.iter_mut().filter_map(|status| status.cell.as_mut()) {
+                cell.unfit = why_unfit(cell, writer);
+            }
+        }
+        all
+    }
+
+    /// Plans a handover away from the holder `from`, which is the writer of `epoch`. Returns the successor: the cell named `to`, or the
+    /// cell nearest to the tail if `to` is `None`. The handover begins once the successor's server has reached `tail`.
+    ///
+    /// # Errors
+    /// When no cell can take over.
+    pub(crate) fn plan(
+        &self,
+        (epoch, from, tail): (Epoch, HolderId, Offset),
+        to: Option<&str>,
+        now: BootTime,
+    ) -> Result<v1::Cell, String> {
+        let mut reports = lock(&self.0);
+        let cells = reports.cells.values();
+        let others = cells.clone().filter(|(cell, _)| cell.holder != from.get());
+        let others: Vec<_> = others
+            .filter(|(cell, _)| to.is_none_or(|to| cell.name == to))
+            .collect();
+        let candidates = others
+            .iter()
+            .filter(|(cell, at)| why_unfit(cell, from).is_empty() && now.since(*at) < REPORT_FRESH_FOR);
+        let Some((chosen, _)) = candidates.max_by_key(|(cell, _)| cell.offset) else {
+            let reasons = others
+                .iter()
+                .map(|(cell, at)| match now.since(*at) < REPORT_FRESH_FOR {
+                    _ if reports.is_read_replica(cell) => {
+                        format!(
+                            "{} is a read replica: its proxy runs with `--takeover never`",
+                            cell.name
+                        )
+                    }
+                    true => format!("{}: {}", cell.name, why_unfit(cell, from)),
+                    false => format!("{} last reported {:.0?} ago", cell.name, now.since(*at)),
+                });
+            let reasons: Vec<_> = reasons.collect();
+            return Err(match (reasons.is_empty(), to) {
+                (false, _) => format!("no other cell can take over: {}", reasons.join("; ")),
+                (true, Some(to)) => {
+                    let known = Vec::from_iter(cells.map(|(cell, _)| cell.name.as_str())).join(", ");
+                    format!("there is no other cell called {to}; the known cells are: {known}")
+                }
+                (true, None) => "there is no other cell that could take over: start a standby cell, and check it with `redoubt status`".to_owned(),
+            });
+        };
+        let chosen = chosen.clone();
+        let to = HolderId::new(chosen.holder)
+            .ok_or("the chosen cell can't take over: its proxy reported no id")?;
+        let until = now.plus(CATCH_UP_MAX);
+        reports.catching_up = Some((HandOver { epoch, to, until }, tail));
+        reports.begin_hand_over(now);
+        Ok(chosen)
+    }
+
+    /// Whether the writer of `epoch` must hand over now.
+    pub(crate) fn must_hand_over(&self, epoch: Epoch, now: BootTime) -> bool {
+        let planned = lock(&self.0).hand_over;
+        planned.is_some_and(|planned| planned.applies(epoch, now))
+    }
+
+    /// Whether `claimant` should get the lease as soon as the writer of `epoch` has released it.
+    pub(crate) fn is_successor(&self, claimant: HolderId, epoch: Epoch, now: BootTime) -> bool {
+        let planned = lock(&self.0).hand_over;
+        planned.is_some_and(|planned| planned.to == claimant && planned.applies(epoch, now))
+    }
+
+    /// Records that `holder` stopped serving in `epoch`. `at` is the time by the holder's wall clock.
+    pub(crate) fn record_end(&self, epoch: Epoch, holder: HolderId, at: WallTime) {
+        lock(&self.0).ended = Some(((epoch, holder), at));
+    }
+
+    /// Returns when `holder` stopped serving in `epoch`, if it reported that to this leader.
+    pub(crate) fn end_time(&self, epoch: Epoch, holder: HolderId) -> Option<WallTime> {
+        let (known, at) = lock(&self.0).ended?;
+        (known == (epoch, holder)).then_some(at)
+    }
+
+    /// Returns how long `claimant` must wait before it takes the lease that `writer` no longer holds. A claimant waits only if another cell
+    /// has priority.
+    pub(crate) fn must_wait_for(
+        &self,
+        claimant: HolderId,
+        writer: &WriterState,
+        now: BootTime,
+    ) -> Option<Duration> {
+        let (mut reports, epoch) = (lock(&self.0), writer.epoch);
+        if let Some(planned) = reports.hand_over.filter(|p| p.applies(epoch, now)) {
+            return (planned.to != claimant).then(|| planned.until.since(now));
+        }
+        if writer.holder == claimant && !writer.released {
+            // The writer continues with its own server, and no other server is nearer to the tail.
+            return None;
+        }
+        // If this leader has no report from the claimant, there is no offset to compare, so the claimant does not wait. Such a claimant
+        // may not be a cell at all (the operator is one example), and then has no server that could lag.
+        let claimant_offset = reports.cells.get(&claimant.get())?.0.offset;
+        let known = reports.free.filter(|(known, _)| *known == epoch);
+        let (_, since) = *reports.free.insert(known.unwrap_or((epoch, now)));
+        let until = since.plus(NEAREST_CELL_HEAD_START);
+        let is_nearer = |(cell, at): &(v1::Cell, BootTime)| {
+            // Ignore the last writer. Its server may report an offset beyond the tail, but those extra bytes are not in the journal.
+            cell.holder != claimant.get()
+                && cell.holder != writer.holder.get()
+                && why_unfit(cell, writer.holder).is_empty()
+                && now.since(*at) < REPORT_FRESH_FOR
+                && cell.offset > claimant_offset
+        };
+        (now < until && reports.cells.values().any(is_nearer)).then(|| until.since(now))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> BootTime {
+        BootTime::new(Duration::from_millis(ms))
+    }
+
+    fn cell(holder: u64, offset: u64, unfit: &str) -> v1::Cell {
+        v1::Cell {
+            name: format!("cell-{holder}"),
+            holder,
+            offset,
+            unfit: unfit.to_owned(),
+            ..Default::default()
+        }
+    }
+
+    fn id(n: u64) -> HolderId {
+        HolderId::new(n).unwrap()
+    }
+
+    fn writer(epoch: Epoch) -> WriterState {
+        WriterState {
+            epoch,
+            holder: id(1),
+            name: String::new(),
+            since: WallTime::default(),
+            lease: Duration::ZERO,
+            released: true,
+            renewed_wall: WallTime::default(),
+        }
+    }
+
+    /// Returns how long the cell `claimant` must wait for the first epoch's lease, if it asks at the time `ms`.
+    fn wait_of(cells: &Cells, claimant: u64, ms: u64) -> Option<Duration> {
+        cells.must_wait_for(id(claimant), &writer(Epoch::FIRST), at(ms))
+    }
+
+    #[test]
+    fn only_the_holder_can_report_when_its_epoch_ended() {
+        let (cells, end) = (Cells::default(), WallTime::from_ms(5));
+        cells.record_end(Epoch::FIRST, id(2), end);
+        assert_eq!(cells.end_time(Epoch::FIRST, id(1)), None);
+        cells.record_end(Epoch::FIRST, id(1), end);
+        assert_eq!(cells.end_time(Epoch::FIRST, id(1)), Some(end));
+    }
+
+    #[test]
+    fn a_handover_goes_to_the_named_cell_or_else_the_nearest() {
+        let cells = Cells::default();
+        let now = (Epoch::FIRST, id(1), Offset::new(50));
+        let why = cells.plan(now, None, at(0)).unwrap_err();
+        assert!(why.contains("no other cell"), "{why}");
+        for (holder, offset, unfit) in [(1, 90, ""), (2, 50, ""), (3, 80, ""), (4, 99, "its link is down")] {
+            cells.put(cell(holder, offset, unfit), at(0));
+        }
+        assert_eq!(cells.plan(now, None, at(10)).unwrap().holder, 3);
+        assert_eq!(cells.plan(now, Some("cell-2"), at(10)).unwrap().holder, 2);
+        let why = cells.plan(now, Some("cell-4"), at(10)).unwrap_err();
+        assert!(why.contains("its link is down"), "{why}");
+        let why = cells.plan(now, Some("cell-9"), at(10)).unwrap_err();
+        assert!(why.contains("cell-3"), "{why}");
+        assert!(
+            cells.must_hand_over(Epoch::FIRST, at(20)) && !cells.must_hand_over(Epoch::FIRST.next(), at(20))
+        );
+        assert_eq!(wait_of(&cells, 2, 20), None);
+        assert!(wait_of(&cells, 1, 20).is_some());
+        assert!(wait_of(&cells, 3, 20).is_some());
+        // The handover expires, because the named cell may have died.
+        assert!(!cells.must_hand_over(Epoch::FIRST, at(6000)));
+        assert_eq!(wait_of(&cells, 1, 6000), None);
+    }
+
+    #[test]
+    fn a_silent_former_writer_is_unfit_and_has_no_priority() {
+        let (cells, now) = (Cells::default(), (Epoch::FIRST.next(), id(1), Offset::new(50)));
+        let mut former = cell(2, 90, "");
+        former.upstream.get_or_insert_default().is_master = true;
+        cells.put(former, at(0));
+        let why = cells.plan(now, None, at(1600)).unwrap_err();
+        assert!(why.contains("since it was the writer"), "{why}");
+        cells.put(cell(3, 50, ""), at(1600));
+        assert_eq!(wait_of(&cells, 3, 1600), None);
+        let unfit_beside = |writer| {
+            cells
+                .all_beside(Some(id(writer)), at(1600))
+                .remove(0)
+                .cell
+                .unwrap()
+                .unfit
+        };
+        assert!(unfit_beside(1).contains("since it was the writer"));
+        assert_eq!(unfit_beside(2), "");
+        assert_eq!(cells.plan(now, None, at(1600)).unwrap().holder, 3);
+    }
+
+    #[test]
+    fn a_writer_serves_until_the_next_cell_has_caught_up() {
+        for (caught_up_at, begins) in [(3_000, true), (11_000, false)] {
+            let cells = Cells::default();
+            cells.put(cell(2, 50, ""), at(0));
+            cells
+                .plan((Epoch::FIRST, id(1), Offset::new(90)), None, at(0))
+                .unwrap();
+            cells.put(cell(2, 89, ""), at(500));
+            assert!(!cells.must_hand_over(Epoch::FIRST, at(500)));
+            assert_eq!(wait_of(&cells, 3, 500), None);
+            cells.put(cell(2, 90, ""), at(caught_up_at));
+            assert_eq!(
+                cells.must_hand_over(Epoch::FIRST, at(caught_up_at + 4_000)),
+                begins
+            );
+        }
+    }
+
+    #[test]
+    fn a_writer_gives_way_once_and_only_to_a_fit_standby() {
+        let (cells, writer) = (Cells::default(), (Epoch::FIRST, id(1), Offset::new(50)));
+        cells.put(cell(2, 50, "its disk is full too"), at(0));
+        assert_eq!(cells.give_way(writer, at(0)), None);
+        cells.put(cell(2, 50, ""), at(500));
+        assert_eq!(cells.give_way(writer, at(500)).unwrap().holder, 2);
+        assert_eq!(cells.give_way(writer, at(1000)), None);
+        assert!(cells.must_hand_over(Epoch::FIRST, at(1000)));
+    }
+
+    #[test]
+    fn a_read_replica_gets_no_handover_and_no_head_start() {
+        let (cells, writer) = (Cells::default(), (Epoch::FIRST, id(1), Offset::new(50)));
+        let mut details = CellDetails::default();
+        details.is_read_replica = true;
+        cells.put(cell(3, 80, "any reason"), at(0));
+        cells.put_details(id(3), details);
+        assert_eq!(cells.give_way(writer, at(0)), None);
+        cells.put(cell(2, 50, ""), at(0));
+        let why = cells.plan(writer, Some("cell-3"), at(0)).unwrap_err();
+        assert!(why.contains("cell-3 is a read replica"), "{why}");
+        assert_eq!(wait_of(&cells, 2, 0), None);
+        assert_eq!(cells.plan(writer, None, at(0)).unwrap().holder, 2);
+    }
+
+    #[test]
+    fn a_burst_of_old_reports_does_not_end_a_cells_silence() {
+        let cells = Cells::default();
+        for (ms, age_ms) in [
+            (0, 0),
+            (6000, 6000),
+            (6001, 6001),
+            (9000, 9000),
+            (9500, 0),
+            (9600, 0),
+        ] {
+            cells.put(cell(2, 50, ""), at(ms));
+            assert_eq!(cells.all(at(ms))[0].age_ms, age_ms);
+        }
+    }
+
+    #[test]
+    fn a_node_that_leads_again_forgets_its_old_reports() {
+        let cells = Cells::default();
+        assert!(cells.lead(1, at(0)));
+        cells.put(cell(2, 50, ""), at(0));
+        assert!(!cells.lead(1, at(3000)));
+        assert_eq!(cells.all(at(3000)).len(), 1);
+        assert!(cells.lead(3, at(27_000)));
+        assert_eq!(cells.all(at(27_000)), []);
+    }
+
+    #[test]
+    fn no_report_from_before_a_rejoin_shows_a_fit_cell() {
+        let cells = Cells::default();
+        for fit in [0, 1] {
+            cells.put(cell(2, 50, ""), at(0));
+            cells.forget_before_rejoin(1);
+            assert_eq!(cells.fit_servers(at(0)).len(), fit);
+        }
+    }
+
+    #[test]
+    fn the_nearest_cell_gets_a_short_head_start() {
+        let cells = Cells::default();
+        for (holder, offset) in [(2, 50), (3, 80)] {
+            cells.put(cell(holder, offset, ""), at(0));
+        }
+        assert!(wait_of(&cells, 2, 100).is_some());
+        assert_eq!(wait_of(&cells, 3, 100), None);
+        assert_eq!(wait_of(&cells, 2, 250), None);
+        // A claimant that has sent no report does not wait for any cell.
+        assert_eq!(wait_of(&cells, 4, 100), None);
+        // A cell without a recent report delays no other cell.
+        assert_eq!(
+            cells.must_wait_for(id(2), &writer(Epoch::FIRST.next()), at(9000)),
+            None
+        );
+    }
+}

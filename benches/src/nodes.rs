@@ -1,10 +1,10 @@
-//! Runs journal nodes as processes, appends to them, and counts a journal's appends.
+//! Runs journal nodes and cells as processes, appends to nodes, and counts a journal's appends.
 
 use redoubt_client::{Client, TailEvent};
 use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_proto::v1::journal_client::JournalClient;
-use redoubt_tests::{Program, client_config, redoubt};
+use redoubt_tests::{CellPlan, CellProcesses, Launcher, Process, client_config, redoubt, succeeded};
 use redoubt_types::{Chain, HolderId, JournalName, Offset, payload_crc};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -23,10 +23,24 @@ pub(crate) fn no_compactions_variable() -> (&'static str, String) {
     ("REDOUBT_NODE_COMPACT_AT_BYTES", "1024GiB".to_owned())
 }
 
-/// A journal cluster.
+/// Forms a cluster from new nodes. `flags` are separated by spaces.
+pub(crate) async fn bootstrap(endpoints: &[String], flags: &str) {
+    let line = format!("bootstrap --endpoints {} {flags}", endpoints.join(","));
+    succeeded(redoubt(&Vec::from_iter(line.split_whitespace())).await);
+}
+
+/// Prepares a cell that does not compact, and whose server has the stock settings for full syncs.
+pub(crate) fn plain_cell(plan: CellPlan) -> CellProcesses {
+    let mut cell = plan.in_temp_dir();
+    cell.replay.add_flags("--compact=off");
+    cell.server.remove_flag("--repl-diskless-sync-delay");
+    cell
+}
+
+/// A journal cluster. Its nodes have no metrics and no list of peers, unlike those of a `NodeSet`.
 pub(crate) struct Nodes {
     // This field comes first, so that the programs end before their directory is removed.
-    programs: Vec<Program>,
+    programs: Vec<Process>,
     ports: Vec<u16>,
     dir: TempDir,
 }
@@ -34,34 +48,29 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Starts `count` nodes and makes them a cluster.
     pub(crate) async fn start(count: u16, base: u16) -> Nodes {
-        let mut nodes = Nodes {
-            dir: tempfile::tempdir().expect("a directory"),
-            ports: (1..=count).map(|i| base + 100 + i).collect(),
-            programs: Vec::new(),
-        };
+        Nodes::start_with(count, base, "", "").await
+    }
+
+    /// Like [`Nodes::start`], with further flags for the nodes and for `redoubt bootstrap`.
+    pub(crate) async fn start_with(count: u16, base: u16, flags: &str, admin_flags: &str) -> Nodes {
+        let dir = tempfile::tempdir().expect("a directory");
+        let ports = Vec::from_iter((1..=count).map(|i| base + 100 + i));
+        let prepare = |port: &u16| Launcher::new(dir.path()).node(&format!("node-{port}"), *port, flags);
+        let programs = ports.iter().map(prepare).collect();
+        let mut nodes = Nodes { programs, ports, dir };
         nodes.boot();
-        let endpoints = nodes.endpoints().join(",");
-        let (code, _, errors) = redoubt(&["bootstrap", "--endpoints", &endpoints]).await;
-        assert_eq!(code, 0, "{errors}");
+        bootstrap(&nodes.endpoints(), admin_flags).await;
         nodes
     }
 
     /// Starts the nodes on their existing directories.
     pub(crate) fn boot(&mut self) {
-        let start = |port: &u16| {
-            let dir = self.dir.path().join(port.to_string());
-            let dir = dir.to_str().expect("a path");
-            let listen = format!("127.0.0.1:{port}");
-            let name = format!("node-{port}");
-            let args = ["--name", &name, "--listen", &listen, "--dir", dir];
-            Program::start("redoubt-journal", &args, &self.dir.path().join("log"))
-        };
-        self.programs = self.ports.iter().map(start).collect();
+        self.programs.iter_mut().for_each(Process::start);
     }
 
     /// Stops the nodes, one after the other.
     pub(crate) async fn stop(&mut self) {
-        for program in self.programs.drain(..) {
+        for program in &mut self.programs {
             program.stop().await;
         }
     }
@@ -69,7 +78,7 @@ impl Nodes {
     /// Drops the nodes' files from the page cache, as a restart of the machine would.
     pub(crate) fn drop_page_cache(&self) {
         for port in &self.ports {
-            let dir = self.dir.path().join(port.to_string());
+            let dir = self.dir.path().join(format!("node-{port}"));
             for entry in std::fs::read_dir(dir).expect("the node's directory").flatten() {
                 if entry.file_type().is_ok_and(|t| t.is_file()) {
                     let file = std::fs::File::open(entry.path()).expect("the node's file");
@@ -88,7 +97,9 @@ impl Nodes {
     /// Returns the name and process id of each node. A node's name is its port.
     pub(crate) fn processes(&self) -> Vec<(String, u32)> {
         let named = self.ports.iter().zip(&self.programs);
-        named.map(|(port, p)| (port.to_string(), p.pid())).collect()
+        named
+            .map(|(port, p)| (port.to_string(), p.program().pid()))
+            .collect()
     }
 
     /// Returns a client of the cluster.

@@ -8,7 +8,6 @@ pub(crate) mod goals;
 mod latency;
 mod lineup;
 mod logins;
-mod programs;
 pub(crate) mod round_trips;
 mod saturation;
 mod steps;

@@ -1,21 +1,18 @@
 //! Runs three nodes and one cell, and observes their compactions. No supervisor runs, because it would delay and order a restart.
 
 use super::dataset::Dataset;
-use super::stock::server;
 use super::writer::Writer;
 use crate::bases::poll_until;
-use futures_util::future::join_all;
 use redoubt_client::Client;
-use redoubt_tests::sharded::Process;
-use redoubt_tests::{NodeSet, connect, ensure, free_port, info_field, query, try_connect, try_exec};
+use redoubt_tests::{
+    CellPlan, CellProcesses, NodeSet, connect, ensure, info_field, query, try_connect, try_exec,
+};
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
 /// This flag bounds only the history before the newest base.
 const NODE_FLAGS: &str = "--retain-bytes 2GiB";
-/// The settings of `redoubt setup` for full syncs. With them, the server keeps no file.
-const SERVER_FLAGS: &str =
-    "--repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db --rdb-del-sync-files yes";
+/// The settings of `redoubt setup` for loading a full sync. With them, the server keeps no file.
+const SERVER_FLAGS: &str = "--repl-diskless-load on-empty-db --rdb-del-sync-files yes";
 /// The interval at which the leader is asked for its state.
 pub(super) const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 /// The longest wait for a compaction's begin or end.
@@ -60,46 +57,21 @@ impl Sample {
 pub(super) struct Cluster {
     pub(super) writer: Writer,
     pub(super) client: Client,
-    proxy_port: u16,
-    server_port: u16,
-    /// The replay, the server and the proxy.
-    cell: [Process; 3],
+    cell: CellProcesses,
     pub(super) nodes: NodeSet,
-    dir: TempDir,
 }
 
 impl Cluster {
     pub(super) async fn start(dataset: Dataset) -> Cluster {
         let nodes = NodeSet::start(NODE_FLAGS).await;
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let [replay_port, server_port, proxy_port] = [(); 3].map(|()| free_port());
-        let program = |name: &str, port: u16, flags: String| {
-            let line = format!(
-                "--endpoints {} --listen 127.0.0.1:{port} {flags}",
-                nodes.endpoints()
-            );
-            Process::new(name, &line, dir.path().join(format!("{name}.log")))
-        };
-        let server_flags = format!("--replicaof 127.0.0.1 {replay_port} {SERVER_FLAGS}");
-        let proxy_flags = format!("--upstream 127.0.0.1:{server_port} --replay 127.0.0.1:{replay_port}");
-        let mut cell = [
-            program(
-                "redoubt-replay",
-                replay_port,
-                format!("--compact-dir {}", dir.path().display()),
-            ),
-            server(server_port, dir.path(), &server_flags),
-            program("redoubt-proxy", proxy_port, proxy_flags),
-        ];
-        cell.iter_mut().for_each(Process::start);
+        let mut cell = CellPlan::new("cell", &nodes.endpoints()).in_temp_dir();
+        cell.server.add_flags(SERVER_FLAGS);
+        cell.start_processes();
         Cluster {
-            writer: Writer::new(dataset, proxy_port),
+            writer: Writer::new(dataset, cell.port),
             client: nodes.client("default"),
-            proxy_port,
-            server_port,
             cell,
             nodes,
-            dir,
         }
     }
 
@@ -109,7 +81,7 @@ impl Cluster {
         let (dataset, began) = (self.writer.dataset, Instant::now());
         self.writer.write(dataset.keys()).await?;
         let memory = info_field(
-            &mut connect(self.server_port).await,
+            &mut connect(self.cell.server_port).await,
             "memory",
             "used_memory_human",
         )
@@ -124,7 +96,7 @@ impl Cluster {
     /// Repeats a write of one further key until it is acknowledged.
     async fn wait_for_write(&self) -> Result<(), String> {
         poll_until("an acknowledged write", async || {
-            let mut conn = try_connect(self.proxy_port).await.ok()?;
+            let mut conn = try_connect(self.cell.port).await.ok()?;
             try_exec(&mut conn, ("SET", "started", 1)).await.ok()
         })
         .await
@@ -132,26 +104,23 @@ impl Cluster {
 
     /// Kills all processes, starts them together, and checks the data. Returns the seconds from the start to an acknowledged write.
     pub(super) async fn restart(&mut self) -> Result<f64, String> {
-        tokio::join!(
-            self.nodes.kill_all(),
-            join_all(self.cell.iter_mut().map(Process::kill))
-        );
+        tokio::join!(self.nodes.kill_all(), self.cell.kill());
         // A child that the server has just forked keeps the server's port for a moment.
         let is_free = async || {
-            std::net::TcpListener::bind(crate::load::local(self.server_port))
+            std::net::TcpListener::bind(crate::load::local(self.cell.server_port))
                 .ok()
                 .map(drop)
         };
         poll_until("the server's port", is_free).await?;
-        let has_rdb = self.dir.path().join("dump.rdb").exists();
+        let has_rdb = self.cell.dir().join("dump.rdb").exists();
         ensure(!has_rdb, "the server has an RDB of its own".to_owned())?;
         let began = Instant::now();
         (0..3).for_each(|node| self.nodes.start_node(node));
-        self.cell.iter_mut().for_each(Process::start);
+        self.cell.start_processes();
         self.wait_for_write().await?;
         let seconds = began.elapsed().as_secs_f64();
 
-        let keys: u64 = query(&mut connect(self.proxy_port).await, "DBSIZE").await;
+        let keys: u64 = query(&mut connect(self.cell.port).await, "DBSIZE").await;
         let written = self.writer.dataset.keys() + 1;
         ensure(
             keys == written,
@@ -245,12 +214,8 @@ impl Cluster {
 
     /// Returns the end of each log, to explain a failure.
     pub(super) fn last_log_lines(&self) -> String {
-        let logs = self.cell.iter().map(Process::log);
-        let logs = logs.chain((0..3).map(|node| self.nodes.program(node).log()));
-        let ends = logs.map(|log| {
-            let lines = Vec::from_iter(log.lines());
-            lines[lines.len().saturating_sub(10)..].join("\n")
-        });
-        Vec::from_iter(ends).join("\n---\n")
+        let cell = [&self.cell.replay, &self.cell.server, &self.cell.proxy];
+        let all = cell.into_iter().chain(self.nodes.processes());
+        all.map(|process| process.end_of_log(10)).collect()
     }
 }

@@ -2,23 +2,12 @@
 
 use crate::bases::poll_until;
 use redoubt_client::Client;
-use redoubt_tests::sharded::Process;
-use redoubt_tests::{REDIS_SERVER, ensure, free_port, on_path, try_connect, try_query};
+use redoubt_tests::{CellOptions, Launcher, Process, ensure, free_port, try_connect, try_query};
 use std::io::Write;
-use std::path::Path;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 const DEADLINE: Duration = Duration::from_secs(60);
-
-/// Prepares a server that works in `dir`, and saves nothing by itself.
-pub(super) fn server(port: u16, dir: &Path, flags: &str) -> Process {
-    let line = format!("--bind 127.0.0.1 --port {port} --dir {} {flags}", dir.display());
-    let program = on_path(REDIS_SERVER);
-    let mut server = Process::new(&program.to_string_lossy(), &line, dir.join("server.log"));
-    server.set_flag("--save", "");
-    server
-}
 
 /// A server outside the cluster that has loaded the journal's base. Dropping it kills the server.
 pub(super) struct Stock {
@@ -43,7 +32,8 @@ impl Stock {
         file.sync_all().expect("the RDB is synced");
 
         let port = free_port();
-        let mut server = server(port, dir.path(), "");
+        let flags = format!("--bind 127.0.0.1 --port {port}");
+        let mut server = Launcher::new(dir.path()).server(&flags, &CellOptions::default());
         let began = Instant::now();
         server.start();
         let keys = poll_until("a stock server's answer", async || {

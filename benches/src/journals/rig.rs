@@ -104,7 +104,7 @@ impl Rig {
     pub(super) async fn add_cells(&mut self, count: usize) {
         let next = self.journals.iter().skip(self.cells.len()).take(count);
         let cells = join_all(next.map(|(set, name)| Cell::start(&self.sets[*set], name))).await;
-        join_all(cells.iter().map(Cell::wait_until_serving)).await;
+        join_all(cells.iter().map(|cell| cell.wait_until_serving())).await;
         self.cells.extend(cells);
     }
 

@@ -2,25 +2,23 @@
 
 use super::*;
 use crate::lab::{A1, A2, B1, WEST};
-use redoubt_tests::REDIS_SERVER;
+use redoubt_tests::{CellPlan, Launcher, on_path};
 
 /// Twice the default lease, so that an overloaded machine does not cause an unplanned failover.
 const LEASE: Duration = Duration::from_secs(3);
 
 /// Starts a cell and its agent, and returns the agent.
 pub(super) async fn start_cell(lab: &Lab, host: Host, agent_flags: &[&str]) -> Process {
-    let shared = format!("--name {host} --endpoints {ENDPOINTS}");
-    let replay = format!("{shared} --listen 127.0.0.1:7301");
-    let server = format!("--port 7201 --replicaof 127.0.0.1 7301 --dbfilename {host}.rdb");
-    let proxy = format!(
-        "{shared} --listen [::]:6379 --advertise {} --upstream 127.0.0.1:7201 --lease-ms {} --aside-dir aside-{host} \
-         --has-virtual-ip",
-        host.address(6379),
-        LEASE.as_millis()
-    );
-    start(lab, host, "replay", binary("redoubt-replay"), &replay);
-    start(lab, host, "server", REDIS_SERVER, &server);
-    start(lab, host, "proxy", binary("redoubt-proxy"), &proxy);
+    let mut plan = CellPlan::at(host.name, ENDPOINTS, [6379, 7201, 7301]);
+    plan.description.advertise = Some(host.address(6379));
+    let launcher = Launcher::new(lab.dir().join(format!("cell-{host}"))).ip("[::]");
+    let enter = format!("{} netns exec {host}", on_path("ip").display());
+    let mut cell = launcher.namespace(&enter).cell(plan);
+    cell.proxy
+        .add_flags(&format!("--lease-ms {} --has-virtual-ip", LEASE.as_millis()));
+    cell.start_processes();
+    // The processes end with the lab.
+    std::mem::forget(cell);
     reply(&host.address(6379), "SET started yes").await;
     start_agent(lab, host, agent_flags).await
 }

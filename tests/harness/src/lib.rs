@@ -21,10 +21,12 @@ mod disk;
 mod equal;
 mod forward;
 mod journal;
+mod launcher;
 mod linearizability;
 mod namespace;
 mod node_set;
 mod pause_point;
+mod process;
 mod process_watch;
 mod program;
 mod random;
@@ -42,7 +44,7 @@ mod writers;
 
 pub use authority::{Authority, sign_with_cluster_ca};
 pub use bad_input::LoadedCluster;
-pub use cell::Cell;
+pub use cell::{Cell, CellProcesses, DEBUGGABLE};
 pub use client_program::ClientProgram;
 pub use cluster::{Component, DevCluster, Options, certificate};
 pub use commands::{exec, query, try_exec, try_query};
@@ -54,10 +56,12 @@ pub use forward::Forward;
 pub use journal::{
     append_start, client_config, contains, journal_client, read_journal_bytes, tail_of, take_over_and_write,
 };
+pub use launcher::{CellOptions, CellPlan, Launcher};
 pub use linearizability::{Operation, RegisterAction, is_linearizable};
 pub use namespace::{in_private_network, isolated, run_again};
 pub use node_set::NodeSet;
 pub use pause_point::PausePoint;
+pub use process::Process;
 pub use process_watch::{ProcessWatch, memory};
 pub use program::{Program, binary, on_path, redoubt, redoubt_with_env, succeeded, words_of};
 pub use random::{Random, env_seed};

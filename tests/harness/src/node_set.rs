@@ -1,6 +1,6 @@
 //! Three journal nodes that carry many journals. They have no supervisor, so the test restarts them itself.
 
-use crate::{Program, eventually, free_address, free_base, journal_client, redoubt};
+use crate::{Launcher, Process, Program, eventually, free_address, free_base, journal_client, redoubt};
 use redoubt_client::Client;
 use redoubt_proto::v1::{self, catalog_client::CatalogClient};
 use redoubt_types::{JournalName, Quota};
@@ -13,11 +13,9 @@ const SOON: Duration = Duration::from_secs(60);
 
 /// The nodes 0, 1 and 2, named `journal-1` to `journal-3`. Dropping the handle kills them.
 pub struct NodeSet {
-    programs: [Option<Program>; 3],
+    nodes: Vec<Process>,
     addresses: Vec<String>,
     port_base: u16,
-    flags: String,
-    first_user: Option<u32>,
     // This field is dropped last, because the programs of a failed test print their logs from this directory when they are dropped.
     dir: TempDir,
 }
@@ -57,12 +55,20 @@ impl NodeSet {
 
     fn open_nodes(dir: TempDir, flags: &str, count: u16, first_user: Option<u32>) -> NodeSet {
         let port_base = free_base();
+        let (launcher, at) = (Launcher::new(dir.path()), dir.path().display());
+        let bugs = format!("slow_disk={at}/slow,h04_cuts_only_where_a_file_begins={at}/cuts");
+        let port = |node: u16| port_base + 101 + node;
+        let prepare = |node: u16| {
+            let name = NodeSet::name(node.into());
+            let mut process = launcher.node(&name, port(node), &flags.replace("{name}", &name));
+            process.env.push(("REDOUBT_PLANTED_BUGS", bugs.clone()));
+            process.user = first_user.map(|first| first + u32::from(node));
+            process
+        };
         let mut nodes = NodeSet {
-            programs: Default::default(),
-            addresses: Vec::from_iter((0..count).map(|node| format!("127.0.0.1:{}", port_base + 101 + node))),
+            nodes: (0..count).map(prepare).collect(),
+            addresses: Vec::from_iter((0..count).map(|node| format!("127.0.0.1:{}", port(node)))),
             port_base,
-            flags: flags.to_owned(),
-            first_user,
             dir,
         };
         (0..count.into()).for_each(|node| nodes.start_node(node));
@@ -110,29 +116,29 @@ impl NodeSet {
 
     /// Returns a running node's process.
     pub fn program(&self, node: usize) -> &Program {
-        self.programs[node].as_ref().expect("the node runs")
+        self.nodes[node].program()
+    }
+
+    /// Returns all nodes, including those that are down.
+    pub fn processes(&self) -> &[Process] {
+        &self.nodes
     }
 
     /// Returns the process ids of the running nodes.
     pub fn pids(&self) -> Vec<u32> {
-        self.programs.iter().flatten().map(Program::pid).collect()
+        let running = self.nodes.iter().filter(|node| node.is_started());
+        running.map(|node| node.program().pid()).collect()
     }
 
     /// Starts a node that is down.
     pub fn start_node(&mut self, node: usize) {
-        assert!(self.programs[node].is_none(), "node {node} runs");
-        let (name, data) = (NodeSet::name(node), self.data_dir(node));
         let (metrics, peers) = (self.metrics_address(node), self.endpoints());
-        let mut args = vec!["--name", &name, "--dir", data.to_str().expect("a path")];
-        args.extend(["--listen", self.address(node)]);
-        args.extend(["--metrics", &metrics, "--peers", &peers]);
-        let flags = self.flags.replace("{name}", &name);
-        args.extend(flags.split_whitespace());
-        let dir = self.dir().display();
-        let bugs = format!("slow_disk={dir}/slow,h04_cuts_only_where_a_file_begins={dir}/cuts");
-        let (env, log) = ([("REDOUBT_PLANTED_BUGS", bugs)], data.with_extension("log"));
-        let user = self.first_user.map(|first| first + node as u32);
-        self.programs[node] = Some(Program::start_as(user, &env, "redoubt-journal", &args, &log));
+        let process = &mut self.nodes[node];
+        assert!(!process.is_started(), "node {node} runs");
+        process.set_flag("--listen", &self.addresses[node]);
+        process.set_flag("--metrics", metrics);
+        process.set_flag("--peers", peers);
+        process.start();
     }
 
     /// Kills a node.
@@ -142,8 +148,7 @@ impl NodeSet {
 
     /// Starts a node again after the test has sent it SIGKILL.
     pub async fn restart(&mut self, node: usize) {
-        let program = self.programs[node].take().expect("the node was started");
-        program.wait_for_exit(SOON).await;
+        self.nodes[node].take().wait_for_exit(SOON).await;
         self.start_node(node);
     }
 
@@ -161,7 +166,7 @@ impl NodeSet {
     }
 
     fn take(&mut self, node: usize) -> Program {
-        let mut program = self.programs[node].take().expect("the node runs");
+        let mut program = self.nodes[node].take();
         assert!(!program.has_ended(), "node {node} ended by itself");
         program
     }
@@ -278,7 +283,7 @@ impl NodeSet {
     /// # Errors
     /// When the running nodes do not agree on a running leader for each journal.
     pub async fn leaders(&self) -> Result<BTreeMap<String, (usize, u64)>, String> {
-        let running = || (0..3).filter(|node| self.programs[*node].is_some());
+        let running = || (0..self.nodes.len()).filter(|node| self.nodes[*node].is_started());
         let mut views = Vec::new();
         for node in running() {
             let mut view = BTreeMap::new();

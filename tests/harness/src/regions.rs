@@ -3,8 +3,8 @@
 //! The caller reaches both regions without a delay. It must have a network namespace and a `/run` of its own.
 
 use crate::{
-    Program, REDIS_SERVER, binary, eventually, journal_client, on_path, redoubt, succeeded, try_exec,
-    wait_for_log,
+    CellOptions, CellPlan, CellProcesses, Launcher, Process, Program, REDIS_SERVER, eventually,
+    journal_client, on_path, redoubt, succeeded, try_exec, wait_for_log,
 };
 use redis::aio::MultiplexedConnection;
 use redoubt_client::{Client, RegionReading};
@@ -101,7 +101,7 @@ impl Link {
 pub struct Region {
     number: u16,
     nodes: u16,
-    /// The folder with a folder for each program.
+    /// The folder with a folder for each node and cell.
     pub dir: PathBuf,
     /// The journal of its cells and commands.
     pub journal: &'static str,
@@ -109,8 +109,7 @@ pub struct Region {
     pub flags: String,
     /// The server of its next cells.
     pub server: PathBuf,
-    /// Each program's command line, and its process.
-    programs: BTreeMap<String, (String, Option<Program>)>,
+    programs: BTreeMap<String, Process>,
 }
 
 impl Region {
@@ -130,34 +129,39 @@ impl Region {
         self.endpoints_of(self.number).join(",")
     }
 
-    fn add(&mut self, name: String, program: &Path, flags: String) {
-        let dir = self.dir.join(&name);
-        std::fs::create_dir_all(&dir).expect("a folder");
-        let line = format!(
-            "--net=/run/netns/r{} --wd={} {} {flags}",
-            self.number,
-            dir.display(),
-            program.display()
+    fn launcher(&self, dir: &Path) -> Launcher {
+        let enter = format!(
+            "{} --net=/run/netns/r{}",
+            on_path("nsenter").display(),
+            self.number
         );
-        self.programs.insert(name, (line, None));
+        let launcher = Launcher::new(dir).namespace(&enter);
+        launcher.ip(format!("10.{}.0.2", self.number))
+    }
+
+    fn add(&mut self, name: String, mut process: Process) {
+        process
+            .env
+            .push(("REDOUBT_ASIDE_DIR", self.dir.display().to_string()));
+        self.programs.insert(name, process);
         self.start_ended();
     }
 
     /// Starts a node, which need not be among the endpoints.
     pub fn start_node(&mut self, node: u16, flags: &str) {
-        let (listen, remote) = (
-            self.address(7100 + node),
-            self.endpoints_of(3 - self.number).join(","),
-        );
+        let remote = self.endpoints_of(3 - self.number).join(",");
         let small = if flags.contains("--editlog-bytes") {
             ""
         } else {
             "--editlog-bytes 4MiB"
         };
-        let flags = format!(
-            "--name node-{node} --dir data --listen {listen} --remote-endpoints {remote} --reserve-bytes 4MiB {small} {flags}"
-        );
-        self.add(format!("node-{node}"), &binary("redoubt-journal"), flags);
+        let flags = format!("--remote-endpoints {remote} --reserve-bytes 4MiB {small} {flags}");
+        let name = format!("node-{node}");
+        let mut process = self.launcher(&self.dir).node(&name, 7100 + node, &flags);
+        let folder = self.dir.join(&name);
+        std::fs::create_dir_all(&folder).expect("a folder");
+        process.set_flag("--dir", folder.join("data").display());
+        self.add(name, process);
     }
 
     /// Starts the nodes, and creates the journal.
@@ -175,60 +179,43 @@ impl Region {
     /// Starts a cell whose proxy has the further `flags`.
     pub fn start_cell(&mut self, cell: u16, flags: &str) {
         let [reads, sentinel] = [STALE_READS, SENTINEL].map(|port| self.address(port + cell));
-        let server = format!("--replicaof 127.0.0.1 {}", REPLAY + cell);
-        self.add_cell(
-            cell,
-            self.journal,
-            &server,
-            &format!("--stale-reads {reads} --sentinel {sentinel} {flags}"),
-        );
+        let flags = format!("--stale-reads {reads} --sentinel {sentinel} {flags}");
+        self.add_cell(cell, self.journal, None, &flags);
     }
 
     /// Starts a cell of the shard with this `number`, which is also the cell's number.
     pub fn start_shard(&mut self, dataset: &str, number: u16) {
-        let server = format!(
-            "--cluster-enabled yes --cluster-port {} --cluster-node-timeout 315360000000 --cluster-replica-no-failover yes \
-             --cluster-require-full-coverage no",
-            7600 + number
-        );
-        self.add_cell(
-            number,
-            &format!("{dataset}-{number}"),
-            &server,
-            &format!("--shard-bus 127.0.0.1:{}", 7500 + number),
-        );
+        let buses = (7500 + u32::from(number), 7600 + u32::from(number));
+        self.add_cell(number, &format!("{dataset}-{number}"), Some(buses), "");
     }
 
-    fn add_cell(&mut self, cell: u16, journal: &str, server_flags: &str, proxy_flags: &str) {
-        let journal = format!(
-            "--endpoints {} --journal {journal} {}",
-            self.endpoints(),
-            self.flags
+    fn add_cell(&mut self, cell: u16, journal: &str, shard_buses: Option<(u32, u32)>, proxy_flags: &str) {
+        let (name, ports) = (
+            format!("cell-{cell}"),
+            [CLIENTS, SERVER, REPLAY].map(|port| port + cell),
         );
-        let (replay, server, clients) = (REPLAY + cell, SERVER + cell, self.address(CLIENTS + cell));
-        let line = format!(
-            "{journal} --name replay-{cell} --listen 127.0.0.1:{replay} --compact-dir . --redis-server {}",
-            self.server.display()
-        );
-        self.add(format!("replay-{cell}"), &binary("redoubt-replay"), line);
-        let line = format!(
-            "--port {server} --bind 127.0.0.1 --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db {server_flags}"
-        );
-        self.add(format!("server-{cell}"), &self.server.clone(), line);
-        let line = format!(
-            "{journal} --name cell-{cell} --listen {clients} --upstream 127.0.0.1:{server} --replay 127.0.0.1:{replay} {proxy_flags}"
-        );
-        self.add(format!("proxy-{cell}"), &binary("redoubt-proxy"), line);
+        let mut plan = CellPlan::at(&name, &self.endpoints(), ports).journal(journal);
+        plan.description.shard_buses = shard_buses;
+        let plan = plan.options(CellOptions::default().server(&self.server));
+        let CellProcesses {
+            mut proxy,
+            mut server,
+            mut replay,
+            ..
+        } = self.launcher(&self.dir.join(name)).cell(plan);
+        replay.set_flag("--name", format!("replay-{cell}"));
+        replay.add_flags(&self.flags);
+        server.remove_flag("--save");
+        server.add_flags("--repl-diskless-load on-empty-db");
+        proxy.add_flags(&format!("{} {proxy_flags}", self.flags));
+        for (kind, process) in [("replay", replay), ("server", server), ("proxy", proxy)] {
+            self.add(format!("{kind}-{cell}"), process);
+        }
     }
 
     /// Starts each program that was killed or has exited, as a service manager would.
     pub fn start_ended(&mut self) {
-        for (name, (line, program)) in &mut self.programs {
-            if program.as_mut().is_none_or(Program::has_ended) {
-                let (nsenter, log) = (on_path("nsenter"), self.dir.join(format!("{name}.log")));
-                *program = Some(Program::start(&nsenter.to_string_lossy(), &words_of(line), &log));
-            }
-        }
+        self.programs.values_mut().for_each(Process::start);
     }
 
     /// Returns the programs' names.
@@ -238,7 +225,7 @@ impl Region {
 
     /// Returns a program that runs.
     pub fn program(&self, name: &str) -> &Program {
-        self.programs[name].1.as_ref().expect("the program runs")
+        self.programs[name].program()
     }
 
     /// Kills the programs whose names begin with `prefix`.
@@ -247,9 +234,9 @@ impl Region {
             .programs
             .iter_mut()
             .filter(|(name, _)| name.starts_with(prefix));
-        let mut running = Vec::from_iter(chosen.filter_map(|(_, (_, program))| program.take()));
-        running.retain_mut(|program| !program.has_ended());
-        futures_util::future::join_all(running.into_iter().map(Program::kill)).await;
+        let mut running = Vec::from_iter(chosen.map(|(_, process)| process));
+        running.retain_mut(|process| !process.has_ended());
+        futures_util::future::join_all(running.into_iter().map(Process::kill)).await;
     }
 
     /// Runs a `redoubt` command that concerns all journals.

@@ -4,12 +4,11 @@
 
 mod cell;
 mod client;
-mod process;
 mod stock;
 
-pub use cell::{CellOptions, ShardCell};
+pub use crate::{CellOptions, Process};
+pub use cell::ShardCell;
 pub use client::{ClusterClient, key_in_slot};
-pub use process::Process;
 pub use stock::StockCluster;
 
 use crate::{NodeSet, ensure, eventually, redoubt, try_connect, try_query};

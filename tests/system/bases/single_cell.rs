@@ -115,14 +115,14 @@ async fn h13_a_single_cell_with_16_mb_compacts_a_full_journal_and_keeps_its_clie
 async fn h13_a_single_cell_compacts_a_full_journal_although_one_write_overruns_its_backlog() {
     let (nodes, cell) = cell_with_quota("16mb").await;
     let (value, count) = (vec![b'x'; 2_000_000], Quota::DISK_BYTES_MIN / 2_000_000 + 3);
-    let mut attempts = 0;
+    let (mut attempts, port) = (0, cell.port);
     write_beyond_quota(&nodes, &cell, async {
         for number in 0..count {
             eventually("an acknowledged write", Duration::from_secs(60), || {
                 attempts += 1;
                 let mut write = redis::pipe();
                 write.atomic().set("k", &value).sadd("written", number);
-                async move { write.exec_async(&mut try_connect(cell.port).await?).await }
+                async move { write.exec_async(&mut try_connect(port).await?).await }
             })
             .await;
         }

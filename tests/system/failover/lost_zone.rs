@@ -51,7 +51,11 @@ async fn lose_a_zone(journal: &str, round: usize) -> Duration {
     }
     let lost_at = Instant::now();
     // A stopped process closes no connection, so every request to it must time out.
-    for program in [nodes.program(zone), &serving.proxy, &serving.replay] {
+    for program in [
+        nodes.program(zone),
+        serving.proxy.program(),
+        serving.replay.program(),
+    ] {
         program.signal(Signal::STOP);
     }
     let next = eventually("a write through the standby", SOON, || async {

@@ -61,7 +61,7 @@ async fn h26_a_standby_forwards_clients_only_to_the_process_that_holds_the_epoch
         address.set_target(stranger);
         let standby = Cell::start(&nodes, "default").await;
         let mut client = send(standby.port, &[b"INCR", b"count"]).await;
-        wait_for_program_log(&standby.proxy, "another program answers there").await;
+        wait_for_program_log(standby.proxy.program(), "another program answers there").await;
         address.set_target(writer.port);
         client.expect(&format!(":{round}\r\n"), SOON).await;
         assert_eq!(keys_at(stranger).await, 0);
@@ -108,7 +108,11 @@ async fn h26_a_writer_of_an_earlier_release_gets_clients_only_while_it_renews_it
 
     let standby = Cell::start(&nodes, "default").await;
     let mut client = send(standby.port, &[b"INCR", b"count"]).await;
-    wait_for_program_log(&standby.proxy, "clients wait until the writer renews its lease").await;
+    wait_for_program_log(
+        standby.proxy.program(),
+        "clients wait until the writer renews its lease",
+    )
+    .await;
     client
         .assert_silent(Duration::from_millis(500), "the writer may be dead")
         .await;
@@ -132,7 +136,7 @@ async fn h26_a_proxy_writes_only_to_the_cluster_of_its_setting() {
     let nodes = NodeSet::start(SMALL).await;
     let journal = nodes.client("default");
     let wrong = Cell::start_with(&nodes, "default", "default", &["--cluster", &"1".repeat(32)]).await;
-    wait_for_program_log(&wrong.proxy, "wrong cluster").await;
+    wait_for_program_log(wrong.proxy.program(), "wrong cluster").await;
     let described = journal.describe(SOON).await.unwrap();
     assert_eq!(described.writer.epoch, None);
     let right = Cell::start_with(
@@ -191,7 +195,7 @@ async fn h26_a_standby_fed_from_another_journal_refuses_reads_and_the_lease() {
     .await;
 
     orders.proxy.signal(Signal::TERM);
-    wait_for_program_log(&wrong.proxy, &format!("refused: {WHY}")).await;
+    wait_for_program_log(wrong.proxy.program(), &format!("refused: {WHY}")).await;
     let _next = Cell::start(&nodes, "orders").await;
     send(wrong.port, &[b"GET", b"key"])
         .await
@@ -288,7 +292,7 @@ async fn a_sentinel_port_names_no_cell_of_another_cluster() {
         &format!("--sentinel=127.0.0.1:{sentinel}"),
     ];
     let wrong = Cell::start_with(&nodes, "default", "default", &flags).await;
-    wait_for_program_log(&wrong.proxy, "wrong cluster").await;
+    wait_for_program_log(wrong.proxy.program(), "wrong cluster").await;
     let mut client = send(sentinel, &[b"SENTINEL", b"get-master-addr-by-name", b"mymaster"]).await;
     let reply = String::from_utf8(client.read(SOON).await.unwrap()).unwrap();
     assert!(

@@ -92,8 +92,8 @@ async fn assert_nothing_lost(cluster: &Cluster, cli: &Version, outcomes: &[Outco
     for outcome in outcomes {
         outcome.assert_kept_by(&mut journal).await;
     }
-    for server in cluster.servers() {
-        wait_equal(&mut journal, &mut server.connect().await).await;
+    for port in cluster.server_ports() {
+        wait_equal(&mut journal, &mut connect(port).await).await;
     }
 }
 

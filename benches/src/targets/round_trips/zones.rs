@@ -5,10 +5,14 @@
 //! listens there in its own zone, and the relay in the others.
 
 use crate::load::{Target, add_user, local};
+use crate::nodes::{bootstrap, plain_cell};
 use crate::relay::READY;
-use crate::targets::programs::{Cell, CellOptions, bootstrap, node_flags, node_name, start};
-use redoubt_tests::{Program, RawClient, binary, ensure, eventually, free_port, journal_client, on_path};
+use redoubt_tests::{
+    CellPlan, CellProcesses, Launcher, Process, RawClient, ensure, eventually, free_port, journal_client,
+    on_path,
+};
 use redoubt_types::JournalName;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -23,7 +27,7 @@ const WITH_LOOPBACK: &str = r#"PATH=$PATH:/usr/sbin:/sbin ip link set lo up && e
 
 /// A running cluster. Dropping this value kills its processes, which removes the namespaces.
 pub(super) struct Zones {
-    cell: Cell,
+    cell: CellProcesses,
     network: Network,
 }
 
@@ -34,12 +38,11 @@ impl Zones {
     /// When this machine does not let the user create a network namespace.
     pub(super) async fn start(names_zones: bool) -> Result<Zones, String> {
         let network = Network::with_far_leader(names_zones).await?;
-        let options = CellOptions {
-            proxy: Vec::from_iter(network.zone_flag(HOME)),
-            ..CellOptions::default()
-        };
-        let cell = Cell::start(&network.addresses, network.dir.path(), options).await;
-        add_user(cell.server.port).await;
+        let mut cell = plain_cell(CellPlan::new("cell", &network.addresses.join(",")));
+        cell.proxy.add_flags(&network.zone_flag(HOME));
+        cell.start().await;
+        cell.wait_until_serving().await;
+        add_user(cell.server_port).await;
         Ok(Zones { cell, network })
     }
 
@@ -55,7 +58,7 @@ impl Zones {
     }
 
     pub(super) async fn round_trip_ms(&self) -> Result<f64, String> {
-        round_trip_ms(self.cell.server.port).await
+        round_trip_ms(self.cell.server_port).await
     }
 }
 
@@ -63,9 +66,9 @@ impl Zones {
 /// machine, and a command would then seem to take fewer round trips.
 pub(crate) async fn round_trip_ms(server_port: u16) -> Result<f64, String> {
     let (port, server) = (free_port(), local(server_port).to_string());
-    let flags = ["--export", &server, "--import", &local(port).to_string(), &server].map(str::to_owned);
+    let flags = format!("--export {server} --import {} {server}", local(port));
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let _relay = start_relay(&[], &flags, dir.path(), "relay").await?;
+    let _relay = start_relay(false, &flags, dir.path(), "relay").await?;
     let (mut client, mut times_ms) = (RawClient::connect(port).await, Vec::new());
     for _ in 0..PINGS {
         let began = Instant::now();
@@ -77,8 +80,8 @@ pub(crate) async fn round_trip_ms(server_port: u16) -> Result<f64, String> {
 
 /// The relay and the node of each zone.
 pub(crate) struct Network {
-    nodes: Vec<Program>,
-    relays: Vec<Program>,
+    nodes: Vec<Process>,
+    relays: Vec<Process>,
     /// The address of each zone's node.
     pub(crate) addresses: [String; 3],
     names_zones: bool,
@@ -93,17 +96,18 @@ impl Network {
     /// When this machine does not let the user create a network namespace.
     pub(crate) async fn with_far_leader(names_zones: bool) -> Result<Network, String> {
         let mut network = Network::start(names_zones).await?;
-        network.nodes = Vec::from_iter((0..3).map(|zone| network.start_node(zone)));
+        network.nodes = Vec::from_iter((0..3).map(|zone| network.node(zone)));
+        network.nodes.iter_mut().for_each(Process::start);
         // The home node comes last, so it seldom leads at first.
-        bootstrap(&Vec::from_iter(network.addresses.iter().rev().cloned()), &[]).await;
+        bootstrap(&Vec::from_iter(network.addresses.iter().rev().cloned()), "").await;
         while network.leader(JournalName::DEFAULT).await == HOME {
-            network.nodes.remove(HOME).stop().await;
+            network.nodes[HOME].stop().await;
             let is_far = || async {
                 let zone = network.leader(JournalName::DEFAULT).await;
                 ensure(zone != HOME, "the stopped node leads")
             };
             eventually("a far leader", DEADLINE, is_far).await;
-            network.nodes.insert(HOME, network.start_node(HOME));
+            network.nodes[HOME].start();
         }
         Ok(network)
     }
@@ -113,22 +117,13 @@ impl Network {
         let dir = tempfile::tempdir().expect("a temporary directory");
         // Each node has its own IP address, so that the product does not take any node's host for the cell's host.
         let addresses = [11, 12, 13].map(|host| format!("127.0.0.{host}:{}", free_port()));
-        let unshare = [
-            &path_of("unshare"),
-            "--map-root-user",
-            "--net",
-            "sh",
-            "-c",
-            WITH_LOOPBACK,
-        ];
         let mut relays = Vec::new();
         for (zone, own) in addresses.iter().enumerate() {
-            let mut flags = vec!["--export".to_owned(), own.clone()];
+            let mut flags = format!("--export {own}");
             for other in addresses.iter().filter(|other| *other != own) {
-                flags.extend(["--import".to_owned(), other.clone(), other.clone()]);
+                flags += &format!(" --import {other} {other}");
             }
-            let wrapper = if zone == HOME { &[][..] } else { &unshare };
-            relays.push(start_relay(wrapper, &flags, dir.path(), &format!("relay-{zone}")).await?);
+            relays.push(start_relay(zone != HOME, &flags, dir.path(), &format!("relay-{zone}")).await?);
         }
         Ok(Network {
             nodes: Vec::new(),
@@ -139,22 +134,28 @@ impl Network {
         })
     }
 
-    fn zone_flag(&self, zone: usize) -> Option<String> {
-        self.names_zones.then(|| format!("--zone=zone-{}", zone + 1))
+    fn zone_flag(&self, zone: usize) -> String {
+        match self.names_zones {
+            true => format!("--zone=zone-{}", zone + 1),
+            false => String::new(),
+        }
     }
 
-    /// Starts a node in the namespace of its zone's relay.
-    fn start_node(&self, zone: usize) -> Program {
-        let mut flags = node_flags(zone, &self.addresses[zone], self.dir.path());
-        flags.extend(self.zone_flag(zone));
-        let (nsenter, relay) = (
-            path_of("nsenter"),
-            format!("--target={}", self.relays[zone].pid()),
-        );
-        let enter = [&*nsenter, &relay, "--user", "--net", "--preserve-credentials"];
-        let wrapper = if zone == HOME { &[][..] } else { &enter };
-        let node = binary("redoubt-journal");
-        start_wrapped(wrapper, &node, &flags, self.dir.path(), &node_name(zone))
+    /// Prepares a node in the namespace of its zone's relay.
+    fn node(&self, zone: usize) -> Process {
+        let address: SocketAddr = self.addresses[zone].parse().expect("an address");
+        let mut launcher = Launcher::new(self.dir.path()).ip(address.ip());
+        if zone != HOME {
+            let (nsenter, relay) = (path_of("nsenter"), self.relays[zone].program().pid());
+            launcher = launcher.namespace(&format!(
+                "{nsenter} --target={relay} --user --net --preserve-credentials"
+            ));
+        }
+        launcher.node(
+            &format!("journal-{}", zone + 1),
+            address.port(),
+            &self.zone_flag(zone),
+        )
     }
 
     /// Waits until the journal has a leader, and returns its zone.
@@ -173,11 +174,18 @@ impl Network {
     }
 }
 
-/// Starts a relay, and waits until it listens.
-async fn start_relay(wrapper: &[&str], flags: &[String], dir: &Path, name: &str) -> Result<Program, String> {
+/// Starts a relay, and waits until it listens. With `is_far`, it gets a new namespace.
+async fn start_relay(is_far: bool, flags: &str, dir: &Path, name: &str) -> Result<Process, String> {
     let benchmark = std::env::current_exe().expect("the benchmark's own path");
-    let args = [&["relay".to_owned(), dir.display().to_string()], flags].concat();
-    let mut relay = start_wrapped(wrapper, &benchmark, &args, dir, name);
+    let (benchmark, launcher) = (benchmark.display().to_string(), Launcher::new(dir));
+    let mut relay = launcher.process(name, &benchmark, "");
+    if is_far {
+        relay = launcher.process(name, &path_of("unshare"), "--map-root-user --net sh -c");
+        relay.args.extend([WITH_LOOPBACK.to_owned(), benchmark]);
+    }
+    relay.args.extend(["relay".to_owned(), dir.display().to_string()]);
+    relay.add_flags(flags);
+    relay.start();
     while !relay.log().contains(READY) {
         if relay.has_ended() {
             return Err(format!("a zone can't be created: {}", relay.log().trim()));
@@ -185,15 +193,6 @@ async fn start_relay(wrapper: &[&str], flags: &[String], dir: &Path, name: &str)
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(relay)
-}
-
-/// Starts `program` through the command `wrapper`, which may be empty. The wrapper must replace itself with the program.
-fn start_wrapped(wrapper: &[&str], program: &Path, args: &[String], dir: &Path, name: &str) -> Program {
-    let program = std::path::absolute(program).expect("a program's path");
-    let mut line = Vec::from_iter(wrapper.iter().map(|word| (*word).to_owned()));
-    line.push(program.display().to_string());
-    line.extend_from_slice(args);
-    start(&line[0], &line[1..], dir, name)
 }
 
 fn path_of(program: &str) -> String {

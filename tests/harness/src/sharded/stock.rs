@@ -1,8 +1,8 @@
 //! Runs a stock Redis Cluster on loopback.
 
-use super::cell::wait_for_listener;
 use super::{CellOptions, ClusterClient, Process, SOON, ask, even_slots};
-use crate::{connect, ensure, eventually, exec, free_port, query, wait_for_link};
+use crate::cell::wait_for_listener;
+use crate::{DEBUGGABLE, Launcher, connect, ensure, eventually, exec, free_port, query, wait_for_link};
 
 /// The servers of a stock cluster: first the masters, then one replica of each master, and so on. Dropping the handle kills them.
 pub struct StockCluster {
@@ -53,11 +53,12 @@ impl StockCluster {
     }
 
     async fn add_server(&mut self, index: usize, masters: usize, options: &CellOptions) {
-        let dir = self.dir.path().join(format!("stock-{index}"));
-        std::fs::create_dir(&dir).expect("a directory");
+        let launcher = Launcher::new(self.dir.path().join(format!("stock-{index}")));
         let (port, bus_port) = (free_port(), free_port());
-        self.servers
-            .push(options.cluster_server(port, bus_port, "", &dir));
+        let flags = format!(
+            "--port {port} --bind 127.0.0.1 {DEBUGGABLE} --repl-diskless-sync-delay 0 --cluster-enabled yes --cluster-port {bus_port}"
+        );
+        self.servers.push(launcher.server(&flags, options));
         self.servers[index].start();
         wait_for_listener(port).await;
         let mut conn = connect(port).await;

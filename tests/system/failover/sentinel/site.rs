@@ -1,24 +1,11 @@
 //! Two cells on two loopback addresses. They use the same ports, as cells on two hosts do.
 
-use redoubt_tests::{Authority, NodeSet, Program, REDIS_SERVER, ensure, eventually, free_port};
-use std::path::Path;
-use std::process::Stdio;
-use tokio::process::{Child, Command};
+use redoubt_tests::{Authority, CellPlan, CellProcesses, Launcher, NodeSet, ensure, eventually, free_port};
 
 use super::TIMEOUT;
 
 /// The addresses of the two cells. No `Step` kills the first cell's Sentinel.
 pub(super) const HOSTS: [&str; 2] = ["127.0.0.2", "127.0.0.3"];
-
-/// Starts a stock server or Sentinel in `dir`. Dropping the returned handle kills the process.
-pub(super) fn redis_server(dir: &Path, args: &str) -> Child {
-    let mut command = Command::new(REDIS_SERVER);
-    command
-        .args(args.split(' '))
-        .current_dir(dir)
-        .stdout(Stdio::null());
-    command.kill_on_drop(true).spawn().unwrap()
-}
 
 /// One port of each kind.
 #[derive(Clone, Copy)]
@@ -67,13 +54,8 @@ pub(super) struct Site {
     pub(super) plain: Ports,
     pub(super) tls: Ports,
     pub(super) authority: Authority,
-    /// More flags for the proxies.
-    flags: String,
-    /// The ports of each cell's server and replay.
-    backend_ports: [(u16, u16); 2],
-    servers: [Option<Child>; 2],
-    programs: [Vec<Program>; 2],
-    // This field must be dropped last, because it owns the directory with the log files. When a test fails, each `Program` prints its log
+    cells: [CellProcesses; 2],
+    // This field must be dropped last, because it owns the directory with the log files. When a test fails, each process prints its log
     // from there.
     pub(super) nodes: NodeSet,
 }
@@ -84,17 +66,31 @@ impl Site {
         let nodes = NodeSet::start("--editlog-bytes 4MiB --reserve-bytes 8MiB").await;
         let authority = Authority::new(nodes.dir(), "clients");
         let (cert, key) = authority.sign("proxy");
+        let (plain, tls, flags) = (Ports::free(), Ports::free(), flags(&authority));
+        let prepare = |number: usize| {
+            let (name, host) = (format!("cell-{number}"), HOSTS[number]);
+            let plan = CellPlan::at(
+                &name,
+                &nodes.endpoints(),
+                [plain.clients, free_port(), free_port()],
+            );
+            let mut cell = Launcher::new(nodes.dir().join(name)).ip(host).cell(plan);
+            cell.replay.add_flags("--compact=off");
+            cell.proxy.add_flags(&format!(
+                "--tls-listen={host}:{} --sentinel={host}:{} --sentinel-tls-listen={host}:{} --stale-reads={host}:{} \
+                 --stale-reads-tls-listen={host}:{} --tls-cert={cert} --tls-key={key} {flags}",
+                tls.clients, plain.sentinel, tls.sentinel, plain.stale_reads, tls.stale_reads
+            ));
+            cell
+        };
         let mut site = Site {
-            plain: Ports::free(),
-            tls: Ports::free(),
-            flags: format!("--tls-cert={cert} --tls-key={key} {}", flags(&authority)),
+            plain,
+            tls,
             authority,
-            backend_ports: [(); 2].map(|()| (free_port(), free_port())),
-            servers: [None, None],
-            programs: Default::default(),
+            cells: [0, 1].map(prepare),
             nodes,
         };
-        site.start_cell(0);
+        site.cells[0].start_processes();
         let journal = site.nodes.client("default");
         eventually("a cell that serves", TIMEOUT, || async {
             let described = journal.describe(TIMEOUT).await.map_err(|e| e.to_string())?;
@@ -104,49 +100,10 @@ impl Site {
         site
     }
 
-    fn start_server(&mut self, cell: usize) {
-        let (server, replay) = self.backend_ports[cell];
-        let args = format!(
-            "--port {server} --bind 127.0.0.1 --dbfilename {cell}.rdb --replicaof 127.0.0.1 {replay}"
-        );
-        self.servers[cell] = Some(redis_server(self.nodes.dir(), &args));
-    }
-
-    fn start_cell(&mut self, cell: usize) {
-        let (host, (server, replay), plain, tls) =
-            (HOSTS[cell], self.backend_ports[cell], self.plain, self.tls);
-        let proxy = format!(
-            "--upstream=127.0.0.1:{server} --replay=127.0.0.1:{replay} --listen={host}:{} --tls-listen={host}:{} \
-             --sentinel={host}:{} --sentinel-tls-listen={host}:{} --stale-reads={host}:{} --stale-reads-tls-listen={host}:{} {}",
-            plain.clients,
-            tls.clients,
-            plain.sentinel,
-            tls.sentinel,
-            plain.stale_reads,
-            tls.stale_reads,
-            self.flags
-        );
-        let replay = format!("--listen=127.0.0.1:{replay} --compact=off");
-        for (program, flags) in [("redoubt-replay", replay), ("redoubt-proxy", proxy)] {
-            let flags = format!(
-                "--name=cell-{cell} --endpoints={} {flags}",
-                self.nodes.endpoints()
-            );
-            let flags: Vec<_> = flags.split_whitespace().collect();
-            let log = self.nodes.dir().join(format!("{program}-{cell}.log"));
-            self.programs[cell].push(Program::start(program, &flags, &log));
-        }
-        self.start_server(cell);
-    }
-
-    async fn kill_server(&mut self, cell: usize) {
-        self.servers[cell].take().unwrap().kill().await.unwrap();
-    }
-
     /// Causes an event. The caller waits for its effects.
     pub(super) async fn step(&mut self, step: Step) {
         match step {
-            Step::Start | Step::ReturningCell => self.start_cell(1),
+            Step::Start | Step::ReturningCell => self.cells[1].start_processes(),
             Step::Handover => {
                 let journal = self.nodes.client("default");
                 eventually("a handover", TIMEOUT, || {
@@ -155,16 +112,14 @@ impl Site {
                 .await;
             }
             Step::KilledCell => {
-                while let Some(program) = self.programs[1].pop() {
-                    program.kill().await;
-                }
-                self.kill_server(1).await;
+                self.cells[1].proxy.kill().await;
+                self.cells[1].kill().await;
             }
             Step::AllServersDead => {
-                self.kill_server(1).await;
-                self.kill_server(0).await;
+                self.cells[1].server.kill().await;
+                self.cells[0].server.kill().await;
             }
-            Step::ReturningMaster => self.start_server(0),
+            Step::ReturningMaster => self.cells[0].server.start(),
         }
     }
 }

@@ -1,11 +1,23 @@
 //! Runs two stock Redis servers with two stock Sentinels. A test puts them through the same events as Redoubt's cells.
 
 use super::resp_client::RespClient;
-use super::site::{Step, redis_server};
-use redoubt_tests::free_port;
-use tokio::process::Child;
+use super::site::Step;
+use redoubt_tests::{REDIS_SERVER, free_port};
+use std::path::Path;
+use std::process::Stdio;
+use tokio::process::{Child, Command};
 
 const HOST: &str = "127.0.0.1";
+
+/// Starts a stock server or Sentinel in `dir`. Dropping the returned handle kills the process.
+fn redis_server(dir: &Path, args: &str) -> Child {
+    let mut command = Command::new(REDIS_SERVER);
+    command
+        .args(args.split(' '))
+        .current_dir(dir)
+        .stdout(Stdio::null());
+    command.kill_on_drop(true).spawn().unwrap()
+}
 
 pub(super) struct Stock {
     server_ports: [u16; 2],

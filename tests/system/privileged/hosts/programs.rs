@@ -1,10 +1,9 @@
 //! Starts the programs on the hosts, as an administrator would.
 
 use super::net::{CELLS, Host, IP, NODES};
-use redoubt_tests::{Program, REDIS_SERVER, binary, eventually, on_path, redoubt, succeeded, words_of};
+use redoubt_tests::{CellPlan, Launcher, Process, REDIS_SERVER, eventually, redoubt, succeeded};
 use rustix::process::{Pid, Signal};
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(60);
@@ -19,28 +18,14 @@ pub(super) struct ProgramId {
     pub(super) program: &'static str,
 }
 
-struct RunningProgram {
-    program: Program,
-    command: Vec<String>,
-}
-
 /// The programs on all hosts.
 pub(super) struct Programs {
+    running: BTreeMap<ProgramId, Process>,
     dir: tempfile::TempDir,
-    running: BTreeMap<ProgramId, RunningProgram>,
 }
 
 pub(super) fn endpoints() -> String {
     NODES.map(|node| format!("{}:7100", node.address())).join(",")
-}
-
-fn start(dir: &Path, name: &ProgramId, command: &[String]) -> Program {
-    let log = dir.join(format!("{}-{}.log", name.host, name.program));
-    let args: Vec<&str> = ["netns", "exec", name.host]
-        .into_iter()
-        .chain(command.iter().map(String::as_str))
-        .collect();
-    Program::start(IP, &args, &log)
 }
 
 impl Programs {
@@ -51,55 +36,32 @@ impl Programs {
             running: BTreeMap::new(),
         };
         for node in NODES {
-            let (name, address, data) = (node.name, node.address(), programs.folder(node, "data"));
-            let flags = format!("--name {name} --listen {address}:7100 --dir {data}");
-            programs.start_program(node, "redoubt-journal", &words_of(&flags));
+            let process = programs.launcher(node).node(node.name, 7100, "");
+            programs.add(node, "redoubt-journal", process);
         }
         let endpoints = endpoints();
         succeeded(redoubt(&["bootstrap", "--endpoints", &endpoints]).await);
-        for cell in CELLS {
-            let (address, folder) = (cell.address(), programs.folder(cell, "server"));
-            let (replay, compact_dir) = (format!("127.0.0.1:{REPLAY_PORT}"), programs.folder(cell, "folds"));
-            let common = format!("--name {} --endpoints {endpoints}", cell.name);
-            let flags = format!("{common} --listen {replay} --fold-dir {compact_dir}");
-            programs.start_program(cell, "redoubt-replay", &words_of(&flags));
-
-            let flags = format!(
-                "--port {SERVER_PORT} --bind 127.0.0.1 {address} --protected-mode no --replicaof 127.0.0.1 {REPLAY_PORT} \
-                 --enable-debug-command yes --appendonly no"
-            );
-            let mut args = words_of(&flags);
-            args.extend(["--save", "", "--dir", &folder]);
-            programs.start_program(cell, REDIS_SERVER, &args);
-
-            let aside = programs.folder(cell, "aside");
-            let flags = format!(
-                "{common} --listen {address}:6379 --upstream 127.0.0.1:{SERVER_PORT} --replay {replay} --aside-dir {aside}"
-            );
-            programs.start_program(cell, "redoubt-proxy", &words_of(&flags));
+        for host in CELLS {
+            let mut plan = CellPlan::at(host.name, &endpoints, [6379, SERVER_PORT, REPLAY_PORT]);
+            plan.description.server_bind = Some(format!("127.0.0.1 {}", host.address()));
+            let mut cell = programs.launcher(host).cell(plan);
+            cell.server
+                .add_flags("--protected-mode no --enable-debug-command yes");
+            programs.add(host, "redoubt-replay", cell.replay);
+            programs.add(host, REDIS_SERVER, cell.server);
+            programs.add(host, "redoubt-proxy", cell.proxy);
         }
         programs
     }
 
-    fn folder(&self, host: Host, name: &str) -> String {
-        let folder = self.dir.path().join(host.name).join(name);
-        std::fs::create_dir_all(&folder).unwrap();
-        folder.to_string_lossy().into_owned()
+    fn launcher(&self, host: Host) -> Launcher {
+        let launcher = Launcher::new(self.dir.path().join(host.name)).ip(host.address());
+        launcher.namespace(&format!("{IP} netns exec {}", host.name))
     }
 
-    fn start_program(&mut self, host: Host, program: &'static str, args: &[&str]) {
-        let name = ProgramId {
-            host: host.name,
-            program,
-        };
-        let find = if program == REDIS_SERVER { on_path } else { binary };
-        let path = find(program).to_string_lossy().into_owned();
-        let command: Vec<String> = [path]
-            .into_iter()
-            .chain(args.iter().map(|a| (*a).to_owned()))
-            .collect();
-        let program = start(self.dir.path(), &name, &command);
-        self.running.insert(name, RunningProgram { program, command });
+    fn add(&mut self, Host { name: host, .. }: Host, program: &'static str, mut process: Process) {
+        process.start();
+        self.running.insert(ProgramId { host, program }, process);
     }
 
     pub(super) fn names(&self) -> Vec<ProgramId> {
@@ -107,13 +69,13 @@ impl Programs {
     }
 
     pub(super) fn signal(&self, name: &ProgramId, signal: rustix::process::Signal) {
-        self.running[name].program.signal(signal);
+        self.running[name].signal(signal);
     }
 
     /// Lets the programs of a host run for only 10 ms out of every 50.
     pub(super) fn stutter(&self, host: &str, duration: Duration) {
         let of_host = self.running.iter().filter(|(name, _)| name.host == host);
-        let pids = of_host.filter_map(|(_, started)| Pid::from_raw(started.program.pid() as i32));
+        let pids = of_host.filter_map(|(_, process)| Pid::from_raw(process.program().pid() as i32));
         let pids: Vec<_> = pids.collect();
         std::thread::spawn(move || {
             let until = Instant::now() + duration;
@@ -131,22 +93,15 @@ impl Programs {
 
     /// Restarts the programs that have exited.
     pub(super) fn restart_exited(&mut self) {
-        for (name, started) in &mut self.running {
-            if started.program.has_ended() {
-                started.program = start(self.dir.path(), name, &started.command);
-            }
-        }
+        self.running.values_mut().for_each(Process::start);
     }
 
     /// Returns the end of each program's log, for a failure message.
     pub(super) fn logs(&self) -> String {
-        let end = |(name, started): (&ProgramId, &RunningProgram)| {
-            let log = started.program.log();
-            let lines: Vec<&str> = log.lines().collect();
-            let last = lines[lines.len().saturating_sub(25)..].join("\n");
-            format!("--- {} {}\n{last}\n", name.host, name.program)
-        };
-        self.running.iter().map(end).collect()
+        self.running
+            .values()
+            .map(|process| process.end_of_log(25))
+            .collect()
     }
 }
 

@@ -4,8 +4,8 @@
 
 use redoubt_client::Client;
 use redoubt_tests::{
-    Program, Server, contains, eventually, free_address, free_port, journal_client, try_connect, try_query,
-    words_of,
+    CellPlan, CellProcesses, DEBUGGABLE, Launcher, Process, contains, eventually, free_port, journal_client,
+    try_connect, try_query,
 };
 use redoubt_types::JournalName;
 use serde_json::Value;
@@ -32,6 +32,12 @@ impl Version {
         format!("{}/redoubt-{kind}", self.dir.display())
     }
 
+    /// Returns a launcher of this version, for the node or cell called `name`.
+    fn launcher(&self, name: &str, dir: &Path) -> Launcher {
+        println!("{name} starts: {} version", self.name);
+        Launcher::new(dir).programs(&self.dir)
+    }
+
     pub(super) async fn has_node_flag(&self, flag: &str) -> bool {
         let help = tokio::process::Command::new(self.program("journal"))
             .arg("--help")
@@ -47,15 +53,10 @@ pub(super) struct Roles {
     pub(super) writer: usize,
 }
 
-struct Cell {
-    proxy: Program,
-    server: Server,
-    replay: Program,
-}
-
 pub(super) struct Cluster {
-    nodes: [Option<Program>; 3],
-    cells: [Option<Cell>; 2],
+    nodes: [Option<Process>; 3],
+    cells: [Option<CellProcesses>; 2],
+    node_ports: [u16; 3],
     endpoints: [String; 3],
     proxy_ports: [u16; 2],
     // This field must be dropped last, because the programs of a failed test print their logs from this directory.
@@ -64,10 +65,12 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) async fn start(version: &Version) -> Cluster {
+        let node_ports = std::array::from_fn(|_| free_port());
         let mut cluster = Cluster {
             nodes: Default::default(),
             cells: Default::default(),
-            endpoints: std::array::from_fn(|_| free_address()),
+            node_ports,
+            endpoints: node_ports.map(|port| format!("127.0.0.1:{port}")),
             proxy_ports: std::array::from_fn(|_| free_port()),
             dir: tempfile::tempdir().unwrap(),
         };
@@ -86,21 +89,22 @@ impl Cluster {
         self.proxy_ports[cell]
     }
 
-    pub(super) fn servers(&self) -> impl Iterator<Item = &Server> {
-        self.cells.iter().map(|cell| &cell.as_ref().unwrap().server)
+    pub(super) fn server_ports(&self) -> impl Iterator<Item = u16> {
+        self.cells.iter().map(|cell| cell.as_ref().unwrap().server_port)
     }
 
     pub(super) fn start_node(&mut self, node: usize, version: &Version) {
         // Editlogs are small and none is retained, so each compaction trims the journal.
-        let flags = format!(
-            "--listen {} --segment-bytes 65536 --retain-seconds 0 --retain-bytes 0",
-            self.endpoints[node]
-        );
-        self.nodes[node] = Some(self.spawn(version, "journal", node, "--dir", &flags));
+        let flags = "--segment-bytes 65536 --retain-seconds 0 --retain-bytes 0";
+        let name = format!("journal-{node}");
+        let launcher = version.launcher(&name, self.dir.path());
+        self.nodes[node]
+            .insert(launcher.node(&name, self.node_ports[node], flags))
+            .start();
     }
 
     pub(super) async fn stop_node(&mut self, node: usize) {
-        stop(self.nodes[node].take().unwrap()).await;
+        self.nodes[node].take().unwrap().stop_cleanly().await;
     }
 
     pub(super) async fn wipe_and_replace(&mut self, node: usize, version: &Version, cli: &Version) {
@@ -122,47 +126,30 @@ impl Cluster {
         journal_client(&self.endpoints[nodes], journal)
     }
 
-    async fn start_cell(&mut self, cell: usize, version: &Version) {
-        let (endpoints, port) = (self.endpoints.join(","), free_port().to_string());
-        let flags = format!("--endpoints {endpoints} --listen 127.0.0.1:{port}");
-        let replay = self.spawn(version, "replay", cell, "--fold-dir", &flags);
-        let line = format!("--replicaof 127.0.0.1 {port} --repl-diskless-sync-delay 0");
-        let server = Server::start(&words_of(&line)).await;
-        let flags = format!(
-            "--endpoints {endpoints} --listen 127.0.0.1:{} --upstream {} --replay 127.0.0.1:{port}",
-            self.proxy_ports[cell],
-            server.address()
+    async fn start_cell(&mut self, number: usize, version: &Version) {
+        let name = format!("cell-{number}");
+        let (dir, ports) = (
+            self.dir.path().join(&name),
+            [self.proxy_ports[number], free_port(), free_port()],
         );
-        let proxy = self.spawn(version, "proxy", cell, "--aside-dir", &flags);
-        self.cells[cell] = Some(Cell {
-            proxy,
-            server,
-            replay,
-        });
+        let plan = CellPlan::at(&name, &self.endpoints.join(","), ports);
+        let cell = self.cells[number].insert(version.launcher(&name, &dir).cell(plan));
+        cell.replay.remove_flag("--compact-dir");
+        cell.replay.set_flag("--fold-dir", dir.display());
+        cell.proxy.set_flag("--aside-dir", dir.display());
+        // A new server must not find the file of its predecessor.
+        cell.server
+            .add_flags(&format!("{DEBUGGABLE} --dbfilename {}.rdb", ports[1]));
+        cell.start().await;
     }
 
     /// Replaces a cell. The new server starts empty, so it has to load the journal's base.
-    pub(super) async fn replace_cell(&mut self, cell: usize, version: &Version) {
-        let Cell {
-            proxy,
-            server,
-            replay,
-        } = self.cells[cell].take().unwrap();
-        stop(proxy).await;
-        drop(server);
-        stop(replay).await;
-        self.start_cell(cell, version).await;
-    }
-
-    /// Starts `redoubt-KIND`. Its name, directory and log are the same in every version.
-    fn spawn(&self, version: &Version, kind: &str, number: usize, dir_flag: &str, flags: &str) -> Program {
-        let name = format!("{kind}-{number}");
-        println!("{name} starts: {} version", version.name);
-        let dir = self.dir.path().join(&name);
-        std::fs::create_dir_all(&dir).unwrap();
-        let mut args = vec!["--name", &name, dir_flag, dir.to_str().unwrap()];
-        args.extend(flags.split(' '));
-        Program::start(&version.program(kind), &args, &dir.with_extension("log"))
+    pub(super) async fn replace_cell(&mut self, number: usize, version: &Version) {
+        let mut cell = self.cells[number].take().unwrap();
+        cell.proxy.stop_cleanly().await;
+        cell.server.kill().await;
+        cell.replay.stop_cleanly().await;
+        self.start_cell(number, version).await;
     }
 
     pub(super) async fn compact(&self, cli: &Version) {
@@ -214,10 +201,10 @@ impl Cluster {
     pub(super) async fn wait_until_healthy(&self, cli: &Version) -> Roles {
         eventually("a healthy cluster", SOON, || async {
             // After a cell has stopped, the leader still shows that cell's last report for a while. So also ask the servers directly.
-            for server in self.servers() {
+            for port in self.server_ports() {
                 // A promotion closes this connection.
                 let info_request = async {
-                    let mut conn = try_connect(server.port).await?;
+                    let mut conn = try_connect(port).await?;
                     try_query::<String>(&mut conn, ("INFO", "replication")).await
                 };
                 let info = info_request.await.map_err(|e| e.to_string())?;
@@ -256,12 +243,4 @@ fn roles_if_healthy(status: &Value) -> Option<Roles> {
         leader: number(leader)?,
         writer: number(writer)?,
     })
-}
-
-/// Sends SIGTERM. Asserts that the program was still running, and that it exits cleanly.
-async fn stop(mut program: Program) {
-    assert!(!program.has_ended(), "a program ended by itself");
-    let log = program.log();
-    let status = program.stop().await;
-    assert!(status.success(), "a program ended with {status}:\n{log}");
 }

@@ -1,6 +1,6 @@
 //! Runs a process that a test can start again with the same arguments.
 
-use crate::Program;
+use crate::{Program, binary};
 use rustix::process::Signal;
 use std::path::PathBuf;
 
@@ -12,6 +12,8 @@ pub struct Process {
     pub env: Vec<(&'static str, String)>,
     /// The user id for the next start. This needs root.
     pub user: Option<u32>,
+    /// The command that enters the process's namespace, or nothing.
+    pub(crate) namespace: Vec<String>,
     executable: String,
     log: PathBuf,
     program: Option<Program>,
@@ -24,10 +26,16 @@ impl Process {
             args: line.split_whitespace().map(str::to_owned).collect(),
             env: Vec::new(),
             user: None,
+            namespace: Vec::new(),
             executable: executable.to_owned(),
             log,
             program: None,
         }
+    }
+
+    /// Adds arguments, separated by spaces, for the next start.
+    pub fn add_flags(&mut self, line: &str) {
+        self.args.extend(line.split_whitespace().map(str::to_owned));
     }
 
     /// Adds a flag for the next start, or replaces its value.
@@ -45,16 +53,17 @@ impl Process {
 
     /// Starts the process, unless it runs.
     pub fn start(&mut self) {
-        if self.has_ended() {
-            let args = Vec::from_iter(self.args.iter().map(String::as_str));
-            self.program = Some(Program::start_as(
-                self.user,
-                &self.env,
-                &self.executable,
-                &args,
-                &self.log,
-            ));
+        if !self.has_ended() {
+            return;
         }
+        let mut words = self.namespace.clone();
+        words.push(match words.is_empty() {
+            true => self.executable.clone(),
+            false => binary(&self.executable).display().to_string(),
+        });
+        let args = Vec::from_iter(words[1..].iter().chain(&self.args).map(String::as_str));
+        let program = Program::start_as(self.user, &self.env, &words[0], &args, &self.log);
+        self.program = Some(program);
     }
 
     /// Sends SIGKILL, and waits for the exit.
@@ -66,7 +75,14 @@ impl Process {
 
     /// Sends SIGTERM, and waits for the exit.
     pub async fn stop(&mut self) -> std::process::ExitStatus {
-        self.program.take().expect("the process runs").stop().await
+        self.take().stop().await
+    }
+
+    /// Like [`Process::stop`]. Asserts that the process was still running, and that it exits cleanly.
+    pub async fn stop_cleanly(&mut self) {
+        assert!(!self.has_ended(), "{} ended by itself", self.executable);
+        let status = self.stop().await;
+        assert!(status.success(), "{} ended with {status}", self.executable);
     }
 
     /// Kills the process and starts it again.
@@ -75,14 +91,24 @@ impl Process {
         self.start();
     }
 
+    /// Sends a signal to the running program.
+    pub fn signal(&self, signal: Signal) {
+        self.program().signal(signal);
+    }
+
     /// Sends SIGSTOP.
     pub fn pause(&self) {
-        self.program().signal(Signal::STOP);
+        self.signal(Signal::STOP);
     }
 
     /// Sends SIGCONT.
     pub fn resume(&self) {
-        self.program().signal(Signal::CONT);
+        self.signal(Signal::CONT);
+    }
+
+    /// Takes the running program out, for a caller that awaits its end.
+    pub(crate) fn take(&mut self) -> Program {
+        self.program.take().expect("the process runs")
     }
 
     /// Returns the running program.
@@ -103,6 +129,14 @@ impl Process {
     /// Returns the output of all runs.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    /// Returns the log's path and its last `count` lines, to explain a failure.
+    pub fn end_of_log(&self, count: usize) -> String {
+        let log = self.log();
+        let lines = Vec::from_iter(log.lines());
+        let end = lines[lines.len().saturating_sub(count)..].join("\n");
+        format!("--- {}\n{end}\n", self.log.display())
     }
 }
 

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// All servers that are tested: the system's own, and those that `make versions` fetches.
 pub(crate) const VERSIONS: [&str; 9] = [
@@ -191,17 +190,6 @@ fn thresholds(name: &str, packed_max: u32) -> String {
     }
     // Also change the compression of the file and of a list's inner nodes.
     flags + " --rdbcompression no --list-compress-depth 1"
-}
-
-/// Waits until `f` returns true.
-pub(crate) fn wait_until(description: &str, mut f: impl FnMut() -> bool) {
-    for _ in 0..1500 {
-        if f() {
-            return;
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    panic!("waited in vain until {description}");
 }
 
 /// Reads the file `rdb` in pieces of `piece_bytes` bytes, and returns its summary.

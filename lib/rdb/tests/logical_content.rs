@@ -1,8 +1,10 @@
 //! These tests cover two kinds of RDB files: files that serialize the same data in different ways, and irregular files that servers still
 //! load. A file's `meaning` is the digest of its logical content.
 
-use crate::common::{Reply, Server, read, wait_until};
+use crate::common::{Reply, Server, read};
 use redoubt_rdb::{Item, RdbReader, Sketch};
+use redoubt_test_server::block_until;
+use std::time::Duration;
 
 const WITH_VECTORS: [&str; 2] = ["redis-8.2.3", "redis-8.6.2"];
 
@@ -150,7 +152,7 @@ fn a_replica_matches_its_master_and_a_differing_key_is_named() {
         c.run("PFCOUNT hll:large");
         c.run("SET last 1");
         let mut r = replica.client();
-        wait_until("the replica has all", || {
+        block_until("the replica has all", Duration::from_secs(30), || {
             r.try_call(&["GET", "last"]) == Reply::Text(b"1".to_vec())
         });
         // This changes the cached count on the replica only.

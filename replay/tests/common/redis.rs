@@ -1,6 +1,6 @@
 //! Runs stock redis-servers on loopback, each in a temporary directory. Dropping a server kills its process.
 
-use redoubt_test_server::{REDIS_SERVER, ServerProcess};
+use redoubt_test_server::{REDIS_SERVER, ServerProcess, ensure, eventually};
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
@@ -98,13 +98,6 @@ impl Redis {
 /// # Panics
 /// After 20 s.
 pub async fn until(description: &str, f: impl AsyncFn() -> bool) {
-    let polling = async {
-        while !f().await {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    let timeout = redoubt_env::planted::patience(Duration::from_secs(20));
-    if tokio::time::timeout(timeout, polling).await.is_err() {
-        panic!("waited {timeout:?} in vain until {description}");
-    }
+    let check = || async { ensure(f().await, "not yet") };
+    eventually(description, Duration::from_secs(20), check).await;
 }

@@ -69,7 +69,7 @@ pub use raw::RawClient;
 pub use recorded_stream::{RecordedStream, ReplayedServer};
 pub use redoubt_env::planted::assert_catches;
 pub use redoubt_env::ports::{free_address, free_base, free_port};
-pub use redoubt_test_server::REDIS_SERVER;
+pub use redoubt_test_server::{REDIS_SERVER, ensure, eventually};
 pub use restore::{assert_any_moment_is_restored, assert_restored, restore};
 pub use scrape::Scrape;
 pub use server::{Server, config_set, connect, info_field, master_offset, try_connect, try_connect_as};
@@ -81,27 +81,6 @@ pub use waits::{
 };
 pub use writers::{Outcome, TokenWriters};
 
-use std::time::{Duration, Instant};
-
-/// Calls `check` repeatedly until it succeeds.
-///
-/// # Panics
-/// When `timeout` has passed. The message contains `description` and the last error.
-pub async fn eventually<T, E, F>(description: &str, timeout: Duration, mut check: impl FnMut() -> F) -> T
-where
-    E: std::fmt::Display,
-    F: Future<Output = Result<T, E>>,
-{
-    let end = Instant::now() + redoubt_env::planted::patience(timeout);
-    loop {
-        match check().await {
-            Ok(value) => return value,
-            Err(e) if Instant::now() > end => panic!("{description} did not happen within {timeout:?}: {e}"),
-            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
-        }
-    }
-}
-
 /// Returns the number in the environment variable `name`, if the variable is set.
 ///
 /// # Panics
@@ -109,14 +88,6 @@ where
 pub fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|e| panic!("{name}={text}: {e}")))
-}
-
-/// Returns `Err(error)` unless `condition` holds. It turns a condition into a check for [`eventually`].
-///
-/// # Errors
-/// When `condition` is false.
-pub fn ensure<E>(condition: bool, error: E) -> Result<(), E> {
-    if condition { Ok(()) } else { Err(error) }
 }
 
 /// Asserts that `text` contains all of `parts`.

@@ -56,12 +56,8 @@ fn sleep_ms(ms: u64) {
 }
 
 #[track_caller]
-fn wait_until(mut is_done: impl FnMut() -> bool) {
-    let until = std::time::Instant::now() + DEADLINE;
-    while !is_done() {
-        assert!(std::time::Instant::now() < until, "the condition never held");
-        sleep_ms(5);
-    }
+fn wait_until(is_done: impl FnMut() -> bool) {
+    redoubt_test_server::block_until("the condition holds", DEADLINE, is_done);
 }
 
 /// A server of either kind. Dropping it ends the server.

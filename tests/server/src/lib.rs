@@ -1,11 +1,16 @@
 //! Starts a stock server for a test: on a free loopback port, in a temporary directory, and without automatic saves.
 //!
-//! This crate depends on none of Redoubt's programs, so the tests of every crate can use it. It also has a macro for fake gRPC servers.
+//! This crate depends on none of Redoubt's programs, so the tests of every crate can use it. It also has the tests' ways to wait, and
+//! a macro for fake gRPC servers.
 #![allow(
     clippy::disallowed_methods,
     clippy::expect_used,
     reason = "it drives a real process, and a failure is a failed test"
 )]
+
+mod waits;
+
+pub use waits::{block_until, ensure, eventually};
 
 use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader, Write};

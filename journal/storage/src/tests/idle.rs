@@ -1,19 +1,11 @@
 //! Tests that an idle log needs no thread, polling or cache, and that an event wakes each background job when the job has work.
 
 use super::*;
+use redoubt_test_server::block_until;
 use std::sync::mpsc;
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(60);
-
-fn wait_until(description: &str, mut holds: impl FnMut() -> bool) {
-    let env = Env::real();
-    let began = env.now();
-    while !holds() {
-        assert!(env.now().since(began) < DEADLINE, "never: {description}");
-        env.block(Duration::from_millis(2));
-    }
-}
 
 fn with_workers(seed: u64) -> Node {
     let mut node = Node::new(seed);
@@ -44,21 +36,25 @@ fn background_work_sleeps_until_an_event_makes_it_due() {
             .iter()
             .all(|job| job.is_asleep())
     };
-    wait_until("a new log sleeps", all_sleep);
+    block_until("a new log sleeps", DEADLINE, all_sleep);
 
     append_all(&storage, 0..6);
     let is_filled = |path: &PathBuf| node.bytes(path).len() == 16 * 1024;
-    wait_until("the next spare is filled", || {
+    block_until("the next spare is filled", DEADLINE, || {
         node.paths("spare-0").iter().any(is_filled)
     });
     append_all(&storage, 6..80);
-    wait_until("editlogs are merged", || !node.paths("contents").is_empty());
-    wait_until("spares are made again", || node.paths("spare-0").len() == 2);
-    wait_until("it sleeps after the rolls", all_sleep);
+    block_until("editlogs are merged", DEADLINE, || {
+        !node.paths("contents").is_empty()
+    });
+    block_until("spares are made again", DEADLINE, || {
+        node.paths("spare-0").len() == 2
+    });
+    block_until("it sleeps after the rolls", DEADLINE, all_sleep);
 
     storage.trim_through(storage.last_log_id().unwrap(), Vec::new(), ignore_result());
-    wait_until("trimmed files go", || node.paths("editlog").len() == 1);
-    wait_until("it sleeps after the trim", all_sleep);
+    block_until("trimmed files go", DEADLINE, || node.paths("editlog").len() == 1);
+    block_until("it sleeps after the trim", DEADLINE, all_sleep);
 }
 
 #[test]
@@ -79,7 +75,7 @@ fn h08_a_commit_that_no_append_follows_reaches_the_disk() {
     for index in [1, 2] {
         let id = storage.log_id_at(index).unwrap();
         storage.save_committed(id);
-        wait_until("a mark states it", || committed_on_disk() == Some(id));
+        block_until("a mark states it", DEADLINE, || committed_on_disk() == Some(id));
     }
 }
 
@@ -95,14 +91,14 @@ fn the_next_spare_is_filled_only_while_batches_are_small() {
     };
     let large = Completion::default();
     storage.append(vec![sized_record(1, 0, 70_000)], large.callback());
-    wait_until("it is written", || large.is_ok());
-    wait_until("the provider sleeps", || {
+    block_until("it is written", DEADLINE, || large.is_ok());
+    block_until("the provider sleeps", DEADLINE, || {
         storage.core().jobs.make_spares.is_asleep()
     });
     assert!(!has_filled_spare());
 
     (1..40).for_each(|index| append_all(&storage, index..index + 1));
-    wait_until("the next spare is filled", has_filled_spare);
+    block_until("the next spare is filled", DEADLINE, has_filled_spare);
 }
 
 #[test]
@@ -121,7 +117,7 @@ fn a_hanging_sync_delays_no_other_log_and_dropped_logs_are_freed() {
     let cores: Vec<_> = storages.iter().map(|s| Arc::downgrade(s.core())).collect();
     drop(storages);
     drop(hanging);
-    wait_until("all are freed", || {
+    block_until("all are freed", DEADLINE, || {
         cores.iter().all(|core| core.strong_count() == 0)
     });
     assert_eq!(nodes[0].open().unwrap().1.last.unwrap().index, 49);

@@ -2,20 +2,12 @@
 
 use super::pool::Pool;
 use super::*;
+use redoubt_test_server::block_until;
 use std::sync::{Arc, Barrier, mpsc};
 use std::thread;
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(60);
-
-fn wait_until(description: &str, condition: impl Fn() -> bool) {
-    let env = Env::real();
-    let began = env.now();
-    while !condition() {
-        assert!(env.now().since(began) < DEADLINE, "never: {description}");
-        env.block(Duration::from_millis(1));
-    }
-}
 
 #[tokio::test]
 async fn no_job_waits_for_another_and_a_panic_is_an_error() {
@@ -47,9 +39,9 @@ fn the_thread_that_became_idle_last_gets_the_next_job() {
     };
     let ((_, first), (last_thread, last)) = (start(), start());
     drop(first);
-    wait_until("one is idle", || POOL.idle_threads() == 1);
+    block_until("one is idle", DEADLINE, || POOL.idle_threads() == 1);
     drop(last);
-    wait_until("both are idle", || POOL.idle_threads() == 2);
+    block_until("both are idle", DEADLINE, || POOL.idle_threads() == 2);
     assert_eq!(start().0, last_thread);
 }
 
@@ -64,7 +56,7 @@ fn idle_threads_end_without_losing_a_job() {
         receiver.recv_timeout(DEADLINE).unwrap();
         env.block(Duration::from_micros(round % 100));
     }
-    wait_until("all have ended", || POOL.idle_threads() == 0);
+    block_until("all have ended", DEADLINE, || POOL.idle_threads() == 0);
 }
 
 #[test]
@@ -97,7 +89,7 @@ fn a_recurring_job_keeps_the_order_and_misses_no_wake_up() {
     // anyway.
     submit();
     thread::scope(|scope| drop([(); 3].map(|()| scope.spawn(submit))));
-    wait_until("it sleeps", || job.is_asleep());
+    block_until("it sleeps", DEADLINE, || job.is_asleep());
 }
 
 #[test]

@@ -113,7 +113,8 @@ pub(crate) async fn run(args: ConnectionsArgs) -> Result<(), String> {
                 measured.push(measure(*row, args.seconds).await);
             }
         }
-        for (row, measured) in rows.iter().zip(&mut rounds) {
+        let medians = Vec::from_iter(rounds.iter().map(|measured| median_figures(measured)));
+        for (row, measured) in rows.iter().zip(rounds) {
             for run in measured.iter().map(|it| &it.run) {
                 wrong.extend(
                     run.first_wrong
@@ -121,16 +122,16 @@ pub(crate) async fn run(args: ConnectionsArgs) -> Result<(), String> {
                         .map(|first| format!("{}: {} clients: {first}", row.name(), run.wrong)),
                 );
             }
-            measured.sort_by_key(|it| it.run.latencies().value_at_quantile(0.5));
+            let middle = median(measured, |it| ms(&it.run.latencies(), 0.5));
             let greeting = if row.greets { "redis-py" } else { "none" };
             table.add_row(
                 [row.name(), greeting.to_owned()]
                     .into_iter()
-                    .chain(measured[ROUNDS / 2].cells()),
+                    .chain(middle.cells()),
             );
         }
         eprintln!("{table}");
-        Vec::from_iter(rounds.iter().map(|measured| median_figures(measured)))
+        medians
     };
     let row = |login, shares, greets| {
         // A login or a dedicated connection costs the proxy a second socket. The proxy also reserves files for the margin of `--clients-max`.

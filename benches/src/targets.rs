@@ -202,6 +202,11 @@ pub(crate) fn median<T>(mut rounds: Vec<T>, figure: impl Fn(&T) -> f64) -> T {
     rounds.swap_remove(rounds.len() / 2)
 }
 
+/// Returns the median of `figures`, which must not be empty.
+pub(crate) fn median_of(figures: impl IntoIterator<Item = f64>) -> f64 {
+    median(Vec::from_iter(figures), |figure| *figure)
+}
+
 /// Whether `args` selects `item`. An empty list selects everything.
 pub(crate) fn is_selected<T: PartialEq>(args: &[T], item: &T) -> bool {
     args.is_empty() || args.contains(item)

@@ -5,4 +5,5 @@ pub(crate) mod lone_service;
 pub(crate) mod queue_load;
 pub(crate) mod raw_journal;
 pub(crate) mod read_ports;
+pub(crate) mod scripts;
 pub(crate) mod second_proxy;

@@ -8,12 +8,12 @@
 //! appends that heartbeats and renewals are most of the nodes' work. So the nodes are measured under pipelines. A node sees only the
 //! appends, which have about the same size under both loads.
 
-use super::rounds::{Comparison, Round, median_of};
+use super::rounds::{Comparison, Round};
 use super::{ShardsArgs, System, VALUE_BYTES};
 use crate::load::{Load, Test, Timing};
 use crate::nodes::NO_COMPACTIONS;
 use crate::targets::goals::Goals;
-use crate::targets::markdown;
+use crate::targets::{markdown, median_of};
 use crate::threads::sum;
 use std::time::Duration;
 

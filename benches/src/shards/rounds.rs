@@ -3,7 +3,7 @@
 use super::System;
 use crate::load::{ClientSet, Load, Run, Timing};
 use crate::nodes::{count_appends, tail};
-use crate::targets::median;
+use crate::targets::median_of;
 use crate::threads::{ThreadUse, Threads};
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep_until};
@@ -101,8 +101,4 @@ impl Comparison {
             median_of(pairs.map(|(other, baseline)| figure(other) / figure(baseline))),
         ]
     }
-}
-
-pub(super) fn median_of(figures: impl Iterator<Item = f64>) -> f64 {
-    median(figures.collect(), |figure| *figure)
 }

@@ -6,7 +6,7 @@ pub(super) use cluster::Cluster;
 
 use super::goals::Goals;
 use super::lineup::{Lineup, measure};
-use super::{Kind, Part, System, TargetsArgs, markdown, median};
+use super::{Kind, Part, System, TargetsArgs, markdown, median_of};
 use crate::load::{Load, Login, Timing};
 use std::collections::BTreeMap;
 
@@ -103,8 +103,4 @@ pub(super) async fn run(args: &TargetsArgs, goals: &mut Goals) -> Result<(), Str
 async fn rate(system: &mut System, load: Load, timing: Timing, greets: bool) -> Result<f64, String> {
     system.set_greeting(greets);
     Ok(measure(system, load, timing).await?.per_second())
-}
-
-fn median_of(figures: impl Iterator<Item = f64>) -> f64 {
-    median(figures.collect(), |figure| *figure)
 }

@@ -3,7 +3,7 @@
 
 use super::latency::SET_OVERHEAD_BYTES;
 use super::lineup::measure;
-use super::{Kind, Part, System, TargetsArgs, markdown, median};
+use super::{Kind, Part, System, TargetsArgs, markdown, median_of};
 use crate::load::{Load, Test, ms};
 use crate::nodes::{Nodes, drive, entry};
 use redoubt_tests::free_base;
@@ -33,7 +33,7 @@ pub(super) async fn run(args: &TargetsArgs) -> Result<(), String> {
             ]);
         }
         let [server, proxied, alone, quorum, whole] =
-            std::array::from_fn(|step| median(rounds.clone(), |round| round[step])[step]);
+            std::array::from_fn(|step| median_of(rounds.iter().map(|round| round[step])));
         let mut table = markdown("step | ms | measured as");
         for (step, ms, method) in [
             ("client and server", server, "a SET on a plain server"),

@@ -2,7 +2,7 @@
 
 use super::goals::Goals;
 use super::logins::SHARE_MIN;
-use super::{Part, TargetsArgs, markdown, median};
+use super::{Part, TargetsArgs, markdown, median_of};
 use crate::load::{ClientSet, Load, Target, Timing, add_user, fill};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -98,7 +98,7 @@ async fn logged_in_share(args: &TargetsArgs, anonymous: Target, load: Load) -> R
         let baseline = rate(anonymous).await?;
         shares.push(rate(anonymous.logged_in()).await? / baseline);
     }
-    Ok(median(shares, |share| *share))
+    Ok(median_of(shares))
 }
 
 pub(super) async fn run(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {
@@ -129,7 +129,7 @@ pub(super) async fn run(args: &TargetsArgs, goals: &mut Goals) -> Result<(), Str
             own.push(change(&mut admin, round * 37 % users, round).await);
             peer.push(change(&mut direct, round * 37 % users, round).await);
         }
-        let [own, peer] = [own, peer].map(|all| median(all, |ms| *ms));
+        let [own, peer] = [own, peer].map(median_of);
         changes.push(own);
 
         add_user(port).await;

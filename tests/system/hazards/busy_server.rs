@@ -1,6 +1,7 @@
 //! Tests H11 and H25 with real processes. The proxy releases replies after the server has answered a barrier (`INFO replication`). A server
 //! that is busy with a script can't answer the barrier. That delays the replies, but does not end the proxy's session.
 
+use crate::support::scripts::slow_script;
 use redoubt_tests::{
     DevCluster, Options, RawClient, TokenWriters, assert_catches, config_set, contains, eventually,
     info_field, query, read_journal_bytes, try_connect, try_query,
@@ -10,10 +11,6 @@ use std::time::{Duration, Instant};
 const SOON: Duration = Duration::from_secs(10);
 /// How long a busy script runs. The server reports it as busy after 20 ms.
 const SCRIPT_DURATION: Duration = Duration::from_millis(2500);
-/// A script that writes, publishes and then keeps the server busy.
-const SCRIPT: &str = "redis.call('SET', KEYS[1], ARGV[1]) redis.call('PUBLISH', 'news', ARGV[1]) \
-    local function us() local t = redis.call('TIME') return t[1] * 1000000 + t[2] end \
-    local from = us() while us() - from < 2500000 do end return 'done'";
 
 /// Starts a cluster whose server has a short busy threshold.
 async fn start_cluster() -> DevCluster {
@@ -45,14 +42,16 @@ async fn wait_until_busy(master: redis::aio::MultiplexedConnection) {
     .await;
 }
 
-/// Starts the busy script through the proxy, and returns once the server reports that it is busy.
+/// Starts a script that writes, publishes and then keeps the server busy. It goes through the proxy. Returns once the server reports that it is busy.
 async fn start_script(cluster: &DevCluster, key: &[u8]) -> (RawClient, Instant) {
     let mut scripts = RawClient::connect(cluster.port("proxy-1")).await;
     scripts.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
     let master = cluster.connect("master-1").await;
+    let write = "redis.call('SET', KEYS[1], ARGV[1]) redis.call('PUBLISH', 'news', ARGV[1])";
+    let script = slow_script(write, SCRIPT_DURATION.as_secs_f64(), "'done'");
     let began = Instant::now();
     scripts
-        .send(&[b"EVAL", SCRIPT.as_bytes(), b"1", key, b"told"])
+        .send(&[b"EVAL", script.as_bytes(), b"1", key, b"told"])
         .await;
     wait_until_busy(master).await;
     (scripts, began)

@@ -2,12 +2,9 @@
 
 use super::pair;
 use crate::support::queue_load::QueueLoad;
+use crate::support::scripts::slow_script;
 use redoubt_tests::regions::{CLIENTS, STALE_READS};
 use redoubt_tests::{query, succeeded, try_exec};
-
-/// A script that reads the clock for 0.7 s, and then counts its run.
-const SLOW_SCRIPT: &str = "local function now() local t = redis.call('TIME') return t[1] + t[2] / 1e6 end \
-                           local stop = now() + 0.7 while now() < stop do end return redis.call('INCR', 'runs')";
 
 #[tokio::test]
 async fn a_switch_during_a_slow_script_answers_every_command_that_ran() {
@@ -28,7 +25,8 @@ async fn a_switch_during_a_slow_script_answers_every_command_that_ran() {
     // The scripts follow each other, so one of them runs when the switch begins.
     let scripts = async {
         let mut answered = 0;
-        while try_exec(&mut slow, ("EVAL", SLOW_SCRIPT, 0)).await.is_ok() {
+        let script = slow_script("", 0.7, "redis.call('INCR', 'runs')");
+        while try_exec(&mut slow, ("EVAL", &script, 0)).await.is_ok() {
             answered += 1;
         }
         answered

@@ -1,5 +1,6 @@
 //! Observes the roles of two cells, and causes planned events.
 
+use crate::support::scripts::slow_script;
 use redoubt_tests::{DevCluster, Options, RawClient, ensure, eventually, info_field};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -82,17 +83,11 @@ pub(crate) async fn client_of(cluster: &DevCluster, proxy: &str) -> RawClient {
     client
 }
 
-/// Computes for `ARGV[1]` seconds. `DEBUG SLEEP` would use no CPU time, so the proxy would take the server for a stopped one.
-const SLOW_READ: &[u8] =
-    b"local function now() local time = redis.call('TIME') return time[1] + time[2] / 1e6 end \
-    local ends_at = now() + ARGV[1] while now() < ends_at do end return redis.status_reply('OK')";
-
 /// Occupies the serving cell's server with a slow read. The returned client is due `+OK`.
 pub(crate) async fn start_slow_read(cluster: &DevCluster, serving: &Cell, seconds: &str) -> RawClient {
     let mut reader = client_of(cluster, serving.proxy).await;
-    reader
-        .send(&[b"EVAL_RO", SLOW_READ, b"0", seconds.as_bytes()])
-        .await;
+    let script = slow_script("", seconds, "redis.status_reply('OK')");
+    reader.send(&[b"EVAL_RO", script.as_bytes(), b"0"]).await;
     eventually("an occupied server", SOON, || async {
         let mut server = RawClient::connect(cluster.port(serving.server)).await;
         server.send(&[b"PING"]).await;

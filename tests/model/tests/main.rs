@@ -2,6 +2,10 @@
 //!
 //! A *world* is one set of model settings. Each world is searched completely, in a few seconds at most. README.md explains the settings.
 
+mod mirrored_shards;
+mod moves;
+mod regions;
+
 use redoubt_model::{Bug, Config, Outcome, search};
 
 /// The limit on states. Every world here has fewer.

@@ -1,7 +1,7 @@
 //! Tests the clients of a shared connection while a script keeps the server busy.
 
 use crate::fake_journal::{Client, Lab, QUIET_PERIOD, eval_command};
-use crate::{hello, return_to_shared, shared_connection_id};
+use crate::shared::{hello, return_to_shared, shared_connection_id};
 use redoubt_types::limits::SPARES_MAX;
 use std::time::Duration;
 

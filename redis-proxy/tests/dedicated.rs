@@ -1,22 +1,13 @@
 //! Tests the client path with a dedicated connection for each client.
-#![expect(clippy::unwrap_used, reason = "helpers of a test: a failure is the test's")]
 
-#[expect(
-    dead_code,
-    reason = "clean reads, which the program `shared` tests, need the rest"
-)]
-mod fake_journal;
-mod large;
-mod path;
-
-use fake_journal::{Lab, TIMEOUT, eval_command};
+use crate::fake_journal::{Lab, TIMEOUT, eval_command};
+use crate::mode::use_dedicated_connections;
 use redoubt_proxy::session::EndReason;
 use std::time::Duration;
 
-const SHARED: bool = false;
-
 #[tokio::test]
 async fn h09_a_reply_whose_server_was_restarted_before_its_barrier_is_dropped() {
+    use_dedicated_connections();
     let mut lab = Lab::with(|o| o.sends_barriers = false).await;
     let mut client = lab.client().await;
     client.send_unanswered("SET k v\r\n").await;
@@ -31,6 +22,7 @@ async fn h09_a_reply_whose_server_was_restarted_before_its_barrier_is_dropped() 
 
 #[tokio::test]
 async fn h11_a_busy_script_delays_no_refusal_and_ends_nothing() {
+    use_dedicated_connections();
     let lab = Lab::committing().await;
     let (mut busy, mut other) = (lab.client().await, lab.pinged_client().await);
     let script = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+2000000; \
@@ -45,6 +37,7 @@ async fn h11_a_busy_script_delays_no_refusal_and_ends_nothing() {
 
 #[tokio::test]
 async fn a_client_is_closed_when_its_server_connection_ends() {
+    use_dedicated_connections();
     let mut lab = Lab::new().await;
     let mut idle = lab.pinged_client().await;
     lab.server.kill();

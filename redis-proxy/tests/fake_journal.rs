@@ -10,6 +10,7 @@ mod server;
 
 pub(crate) use server::Server;
 
+use crate::mode::is_shared;
 use bytes::BytesMut;
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, Task};
@@ -52,6 +53,7 @@ pub(crate) struct Lab {
     tasks: Vec<Task<()>>,
     barrier_failing_max: Duration,
     capture_paused: Arc<AtomicBool>,
+    is_shared: bool,
 }
 
 /// The settings of a lab.
@@ -81,7 +83,7 @@ impl Default for LabOptions {
             dedicated_max: usize::MAX,
             reply_bytes_max: REPLY_BYTES_MAX,
             // Clients share a connection only within a thread.
-            threads: if crate::SHARED { 1 } else { 3 },
+            threads: if is_shared() { 1 } else { 3 },
         }
     }
 }
@@ -119,7 +121,7 @@ impl Lab {
         let addr = listener.local_addr();
         let options = Options {
             release_deadline: settings.release_deadline,
-            shared: crate::SHARED,
+            shared: is_shared(),
             own_max: settings.dedicated_max,
             clients_per_thread: 1,
             fence_failing_max: settings.barrier_failing_max,
@@ -152,6 +154,7 @@ impl Lab {
             tasks,
             barrier_failing_max: settings.barrier_failing_max,
             capture_paused: Arc::default(),
+            is_shared: is_shared(),
         };
         if settings.sends_barriers {
             lab.start_barriers();
@@ -248,7 +251,11 @@ impl Lab {
 
     async fn connect(&self, addr: &str) -> Client {
         let (env, conn) = (self.env.clone(), self.env.net().connect(addr).await.unwrap());
-        Client { env, conn }
+        Client {
+            env,
+            conn,
+            is_shared: self.is_shared,
+        }
     }
 
     pub(crate) async fn client(&self) -> Client {
@@ -345,6 +352,7 @@ pub(crate) fn set_command(key: &str, value: &str) -> String {
 pub(crate) struct Client {
     env: Env,
     pub(crate) conn: Box<dyn Conn>,
+    is_shared: bool,
 }
 
 impl Client {
@@ -353,7 +361,7 @@ impl Client {
     pub(crate) async fn send(&mut self, bytes: impl AsRef<[u8]>) {
         let mut bytes = bytes.as_ref().to_vec();
         let inline = bytes.first().is_some_and(u8::is_ascii_alphabetic) && bytes.ends_with(b"\r\n");
-        if crate::SHARED && inline && !bytes.contains(&b'$') {
+        if self.is_shared && inline && !bytes.contains(&b'$') {
             bytes = as_arrays(&bytes);
         }
         self.send_raw(bytes).await;

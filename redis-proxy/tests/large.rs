@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "helpers of a test: a failure is the test's")]
 
 use crate::fake_journal::{Lab, TIMEOUT};
+use crate::mode::use_dedicated_connections;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const MB: usize = 1024 * 1024;
@@ -20,6 +21,7 @@ fn peak_memory() -> usize {
 
 #[tokio::test]
 async fn a_large_value_is_never_held_as_a_whole() {
+    use_dedicated_connections();
     let mb = std::env::var(VALUE_MB).map_or(256, |mb| mb.parse().unwrap());
     let lab = Lab::committing().await;
     let mut client = lab.pinged_client().await;

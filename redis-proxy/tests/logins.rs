@@ -174,7 +174,9 @@ async fn clients_keep_their_database_and_resp_version() {
     let mut one = client_after(&lab, "SELECT 1\r\nSET a 1\r\n").await;
     let mut three = lab.client().await;
     assert_eq!(
-        crate::hello(&mut three, "HELLO 3 AUTH a pw SETNAME me").await.0,
+        crate::shared::hello(&mut three, "HELLO 3 AUTH a pw SETNAME me")
+            .await
+            .0,
         3
     );
     join(&lab, &mut admin, &mut one).await;

@@ -1,22 +1,11 @@
 //! Tests the client path with shared connections. A client stays on a shared connection until one of its commands needs a dedicated
 //! connection.
-#![expect(clippy::unwrap_used, reason = "helpers of a test: a failure is the test's")]
 
-mod busy_scripts;
-mod clean_reads;
-#[allow(dead_code, reason = "the program `dedicated` uses the rest")]
-mod fake_journal;
-mod logins;
-mod path;
-mod unread;
-
-use fake_journal::{Client, Lab, QUIET_PERIOD, TIMEOUT, call, set_command};
+use crate::fake_journal::{Client, Lab, QUIET_PERIOD, TIMEOUT, call, set_command};
 use redoubt_env::planted::assert_catches;
 use redoubt_proxy::upstream::Control;
 use redoubt_types::limits::SPARES_MAX;
 use std::time::Duration;
-
-const SHARED: bool = true;
 
 /// Counts the server's normal connections, including the proxy's own.
 async fn connections(lab: &Lab) -> usize {
@@ -26,7 +15,7 @@ async fn connections(lab: &Lab) -> usize {
 }
 
 /// Returns the id that the server gave to the proxy's shared connection.
-async fn shared_connection_id(control: &mut Control) -> String {
+pub(crate) async fn shared_connection_id(control: &mut Control) -> String {
     let list = call(control, "CLIENT LIST").await;
     let list = list.as_str().unwrap();
     let shared = list.lines().find(|l| l.contains("name=redoubt-shared")).unwrap();
@@ -37,7 +26,7 @@ async fn shared_connection_id(control: &mut Control) -> String {
 #[test]
 fn catches_replies_that_are_not_held() {
     assert_catches(
-        "path::client_path::a_reader_never_sees_uncommitted_data",
+        "path::client_path::shared::a_reader_never_sees_uncommitted_data",
         "hold_no_hold",
     );
 }
@@ -101,7 +90,7 @@ async fn commands_stay_in_order_when_a_client_changes_connections() {
 }
 
 /// Sends a HELLO. Returns the RESP version and the connection id from its reply.
-async fn hello(client: &mut Client, words: &str) -> (u32, String) {
+pub(crate) async fn hello(client: &mut Client, words: &str) -> (u32, String) {
     client.send(format!("{words}\r\n")).await;
     let first = client.read_line().await;
     let items = match first.as_bytes()[0] {
@@ -122,7 +111,7 @@ async fn hello(client: &mut Client, words: &str) -> (u32, String) {
 }
 
 /// Sends enough plain commands, one by one, to return the client to a shared connection.
-async fn return_to_shared(client: &mut Client) {
+pub(crate) async fn return_to_shared(client: &mut Client) {
     for _ in 0..20 {
         client.exchange("PING\r\n", "+PONG\r\n").await;
     }

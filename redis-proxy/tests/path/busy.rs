@@ -2,7 +2,6 @@
 //! executed command until the journal has committed the writes that the reply depends on.
 
 use crate::fake_journal::{Client, Lab, eval_command, set_command};
-use redoubt_env::planted::assert_catches;
 use std::time::Duration;
 
 const BUSY: &str = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
@@ -22,7 +21,6 @@ async fn end_script(lab: &Lab, script: &mut Client) {
     assert!(script.read_line().await.starts_with("-ERR Script killed by user"));
 }
 
-#[tokio::test]
 async fn h11_a_new_client_gets_the_busy_servers_replies() {
     let lab = Lab::committing().await;
     let mut earlier_client = lab.pinged_client().await;
@@ -82,7 +80,6 @@ async fn read_reply(client: &mut Client) -> Vec<String> {
     lines
 }
 
-#[tokio::test]
 async fn connection_state_set_on_a_busy_server_persists() {
     let lab = Lab::committing().await;
     let mut script = keep_busy(&lab).await;
@@ -103,7 +100,6 @@ async fn connection_state_set_on_a_busy_server_persists() {
     multi_client.expect("+QUEUED\r\n*1\r\n+OK\r\n").await;
 }
 
-#[tokio::test]
 async fn a_command_refused_as_busy_is_never_executed() {
     let lab = Lab::committing().await;
     let mut script = keep_busy(&lab).await;
@@ -132,7 +128,6 @@ async fn a_command_refused_as_busy_is_never_executed() {
     }
 }
 
-#[tokio::test]
 async fn a_script_sent_to_a_silent_server_is_refused_as_busy() {
     let lab = Lab::committing().await;
     let mut dedicated_client = lab.client().await;
@@ -150,7 +145,6 @@ async fn a_script_sent_to_a_silent_server_is_refused_as_busy() {
     dedicated_client.exchange("EVAL return(1) 0\r\n", ":1\r\n").await;
 }
 
-#[tokio::test]
 async fn h11_a_new_resp3_client_can_kill_a_script() {
     let lab = Lab::committing().await;
     let mut script = keep_busy(&lab).await;
@@ -171,7 +165,6 @@ async fn h11_a_new_resp3_client_can_kill_a_script() {
     assert!(script.read_line().await.starts_with("-ERR Script killed by user"));
 }
 
-#[tokio::test]
 async fn h25_a_script_that_forges_busy_waits_for_its_commit() {
     let lab = Lab::new().await;
     lab.commit_all().await;
@@ -194,7 +187,8 @@ async fn h25_a_script_that_forges_busy_waits_for_its_commit() {
 
 #[test]
 fn catches_a_script_that_is_believed() {
-    assert_catches(
+    crate::mode::assert_both_modes_catch(
+        "busy",
         "h25_a_script_that_forges_busy_waits_for_its_commit",
         "h25_any_busy_is_the_servers",
     );
@@ -272,7 +266,6 @@ async fn keep_busy_with_a_function(
     (client, [loader, Some(caller)])
 }
 
-#[tokio::test]
 async fn function_stats_is_answered_while_a_function_keeps_the_server_busy() {
     for kind in LOADERS {
         println!("{kind:?}");
@@ -285,7 +278,6 @@ async fn function_stats_is_answered_while_a_function_keeps_the_server_busy() {
     }
 }
 
-#[tokio::test]
 async fn function_stats_shows_no_uncommitted_function() {
     for kind in LOADERS {
         println!("{kind:?}");
@@ -293,4 +285,15 @@ async fn function_stats_shows_no_uncommitted_function() {
         let (mut client, _others) = keep_busy_with_a_function(&lab, kind, false).await;
         client.send_unanswered("FUNCTION STATS\r\n").await;
     }
+}
+
+crate::mode::in_both_modes! {
+    h11_a_new_client_gets_the_busy_servers_replies,
+    connection_state_set_on_a_busy_server_persists,
+    a_command_refused_as_busy_is_never_executed,
+    a_script_sent_to_a_silent_server_is_refused_as_busy,
+    h11_a_new_resp3_client_can_kill_a_script,
+    h25_a_script_that_forges_busy_waits_for_its_commit,
+    function_stats_is_answered_while_a_function_keeps_the_server_busy,
+    function_stats_shows_no_uncommitted_function,
 }

@@ -9,7 +9,6 @@ use redoubt_types::limits::PASSED_BYTES_MAX;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
-#[tokio::test]
 async fn a_reply_is_held_until_its_effects_are_committed() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
@@ -22,7 +21,6 @@ async fn a_reply_is_held_until_its_effects_are_committed() {
     client.expect("+OK\r\n").await;
 }
 
-#[tokio::test]
 async fn a_reader_never_sees_uncommitted_data() {
     let lab = Lab::new().await;
     let (mut writer, mut reader) = (lab.client().await, lab.client().await);
@@ -35,7 +33,6 @@ async fn a_reader_never_sees_uncommitted_data() {
     writer.expect("+OK\r\n").await;
 }
 
-#[tokio::test]
 async fn errors_and_pushes_are_held_as_well() {
     let lab = Lab::new().await;
     let (mut writer, mut subscriber) = (lab.client().await, lab.client().await);
@@ -53,7 +50,6 @@ async fn errors_and_pushes_are_held_as_well() {
         .await;
 }
 
-#[tokio::test]
 async fn a_big_value_passes_both_ways() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -67,7 +63,6 @@ async fn a_big_value_passes_both_ways() {
     client.expect(format!("\r\n:{}\r\n", value.len())).await;
 }
 
-#[tokio::test]
 async fn a_long_pipeline_keeps_its_order() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -83,7 +78,6 @@ async fn a_long_pipeline_keeps_its_order() {
     client.exchange(commands, replies).await;
 }
 
-#[tokio::test]
 async fn a_client_that_writes_before_reading_gets_all_replies() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -101,7 +95,6 @@ async fn a_client_that_writes_before_reading_gets_all_replies() {
     client.expect("+PONG\r\n".repeat(100)).await;
 }
 
-#[tokio::test]
 async fn a_script_may_nest_its_reply_as_deeply_as_the_server_allows() {
     let lab = Lab::committing().await;
     let (mut client, mut other) = (lab.client().await, lab.client().await);
@@ -114,7 +107,6 @@ async fn a_script_may_nest_its_reply_as_deeply_as_the_server_allows() {
     }
 }
 
-#[tokio::test]
 async fn a_client_that_half_closes_gets_the_replies_that_remain() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
@@ -125,7 +117,6 @@ async fn a_client_that_half_closes_gets_the_replies_that_remain() {
     assert_eq!(client.read_to_end().await, b"+OK\r\n$1\r\nv\r\n");
 }
 
-#[tokio::test]
 async fn held_replies_are_delivered_before_the_servers_close() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
@@ -135,7 +126,6 @@ async fn held_replies_are_delivered_before_the_servers_close() {
     assert_eq!(client.read_to_end().await, b"+OK\r\n+OK\r\n");
 }
 
-#[tokio::test]
 async fn the_sessions_end_closes_and_writes_nothing() {
     let lab = Lab::new().await;
     let (mut writer, mut idle) = (lab.client().await, lab.pinged_client().await);
@@ -146,7 +136,6 @@ async fn the_sessions_end_closes_and_writes_nothing() {
     lab.commit_forever();
 }
 
-#[tokio::test]
 async fn a_reply_held_past_the_deadline_closes_and_is_never_written() {
     let lab = Lab::with(|o| o.release_deadline = 2 * QUIET_PERIOD).await;
     let mut client = lab.pinged_client().await;
@@ -154,7 +143,6 @@ async fn a_reply_held_past_the_deadline_closes_and_is_never_written() {
     client.expect_end().await;
 }
 
-#[tokio::test]
 async fn a_client_that_waits_for_its_own_command_is_not_past_the_deadline() {
     let lab = Lab::with(|o| o.release_deadline = QUIET_PERIOD).await;
     let mut client = lab.pinged_client().await;
@@ -169,7 +157,6 @@ fn set_backpressure(session: &Session, on: bool) {
     session.pressure.capture(at, at, on);
 }
 
-#[tokio::test]
 async fn backpressure_stops_requests_but_not_replies() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
@@ -190,7 +177,6 @@ async fn backpressure_stops_requests_but_not_replies() {
     client.expect(":2\r\n").await;
 }
 
-#[tokio::test]
 async fn the_deadline_drops_waiting_requests_but_keeps_idle_clients() {
     let lab = Lab::with(|o| o.release_deadline = 4 * QUIET_PERIOD).await;
     let (mut client, mut silent) = (lab.client().await, lab.client().await);
@@ -206,7 +192,6 @@ async fn the_deadline_drops_waiting_requests_but_keeps_idle_clients() {
     silent.exchange("EXISTS n\r\n", ":0\r\n").await;
 }
 
-#[tokio::test]
 async fn requests_before_a_half_close_are_executed_although_they_had_to_wait() {
     let lab = Lab::committing().await;
     let mut client = lab.pinged_client().await;
@@ -219,7 +204,6 @@ async fn requests_before_a_half_close_are_executed_although_they_had_to_wait() {
     client.expect_end().await;
 }
 
-#[tokio::test]
 async fn a_new_client_waits_for_a_session() {
     let lab = Lab::with(|o| o.serving = false).await;
     let mut client = lab.client().await;
@@ -228,7 +212,6 @@ async fn a_new_client_waits_for_a_session() {
     client.expect("+PONG\r\n").await;
 }
 
-#[tokio::test]
 async fn a_client_without_a_session_is_closed_at_the_deadline() {
     let lab = Lab::with(|o| (o.serving, o.release_deadline) = (false, 2 * QUIET_PERIOD)).await;
     let mut client = lab.client().await;
@@ -236,7 +219,6 @@ async fn a_client_without_a_session_is_closed_at_the_deadline() {
     client.expect_end().await;
 }
 
-#[tokio::test]
 async fn h14_a_lapsed_lease_holds_replies_and_a_renewal_lets_them_go() {
     let lab = Lab::with(|o| o.lease = Duration::ZERO).await;
     lab.commit_forever();
@@ -260,7 +242,6 @@ async fn h14_a_lapsed_lease_holds_replies_and_a_renewal_lets_them_go() {
     client.exchange("GET k\r\n", "$-1\r\n").await;
 }
 
-#[tokio::test]
 async fn h09_another_process_at_the_address_ends_the_session() {
     let lab = Lab::with(|o| o.serving = false).await;
     let other = crate::fake_journal::Server::start(&lab.env).await;
@@ -285,7 +266,6 @@ async fn h09_another_process_at_the_address_ends_the_session() {
     direct.exchange("EXISTS k\r\n", ":0\r\n").await;
 }
 
-#[tokio::test]
 async fn h09_an_outside_promotion_ends_the_session_and_drops_held_replies() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
@@ -303,7 +283,6 @@ async fn h09_an_outside_promotion_ends_the_session_and_drops_held_replies() {
     client.expect_end().await;
 }
 
-#[tokio::test]
 async fn committed_replies_are_delivered_after_the_server_dies() {
     let mut lab = Lab::new().await;
     let mut client = lab.client().await;
@@ -316,7 +295,6 @@ async fn committed_replies_are_delivered_after_the_server_dies() {
     client.expect("+OK\r\n").await;
 }
 
-#[tokio::test]
 async fn failing_barriers_end_the_session_after_a_while() {
     let lab = Lab::with(|o| o.barrier_failing_max = 2 * QUIET_PERIOD).await;
     lab.commit_forever();
@@ -333,7 +311,6 @@ async fn failing_barriers_end_the_session_after_a_while() {
     client.expect_end().await;
 }
 
-#[tokio::test]
 async fn the_bytes_forwarded_between_two_barriers_are_bounded() {
     let mut lab = Lab::with(|o| o.sends_barriers = false).await;
     lab.commit_forever();
@@ -352,13 +329,13 @@ async fn the_bytes_forwarded_between_two_barriers_are_bounded() {
 #[cfg(feature = "planted-bugs")]
 #[test]
 fn catches_requests_that_are_passed_without_a_bound() {
-    redoubt_env::planted::assert_catches(
+    crate::mode::assert_both_modes_catch(
+        "client_path",
         "the_bytes_forwarded_between_two_barriers_are_bounded",
         "passed_without_bound",
     );
 }
 
-#[tokio::test]
 async fn a_client_that_begins_to_cache_and_gets_no_reply_delays_no_write() {
     let lab = Lab::committing().await;
     let (mut silent, mut writer) = (lab.client().await, lab.client().await);
@@ -366,4 +343,31 @@ async fn a_client_that_begins_to_cache_and_gets_no_reply_delays_no_write() {
     silent.send("CLIENT REPLY OFF\r\nCLIENT TRACKING on\r\n").await;
     silent.expect_silence().await;
     writer.exchange("SET k v\r\n", "+OK\r\n").await;
+}
+
+crate::mode::in_both_modes! {
+    a_reply_is_held_until_its_effects_are_committed,
+    a_reader_never_sees_uncommitted_data,
+    errors_and_pushes_are_held_as_well,
+    a_big_value_passes_both_ways,
+    a_long_pipeline_keeps_its_order,
+    a_client_that_writes_before_reading_gets_all_replies,
+    a_script_may_nest_its_reply_as_deeply_as_the_server_allows,
+    a_client_that_half_closes_gets_the_replies_that_remain,
+    held_replies_are_delivered_before_the_servers_close,
+    the_sessions_end_closes_and_writes_nothing,
+    a_reply_held_past_the_deadline_closes_and_is_never_written,
+    a_client_that_waits_for_its_own_command_is_not_past_the_deadline,
+    backpressure_stops_requests_but_not_replies,
+    the_deadline_drops_waiting_requests_but_keeps_idle_clients,
+    requests_before_a_half_close_are_executed_although_they_had_to_wait,
+    a_new_client_waits_for_a_session,
+    a_client_without_a_session_is_closed_at_the_deadline,
+    h14_a_lapsed_lease_holds_replies_and_a_renewal_lets_them_go,
+    h09_another_process_at_the_address_ends_the_session,
+    h09_an_outside_promotion_ends_the_session_and_drops_held_replies,
+    committed_replies_are_delivered_after_the_server_dies,
+    failing_barriers_end_the_session_after_a_while,
+    the_bytes_forwarded_between_two_barriers_are_bounded,
+    a_client_that_begins_to_cache_and_gets_no_reply_delays_no_write,
 }

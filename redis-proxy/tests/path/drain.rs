@@ -3,7 +3,6 @@
 use crate::fake_journal::{Lab, SUBSCRIBED, TIMEOUT, eval_command, set_command};
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
 
-#[tokio::test]
 async fn a_drain_answers_only_earlier_commands_and_closes() {
     let lab = Lab::new().await;
     let (mut writer, mut midway) = (lab.client().await, lab.client().await);
@@ -39,7 +38,6 @@ async fn a_drain_answers_only_earlier_commands_and_closes() {
     lab.drained(DRAIN_CLIENTS_MAX).await;
 }
 
-#[tokio::test]
 async fn a_drain_waits_for_a_slow_command() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -53,7 +51,6 @@ async fn a_drain_waits_for_a_slow_command() {
     client.expect_end().await;
 }
 
-#[tokio::test]
 async fn a_drain_answers_received_commands_and_waits_for_slow_readers() {
     let lab = Lab::new().await;
     let mut client = lab.pinged_client().await;
@@ -70,4 +67,10 @@ async fn a_drain_answers_received_commands_and_waits_for_slow_readers() {
     }
     client.expect_end().await;
     lab.drained(TIMEOUT).await;
+}
+
+crate::mode::in_both_modes! {
+    a_drain_answers_only_earlier_commands_and_closes,
+    a_drain_waits_for_a_slow_command,
+    a_drain_answers_received_commands_and_waits_for_slow_readers,
 }

@@ -4,7 +4,6 @@ use crate::fake_journal::{Lab, QUIET_PERIOD, set_command};
 use std::fmt::Write;
 use tokio::io::AsyncWriteExt;
 
-#[tokio::test]
 async fn suppressed_replies_are_omitted_and_the_rest_stay_in_order() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -15,7 +14,6 @@ async fn suppressed_replies_are_omitted_and_the_rest_stay_in_order() {
     client.expect(":1\r\n:3\r\n+OK\r\n:1005\r\n+OK\r\n").await;
 }
 
-#[tokio::test]
 async fn reset_clears_the_connections_state() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -34,7 +32,6 @@ async fn reset_clears_the_connections_state() {
     client.expect("$-1\r\n").await;
 }
 
-#[tokio::test]
 async fn commands_after_quit_are_not_executed() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -44,7 +41,6 @@ async fn commands_after_quit_are_not_executed() {
     client.exchange("GET n\r\n", "$1\r\n1\r\n").await;
 }
 
-#[tokio::test]
 async fn a_half_closed_client_gets_every_reply_of_its_pipeline() {
     let lab = Lab::committing().await;
     for is_dedicated in [false, true] {
@@ -66,7 +62,6 @@ async fn a_half_closed_client_gets_every_reply_of_its_pipeline() {
     }
 }
 
-#[tokio::test]
 async fn a_client_with_large_unread_replies_may_keep_writing() {
     let lab = Lab::committing().await;
     let value = "v".repeat(1_000_000);
@@ -79,7 +74,6 @@ async fn a_client_with_large_unread_replies_may_keep_writing() {
     client.expect(reply.repeat(8) + &"+OK\r\n".repeat(12)).await;
 }
 
-#[tokio::test]
 async fn a_client_that_stops_reading_delays_no_other_client() {
     let lab = Lab::committing().await;
     let (mut slow, mut other) = (lab.client().await, lab.client().await);
@@ -97,4 +91,13 @@ async fn a_client_that_stops_reading_delays_no_other_client() {
         slow.expect("\r\n").await;
     }
     slow.exchange("PING\r\n", "+PONG\r\n").await;
+}
+
+crate::mode::in_both_modes! {
+    suppressed_replies_are_omitted_and_the_rest_stay_in_order,
+    reset_clears_the_connections_state,
+    commands_after_quit_are_not_executed,
+    a_half_closed_client_gets_every_reply_of_its_pipeline,
+    a_client_with_large_unread_replies_may_keep_writing,
+    a_client_that_stops_reading_delays_no_other_client,
 }

@@ -79,7 +79,6 @@ fn record_observation(lab: &Lab, observations: &Observations, token: String) {
         .push((token, lab.session.hold.committed()));
 }
 
-#[tokio::test]
 async fn no_client_sees_a_write_before_it_is_committed() {
     let mut lab = Lab::with_threads().await;
     lab.begin_capture().await;
@@ -122,4 +121,8 @@ async fn no_client_sees_a_write_before_it_is_committed() {
             "a client was told of {token}, which ends at {end:?}, when {committed} was committed"
         );
     }
+}
+
+crate::mode::in_both_modes! {
+    no_client_sees_a_write_before_it_is_committed,
 }

@@ -14,7 +14,6 @@ fn partial_echo(bytes: usize, sent: usize) -> Vec<u8> {
     out
 }
 
-#[tokio::test]
 async fn the_servers_setting_limits_an_arguments_length() {
     let lab = Lab::committing().await;
     let mut direct = lab.direct_client().await;
@@ -42,7 +41,6 @@ async fn the_servers_setting_limits_an_arguments_length() {
     }
 }
 
-#[tokio::test]
 async fn a_command_may_have_as_many_arguments_as_the_server_takes() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -65,7 +63,6 @@ async fn a_command_may_have_as_many_arguments_as_the_server_takes() {
     }
 }
 
-#[tokio::test]
 async fn a_query_beyond_the_servers_buffer_closes_the_connection() {
     let lab = Lab::committing().await;
     let mut direct = lab.direct_client().await;
@@ -79,7 +76,6 @@ async fn a_query_beyond_the_servers_buffer_closes_the_connection() {
     direct.exchange("EXISTS k\r\n", ":0\r\n").await;
 }
 
-#[tokio::test]
 async fn a_client_beyond_maxclients_gets_the_servers_error() {
     let lab = Lab::committing().await;
     let mut served = lab.client().await;
@@ -116,7 +112,6 @@ async fn a_client_beyond_maxclients_gets_the_servers_error() {
     other.exchange("SUBSCRIBE d\r\n", "*3\r\n").await;
 }
 
-#[tokio::test]
 async fn a_server_without_memory_says_so() {
     let lab = Lab::committing().await;
     let (mut direct, mut client) = (lab.direct_client().await, lab.client().await);
@@ -134,7 +129,6 @@ async fn a_server_without_memory_says_so() {
     client.expect("-EXECABORT ").await;
 }
 
-#[tokio::test]
 async fn a_subscriber_that_does_not_read_is_dropped_by_the_server_and_no_sooner() {
     let lab = Lab::committing().await;
     let mut direct = lab.direct_client().await;
@@ -161,4 +155,13 @@ async fn a_subscriber_that_does_not_read_is_dropped_by_the_server_and_no_sooner(
     let got = slow.read_to_end().await;
     assert!(got.starts_with(b"*3\r\n$7\r\nmessage\r\n"));
     assert!(got.len() < dropped * 1_000_100, "{} bytes", got.len());
+}
+
+crate::mode::in_both_modes! {
+    the_servers_setting_limits_an_arguments_length,
+    a_command_may_have_as_many_arguments_as_the_server_takes,
+    a_query_beyond_the_servers_buffer_closes_the_connection,
+    a_client_beyond_maxclients_gets_the_servers_error,
+    a_server_without_memory_says_so,
+    a_subscriber_that_does_not_read_is_dropped_by_the_server_and_no_sooner,
 }

@@ -16,7 +16,6 @@ async fn monitor(lab: &Lab) -> Client {
     monitor
 }
 
-#[tokio::test]
 async fn monitor_shows_client_commands_and_hides_the_proxys() {
     let lab = Lab::committing().await;
     let mut watching = monitor(&lab).await;
@@ -57,7 +56,6 @@ async fn monitor_shows_client_commands_and_hides_the_proxys() {
     watching.expect_silence().await;
 }
 
-#[tokio::test]
 async fn an_idle_monitor_causes_no_barriers() {
     let lab = Lab::committing().await;
     let (mut watching, mut other) = (monitor(&lab).await, monitor(&lab).await);
@@ -78,7 +76,6 @@ async fn an_idle_monitor_causes_no_barriers() {
     assert!((1..=20).contains(&calls), "{calls} fences");
 }
 
-#[tokio::test]
 async fn monitor_ends_with_reset_and_shows_large_commands_whole() {
     let lab = Lab::committing().await;
     let mut watching = monitor(&lab).await;
@@ -95,4 +92,10 @@ async fn monitor_ends_with_reset_and_shows_large_commands_whole() {
     client.exchange("GET k\r\n", "$300000\r\n").await;
     watching.expect_silence().await;
     watching.exchange("ECHO me\r\n", "$2\r\nme\r\n").await;
+}
+
+crate::mode::in_both_modes! {
+    monitor_shows_client_commands_and_hides_the_proxys,
+    an_idle_monitor_causes_no_barriers,
+    monitor_ends_with_reset_and_shows_large_commands_whole,
 }

@@ -15,7 +15,6 @@ async fn capture(lab: &Lab) -> (Registered, Box<dyn Conn>) {
     (lab.session.peers.register(own), link)
 }
 
-#[tokio::test]
 async fn info_and_role_hide_the_capture_link() {
     let lab = Lab::committing().await;
     let (_registered, _link) = capture(&lab).await;
@@ -41,7 +40,6 @@ async fn info_and_role_hide_the_capture_link() {
     client.expect("*0\r\n").await;
 }
 
-#[tokio::test]
 async fn client_list_shows_clients() {
     let lab = Lab::committing().await;
     let (_registered, _link) = capture(&lab).await;
@@ -63,7 +61,6 @@ async fn client_list_shows_clients() {
     }
 }
 
-#[tokio::test]
 async fn the_slow_log_shows_only_client_commands() {
     let lab = Lab::committing().await;
     let (_registered, _link) = capture(&lab).await;
@@ -114,7 +111,6 @@ async fn the_slow_log_shows_only_client_commands() {
     assert_eq!(commands, want);
 }
 
-#[tokio::test]
 async fn the_capture_link_is_hidden_from_former_subscribers_too() {
     let lab = Lab::committing().await;
     let (_registered, _link) = capture(&lab).await;
@@ -136,4 +132,11 @@ async fn the_capture_link_is_hidden_from_former_subscribers_too() {
     client.send("INFO replication\r\n").await;
     let info = client.read_bulk().await;
     assert!(info.contains("connected_slaves:0"), "{info}");
+}
+
+crate::mode::in_both_modes! {
+    info_and_role_hide_the_capture_link,
+    client_list_shows_clients,
+    the_slow_log_shows_only_client_commands,
+    the_capture_link_is_hidden_from_former_subscribers_too,
 }

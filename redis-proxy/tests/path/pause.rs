@@ -14,7 +14,6 @@ async fn two_clients(lab: &Lab) -> (Client, Client) {
     (one, other)
 }
 
-#[tokio::test]
 async fn a_pause_of_all_keeps_every_command_until_its_end() {
     let lab = Lab::new().await;
     let (mut one, mut other) = two_clients(&lab).await;
@@ -31,7 +30,6 @@ async fn a_pause_of_all_keeps_every_command_until_its_end() {
     );
 }
 
-#[tokio::test]
 async fn a_write_pause_holds_writing_commands_until_unpause() {
     let lab = Lab::new().await;
     let (mut one, mut other) = two_clients(&lab).await;
@@ -84,7 +82,6 @@ async fn a_write_pause_holds_writing_commands_until_unpause() {
     one.expect("+OK\r\n").await;
 }
 
-#[tokio::test]
 async fn a_transaction_with_a_write_from_before_the_pause_waits_with_its_exec() {
     let lab = Lab::new().await;
     let (mut one, mut other) = two_clients(&lab).await;
@@ -96,7 +93,6 @@ async fn a_transaction_with_a_write_from_before_the_pause_waits_with_its_exec() 
     other.expect("*1\r\n+OK\r\n").await;
 }
 
-#[tokio::test]
 async fn the_latest_end_and_the_stronger_kind_win() {
     let lab = Lab::new().await;
     let (mut one, mut other) = two_clients(&lab).await;
@@ -107,7 +103,6 @@ async fn the_latest_end_and_the_stronger_kind_win() {
     assert!(lab.env.now().since(begun) >= Duration::from_millis(700));
 }
 
-#[tokio::test]
 async fn a_paused_client_outlasts_the_deadline_but_not_the_session() {
     let lab = Lab::with(|o| o.release_deadline = 2 * QUIET_PERIOD).await;
     let (mut one, mut other) = two_clients(&lab).await;
@@ -127,7 +122,6 @@ async fn a_paused_client_outlasts_the_deadline_but_not_the_session() {
     direct.exchange("GET n\r\n", "$1\r\n2\r\n").await;
 }
 
-#[tokio::test]
 async fn replies_to_earlier_commands_leave_during_a_pause() {
     let lab = Lab::new().await;
     let (mut one, mut other) = (lab.client().await, lab.client().await);
@@ -142,7 +136,6 @@ async fn replies_to_earlier_commands_leave_during_a_pause() {
     direct.exchange("SET k w\r\n", "+OK\r\n").await;
 }
 
-#[tokio::test]
 async fn commands_of_a_half_closed_client_run_after_the_pause() {
     let lab = Lab::new().await;
     let (mut one, mut other) = two_clients(&lab).await;
@@ -154,7 +147,6 @@ async fn commands_of_a_half_closed_client_run_after_the_pause() {
     other.expect_end().await;
 }
 
-#[tokio::test]
 async fn an_invalid_pause_gets_an_error_and_pauses_nothing() {
     let lab = Lab::new().await;
     let (mut one, mut other) = two_clients(&lab).await;
@@ -189,7 +181,6 @@ async fn an_invalid_pause_gets_an_error_and_pauses_nothing() {
     other.expect(":1\r\n").await;
 }
 
-#[tokio::test]
 async fn a_client_without_permission_cannot_pause() {
     let lab = Lab::new().await;
     let (mut one, mut other) = two_clients(&lab).await;
@@ -207,4 +198,16 @@ async fn a_client_without_permission_cannot_pause() {
         .send("CLIENT REPLY OFF\r\nCLIENT PAUSE 60000\r\nINCR n\r\nCLIENT REPLY ON\r\nGET n\r\n")
         .await;
     other.expect("+OK\r\n$1\r\n1\r\n").await;
+}
+
+crate::mode::in_both_modes! {
+    a_pause_of_all_keeps_every_command_until_its_end,
+    a_write_pause_holds_writing_commands_until_unpause,
+    a_transaction_with_a_write_from_before_the_pause_waits_with_its_exec,
+    the_latest_end_and_the_stronger_kind_win,
+    a_paused_client_outlasts_the_deadline_but_not_the_session,
+    replies_to_earlier_commands_leave_during_a_pause,
+    commands_of_a_half_closed_client_run_after_the_pause,
+    an_invalid_pause_gets_an_error_and_pauses_nothing,
+    a_client_without_permission_cannot_pause,
 }

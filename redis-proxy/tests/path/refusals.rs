@@ -2,7 +2,6 @@
 
 use crate::fake_journal::{Lab, QUIET_PERIOD};
 
-#[tokio::test]
 async fn refusals_come_in_their_place_in_a_pipeline() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -18,7 +17,6 @@ async fn refusals_come_in_their_place_in_a_pipeline() {
     client.expect(":3\r\n").await;
 }
 
-#[tokio::test]
 async fn a_refused_command_with_the_wrong_number_of_arguments_gets_the_servers_error() {
     let lab = Lab::committing().await;
     let (mut direct, mut client) = (lab.direct_client().await, lab.client().await);
@@ -65,7 +63,6 @@ async fn a_refused_command_with_the_wrong_number_of_arguments_gets_the_servers_e
     }
 }
 
-#[tokio::test]
 async fn all_arguments_of_a_long_command_are_inspected() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -85,7 +82,6 @@ async fn all_arguments_of_a_long_command_are_inspected() {
         .await;
 }
 
-#[tokio::test]
 async fn an_rdb_download_is_refused_with_advice() {
     let lab = Lab::committing().await;
     let address = lab.addr.clone();
@@ -107,7 +103,6 @@ async fn an_rdb_download_is_refused_with_advice() {
     );
 }
 
-#[tokio::test]
 async fn a_refused_command_aborts_a_transaction() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -122,7 +117,6 @@ async fn a_refused_command_aborts_a_transaction() {
         .await;
 }
 
-#[tokio::test]
 async fn refusals_keep_silent_where_the_client_wants_no_replies() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -136,7 +130,6 @@ async fn refusals_keep_silent_where_the_client_wants_no_replies() {
         .await;
 }
 
-#[tokio::test]
 async fn resp3_passes_and_is_refused_alike() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -152,7 +145,6 @@ async fn resp3_passes_and_is_refused_alike() {
     client.expect("_\r\n").await;
 }
 
-#[tokio::test]
 async fn a_protocol_error_matches_the_servers_and_follows_held_replies() {
     let lab = Lab::new().await;
     let long = "1".repeat(70_000);
@@ -182,7 +174,6 @@ async fn a_protocol_error_matches_the_servers_and_follows_held_replies() {
     }
 }
 
-#[tokio::test]
 async fn a_protocol_error_within_a_large_command_executes_nothing_of_it() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -197,7 +188,6 @@ async fn a_protocol_error_within_a_large_command_executes_nothing_of_it() {
     client.exchange("EXISTS k\r\n", ":0\r\n").await;
 }
 
-#[tokio::test]
 async fn a_client_beyond_the_limit_gets_an_error() {
     let lab = Lab::with(|o| o.clients_max = 1).await;
     let client = lab.pinged_client().await;
@@ -209,4 +199,17 @@ async fn a_client_beyond_the_limit_gets_an_error() {
     drop(client);
     lab.env.sleep(QUIET_PERIOD).await;
     let _third = lab.pinged_client().await;
+}
+
+crate::mode::in_both_modes! {
+    refusals_come_in_their_place_in_a_pipeline,
+    a_refused_command_with_the_wrong_number_of_arguments_gets_the_servers_error,
+    all_arguments_of_a_long_command_are_inspected,
+    an_rdb_download_is_refused_with_advice,
+    a_refused_command_aborts_a_transaction,
+    refusals_keep_silent_where_the_client_wants_no_replies,
+    resp3_passes_and_is_refused_alike,
+    a_protocol_error_matches_the_servers_and_follows_held_replies,
+    a_protocol_error_within_a_large_command_executes_nothing_of_it,
+    a_client_beyond_the_limit_gets_an_error,
 }

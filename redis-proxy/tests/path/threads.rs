@@ -28,7 +28,6 @@ async fn block(lab: &Lab, thread: usize) -> (mpsc::Sender<()>, Task<()>) {
     (release, task)
 }
 
-#[tokio::test]
 async fn a_blocked_thread_delays_only_its_own_clients() {
     let lab = Lab::with_threads().await;
     let [mut first, mut second, mut third] = client_per_thread(&lab).await;
@@ -40,7 +39,6 @@ async fn a_blocked_thread_delays_only_its_own_clients() {
     second.expect(":3\r\n").await;
 }
 
-#[tokio::test]
 async fn a_pause_is_confirmed_only_when_every_thread_obeys_it() {
     let lab = Lab::with_threads().await;
     let [mut pausing, mut writer, _] = client_per_thread(&lab).await;
@@ -53,7 +51,6 @@ async fn a_pause_is_confirmed_only_when_every_thread_obeys_it() {
     writer.expect("+OK\r\n").await;
 }
 
-#[tokio::test]
 async fn a_write_is_answered_only_after_another_thread_has_sent_its_invalidation() {
     let lab = Lab::with_threads().await;
     let [_first, mut reader, mut writer] = client_per_thread(&lab).await;
@@ -69,7 +66,6 @@ async fn a_write_is_answered_only_after_another_thread_has_sent_its_invalidation
         .await;
 }
 
-#[tokio::test]
 async fn h11_a_script_is_refused_while_another_threads_script_runs() {
     let lab = Lab::with_threads().await;
     let [mut killer, mut long, mut short] = client_per_thread(&lab).await;
@@ -92,4 +88,11 @@ async fn h11_a_script_is_refused_while_another_threads_script_runs() {
 async fn answers_ping(client: &mut Client) -> bool {
     client.send("PING\r\n").await;
     client.read_line().await == "+PONG"
+}
+
+crate::mode::in_both_modes! {
+    a_blocked_thread_delays_only_its_own_clients,
+    a_pause_is_confirmed_only_when_every_thread_obeys_it,
+    a_write_is_answered_only_after_another_thread_has_sent_its_invalidation,
+    h11_a_script_is_refused_while_another_threads_script_runs,
 }

@@ -1,10 +1,8 @@
 //! Tests, with a real server, the proxy's implementation of WAIT, and which connections a client may kill.
 
 use crate::fake_journal::{Lab, SUBSCRIBED, TIMEOUT};
-use redoubt_env::planted::assert_catches;
 use std::time::Duration;
 
-#[tokio::test]
 async fn h12_a_wait_is_answered_when_all_before_it_is_committed() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
@@ -20,7 +18,6 @@ async fn h12_a_wait_is_answered_when_all_before_it_is_committed() {
     assert_eq!(lab.offset().await, before);
 }
 
-#[tokio::test]
 async fn h12_a_wait_for_too_many_replicas_ends_at_its_timeout() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -31,7 +28,6 @@ async fn h12_a_wait_for_too_many_replicas_ends_at_its_timeout() {
     client.expect_after(end, ":1\r\n$-1\r\n").await;
 }
 
-#[tokio::test]
 async fn h12_a_wait_without_a_timeout_ends_at_the_release_deadline() {
     let lab = Lab::with(|o| o.release_deadline = Duration::from_secs(2)).await;
     lab.commit_forever();
@@ -46,7 +42,6 @@ async fn h12_a_wait_without_a_timeout_ends_at_the_release_deadline() {
     assert!(took >= Duration::from_secs(2) && took < TIMEOUT, "{took:?}");
 }
 
-#[tokio::test]
 async fn a_wait_within_a_transaction_is_answered_in_its_place() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -58,7 +53,6 @@ async fn a_wait_within_a_transaction_is_answered_in_its_place() {
     client.expect(replies).await;
 }
 
-#[tokio::test]
 async fn an_invalid_wait_gets_the_servers_error() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
@@ -71,7 +65,6 @@ async fn an_invalid_wait_gets_the_servers_error() {
     }
 }
 
-#[tokio::test]
 async fn h11_a_client_may_kill_any_connection_except_the_proxys() {
     let lab = Lab::committing().await;
     let (mut client, mut other, mut third) = (lab.client().await, lab.client().await, lab.client().await);
@@ -143,8 +136,18 @@ async fn h11_a_client_may_kill_any_connection_except_the_proxys() {
 
 #[test]
 fn catches_waits_that_are_left_to_the_server() {
-    assert_catches(
+    crate::mode::assert_both_modes_catch(
+        "wait_and_kill",
         "h12_a_wait_for_too_many_replicas_ends_at_its_timeout",
         "h12_wait_is_the_servers",
     );
+}
+
+crate::mode::in_both_modes! {
+    h12_a_wait_is_answered_when_all_before_it_is_committed,
+    h12_a_wait_for_too_many_replicas_ends_at_its_timeout,
+    h12_a_wait_without_a_timeout_ends_at_the_release_deadline,
+    a_wait_within_a_transaction_is_answered_in_its_place,
+    an_invalid_wait_gets_the_servers_error,
+    h11_a_client_may_kill_any_connection_except_the_proxys,
 }

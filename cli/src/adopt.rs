@@ -29,7 +29,7 @@ use sentinels::Sentinels;
 /// # Errors
 /// When the adoption fails or is interrupted. The server then keeps serving its clients as before.
 pub(crate) async fn run(env: &Env, args: Adopt) -> Result<(), Failure> {
-    let client = crate::connect::client(env, args.journal);
+    let client = crate::connect::current_client(env, args.journal).await;
     if args.check {
         return check::run(env, &client, &args.server).await;
     }

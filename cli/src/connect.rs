@@ -2,7 +2,7 @@
 
 mod recovered;
 
-use crate::args::Journal;
+use crate::args::{Journal, Source};
 use crate::failure::Failure;
 use redoubt_client::{Client, ClientConfig, ClientError, ListedJournal, NodeStatus};
 use redoubt_env::Env;
@@ -18,7 +18,13 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// An endpoint and its response.
 pub(crate) type NodeResponse = (String, Result<NodeStatus, ClientError>);
 
-/// Returns an administrator's client of `journal`.
+/// Returns a [`client`] that avoids the nodes from before a recovery (H26). This is a command's first contact with the nodes.
+pub(crate) async fn current_client(env: &Env, journal: Journal) -> Client {
+    client(env, leave_out_old_nodes(env, journal).await)
+}
+
+/// Returns an administrator's client of `journal`, with all its endpoints. Only a command that must see every node, such as `status`,
+/// `verify` or `bootstrap`, starts with this client. All others start with [`current_client`].
 pub(crate) fn client(env: &Env, journal: Journal) -> Client {
     let config = ClientConfig {
         endpoints: journal.endpoints.list,
@@ -65,10 +71,16 @@ pub(crate) async fn default_journal_of(env: &Env, journal: Journal) -> Result<Jo
     Ok(default)
 }
 
-/// Returns a client of [`default_journal_of`].
+/// Returns a client of [`default_journal_of`] that avoids the nodes from before a recovery.
 pub(crate) async fn default_client(env: &Env, journal: Journal) -> Result<Client, Failure> {
-    let default = default_journal_of(env, journal).await?;
+    let default = default_journal_of(env, leave_out_old_nodes(env, journal).await).await?;
     Ok(client(env, default))
+}
+
+/// Returns a client of the nodes of `source`, through which a command finds the shards of a dataset.
+pub(crate) async fn dataset_client(env: &Env, source: &Source) -> Client {
+    let nodes = leave_out_old_nodes(env, source.journal()).await;
+    client(env, Journal::default_at(nodes.endpoints, nodes.cluster))
 }
 
 pub(crate) fn cluster_of(journal: &ListedJournal) -> Option<ClusterId> {

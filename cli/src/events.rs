@@ -132,7 +132,7 @@ fn line(journal: Option<String>, event: &JournalEvent, output: Output) -> String
 /// When no node answers. If `follow` is set and an event has already arrived, the command retries instead. If `admin` is set, a certificate
 /// without the admin role is also an error.
 pub(crate) async fn run(env: &Env, tls: &ClusterTls, args: Events) -> Result<(), Failure> {
-    let client = &crate::connect::client(env, args.journal);
+    let client = &crate::connect::current_client(env, args.journal).await;
     let (follow, admin, output) = (args.follow, args.admin, args.output);
     let (actions, mut reader) = (Actions::new(client, output), client.audit());
     let wants_actions = admin || (output == Output::Table && may_be_admin(env, tls, client));

@@ -43,6 +43,7 @@ pub(crate) async fn run(
     to: Option<&str>,
     accepts_missing_lines: bool,
 ) -> Result<(), Failure> {
+    let journal = crate::connect::leave_out_old_nodes(env, journal).await;
     let (leader, client) = (Leader::new(env, &journal), crate::connect::client(env, journal));
     let described = client.describe(REQUEST_TIMEOUT).await;
     let described = described.map_err(|e| Failure::from_client_error("can't start the handover", &e))?;

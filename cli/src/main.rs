@@ -46,7 +46,7 @@ mod verify;
 
 use archive::reader;
 use args::{ArchiveCommand, Args, Command, DevCommand, Journal};
-use connect::client;
+use connect::{client, current_client, default_journal_of};
 use dev::Request;
 use failure::Failure;
 use redoubt_config::Program;
@@ -94,8 +94,7 @@ fn report(failure: &Failure) -> ExitCode {
     failure.exit_code()
 }
 
-async fn run(env: &Env, tls: &ClusterTls, mut command: Command) -> Result<(), Failure> {
-    connect::leave_out_old_nodes(env, &mut command).await;
+async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failure> {
     match command {
         Command::Setup(args) => setup::run(env, args).await,
         Command::Status { journal, output } => status::run(env, journal, output).await,
@@ -128,7 +127,7 @@ async fn run(env: &Env, tls: &ClusterTls, mut command: Command) -> Result<(), Fa
             verify::cluster::run(&client(env, journal), &endpoints, output).await
         }
         Command::Bootstrap { journal, timeout } => {
-            bootstrap::run(&connect::default_client(env, journal).await?, timeout).await
+            bootstrap::run(&client(env, default_journal_of(env, journal).await?), timeout).await
         }
         Command::Journal { command } => journal::run(env, command).await,
         Command::Shards { command } => shards::run(env, command).await,
@@ -136,7 +135,9 @@ async fn run(env: &Env, tls: &ClusterTls, mut command: Command) -> Result<(), Fa
         Command::Mirror { command, dataset } => mirror::run(env, command, dataset).await,
         Command::Member { command } => member::run(env, command).await,
         Command::Recover(recover_args) => recover::run(env, recover_args).await,
-        Command::Compact { journal, timeout } => compact::run(env, &client(env, journal), timeout).await,
+        Command::Compact { journal, timeout } => {
+            compact::run(env, &current_client(env, journal).await, timeout).await
+        }
         Command::Events(args) => events::run(env, tls, args).await,
         Command::Failover {
             journal,

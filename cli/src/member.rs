@@ -1,8 +1,8 @@
 //! `redoubt member`: lists and changes the members of the cluster.
 
-use crate::args::{Journal, MemberCommand};
+use crate::args::MemberCommand;
 use crate::bootstrap::even_voters_warning;
-use crate::connect::{REQUEST_TIMEOUT, client, plain_client};
+use crate::connect::{REQUEST_TIMEOUT, client, default_journal_of, leave_out_old_nodes, plain_client};
 use crate::duration;
 use crate::failure::{Failure, USE_ADMIN, cause_of};
 use crate::output::{self, Output};
@@ -30,12 +30,12 @@ pub(crate) async fn run(env: &Env, command: MemberCommand) -> Result<(), Failure
     | MemberCommand::Move { journal, .. }
     | MemberCommand::Replace { journal, .. }) = &command;
     // The command changes the members of the journal `default`. All named journals then adopt the same members.
-    let journal = crate::connect::default_journal_of(env, journal.clone()).await?;
+    let journal = default_journal_of(env, leave_out_old_nodes(env, journal.clone()).await).await?;
     let client = client(env, journal.clone());
     match command {
         MemberCommand::List { output, .. } => list(&client, journal.cluster, output).await?,
         MemberCommand::Add { new, timeout, .. } => {
-            let member = join(env, journal, &new, None).await?;
+            let member = join(env, &client, &new, None).await?;
             let shown = shown(&member);
             let change = MemberChange::Add(member);
             let request = async || client.change_member(&change, REQUEST_TIMEOUT).await;
@@ -71,7 +71,7 @@ pub(crate) async fn run(env: &Env, command: MemberCommand) -> Result<(), Failure
         MemberCommand::Replace {
             old, new, timeout, ..
         } => {
-            let member = join(env, journal, &new, Some(&old)).await?;
+            let member = join(env, &client, &new, Some(&old)).await?;
             let request = async || client.replace_member(&old, &member, REQUEST_TIMEOUT).await;
             drive_change(env, request, timeout, &format!("{old} has not been replaced")).await?;
             output::line(&format!("{} is a member, and replaces {old}", shown(&member)));
@@ -93,9 +93,8 @@ fn as_member(identity: NodeIdentity) -> Member {
 }
 
 /// Prepares the node at `new` to be added. A node that is already a member stays one. `old` is the member that it will replace.
-async fn join(env: &Env, journal: Journal, new: &str, old: Option<&str>) -> Result<Member, Failure> {
+async fn join(env: &Env, client: &Client, new: &str, old: Option<&str>) -> Result<Member, Failure> {
     let unavailable = |e: &dyn std::fmt::Display| Failure::unavailable(format!("nothing was changed: {e}"));
-    let client = client(env, journal);
     let described = client.describe_for_join(REQUEST_TIMEOUT).await;
     let described = described.map_err(|e| unavailable(&e))?;
     let Some(first) = described.lineage.steps().next().map(|step| step.replid) else {
@@ -112,7 +111,7 @@ async fn join(env: &Env, journal: Journal, new: &str, old: Option<&str>) -> Resu
         )));
     }
     if let Some(old) = old {
-        refuse_likely_mistake(env, &client, old, &identity).await?;
+        refuse_likely_mistake(env, client, old, &identity).await?;
     }
     // The node syncs several files before it answers, which takes longer than one request on a busy disk. A repeated request is harmless.
     let until = env.now().plus(REQUEST_TIMEOUT);

@@ -11,7 +11,7 @@ mod rejoin;
 mod switch;
 
 use crate::args::{Journal, MirrorCommand, MirrorNodes};
-use crate::connect::client;
+use crate::connect::{client, current_client};
 use crate::failure::Failure;
 use dataset::Shards;
 use redoubt_env::Env;
@@ -20,11 +20,11 @@ pub(crate) use region::Region;
 
 pub(crate) async fn run(
     env: &Env,
-    mut command: MirrorCommand,
+    command: MirrorCommand,
     dataset: Option<JournalName>,
 ) -> Result<(), Failure> {
     let journal = command.journal().clone();
-    let region = Region::new(env, client(env, journal.clone()));
+    let region = Region::new(env, current_client(env, journal.clone()).await);
     let mirror = |to: MirrorNodes| {
         let tls = to
             .to_admin

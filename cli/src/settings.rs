@@ -48,7 +48,7 @@ pub(crate) async fn run(env: &Env, command: SettingsCommand) -> Result<(), Failu
                 (settings.is_on, settings.entries) = (false, Vec::new());
                 must_store
             };
-            let client = crate::connect::client(env, journal);
+            let client = crate::connect::current_client(env, journal).await;
             client.change_settings(None, REQUEST_TIMEOUT, off).await?;
             if had_new_names {
                 output::note(
@@ -160,7 +160,7 @@ async fn change(
     journal: Journal,
     mut edit: impl FnMut(&mut Settings),
 ) -> Result<Settings, Failure> {
-    let client = crate::connect::client(env, journal);
+    let client = crate::connect::current_client(env, journal).await;
     let changed = client.change_settings(None, REQUEST_TIMEOUT, |settings| {
         let before = settings.clone();
         edit(settings);

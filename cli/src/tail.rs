@@ -34,7 +34,7 @@ pub(crate) async fn run(env: &Env, args: Tail) -> Result<(), Failure> {
         return Err(Failure::failed("--until is earlier than --since"));
     }
     if let Some(name) = &args.dataset {
-        let shards = Shards::new(env, &args.source, name)?;
+        let shards = Shards::new(env, &args.source, name).await?;
         return History::new(env, &args, window).of_dataset(&shards).await;
     }
     let opened = async {
@@ -65,7 +65,7 @@ async fn dataset_instead(env: &Env, args: &Tail, failure: Failure) -> Result<Sha
     if name.is_default() || failure.exit_code() != ExitCode::FAILURE {
         return Err(failure);
     }
-    let Ok(shards) = Shards::new(env, &args.source, name) else {
+    let Ok(shards) = Shards::new(env, &args.source, name).await else {
         return Err(failure);
     };
     let listed = shards.list().await.unwrap_or_default();

@@ -118,7 +118,7 @@ pub(crate) async fn client_in(
 pub(crate) async fn reader(env: &Env, source: Source) -> Result<Client, Failure> {
     let journal = source.journal();
     match source.archive {
-        None => Ok(crate::connect::client(env, journal)),
+        None => Ok(crate::connect::current_client(env, journal).await),
         Some(url) => client(env, &url, journal).await,
     }
 }

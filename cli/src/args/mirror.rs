@@ -68,7 +68,7 @@ pub(crate) enum MirrorCommand {
 }
 
 impl MirrorCommand {
-    pub(crate) fn journal(&mut self) -> &mut Journal {
+    pub(crate) fn journal(&self) -> &Journal {
         match self {
             MirrorCommand::Add { journal, .. }
             | MirrorCommand::Remove { journal }

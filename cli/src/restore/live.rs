@@ -3,8 +3,8 @@
 use super::choose::{Own, Wish};
 use super::scratch::{config, failure, moment_failure};
 use super::{dataset, notes, source};
-use crate::args::{DatasetSource, Journal, Restore};
-use crate::connect::REQUEST_TIMEOUT;
+use crate::args::{DatasetSource, Restore};
+use crate::connect::{REQUEST_TIMEOUT, dataset_client};
 use crate::failure::Failure;
 use crate::output;
 use redoubt_client::Client;
@@ -210,15 +210,8 @@ async fn find_past(
         archives: args.archives.clone(),
         scratch: args.scratch.clone(),
     };
-    let nodes = Journal::default_at(args.source.endpoints.clone().into(), args.source.cluster);
-    let found = dataset::find(
-        env,
-        &crate::connect::client(env, nodes),
-        &source,
-        own,
-        &scratch.dir,
-    )
-    .await?;
+    let nodes = dataset_client(env, &args.source).await;
+    let found = dataset::find(env, &nodes, &source, own, &scratch.dir).await?;
     Ok((Past::of_dataset(&found.moment), found.shards, found.time))
 }
 

@@ -19,7 +19,13 @@ pub(super) async fn run(env: &Env, command: DataCommand) -> Result<(), Failure> 
                 cluster,
             } => {
                 let nodes = Journal::default_at(endpoints.into(), cluster);
-                restore::export(env, &crate::connect::client(env, nodes), &source, &path).await
+                restore::export(
+                    env,
+                    &crate::connect::current_client(env, nodes).await,
+                    &source,
+                    &path,
+                )
+                .await
             }
             DataCommand::Restore {
                 source,

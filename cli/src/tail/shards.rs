@@ -1,8 +1,8 @@
 //! Lists and opens the shards of a dataset, on the nodes or in an archive.
 
 use crate::archive;
-use crate::args::{Journal, Source};
-use crate::connect::{self, REQUEST_TIMEOUT};
+use crate::args::Source;
+use crate::connect::{REQUEST_TIMEOUT, dataset_client};
 use crate::failure::Failure;
 use redoubt_archive::{Archive, ArchiveError};
 use redoubt_client::Client;
@@ -23,7 +23,7 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    pub(super) fn new(env: &Env, source: &Source, name: &JournalName) -> Result<Self, Failure> {
+    pub(super) async fn new(env: &Env, source: &Source, name: &JournalName) -> Result<Self, Failure> {
         let place = match &source.archive {
             Some(_) if source.cluster.is_some() => {
                 return Err(Failure::failed(
@@ -31,10 +31,7 @@ impl Shards {
                 ));
             }
             Some(url) => Place::Archive(archive::at(env, url)?),
-            None => {
-                let default = Journal::default_at(source.endpoints.clone().into(), source.cluster);
-                Place::Nodes(connect::client(env, default))
-            }
+            None => Place::Nodes(dataset_client(env, source).await),
         };
         Ok(Shards {
             env: env.clone(),

@@ -94,10 +94,6 @@ pub(crate) async fn down(env: &Env, dir: &Path) -> Result<(), Failure> {
 /// Takes the directory's lock, and waits briefly if an exiting supervisor still holds it.
 async fn wait_for_lock(env: &Env, paths: &Paths) -> Result<Box<dyn DirLock>, Failure> {
     let until = env.now().plus(EXIT_TIMEOUT);
-    loop {
-        match up::lock(env, paths) {
-            Err(_) if env.now() < until => env.sleep(Duration::from_millis(20)).await,
-            result => return result,
-        }
-    }
+    env.poll_until(until, Duration::from_millis(20), async || up::lock(env, paths))
+        .await
 }

@@ -59,22 +59,22 @@ pub(crate) async fn create(
         created.map_err(|e| catalog_change_failure(&format!("create journal {name}"), &e))?
     };
     let journal = nodes.of_journal(name);
-    loop {
-        match journal.describe(time_left()).await {
-            Ok(described) => return Ok((existed, described.cluster)),
-            // The nodes have not created their copies of the new journal yet.
-            Err(ClientError::Refused {
+    let describe = async || match journal.describe(time_left()).await {
+        // The nodes have not created their copies of the new journal yet.
+        Err(
+            error @ ClientError::Refused {
                 reason: Reason::UnknownJournal,
                 ..
-            }) if env.now() < until => env.sleep(ROUND_PAUSE_MAX).await,
-            Err(error) => {
-                return Err(Failure::unavailable(format!(
-                    "journal {name} exists, but does not serve yet: {}",
-                    cause_of(&error)
-                )));
-            }
-        }
-    }
+            },
+        ) => Err(error),
+        answer => Ok(answer),
+    };
+    let described = env.poll_until(until, ROUND_PAUSE_MAX, describe).await.flatten();
+    let described = described.map_err(|error| {
+        let cause = cause_of(&error);
+        Failure::unavailable(format!("journal {name} exists, but does not serve yet: {cause}"))
+    })?;
+    Ok((existed, described.cluster))
 }
 
 async fn create_all(

@@ -115,19 +115,18 @@ async fn join(env: &Env, client: &Client, new: &str, old: Option<&str>) -> Resul
     }
     // The node syncs several files before it answers, which takes longer than one request on a busy disk. A repeated request is harmless.
     let until = env.now().plus(REQUEST_TIMEOUT);
-    let joined = loop {
-        match node.join(new, described.cluster, first, identity.node).await {
-            // This error has no code for a missing role. Only an administrator may read the audit, and that refusal has one.
-            Err(ClientError::Unavailable(_)) if client.audit().read().await.is_forbidden => {
-                return Err(Failure::failed(format!(
-                    "nothing was changed, because this certificate lacks the role admin: {USE_ADMIN}"
-                )));
-            }
-            Err(ClientError::Unavailable(_)) if env.now() < until => env.sleep(STEP_INTERVAL).await,
-            joined => break joined,
+    let refused = |e: ClientError| Failure::failed(format!("{new} can't join the cluster: {e}"));
+    let ask = async || match node.join(new, described.cluster, first, identity.node).await {
+        // This error has no code for a missing role. Only an administrator may read the audit, and that refusal has one.
+        Err(ClientError::Unavailable(_)) if client.audit().read().await.is_forbidden => {
+            Ok(Err(Failure::failed(format!(
+                "nothing was changed, because this certificate lacks the role admin: {USE_ADMIN}"
+            ))))
         }
+        Err(error @ ClientError::Unavailable(_)) => Err(refused(error)),
+        answer => Ok(answer.map_err(refused)),
     };
-    joined.map_err(|e| Failure::failed(format!("{new} can't join the cluster: {e}")))?;
+    env.poll_until(until, STEP_INTERVAL, ask).await.flatten()?;
     Ok(as_member(identity))
 }
 

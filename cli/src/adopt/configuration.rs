@@ -144,16 +144,19 @@ async fn read(env: &Env, control: &mut Control, sources: &[Lines]) -> io::Result
 /// Returns the reports of the running cells. With `needs_all`, it also waits for the cells whose servers don't answer yet.
 async fn running_cells(env: &Env, client: &Client, needs_all: bool) -> Vec<Cell> {
     let until = env.now().plus(SETTINGS_WAIT);
-    loop {
+    let ask = async || {
         let statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
         let reports = statuses.flat_map(|status| status.cells);
         let cells = Vec::from_iter(reports.filter(|(_, age)| !is_silent(*age)).map(|(cell, _)| cell));
         let is_pending = |cell: &Cell| (needs_all || !cell.server.is_empty()) && cell.settings.is_empty();
-        if !cells.iter().any(is_pending) || env.now() >= until {
-            return cells;
+        if cells.iter().any(is_pending) {
+            Err(cells)
+        } else {
+            Ok(cells)
         }
-        env.sleep(RETRY_PAUSE).await;
-    }
+    };
+    let (Ok(cells) | Err(cells)) = env.poll_until(until, RETRY_PAUSE, ask).await;
+    cells
 }
 
 /// Returns a line for each way in which the cell's server could not follow the found server.

@@ -3,7 +3,7 @@
 //! A Sentinel names its connections `sentinel-ID-cmd` and `sentinel-ID-pubsub`. Every 2 s it announces its address and the master's name
 //! on a channel of the server. Any client may publish there, so an announced address never gets a password, and announced words are quoted.
 
-use super::server::{self, REPLY_TIMEOUT, join_address, value_of};
+use super::server::{self, REPLY_TIMEOUT, value_of};
 use crate::args::Running;
 use crate::quote::shell_word;
 use futures_util::future::join_all;
@@ -11,6 +11,7 @@ use redoubt_env::Env;
 use redoubt_proxy::upstream::Upstream;
 use redoubt_resp::reply::Value;
 use redoubt_resp_client::Connection;
+use redoubt_types::HostPort;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
@@ -26,7 +27,7 @@ const SENTINELS_MAX: usize = 64;
 #[derive(Debug, PartialEq)]
 struct Hello {
     host: String,
-    port: String,
+    port: u16,
     master_name: String,
 }
 
@@ -61,14 +62,14 @@ impl Hello {
         };
         let hello = Hello {
             host: host.to_owned(),
-            port: port.parse::<u16>().ok()?.to_string(),
+            port: port.parse().ok()?,
             master_name: master_name.to_owned(),
         };
         Some((id.get(..ID_CHARS)?.to_owned(), hello))
     }
 
     fn address(&self) -> String {
-        join_address(&self.host, &self.port)
+        HostPort::new(&self.host, self.port).to_string()
     }
 
     /// Asks the Sentinel, of which `heard` have announced themselves.
@@ -179,7 +180,7 @@ impl Sentinels {
         let known = known.map(|hello| {
             command(
                 &shell_word(&hello.host),
-                &hello.port,
+                &hello.port.to_string(),
                 &shell_word(&hello.master_name),
             )
         });

@@ -8,6 +8,7 @@ use redoubt_env::net::tls::{ClientFiles, TlsNet};
 use redoubt_proxy::upstream::{Control, Login, Upstream};
 use redoubt_resp::info::{Info, parse_info};
 use redoubt_resp::reply::Value;
+use redoubt_types::HostPort;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,13 +56,6 @@ pub(super) fn value_of<'a>(list: &'a str, separator: char, name: &str) -> Option
         .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
-pub(super) fn join_address(host: &str, port: &str) -> String {
-    match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
-    }
-}
-
 /// Returns the values of the fields `PREFIX0`, `PREFIX1` and so on.
 fn numbered<'a>(info: Info<'a>, prefix: &str) -> Vec<&'a str> {
     Vec::from_iter((0..).map_while(|n: u32| info.get(&format!("{prefix}{n}"))))
@@ -74,8 +68,11 @@ pub(super) fn is_master(info: &str) -> bool {
 /// Returns the addresses of a master's replicas. An adoption's own link has no port, and is left out.
 pub(super) fn replicas(info: &str) -> Vec<String> {
     let address = |line: &str| {
-        let port = value_of(line, ',', "port").filter(|port| *port != "0")?;
-        Some(join_address(value_of(line, ',', "ip")?, port))
+        let port = value_of(line, ',', "port")?
+            .parse()
+            .ok()
+            .filter(|port| *port != 0)?;
+        Some(HostPort::new(value_of(line, ',', "ip")?, port).to_string())
     };
     let lines = numbered(parse_info(info.as_bytes()), "slave");
     lines.into_iter().filter_map(address).collect()

@@ -16,20 +16,23 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 pub(super) async fn wait_for_serving_cell(env: &Env, client: &Client) -> Result<String, Failure> {
     let leader = Leader::with_clients(env, vec![client.clone()]);
     let (began, mut writer_seen) = (env.now(), env.now());
+    let mut cause = "no cell holds the lease".to_owned();
     while env.now().since(began) < TAKEOVER_TIMEOUT && env.now().since(writer_seen) < NO_WRITER_MAX {
         if let Some(view) = leader.ask().await.filter(LeaderView::has_lease)
             && let Some(cell) = view.report_of(view.writer.holder)
         {
             match view.check_service(cell) {
                 Ok(()) => return Ok(cell.name.clone()),
-                Err(_) => writer_seen = env.now(),
+                Err(why) => {
+                    (writer_seen, cause) = (env.now(), format!("{} took the lease, but {why}", cell.name))
+                }
             }
         }
         env.sleep(CHECK_EVERY).await;
     }
     Err(Failure::unavailable(format!(
-        "the server is adopted, but no cell serves clients. Keep the journal, because it may hold acknowledged writes, and follow the \
-         advice of `redoubt health --journal {}`",
+        "the server is adopted, but no cell serves clients: {cause}. Keep the journal, because it may hold acknowledged writes, and \
+         follow the advice of `redoubt health --journal {}`",
         client.journal()
     )))
 }

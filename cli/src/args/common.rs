@@ -2,7 +2,7 @@
 
 use redoubt_client::parse_address;
 use redoubt_env::net::UNIX;
-use redoubt_types::{ClusterId, JournalName, Offset};
+use redoubt_types::{ClusterId, HostPort, JournalName, Offset};
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
@@ -125,9 +125,9 @@ pub(crate) struct Running {
 /// Parses a Redis server's address: `host:port` or `unix:PATH`.
 pub(super) fn server(text: &str) -> Result<String, String> {
     let is_bare_ipv6 =
-        |(host, port): (&str, &str)| host.parse::<Ipv6Addr>().is_ok() && port.parse::<u16>().is_ok();
+        |address: HostPort<'_>| !text.starts_with('[') && address.host().parse::<Ipv6Addr>().is_ok();
     // A server's IPv6 address may lack the brackets.
-    if text.starts_with(UNIX) || text.rsplit_once(':').is_some_and(is_bare_ipv6) {
+    if text.starts_with(UNIX) || HostPort::parse(text).is_some_and(is_bare_ipv6) {
         return Ok(text.to_owned());
     }
     parse_address(text)

@@ -231,9 +231,11 @@ impl HealthChecker {
     pub(crate) async fn wait_for_replays(&self, wait: Duration) {
         let until = self.env.now().plus(wait);
         for replay in self.parts.iter().filter(|p| p.kind == ComponentKind::Replay) {
-            while self.env.now() < until && self.env.net().connect(&replay.address()).await.is_err() {
-                self.env.sleep(Duration::from_millis(10)).await;
-            }
+            let connect = async || self.env.net().connect(&replay.address()).await;
+            let _late = self
+                .env
+                .poll_until(until, Duration::from_millis(10), connect)
+                .await;
         }
     }
 }

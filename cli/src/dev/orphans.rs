@@ -115,11 +115,9 @@ pub(crate) async fn stop_all(env: &Env, paths: &Paths) -> Result<bool, Failure> 
 
 async fn is_gone_within(env: &Env, identity: &Identity, wait: Duration) -> bool {
     let until = env.now().plus(wait);
-    while proc::is_alive(env.files().as_ref(), identity) {
-        if env.now() >= until {
-            return false;
-        }
-        env.sleep(POLL_INTERVAL).await;
-    }
-    true
+    let is_gone = async || match proc::is_alive(env.files().as_ref(), identity) {
+        true => Err(()),
+        false => Ok(()),
+    };
+    env.poll_until(until, POLL_INTERVAL, is_gone).await.is_ok()
 }

@@ -45,18 +45,17 @@ pub(super) async fn refuse_split(region: &Region) -> Result<(), Failure> {
 /// Returns the end of the error message.
 async fn undo_creation(nodes: &Region, copy: &Region) -> Result<&'static str, Failure> {
     let until = copy.env.now().plus(CELLS_REPORT_WITHIN);
-    while copy.env.now() < until {
-        if copy
+    let find_cell = async || {
+        let mut statuses = copy
             .client
             .status()
             .await
-            .iter()
-            .flat_map(|(_, status)| status)
-            .any(|it| !it.cells.is_empty())
-        {
-            return Ok("\nThe mirror's empty journal stays, because a cell waits for it");
-        }
-        copy.env.sleep(POLL_EVERY).await;
+            .into_iter()
+            .flat_map(|(_, status)| status);
+        statuses.find(|status| !status.cells.is_empty()).ok_or(())
+    };
+    if copy.env.poll_until(until, POLL_EVERY, find_cell).await.is_ok() {
+        return Ok("\nThe mirror's empty journal stays, because a cell waits for it");
     }
     let is_unused = |it: RegionReading| it.status.own.revision == 0 && it.journal.writer.epoch.is_none();
     if !copy.read().await.is_ok_and(is_unused) {

@@ -85,24 +85,23 @@ impl Region {
         check: impl Fn(&RegionStatus) -> Result<T, String>,
     ) -> Result<T, Failure> {
         let (began, progress) = (self.env.now(), output::progress_printer(&self.env));
-        loop {
+        let ask = async || {
             let reading = self.read().await.map_err(|failure| failure.to_string());
-            let why = match reading.and_then(|reading| check(&reading.status)) {
-                Ok(result) => return Ok(result),
-                Err(why) => why,
-            };
-            match self.env.now().since(began) {
-                waited if waited >= timeout => {
-                    let timeout = duration::format(timeout);
-                    return Err(Failure::unavailable(format!(
-                        "{done}, but after {timeout} {why}. See `redoubt health` in both regions, and run this command again"
-                    )));
-                }
-                waited if waited >= CAUGHT_UP => progress(why),
-                _ => {}
+            let result = reading.and_then(|reading| check(&reading.status));
+            if let Err(why) = &result
+                && (CAUGHT_UP..timeout).contains(&self.env.now().since(began))
+            {
+                progress(why.clone());
             }
-            self.env.sleep(POLL_EVERY).await;
-        }
+            result
+        };
+        let result = self.env.poll_until(began.plus(timeout), POLL_EVERY, ask).await;
+        result.map_err(|why| {
+            let timeout = duration::format(timeout);
+            Failure::unavailable(format!(
+                "{done}, but after {timeout} {why}. See `redoubt health` in both regions, and run this command again"
+            ))
+        })
     }
 
     /// Waits until this mirror has every write from before the call, and lags little.

@@ -80,13 +80,8 @@ pub(super) async fn check(region: &Region, action: RegionAction) -> Result<(), F
 
 async fn repeat_refused(region: &Region, send: impl AsyncFn() -> Result<(), Failure>) -> Result<(), Failure> {
     let until = region.env.now().plus(REFUSED_FOR);
-    while let Err(refused) = send().await {
-        if region.env.now() > until {
-            return Err(refused.with_message(format!("this region stays the source: {refused}")));
-        }
-        region.env.sleep(POLL_EVERY).await;
-    }
-    Ok(())
+    let sent = region.env.poll_until(until, POLL_EVERY, send).await;
+    sent.map_err(|refused| refused.with_message(format!("this region stays the source: {refused}")))
 }
 
 /// Repeats the request until the journal's role has changed.

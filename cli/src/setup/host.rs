@@ -1,5 +1,6 @@
 //! A host of a deployment. This module is pure.
 
+use redoubt_types::HostPort;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -69,17 +70,9 @@ impl Host {
         self.0.parse::<Ipv6Addr>().is_ok()
     }
 
-    /// Returns the host as it stands before a colon.
-    pub(super) fn bracketed(&self) -> String {
-        match self.is_ipv6() {
-            true => format!("[{self}]"),
-            false => self.0.clone(),
-        }
-    }
-
     /// Returns `HOST:PORT`.
     pub(super) fn at(&self, port: u16) -> String {
-        format!("{}:{port}", self.bracketed())
+        HostPort::new(&self.0, port).to_string()
     }
 
     /// Returns the name of the host's zone, which may have no colon.

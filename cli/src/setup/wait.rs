@@ -206,19 +206,13 @@ impl<'a> Watch<'a> {
     /// Repeats `ask` until it succeeds. Its error has a line for each remaining problem.
     async fn repeat<T>(&self, failure: &str, ask: impl AsyncFn() -> Result<T, String>) -> Result<T, Failure> {
         let until = self.env.now().plus(self.timeout);
-        loop {
-            match ask().await {
-                Ok(answer) => return Ok(answer),
-                Err(problems) if self.env.now() >= until => {
-                    return Err(Failure::unavailable(format!(
-                        "this host is installed, but {failure} after {}:{problems}\nThe services keep running. Repeat this command to \
-                         wait again",
-                        duration::format(self.timeout)
-                    )));
-                }
-                Err(_) => self.env.sleep(POLL_EVERY).await,
-            }
-        }
+        let answer = self.env.poll_until(until, POLL_EVERY, ask).await;
+        answer.map_err(|problems| {
+            Failure::unavailable(format!(
+                "this host is installed, but {failure} after {}:{problems}\nThe services keep running. Repeat this command to wait again",
+                duration::format(self.timeout)
+            ))
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Connects a command to the journal nodes.
+//! Connects a command to the journal nodes, or to a server.
 
 mod recovered;
 
@@ -6,6 +6,8 @@ use crate::args::{Journal, Source};
 use crate::failure::Failure;
 use redoubt_client::{Client, ClientConfig, ClientError, ListedJournal, NodeStatus};
 use redoubt_env::Env;
+use redoubt_resp::reply::Value;
+use redoubt_resp_client::{Server, ServerError};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{ClusterId, JournalName};
 use std::time::Duration;
@@ -14,6 +16,9 @@ pub(crate) use recovered::{leave_out_old_nodes, list_without_old_nodes};
 
 /// The time limit for one request to the nodes, including the search for the leader.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The maximum size of a server's reply. INFO has a few KB.
+const REPLY_BYTES_MAX: usize = 256 * 1024;
 
 /// An endpoint and its response.
 pub(crate) type NodeResponse = (String, Result<NodeStatus, ClientError>);
@@ -85,4 +90,15 @@ pub(crate) async fn dataset_client(env: &Env, source: &Source) -> Client {
 
 pub(crate) fn cluster_of(journal: &ListedJournal) -> Option<ClusterId> {
     journal.described()?.cluster
+}
+
+/// Sends one command to the server at `address`, on a new connection.
+pub(crate) async fn call_server(
+    env: &Env,
+    address: &str,
+    command: &[&str],
+    deadline: Duration,
+) -> Result<Value, ServerError> {
+    let server = Server::connect(env, address, deadline).await?;
+    server.with_reply_limit(REPLY_BYTES_MAX).call(command).await
 }

@@ -32,7 +32,6 @@ mod operator;
 mod output;
 mod quote;
 mod recover;
-mod redis;
 mod restore;
 mod settings;
 mod setup;

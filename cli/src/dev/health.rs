@@ -4,11 +4,13 @@
 
 use super::layout::{ComponentSpec, endpoints, shard_proxies};
 use crate::args::ComponentKind;
-use crate::redis;
+use crate::connect::call_server;
 use futures_util::future::join_all;
 use redoubt_client::{Client, ClientError, Description, Reason};
 use redoubt_env::Env;
 use redoubt_resp::info::{ReplicationInfo, Role, parse_replication, parse_server};
+use redoubt_resp::reply::Value;
+use redoubt_resp_client::Server;
 use redoubt_types::{JournalName, Offset, RegionRole, RunId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -106,7 +108,7 @@ impl HealthChecker {
         let role = journal.as_ref().map_or(RegionRole::Source, |(_, role)| *role);
         match part.kind {
             ComponentKind::Proxy if role != RegionRole::Source => {
-                match redis::send_command(env, &address, &["PING"], QUERY_TIMEOUT).await {
+                match self.call(&address, &["PING"]).await {
                     Err(why) if !why.contains("READONLY") => Err(why),
                     _ if role == RegionRole::Joining => {
                         Err("its journal still gets the source's base".to_owned())
@@ -145,29 +147,32 @@ impl HealthChecker {
             ComponentKind::Proxy if self.is_sharded() => self.shard_proxy_health(part).await,
             ComponentKind::Proxy if part.is_read_replica => {
                 let reads = part.stale_reads_address();
-                redis::send_command(env, &reads, &["EXISTS", "greeting"], QUERY_TIMEOUT).await?;
+                self.call(&reads, &["EXISTS", "greeting"]).await?;
                 Ok(format!("answers reads at {reads}"))
             }
             ComponentKind::Proxy => {
-                let pong = redis::send_command(&self.env, &part.address(), &["PING"], QUERY_TIMEOUT).await?;
+                let pong = self.call(&part.address(), &["PING"]).await?;
                 match pong.as_str() {
                     Some("PONG") => Ok("answers PING".to_owned()),
                     _ => Err(format!("answers PING with {pong:?}")),
                 }
             }
             ComponentKind::Replay => {
-                let connected = env.timeout(QUERY_TIMEOUT, env.net().connect(&address)).await;
-                let connected = connected.map_err(|e| e.to_string())?;
-                connected.map_err(|e| format!("can't connect to {address}: {e}"))?;
+                let connected = Server::connect(env, &address, QUERY_TIMEOUT).await;
+                connected.map_err(|e| format!("{address}: {e}"))?;
                 Ok("accepts connections".to_owned())
             }
         }
     }
 
+    async fn call(&self, address: &str, command: &[&str]) -> Result<Value, String> {
+        let reply = call_server(&self.env, address, command, QUERY_TIMEOUT).await;
+        reply.map_err(|e| format!("{address}: {e}"))
+    }
+
     /// A cluster client may ask any proxy for the addresses of all others.
     async fn shard_proxy_health(&self, part: &ComponentSpec) -> Health {
-        let nodes =
-            redis::send_command(&self.env, &part.address(), &["CLUSTER", "NODES"], QUERY_TIMEOUT).await?;
+        let nodes = self.call(&part.address(), &["CLUSTER", "NODES"]).await?;
         let is_up = |line: &&str| {
             line.split(' ')
                 .nth(2)
@@ -181,7 +186,7 @@ impl HealthChecker {
     }
 
     async fn server(&self, part: &ComponentSpec) -> Result<ServerInfo, String> {
-        let info = redis::send_command(&self.env, &part.address(), &["INFO"], QUERY_TIMEOUT).await?;
+        let info = self.call(&part.address(), &["INFO"]).await?;
         let text = info
             .as_bytes()
             .ok_or("answers INFO with a reply that is not text")?;

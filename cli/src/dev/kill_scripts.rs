@@ -4,8 +4,10 @@
 //! running, this module shuts the server down. That is safe: none of the script's writes were acknowledged, and the journal has all other
 //! writes.
 
-use crate::{output, redis};
+use crate::connect::call_server;
+use crate::output;
 use redoubt_env::Env;
+use redoubt_resp_client::ServerError;
 use std::time::Duration;
 
 /// The time limit for a reply. While a script runs, the server replies to no command until `busy-reply-threshold` (5 s by default) has
@@ -18,10 +20,10 @@ const TRIES: usize = 50;
 
 /// Ends the script that keeps the server `name` at `address` busy. Returns once the server is idle or gone.
 pub(super) async fn end_busy_script(env: Env, name: String, address: String) {
-    let send = async |command: &[&str]| redis::call(&env, &address, command, REPLY_TIMEOUT).await.ok();
+    let send = async |command: &[&str]| call_server(&env, &address, command, REPLY_TIMEOUT).await.err();
     for n in 0..TRIES {
-        let reply = send(&["PING"]).await;
-        if !reply.is_some_and(|reply| reply.as_error().is_some_and(|error| error.starts_with("BUSY "))) {
+        let error = send(&["PING"]).await;
+        if !matches!(error, Some(ServerError::Refused { reply, .. }) if reply.starts_with("BUSY ")) {
             return;
         }
         if n == 0 {

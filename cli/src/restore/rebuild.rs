@@ -5,8 +5,9 @@
 
 use super::notes::{COPY_SETTINGS, note_left_out_settings, warn_if_shard};
 use super::scratch::moment_failure;
+use crate::connect::call_server;
 use crate::failure::Failure;
-use crate::{output, redis, timestamp};
+use crate::{output, timestamp};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_replay::{Moment, Progress, RebuildError, rebuild};
@@ -70,7 +71,7 @@ async fn fill(env: &Env, client: Client, into: String, moment: Moment, hint: &st
 }
 
 async fn role(env: &Env, server: &str) -> Option<Role> {
-    let info = redis::send_command(env, server, &["INFO", "replication"], REPLY_TIMEOUT)
+    let info = call_server(env, server, &["INFO", "replication"], REPLY_TIMEOUT)
         .await
         .ok()?;
     Some(parse_replication(info.as_bytes()?).ok()?.role)
@@ -85,7 +86,7 @@ async fn detach_server(env: &Env, into: &str, was_master: bool) -> String {
             "interrupted; {into} may hold only a part of the journal's data: do NOT use that server"
         );
     }
-    let outcome = match redis::send_command(env, into, &["REPLICAOF", "NO", "ONE"], REPLY_TIMEOUT).await {
+    let outcome = match call_server(env, into, &["REPLICAOF", "NO", "ONE"], REPLY_TIMEOUT).await {
         Ok(_) => "the server was sent REPLICAOF NO ONE".to_owned(),
         Err(e) => format!("send it REPLICAOF NO ONE ({e})"),
     };

@@ -13,9 +13,8 @@ use crate::args::Journal;
 use crate::connect::{self, REQUEST_TIMEOUT};
 use crate::failure::Failure;
 use redoubt_env::Env;
-use redoubt_env::net::Conn;
 use redoubt_resp::reply::Value;
-use redoubt_resp_client::Connection;
+use redoubt_resp_client::Server;
 use redoubt_security::Role;
 use redoubt_types::{Setting, SettingName, Settings};
 use std::fmt::Display;
@@ -49,54 +48,46 @@ impl<'a> Rotation<'a> {
 
     /// Makes the server accept the new password too, and send it to the replay. The error is the cause.
     pub(super) async fn add_to_server(&self, installed: &Texts) -> Result<(), String> {
-        let change = async {
-            let mut server = self.log_in(password_in(installed)).await?;
-            for user in self.users() {
-                let hashes = server.hashes(user).await?;
-                if self.former.replace(&hashes, self.password).is_some() {
-                    let rule = format!("#{}", hash_of(self.password));
-                    server.call(&["ACL", "SETUSER", user, &rule]).await?;
-                }
+        let mut server = self.log_in(password_in(installed)).await?;
+        for user in self.users() {
+            let hashes = server.hashes(user).await?;
+            if self.former.replace(&hashes, self.password).is_some() {
+                let rule = format!("#{}", hash_of(self.password));
+                server.call(&["ACL", "SETUSER", user, &rule]).await?;
             }
-            server.call(&["CONFIG", "SET", "masterauth", self.password]).await
-        };
-        self.within_deadline(change).await.map(drop)
+        }
+        server
+            .call(&["CONFIG", "SET", "masterauth", self.password])
+            .await?;
+        Ok(())
     }
 
     /// Leaves the server only the passwords of its new file. The error is the cause.
     pub(super) async fn settle_on_server(&self) -> Result<(), String> {
-        let change = async {
-            let mut server = self.log_in(None).await?;
-            for user in self.users() {
-                let hashes = server.hashes(user).await?;
-                let Some(hashes) = self.former.replace(&hashes, self.password) else {
-                    continue;
-                };
-                if user == DEFAULT_USER && hashes.len() == 1 {
-                    // `CONFIG GET` would otherwise show the old password.
-                    server
-                        .call(&["CONFIG", "SET", "requirepass", self.password])
-                        .await?;
-                }
-                let rules = Vec::from_iter(hashes.iter().map(|hash| format!("#{hash}")));
-                let mut command = vec!["ACL", "SETUSER", user, "resetpass"];
-                command.extend(rules.iter().map(String::as_str));
-                server.call(&command).await?;
+        let mut server = self.log_in(None).await?;
+        for user in self.users() {
+            let hashes = server.hashes(user).await?;
+            let Some(hashes) = self.former.replace(&hashes, self.password) else {
+                continue;
+            };
+            if user == DEFAULT_USER && hashes.len() == 1 {
+                // `CONFIG GET` would otherwise show the old password.
+                server
+                    .call(&["CONFIG", "SET", "requirepass", self.password])
+                    .await?;
             }
-            Ok(())
-        };
-        self.within_deadline(change).await
-    }
-
-    async fn within_deadline<T>(&self, change: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-        let result = self.env.timeout(REQUEST_TIMEOUT, change).await;
-        result.unwrap_or_else(|_| Err("it does not answer".to_owned()))
+            let rules = Vec::from_iter(hashes.iter().map(|hash| format!("#{hash}")));
+            let mut command = vec!["ACL", "SETUSER", user, "resetpass"];
+            command.extend(rules.iter().map(String::as_str));
+            server.call(&command).await?;
+        }
+        Ok(())
     }
 
     /// Logs in with the `installed` password, or else with the new one.
-    async fn log_in(&self, installed: Option<&str>) -> Result<Server, String> {
-        let conn = self.env.net().connect(&plan::server_address()).await;
-        let mut server = Server(Connection::new(conn.map_err(|e| e.to_string())?, 0));
+    async fn log_in(&self, installed: Option<&str>) -> Result<OwnServer, String> {
+        let server = Server::connect(self.env, &plan::server_address(), REQUEST_TIMEOUT).await;
+        let mut server = OwnServer(server.map_err(|e| e.to_string())?);
         if let Some(installed) = installed
             && server.call(&["AUTH", self.user, installed]).await.is_ok()
         {
@@ -157,12 +148,13 @@ impl<'a> Rotation<'a> {
     }
 }
 
-struct Server(Connection<Box<dyn Conn>>);
+/// This host's server.
+struct OwnServer(Server);
 
-impl Server {
+impl OwnServer {
     /// The error has only the code of a refusal, because its text may quote a password.
     async fn call(&mut self, command: &[&str]) -> Result<Value, String> {
-        let reply = self.0.call(command).await.map_err(|e| e.to_string())?;
+        let reply = self.0.ask(command).await.map_err(|e| e.to_string())?;
         reply.reject_error(|error| {
             let code = error.split(' ').next().unwrap_or_default();
             format!("it answers {} with {code}", command[0])

@@ -1,5 +1,6 @@
 //! `redoubt tail`: prints the journal's commands, one per line. With `--key`, `history` prints only those of some keys.
 
+mod cursor;
 mod history;
 pub(crate) mod printer;
 pub(crate) mod read;

@@ -286,32 +286,34 @@ fn user_flag(choices: &Choices) -> String {
     flag.unwrap_or_default()
 }
 
+/// Returns the flag that names a host's password file, if the deployment has a password.
+fn password_flag(choices: &Choices) -> String {
+    String::from_iter(
+        choices
+            .user
+            .iter()
+            .map(|_| format!(" --password-file {ETC}/{PASSWORD}")),
+    )
+}
+
 /// Returns the command with which root adopts the master `old`, on the first host.
 pub(super) fn adopt_command(choices: &Choices, old: &str) -> String {
-    let password = choices
-        .user
-        .as_ref()
-        .map(|_| format!(" --password-file {ETC}/{PASSWORD}"));
     format!(
         "redoubt adopt {}{}{}",
         shell_word(old),
-        password.unwrap_or_default(),
+        password_flag(choices),
         user_flag(choices)
     )
 }
 
 /// Says how root brings back an earlier cluster's data from the archive at `url`.
 pub(super) fn restore_advice(choices: &Choices, url: &str) -> String {
-    let password = choices
-        .user
-        .as_ref()
-        .map(|_| format!(" --password-file {ETC}/{PASSWORD}"));
     format!(
         "This deployment is EMPTY, and the archive holds an earlier cluster. To bring its data back, run this on a host with a cell, \
          before applications write:\n    redoubt restore --archive {} --latest --with-settings --into redis://127.0.0.1:{}{}\n",
         shell_word(url),
         PLAIN.clients,
-        password.unwrap_or_default()
+        password_flag(choices)
     )
 }
 

@@ -3,6 +3,7 @@
 //! This module does no I/O. It joins the fragments of a large transaction, but buffers at most [`JOIN_BYTES_MAX`] of an incomplete command.
 //! If a command is larger, the module prints only its beginning, and skips the rest of that transaction.
 
+use super::cursor::Cursor;
 use crate::output::Output;
 use crate::quote::quote;
 use crate::timestamp;
@@ -87,10 +88,7 @@ pub(crate) struct Printer {
     /// The buffered beginning of an incomplete command.
     joined: BytesMut,
     joined_at: Offset,
-    /// The txid of the next command's transaction.
-    txid: Txid,
-    db: u32,
-    in_multi: bool,
+    cursor: Cursor,
     join_bytes_max: usize,
     has_printed: bool,
     note: Option<String>,
@@ -105,9 +103,7 @@ impl Printer {
             state: StreamState::Unaligned,
             joined: BytesMut::new(),
             joined_at: Offset::ZERO,
-            txid: Txid::FIRST,
-            db: 0,
-            in_multi: false,
+            cursor: Cursor::FIRST,
             join_bytes_max: JOIN_BYTES_MAX,
             has_printed: false,
             note: None,
@@ -150,21 +146,19 @@ impl Printer {
             return Ok(String::new());
         }
         if self.state == StreamState::Unaligned {
-            if entry.trimmed || !entry.at_group_start {
+            let Some(cursor) = Cursor::at(entry) else {
                 return Ok(String::new());
-            }
-            self.begin(entry);
+            };
+            self.begin(entry, cursor);
         }
         self.joined.extend_from_slice(&entry.bytes);
         self.take_commands(entry, is_wanted)
     }
 
-    fn begin(&mut self, entry: &TailedEntry) {
+    fn begin(&mut self, entry: &TailedEntry, cursor: Cursor) {
         self.state = StreamState::Aligned;
         self.joined_at = entry.start;
-        self.txid = entry.first_txid;
-        self.db = entry.db.get();
-        self.in_multi = false;
+        self.cursor = cursor;
         if entry.start > self.from && !self.has_printed {
             self.note = Some(format!(
                 "# offset {} lies within a large transaction; the next transaction begins at {}",
@@ -184,13 +178,13 @@ impl Printer {
         let mut at = self.joined_at;
         for command in whole.by_ref() {
             let command = command.map_err(|why| Malformed { at, why })?;
-            if at >= self.from && is_wanted(self.txid, at, &command) {
+            if at >= self.from && is_wanted(self.cursor.txid, at, &command) {
                 self.has_printed = true;
                 let args = command.args.iter().map(|arg| (*arg, arg.len()));
                 self.write_line(at, entry, args, false, &mut lines);
             }
             at = at.advance(command.raw.len() as u64);
-            self.track_command(&command);
+            self.cursor.pass(command.args.iter().copied());
         }
         let rest = whole.rest().len();
         self.joined_at = at;
@@ -214,7 +208,7 @@ impl Printer {
         let time = timestamp::format(entry.captured);
         match self.output {
             Output::Table => {
-                lines.push_str(&format!("{} {at} {time}", self.txid));
+                lines.push_str(&format!("{} {at} {time}", self.cursor.txid));
                 write_args(args, lines);
                 if cut_off {
                     lines.push_str(" ... (cut off; the rest of this transaction is not shown)");
@@ -222,11 +216,11 @@ impl Printer {
             }
             Output::Json => {
                 let view = CommandView {
-                    txid: self.txid.get(),
+                    txid: self.cursor.txid.get(),
                     offset: at.get(),
                     time,
                     epoch: entry.epoch.get(),
-                    db: self.db,
+                    db: self.cursor.db,
                     args: args.into_iter().map(|(arg, _)| Arg::from_bytes(arg)).collect(),
                     cut_off,
                 };
@@ -234,22 +228,6 @@ impl Printer {
             }
         }
         lines.push('\n');
-    }
-
-    /// Tracks the transaction boundaries and the selected database across a command.
-    fn track_command(&mut self, command: &Command<'_>) {
-        if command.is("SELECT")
-            && let Some(arg) = command.args.get(1)
-            && let Ok(Ok(db)) = str::from_utf8(arg).map(str::parse)
-        {
-            self.db = db;
-        }
-        if command.is("MULTI") {
-            self.in_multi = true;
-        } else if !self.in_multi || command.is("EXEC") {
-            self.in_multi = false;
-            self.txid = self.txid.advance(1);
-        }
     }
 
     fn cut_off(&mut self, entry: &TailedEntry, lines: &mut String) {

@@ -5,10 +5,11 @@
 
 use super::line::{Line, Reach};
 use super::positions::is_key;
+use crate::tail::cursor::Cursor;
 use crate::tail::printer::{CUT_ARGUMENT_BYTES, CUT_ARGUMENTS, Malformed};
 use redoubt_client::TailedEntry;
 use redoubt_resp::stream::StreamScanner;
-use redoubt_types::{Offset, Txid};
+use redoubt_types::Offset;
 use std::mem::take;
 
 /// The least bytes that the stream adds to an argument: `$0`, and two line ends.
@@ -49,9 +50,7 @@ pub(super) struct Scanner {
     command: PartialCommand,
     /// The offset, txid and database of that command.
     offset: Offset,
-    txid: Txid,
-    db: u32,
-    in_multi: bool,
+    cursor: Cursor,
 }
 
 impl Scanner {
@@ -65,9 +64,7 @@ impl Scanner {
             body_left: 0,
             command: PartialCommand::default(),
             offset: Offset::ZERO,
-            txid: Txid::FIRST,
-            db: 0,
-            in_multi: false,
+            cursor: Cursor::FIRST,
         }
     }
 
@@ -78,10 +75,10 @@ impl Scanner {
     pub(super) fn scan(&mut self, entry: &TailedEntry) -> Result<Vec<Line>, Malformed> {
         let mut lines = Vec::new();
         if self.checker.is_none() {
-            if entry.trimmed || !entry.at_group_start {
+            let Some(cursor) = Cursor::at(entry) else {
                 return Ok(lines);
-            }
-            (self.offset, self.txid, self.db) = (entry.start, entry.first_txid, entry.db.get());
+            };
+            (self.offset, self.cursor) = (entry.start, cursor);
         }
         let checked = self.checker.get_or_insert_default().scan(&entry.bytes, |_| {});
         checked.map_err(|why| Malformed { at: entry.start, why })?;
@@ -154,21 +151,17 @@ impl Scanner {
 
     fn end_command(&mut self, entry: &TailedEntry) -> Option<Line> {
         let mut command = take(&mut self.command);
-        let (txid, db) = (self.txid, self.db);
-        let word = |index: usize| command.args.get(index).map_or(&[][..], |(arg, _)| &arg[..]);
-        let is = |name: &str| word(0).eq_ignore_ascii_case(name.as_bytes());
-        if is("SELECT")
-            && let Ok(Ok(selected)) = str::from_utf8(word(1)).map(str::parse)
-        {
-            self.db = selected;
-        }
-        self.in_multi = is("MULTI") || (self.in_multi && !is("EXEC"));
-        if !self.in_multi {
-            self.txid = txid.advance(1);
-        }
+        let Cursor { txid, db, .. } = self.cursor;
+        self.cursor.pass(command.args.iter().map(|(arg, _)| &arg[..]));
+        let is = |name: &[u8]| {
+            command
+                .args
+                .first()
+                .is_some_and(|(arg, _)| arg.eq_ignore_ascii_case(name))
+        };
         let (reach, keys) = match () {
-            () if is("FLUSHDB") => (Reach::Database, self.keys.clone()),
-            () if is("FLUSHALL") || is("SWAPDB") => (Reach::Databases, self.keys.clone()),
+            () if is(b"FLUSHDB") => (Reach::Database, self.keys.clone()),
+            () if is(b"FLUSHALL") || is(b"SWAPDB") => (Reach::Databases, self.keys.clone()),
             () if command.keys.is_empty() => return None,
             () => (Reach::Keys, command.keys.clone()),
         };

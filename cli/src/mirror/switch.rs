@@ -78,7 +78,10 @@ pub(super) async fn check(region: &Region, action: RegionAction) -> Result<(), F
     }
 }
 
-async fn repeat_refused(region: &Region, send: impl AsyncFn() -> Result<(), Failure>) -> Result<(), Failure> {
+async fn repeat_refused<F: Future<Output = Result<(), Failure>>>(
+    region: &Region,
+    send: impl Fn() -> F,
+) -> Result<(), Failure> {
     let until = region.env.now().plus(REFUSED_FOR);
     let sent = region.env.poll_until(until, POLL_EVERY, send).await;
     sent.map_err(|refused| refused.with_message(format!("this region stays the source: {refused}")))

@@ -204,7 +204,11 @@ impl<'a> Watch<'a> {
     }
 
     /// Repeats `ask` until it succeeds. Its error has a line for each remaining problem.
-    async fn repeat<T>(&self, failure: &str, ask: impl AsyncFn() -> Result<T, String>) -> Result<T, Failure> {
+    async fn repeat<T, F: Future<Output = Result<T, String>>>(
+        &self,
+        failure: &str,
+        ask: impl Fn() -> F,
+    ) -> Result<T, Failure> {
         let until = self.env.now().plus(self.timeout);
         let answer = self.env.poll_until(until, POLL_EVERY, ask).await;
         answer.map_err(|problems| {

@@ -161,13 +161,15 @@ impl Env {
 
     /// Repeats `ask` until it succeeds, and sleeps for `pause` after each failure. It asks at least once, and never interrupts `ask`.
     ///
+    /// `ask` is no `AsyncFnMut`, because the compiler then can't prove that a spawned caller is `Send`.
+    ///
     /// # Errors
     /// Returns the first failure that ends at or after `deadline`. So a timeout always has a cause.
-    pub async fn poll_until<T, E>(
+    pub async fn poll_until<T, E, F: Future<Output = Result<T, E>>>(
         &self,
         deadline: BootTime,
         pause: Duration,
-        mut ask: impl AsyncFnMut() -> Result<T, E>,
+        mut ask: impl FnMut() -> F,
     ) -> Result<T, E> {
         loop {
             match ask().await {
@@ -275,9 +277,9 @@ mod tests {
         let (passed, distant) = (env.now(), env.now().plus(Duration::from_secs(3600)));
         for (deadline, expected) in [(distant, Ok(3)), (passed, Err(1))] {
             let mut tries = 0;
-            let ask = async || {
+            let ask = || {
                 tries += 1;
-                if tries == 3 { Ok(tries) } else { Err(tries) }
+                std::future::ready(if tries == 3 { Ok(tries) } else { Err(tries) })
             };
             assert_eq!(env.poll_until(deadline, Duration::ZERO, ask).await, expected);
         }

@@ -15,11 +15,9 @@
 mod build;
 mod candidates;
 mod choose;
-mod counters;
 mod live_replica;
 mod remedy;
 mod schedule;
 mod trial;
 
-pub(crate) use counters::CompactionCounters;
 pub(crate) use schedule::run_compactions;

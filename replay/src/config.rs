@@ -37,6 +37,23 @@ pub struct Config {
     pub fold: Option<CompactionConfig>,
 }
 
+/// The settings of [`start`](crate::start) beyond [`Config`]. Begin with the default, and set the fields that you need.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// The file that holds the password of [`CompactionConfig::auth`]. The replay reads it again when a server refuses that password.
+    pub replica_password_file: Option<PathBuf>,
+    /// Whether the links to replicas read from the journal's leader, and move with it.
+    pub follow_leader: bool,
+    /// The directory in which a replica is saved if it may hold acknowledged writes that a recovery has dropped from the journal. With
+    /// `None`, such a replica is overwritten without a copy.
+    pub aside_dir: Option<PathBuf>,
+    /// The user that logs in to such a replica, with the password in `replica_password_file`. `None` means the default user.
+    pub replica_user: Option<String>,
+    /// The TLS files for the connection to such a replica, if it uses TLS.
+    pub replica_tls: Option<ClientFiles>,
+}
+
 /// Which replicas a replay admits. The default requires no password.
 #[derive(Clone, Debug, Default)]
 pub struct Access {

@@ -22,42 +22,24 @@ mod metrics;
 mod rebuild;
 pub mod restore;
 mod scratch;
+mod serve;
 mod server;
 mod source;
 
 mod compat;
 pub use compat::*;
 
-pub use config::{Access, CompactionConfig, Config, ScratchConfig};
+pub use config::{Access, CompactionConfig, Config, Options, ScratchConfig};
 pub use error::Error;
 pub use feed::Progress;
-pub use master::Replay;
 pub use rebuild::{RebuildError, RebuildReport, Unfit, rebuild};
 pub use restore::point::MomentError;
 pub use restore::{RestoreError, RestoreReport, restore, restore_into};
+pub use serve::Replay;
 pub use source::{HistoryError, Moment};
 
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
-use redoubt_env::net::tls::ClientFiles;
-use std::path::PathBuf;
-
-/// The settings of [`start`] beyond [`Config`]. Begin with the default, and set the fields that you need.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Options {
-    /// The file that holds the password of [`CompactionConfig::auth`]. The replay reads it again when a server refuses that password.
-    pub replica_password_file: Option<PathBuf>,
-    /// Whether the links to replicas read from the journal's leader, and move with it.
-    pub follow_leader: bool,
-    /// The directory in which a replica is saved if it may hold acknowledged writes that a recovery has dropped from the journal. With
-    /// `None`, such a replica is overwritten without a copy.
-    pub aside_dir: Option<PathBuf>,
-    /// The user that logs in to such a replica, with the password in `replica_password_file`. `None` means the default user.
-    pub replica_user: Option<String>,
-    /// The TLS files for the connection to such a replica, if it uses TLS.
-    pub replica_tls: Option<ClientFiles>,
-}
 
 /// Serves replicas until the future is dropped. The future is boxed, so that programs that poll it need not compile the whole replay again.
 ///
@@ -65,16 +47,7 @@ pub struct Options {
 /// When the replay can't start, for example because no endpoint is configured or the listen address can't be bound.
 pub fn start(config: Config, env: Env, options: Options) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
-        let replay = Replay::bind(config, env).await?;
-        if let Some(dir) = options.aside_dir {
-            let (user, password_file) = (options.replica_user, options.replica_password_file.clone());
-            replay.set_saver(master::Saver::new(dir, user, password_file, options.replica_tls));
-        }
-        if let Some(file) = options.replica_password_file {
-            replay.set_password_file(file);
-        }
-        replay.set_follows_leader(options.follow_leader);
-        replay.serve().await;
+        Replay::bind_with(config, env, options).await?.serve().await;
         Ok(())
     })
 }

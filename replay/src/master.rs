@@ -2,21 +2,22 @@
 
 mod accept;
 mod budget;
+mod counters;
 mod failing;
 mod full_sync;
 mod link;
 mod password;
 mod ports;
 mod registry;
+mod report;
 mod save;
-mod serve;
 mod shared;
 
 pub(crate) use accept::accept;
 pub(crate) use link::handshake;
-pub(crate) use ports::listen_on;
+pub(crate) use password::PortPassword;
+pub(crate) use ports::{exposures, listen_on, listen_with_tls};
 pub(crate) use registry::{Follower, host_and_port};
+pub(crate) use report::{report, warnings};
 pub(crate) use save::Saver;
-pub use serve::Replay;
-pub(crate) use serve::warnings;
 pub(crate) use shared::{Shared, Span};

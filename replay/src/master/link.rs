@@ -284,7 +284,7 @@ async fn save_lost_writes(
     let (shared, address) = (&replica.shared, &replica.address);
     // A peer that announces no port is no server.
     let (Some(saver), Some(_), PsyncAsk::Partial { replid, held }) =
-        (shared.saver.get(), request.port, request.ask)
+        (&shared.saver, request.port, request.ask)
     else {
         return Ok(());
     };
@@ -528,7 +528,7 @@ async fn feed(
     }
     let env = &replica.shared.env;
     let client = replica.client(share);
-    let mut tailer = match replica.shared.follows_leader.load(Ordering::Relaxed) {
+    let mut tailer = match replica.shared.follows_leader {
         true => client.tail_following_leader(plan.position()),
         false => client.tail(plan.position(), true),
     };

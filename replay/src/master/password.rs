@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 /// The passwords that a port accepts. When the password changes, the replicas get the new one at different times. So two passwords are
 /// valid: the current content of the password file, and the content that was loaded at startup or at the last SIGHUP.
-pub(super) struct PortPassword {
+pub(crate) struct PortPassword {
     loaded: watch::Receiver<String>,
     file: Option<PathBuf>,
 }
@@ -26,7 +26,7 @@ impl PortPassword {
     }
 
     /// Reads the password in `file`, now and at each SIGHUP.
-    pub(super) fn read(env: &Env, file: PathBuf, reloads: &Reloads) -> io::Result<Self> {
+    pub(crate) fn read(env: &Env, file: PathBuf, reloads: &Reloads) -> io::Result<Self> {
         let (files, path) = (Arc::clone(env.files()), file.clone());
         let (sender, loaded) = watch::channel(read_password(&*files, &path)?);
         reloads.add("the replica password file's contents", move || {

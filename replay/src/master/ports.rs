@@ -21,7 +21,7 @@ pub(crate) async fn listen_on(
 }
 
 /// Listens on `address` with TLS. A connection counts towards the limits only after its handshake.
-pub(super) async fn listen_with_tls(
+pub(crate) async fn listen_with_tls(
     env: &Env,
     address: &str,
     files: ServerFiles,
@@ -59,7 +59,7 @@ pub(super) async fn listen_with_tls(
 pub(crate) type Exposure = (&'static str, Option<String>);
 
 /// Finds the ports that expose the data without authentication.
-pub(super) fn exposures(config: &Config) -> Vec<Exposure> {
+pub(crate) fn exposures(config: &Config) -> Vec<Exposure> {
     let servers_have_password = config.fold.as_ref().is_some_and(|c| c.auth.is_some());
     let warning = |address: &str| {
         let audience = match is_loopback(host_of(address)) {

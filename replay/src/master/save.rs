@@ -8,8 +8,8 @@
 //! The file's name ends with the replica's position. So no position is saved twice, even after a restart of the replay.
 
 use crate::config::{
-    HANDSHAKE_DEADLINE, LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, RDB_READ_BYTES, SAVE_PAUSE, SERVER_DEADLINE,
-    SERVER_REPLY_BYTES_MAX,
+    HANDSHAKE_DEADLINE, LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, Options, RDB_READ_BYTES, SAVE_PAUSE,
+    SERVER_DEADLINE, SERVER_REPLY_BYTES_MAX,
 };
 use crate::keyspace::keys_by_db;
 use bytes::BytesMut;
@@ -74,22 +74,18 @@ pub(crate) struct Saver {
 }
 
 impl Saver {
-    /// Creates a saver that writes into `dir`. The other arguments say how it connects and logs in to replicas.
-    pub(crate) fn new(
-        dir: PathBuf,
-        user: Option<String>,
-        password_file: Option<PathBuf>,
-        tls: Option<ClientFiles>,
-    ) -> Self {
-        Saver {
+    /// Returns `None` if `options` name no directory.
+    pub(crate) fn new(options: &Options) -> Option<Self> {
+        let dir = options.aside_dir.clone()?;
+        Some(Saver {
             // The log names the file for a command that runs in another directory.
             dir: std::path::absolute(&dir).unwrap_or(dir),
-            user,
-            password_file,
-            tls,
+            user: options.replica_user.clone(),
+            password_file: options.replica_password_file.clone(),
+            tls: options.replica_tls.clone(),
             with_tls: OnceLock::new(),
             turn: Mutex::new(None),
-        }
+        })
     }
 
     /// Prepares to save the replica at `address`, which has sent `handshake`. Returns `None` if the replica may be overwritten.

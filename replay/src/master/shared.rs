@@ -1,12 +1,12 @@
 //! Holds the state that a replay's links, reports and compactions share.
 
 use super::budget::Budget;
+use super::counters::CompactionCounters;
 use super::failing::FailingReplicas;
 use super::password::PortPassword;
 use super::ports::Exposure;
 use super::registry::Registry;
 use super::save::Saver;
-use crate::compact::CompactionCounters;
 use crate::config::UPSTREAMS_AGE_MAX;
 use crate::source::{HistoryError, Moment, PositionSearch, StreamPosition};
 use redoubt_client::{Client, TailedEntry, Upstream, own_network};
@@ -17,7 +17,6 @@ use redoubt_resp::psync::Auth;
 use redoubt_security::Reloads;
 use redoubt_types::{Base, BootTime, Offset};
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -62,23 +61,23 @@ pub(crate) struct Shared {
     /// If this is set, the links send only this range of the journal. It is `None` in a replay that follows the journal for ever.
     pub(crate) span: Option<Span>,
     /// Whether the links read from the journal's leader.
-    pub(super) follows_leader: AtomicBool,
+    pub(crate) follows_leader: bool,
     /// Identifies this machine and network namespace.
     pub(crate) network: String,
     /// Which ports are unsafe.
     pub(crate) exposures: Vec<Exposure>,
     /// Lists the replay's certificates.
-    pub(super) reloads: Reloads,
+    pub(crate) reloads: Reloads,
     /// The password that replicas must send.
     pub(super) password: Option<PortPassword>,
     /// How compaction logs in to servers.
-    pub(super) login: Mutex<Option<Auth>>,
+    pub(crate) login: Mutex<Option<Auth>>,
     /// The file from which the password of `login` was read.
-    pub(super) login_file: OnceLock<PathBuf>,
+    pub(crate) login_file: Option<PathBuf>,
     /// Connects to servers with TLS.
     pub(crate) tls_to_servers: OnceLock<Env>,
     /// Saves the replicas that hold lost writes. Without it, they are overwritten.
-    pub(super) saver: OnceLock<Saver>,
+    pub(crate) saver: Option<Saver>,
     pub(super) failing_replicas: Mutex<FailingReplicas>,
     pub(super) budget: Budget,
     pub(super) upstreams: watch::Sender<Option<(BootTime, Vec<Upstream>)>>,
@@ -89,21 +88,21 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(env: Env, client: Client, password: Option<PortPassword>) -> Self {
+    pub(crate) fn new(env: Env, client: Client, password: Option<PortPassword>) -> Self {
         Shared {
             network: own_network(&env),
             env,
             client,
             endpoints: Vec::new(),
             span: None,
-            follows_leader: AtomicBool::new(false),
+            follows_leader: false,
             exposures: Vec::new(),
             reloads: Reloads::default(),
             password,
             login: Mutex::default(),
-            login_file: OnceLock::new(),
+            login_file: None,
             tls_to_servers: OnceLock::new(),
-            saver: OnceLock::new(),
+            saver: None,
             failing_replicas: Mutex::default(),
             budget: Budget::default(),
             differing: watch::Sender::new(()),
@@ -156,7 +155,7 @@ impl Shared {
     /// Reads the password of the login from its file, and returns whether it has changed.
     pub(crate) fn read_login_again(&self) -> bool {
         let read = |file: &PathBuf| read_password(&**self.env.files(), file).ok();
-        let Some(password) = self.login_file.get().and_then(read) else {
+        let Some(password) = self.login_file.as_ref().and_then(read) else {
             return false;
         };
         let mut login = lock(&self.login);

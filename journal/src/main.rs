@@ -3,7 +3,7 @@
 use clap::{Parser, value_parser};
 use redoubt_archive::Archive;
 use redoubt_config::{Program, Service, StopSignals, bytes, duration_shown, seconds, size_shown};
-use redoubt_env::net::{host_of, is_loopback};
+use redoubt_env::net::is_loopback;
 use redoubt_env::{Env, raise_open_files};
 use redoubt_journal::compaction::{CompactionThresholds, Retention};
 use redoubt_journal::config::{MetadataStore, NodeConfig};
@@ -13,9 +13,8 @@ use redoubt_journal::storage::Options;
 use redoubt_metrics::MetricsPort;
 use redoubt_security::ClusterTls;
 use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};
-use redoubt_types::Zone;
+use redoubt_types::{HostPort, Zone};
 use std::net::IpAddr;
-use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -173,10 +172,8 @@ fn main() -> ExitCode {
 
 /// Parses `--advertise`. A node that advertises loopback would not warn of its open port.
 fn advertised(text: &str) -> Result<String, String> {
-    let port = text
-        .rsplit_once(':')
-        .and_then(|(_, port)| port.parse::<NonZeroU16>().ok());
-    let host = port.map(|_| host_of(text)).ok_or("write HOST:PORT")?;
+    let address = HostPort::parse(text).filter(|address| address.port() != 0);
+    let host = address.ok_or("write HOST:PORT")?.host();
     match is_loopback(host) || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
         true => Err(format!(
             "other hosts can't reach {host}: name this host, or use only --listen"

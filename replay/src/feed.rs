@@ -6,14 +6,14 @@
 
 use crate::config::{FEED_FULL_SYNCS_MAX, FEED_POLL_EVERY, FEED_STALL_MAX};
 use crate::error::Error;
-use crate::master::{Shared, Span, accept, host_and_port, listen_on};
+use crate::master::{Shared, Span, accept, listen_on};
 use crate::server::{ServerConnection, ServerError};
 use crate::source::{HistoryError, StreamPosition};
 use redoubt_client::Client;
 use redoubt_env::{Env, Task, planted};
 use redoubt_resp::info::{ReplicationInfo, Role};
 use redoubt_security::limits::PortOptions;
-use redoubt_types::{Base, Offset, ReplId};
+use redoubt_types::{Base, HostPort, Offset, ReplId};
 use std::sync::Arc;
 
 /// The progress of a server that is fed up to an offset.
@@ -28,9 +28,8 @@ pub struct Progress {
 /// A master that serves the journal up to the goal and then idles. Dropping it stops the master.
 pub(crate) struct Feed {
     shared: Arc<Shared>,
-    /// The host that the server must connect to.
-    pub(crate) host: String,
-    pub(crate) port: String,
+    /// The `host:port` that the server must connect to.
+    pub(crate) address: String,
     goal: Offset,
     _serving: Task<()>,
 }
@@ -51,14 +50,11 @@ impl Feed {
         base: Option<Base>,
         goal: Offset,
     ) -> Result<Self, Error> {
-        let listener = listen_on(env, &host_and_port(host, "0"), &PortOptions::default()).await?;
-        let address = listener.local_addr();
-        let port = address.rsplit(':').next().unwrap_or_default().to_owned();
+        let listener = listen_on(env, &HostPort::new(host, 0).to_string(), &PortOptions::default()).await?;
         let span = Span::new(base, goal);
         let shared = Arc::new(Shared::for_rebuild(env.clone(), client, span, password));
         Ok(Feed {
-            host: host.to_owned(),
-            port,
+            address: listener.local_addr(),
             goal,
             _serving: env.spawn(accept(shared.clone(), listener)),
             shared,
@@ -82,7 +78,7 @@ impl Feed {
         progress: &mut (impl FnMut(Progress) + Send),
     ) -> Result<ReplId, ServerError> {
         let (env, goal) = (&self.shared.env, self.goal);
-        server.replicate_from(&self.host, &self.port).await?;
+        server.replicate_from(&self.address).await?;
         let (mut fed, mut progressed_at) = (Offset::ZERO, env.now());
         let began = progressed_at;
         loop {

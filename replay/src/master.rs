@@ -17,7 +17,7 @@ pub(crate) use accept::accept;
 pub(crate) use link::handshake;
 pub(crate) use password::PortPassword;
 pub(crate) use ports::{exposures, listen_on, listen_with_tls};
-pub(crate) use registry::{Follower, host_and_port};
+pub(crate) use registry::Follower;
 pub(crate) use report::{report, warnings};
 pub(crate) use save::Saver;
 pub(crate) use shared::{Shared, Span};

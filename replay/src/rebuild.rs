@@ -161,8 +161,8 @@ pub async fn rebuild(
     let left = match detached.await {
         Ok(()) => "the server was sent REPLICAOF NO ONE".to_owned(),
         Err(e) => format!(
-            "the server may still be a replica of this rebuild, which no longer listens at {}:{}: send it REPLICAOF NO ONE ({e})",
-            feed.host, feed.port
+            "the server may still be a replica of this rebuild, which no longer listens at {}: send it REPLICAOF NO ONE ({e})",
+            feed.address
         ),
     };
     Err(RebuildError::Midway {

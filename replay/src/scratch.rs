@@ -275,7 +275,8 @@ impl Scratch {
             match server.identity().await {
                 Ok((identity, _)) if !identity.loading => return Ok(Scratch { process, server }),
                 _ if until.since(env.now()).is_zero() => {
-                    return Err(ServerError::Silent("INFO".to_owned(), SCRATCH_SAVE_DEADLINE).into());
+                    let why = format!("the server has not loaded its RDB within {SCRATCH_SAVE_DEADLINE:?}");
+                    return Err(ServerError::Unexpected(why).into());
                 }
                 // The server is loading, or is exiting. The next round reports an exit with the server's reason.
                 _ => env.sleep(SCRATCH_POLL_EVERY).await,

@@ -6,10 +6,10 @@
 
 use super::position::Place;
 use super::translate::{Effect, POSITION_DB};
-use crate::server::without_arguments;
 use bytes::BytesMut;
 use redoubt_resp::reply::Value;
 use redoubt_resp::stream::encode_command;
+use redoubt_resp_client::without_arguments;
 use redoubt_types::{Db, Offset, WallTime};
 use std::collections::BTreeSet;
 

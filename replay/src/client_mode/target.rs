@@ -15,7 +15,7 @@ use redoubt_rdb::empty_dump;
 use redoubt_resp::info::parse_info;
 use redoubt_resp::reply::Value;
 use redoubt_resp::stream::encode_command;
-use redoubt_resp_client::{Connection, Error};
+use redoubt_resp_client::{Error, Server};
 use redoubt_types::Db;
 use std::io;
 use std::sync::Arc;
@@ -32,8 +32,6 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(20);
 const APPLY_DEADLINE: Duration = Duration::from_secs(120);
 /// A connection that is slower than this counts as stalled.
 const BYTES_PER_SECOND_MIN: u64 = 256 * 1024;
-/// The size of one read.
-const READ_BYTES: usize = 64 * 1024;
 /// The connection's name in the server's CLIENT LIST.
 const CLIENT_NAME: &[u8] = b"redoubt-replay";
 
@@ -70,7 +68,7 @@ pub(crate) struct ServerState {
 /// A connection to the target.
 pub(crate) struct Target {
     env: Env,
-    conn: Connection,
+    server: Server,
 }
 
 impl Target {
@@ -80,14 +78,12 @@ impl Target {
         net: &Arc<dyn Net>,
         endpoint: &Endpoint,
     ) -> Result<Self, TargetError> {
-        let connecting = env
-            .timeout(REQUEST_DEADLINE, net.connect(endpoint.address()))
-            .await;
-        let conn = connecting.map_err(io::Error::other).flatten();
-        let conn = conn.map_err(|e| TargetError::Temporary(format!("the target can't be reached: {e}")))?;
+        let server = Server::connect_through(env, &**net, endpoint.address(), REQUEST_DEADLINE).await;
+        let unreachable =
+            |e| TargetError::Temporary(format!("the target can't be reached: {}", io::Error::from(e)));
         let mut target = Target {
             env: env.clone(),
-            conn: Connection::new(conn, READ_BYTES),
+            server: server.map_err(unreachable)?,
         };
         if let Some(auth) = endpoint.auth() {
             target.call(&auth).await?;
@@ -216,15 +212,15 @@ impl Target {
 
     /// Sends one command and returns its reply, even an error reply.
     pub(crate) async fn reply_to(&mut self, args: &[&[u8]]) -> Result<Value, TargetError> {
-        let mut replies = self.call_many(&[args.to_vec()]).await?;
-        Ok(replies.pop().unwrap_or(Value::Null))
+        let reply = self.server.ask(args).await;
+        reply.map_err(|e| TargetError::Temporary(e.to_string()))
     }
 
     /// Sends several commands and returns all their replies, including error replies.
     pub(crate) async fn call_many(&mut self, commands: &[Vec<&[u8]>]) -> Result<Vec<Value>, TargetError> {
-        let mut output = BytesMut::new();
-        commands.iter().for_each(|args| encode_command(args, &mut output));
-        self.exchange(&output, commands.len(), REQUEST_DEADLINE).await
+        let commands = Vec::from_iter(commands.iter().map(Vec::as_slice));
+        let replies = self.server.call_all(&commands).await;
+        replies.map_err(|e| TargetError::Temporary(e.to_string()))
     }
 
     /// Sends encoded commands and returns all their replies, including error replies.
@@ -235,26 +231,17 @@ impl Target {
     ) -> Result<Vec<Value>, TargetError> {
         // A large value needs more time on a slow connection.
         let deadline = APPLY_DEADLINE + Duration::from_secs(commands.len() as u64 / BYTES_PER_SECOND_MIN);
-        self.exchange(commands, reply_count, deadline).await
-    }
-
-    async fn exchange(
-        &mut self,
-        commands: &[u8],
-        replies: usize,
-        deadline: Duration,
-    ) -> Result<Vec<Value>, TargetError> {
         let env = self.env.clone();
         let exchange = async {
             self.send(commands).await?;
-            self.read_replies(replies).await
+            self.read_replies(reply_count).await
         };
         let result = env.timeout(deadline, exchange).await;
         result.map_err(|e| TargetError::Temporary(format!("the target did not answer: {e}")))?
     }
 
     async fn send(&mut self, bytes: &[u8]) -> Result<(), TargetError> {
-        let sent = self.conn.write(bytes).await;
+        let sent = self.server.connection.write(bytes).await;
         sent.map_err(|e| TargetError::Temporary(format!("the connection failed: {e}")))
     }
 
@@ -267,7 +254,7 @@ impl Target {
     }
 
     async fn read_reply(&mut self) -> Result<Value, TargetError> {
-        self.conn.reply().await.map_err(|error| match error {
+        self.server.connection.reply().await.map_err(|error| match error {
             Error::Io(e) => TargetError::Temporary(format!("the connection failed: {e}")),
             Error::Closed => TargetError::Temporary(error.to_string()),
             e => TargetError::Temporary(format!("the target does not speak the Redis protocol: {e}")),

@@ -11,6 +11,7 @@ mod tests;
 use crate::master::Follower;
 use redoubt_client::Upstream;
 use redoubt_env::net::{UNIX, host_of, is_loopback};
+use redoubt_types::HostPort;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -147,8 +148,8 @@ impl KnownServers<'_> {
     }
 }
 
-fn port_of(address: &str) -> Option<&str> {
-    address.rsplit_once(':').map(|(_, port)| port)
+fn port_of(address: &str) -> Option<u16> {
+    HostPort::parse(address).map(HostPort::port)
 }
 
 /// Whether an address is valid only on its own host: a Unix socket, a loopback address or a wildcard address.

@@ -7,12 +7,12 @@ use crate::config::{
     COMMIT_POLL_EVERY, COMPACTION_CONFIRM_DEADLINE, CompactionConfig, LIVE_REPLICA_WAIT, MASTER_COMMIT_WAIT,
 };
 use crate::master::Shared;
-use crate::server::without_arguments;
 use bytes::Bytes;
 use redoubt_client::Description;
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsNet;
 use redoubt_resp::psync::Auth;
+use redoubt_resp_client::without_arguments;
 use redoubt_types::{Offset, ReplId};
 use std::ops::Range;
 use std::sync::Arc;

@@ -8,16 +8,14 @@
 
 use super::remedy::login_remedy;
 use crate::config::{
-    LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, RDB_READ_BYTES, SERVER_DEADLINE, SERVER_REPLY_BYTES_MAX,
-    TRIAL_DEADLINE,
+    LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, SERVER_DEADLINE, SERVER_REPLY_BYTES_MAX, TRIAL_DEADLINE,
 };
 use crate::scratch::RdbContent;
 use bytes::Bytes;
 use redoubt_env::{Elapsed, Env};
 use redoubt_rdb::{Sketch, Transfer, TransferError};
 use redoubt_resp::psync::{Auth, HandshakeOutcome, ReplicaIdentity};
-use redoubt_resp::reply::Value;
-use redoubt_resp_client::{Connection, Error};
+use redoubt_resp_client::{Connection, Error, Server, ServerError};
 use redoubt_types::{Offset, ReplId};
 use std::io;
 use std::ops::Range;
@@ -63,6 +61,19 @@ impl From<Error> for LiveError {
     }
 }
 
+impl From<ServerError> for LiveError {
+    fn from(error: ServerError) -> Self {
+        match error {
+            ServerError::LoginRefused(reply) | ServerError::Refused { reply, .. } => {
+                LiveError::Refused(reply)
+            }
+            ServerError::Silent { deadline, .. } => Elapsed(deadline).into(),
+            ServerError::Broken { cause, .. } => cause.into(),
+            other => LiveError::Io(other.into()),
+        }
+    }
+}
+
 /// Reads the dataset of the server at `address`. `version` is the version of the scratch server, which is the temporary server whose RDB
 /// will be compared with this dataset. The request announces this version, because a Valkey server chooses its RDB format by the version
 /// that the requester announces (H24).
@@ -75,7 +86,7 @@ pub(super) async fn read(
     auth: Option<Auth>,
     version: Option<String>,
 ) -> Result<LiveDataset, LiveError> {
-    let mut conn = connect(env, address).await?;
+    let mut conn = Server::connect(env, address, SERVER_DEADLINE).await?.connection;
     // No server knows this random replid, so the request forces a full sync.
     let unknown_replid = ReplId::from_random(env.random_bytes());
     let identity = ReplicaIdentity {
@@ -100,7 +111,7 @@ pub(super) async fn stream(
     auth: Option<Auth>,
     (replid, range): (ReplId, Range<Offset>),
 ) -> Result<Bytes, LiveError> {
-    let mut conn = connect(env, address).await?;
+    let mut conn = Server::connect(env, address, SERVER_DEADLINE).await?.connection;
     let identity = ReplicaIdentity {
         auth,
         listening_port: 0,
@@ -129,35 +140,27 @@ pub(super) async fn try_login(
     auth: Option<Auth>,
     tries_all_rights: bool,
 ) -> Result<(), LiveError> {
-    let connecting = env.timeout(TRIAL_DEADLINE, env.net().connect(address)).await;
-    let conn = connecting.map_err(io::Error::other).flatten()?;
-    let mut conn = Connection::new(conn, 256).with_reply_limit(SERVER_REPLY_BYTES_MAX);
-    let accepted = |reply: Value| reply.reject_error(|why| LiveError::Refused(why.to_owned()));
-    let exchange = async {
-        if let Some(Auth { user, password }) = &auth {
-            let words = [Some("AUTH"), user.as_deref(), Some(password.as_str())];
-            let words = Vec::from_iter(words.into_iter().flatten());
-            accepted(conn.call(&words).await?)?;
-        }
-        accepted(conn.call(&["REPLCONF", "capa", "eof"]).await?)?;
-        if !tries_all_rights {
-            return Ok(());
-        }
-        // A server checks the right first. It then refuses this PSYNC without a log line, because the reply to PING is still pending. If
-        // the two commands arrive apart, it refuses the invalid offset.
-        conn.send(&[&["PING"], &["PSYNC", "?", "trial"]]).await?;
-        accepted(conn.reply().await?)?;
-        match accepted(conn.reply().await?) {
-            Err(LiveError::Refused(why)) if login_remedy(&why, None).is_none() => Ok(()),
-            other => other.map(drop),
-        }
-    };
-    env.timeout(TRIAL_DEADLINE, exchange).await?
-}
-
-async fn connect(env: &Env, address: &str) -> Result<Connection, LiveError> {
-    let connecting = env.timeout(SERVER_DEADLINE, env.net().connect(address)).await;
-    Ok(Connection::new(connecting??, RDB_READ_BYTES))
+    let server = Server::connect(env, address, TRIAL_DEADLINE).await?;
+    let mut server = server.with_reply_limit(SERVER_REPLY_BYTES_MAX);
+    if let Some(Auth { user, password }) = &auth {
+        server.log_in(user.as_deref(), password).await?;
+    }
+    server.call(&["REPLCONF", "capa", "eof"]).await?;
+    if !tries_all_rights {
+        return Ok(());
+    }
+    // A server checks the right first. It then refuses this PSYNC without a log line, because the reply to PING is still pending. If
+    // the two commands arrive apart, it refuses the invalid offset.
+    let replies = server
+        .call_all(&[&[b"PING"], &[b"PSYNC", b"?", b"trial"]])
+        .await?;
+    let psync_error = replies[1]
+        .as_error()
+        .filter(|why| login_remedy(why, None).is_some());
+    match replies[0].as_error().or(psync_error) {
+        Some(why) => Err(LiveError::Refused(why.to_owned())),
+        None => Ok(()),
+    }
 }
 
 /// Asks for the stream after offset `from`. Returns `None` if the server continues from there. If the server starts a full sync instead,

@@ -3,6 +3,8 @@
 use super::build::CompactionError;
 use super::live_replica::LiveError;
 use crate::scratch::ScratchError;
+use crate::server::ServerError;
+use redoubt_resp_client::ServerError as CallError;
 
 const PROGRAM: &str = "Set `redis-server` of redoubt-replay to the path of the program that the master runs, set `redis-module` to each \
                        of the master's modules, and restart the replay.";
@@ -53,7 +55,7 @@ impl CompactionError {
 fn scratch_remedy(error: &ScratchError) -> Option<&'static str> {
     match error {
         ScratchError::Directory { .. } | ScratchError::Full(_) => Some(DIRECTORY),
-        ScratchError::Server(crate::server::ServerError::Refused { command, .. }) if command == "SAVE" => {
+        ScratchError::Server(ServerError::Call(CallError::Refused { command, .. })) if command == "SAVE" => {
             Some(DIRECTORY)
         }
         ScratchError::Start { .. } | ScratchError::Ended { .. } | ScratchError::Unfit(_) => Some(PROGRAM),

@@ -5,28 +5,18 @@
 //! are counted per address, across all links of that address.
 
 use redoubt_client::ReplicaReport;
-use redoubt_types::{Offset, ReplId};
+use redoubt_types::{HostPort, Offset, ReplId};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::{DIFFERING_REPORTED_MAX, REPLICA_ADDRESSES_MAX};
 
 /// Returns a replica's `host:port`. Uses the `ip` and `port` that the replica announced, and takes any missing part from `peer`.
 pub(crate) fn address(peer: &str, ip: Option<&str>, port: Option<u16>) -> String {
-    let (peer_ip, peer_port) = peer.rsplit_once(':').unwrap_or((peer, "0"));
+    let peer = HostPort::parse(peer).unwrap_or(HostPort::new(peer, 0));
     // The address is displayed and sent to the journal, so accept only a plausible name.
     let plain = |ip: &&str| (1..=255).contains(&ip.len()) && ip.bytes().all(|b| b.is_ascii_graphic());
-    let ip = ip.filter(plain).unwrap_or(peer_ip);
-    let port = port.map_or(peer_port.to_owned(), |p| p.to_string());
-    host_and_port(ip, &port)
-}
-
-/// Returns `ip:port`, with an IPv6 address in brackets.
-pub(crate) fn host_and_port(ip: &str, port: &str) -> String {
-    if ip.contains(':') && !ip.starts_with('[') {
-        format!("[{ip}]:{port}")
-    } else {
-        format!("{ip}:{port}")
-    }
+    let ip = ip.filter(plain).unwrap_or(peer.host());
+    HostPort::new(ip, port.unwrap_or(peer.port())).to_string()
 }
 
 /// Returns as many of `addresses` as one report may name.

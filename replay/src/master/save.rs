@@ -8,8 +8,8 @@
 //! The file's name ends with the replica's position. So no position is saved twice, even after a restart of the replay.
 
 use crate::config::{
-    HANDSHAKE_DEADLINE, LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, Options, RDB_READ_BYTES, SAVE_PAUSE,
-    SERVER_DEADLINE, SERVER_REPLY_BYTES_MAX,
+    HANDSHAKE_DEADLINE, LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, Options, SAVE_PAUSE, SERVER_DEADLINE,
+    SERVER_REPLY_BYTES_MAX,
 };
 use crate::keyspace::keys_by_db;
 use bytes::BytesMut;
@@ -21,12 +21,13 @@ use redoubt_rdb::Transfer;
 use redoubt_resp::info::parse_info;
 use redoubt_resp::psync::{HandshakeOutcome, MasterHandshake, PsyncAnswer, ReplicaIdentity};
 use redoubt_resp::reply::Value;
-use redoubt_resp_client::Connection;
+use redoubt_resp_client::{Connection, Server, ServerError};
 use redoubt_types::{BootTime, Offset, ReplId};
 use std::fmt::Display;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Mutex, MutexGuard, oneshot};
 
@@ -144,23 +145,25 @@ impl Saver {
         handshake: &MasterHandshake,
     ) -> Result<(Connection, Value), NotSaved> {
         let towards = self.env_towards_replicas(env).map_err(unreadable)?;
-        let conn = towards.net().connect(address).await;
-        let conn = conn.map_err(|e| unreadable(format!("can't connect to {address}: {e}")))?;
-        let mut server = Connection::new(conn, RDB_READ_BYTES).with_reply_limit(SERVER_REPLY_BYTES_MAX);
+        let server = Server::connect(&towards, address, Duration::MAX).await;
+        let server =
+            server.map_err(|e| unreadable(format!("can't connect to {address}: {}", io::Error::from(e))))?;
+        let mut server = server.with_reply_limit(SERVER_REPLY_BYTES_MAX);
         let file = self.password_file.as_deref();
         let password = file.and_then(|file| read_password(&**env.files(), file).ok());
         // A replica announces its own address, and may lie. So it gets only a password that it has sent itself (H28).
         if let Some(password) = password.filter(|password| handshake.has_shown(password)) {
-            let words = [Some("AUTH"), self.user.as_deref(), Some(password.as_str())];
-            let words = Vec::from_iter(words.into_iter().flatten());
-            let reply = server.call(&words).await.map_err(unreadable)?;
-            reply.reject_error(|why| not_saved(crate::server::without_arguments(why), LOGIN))?;
+            let login = server.log_in(self.user.as_deref(), &password).await;
+            login.map_err(|error| match error {
+                ServerError::LoginRefused(why) => not_saved(why, LOGIN),
+                error => unreadable(error),
+            })?;
         }
-        let info = server.call(&["INFO"]).await.map_err(unreadable)?;
+        let info = server.ask(&["INFO"]).await.map_err(unreadable)?;
         if let Some(why) = info.as_error().filter(|why| why.starts_with("NOAUTH")) {
             return Err(not_saved(why, LOGIN));
         }
-        Ok((server, info))
+        Ok((server.connection, info))
     }
 
     fn env_towards_replicas(&self, env: &Env) -> io::Result<Env> {

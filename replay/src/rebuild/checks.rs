@@ -4,7 +4,7 @@
 //! master. The rebuild is complete only if the server then reports that its previous replid ends at the goal offset.
 
 use redoubt_resp::info::{ReplicationInfo, Role, ServerInfo};
-use redoubt_types::{Offset, ReplId};
+use redoubt_types::{HostPort, Offset, ReplId};
 
 /// Why a server is not a valid target for a rebuild.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,7 +56,7 @@ pub(super) fn check_target(
     if replication.role == Role::Replica {
         let host = replication.master_host.as_deref().unwrap_or("?");
         let port = replication.master_port.unwrap_or(0);
-        return Err(Unfit::IsReplica(format!("{host}:{port}")));
+        return Err(Unfit::IsReplica(HostPort::new(host, port).to_string()));
     }
     if replication.connected_slaves > 0 {
         return Err(Unfit::HasReplicas(replication.connected_slaves));

@@ -44,8 +44,7 @@ impl Scratch {
         let mut listener = listener.map_err(ScratchError::Ahead)?;
         let (address, password) = (listener.local_addr(), Feed::new_password(&env));
         server.set_master_password(&password).await?;
-        let (host, port) = address.rsplit_once(':').unwrap_or_default();
-        server.replicate_from(host, port).await?;
+        server.replicate_from(&address).await?;
 
         let fed = async {
             let mut link = accept_replica(&env, &mut listener, &password).await?;

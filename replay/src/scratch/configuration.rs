@@ -47,10 +47,7 @@ impl MasterConfiguration {
     /// Gives `server` the parameters. A server of another version may lack one.
     pub(super) async fn set_parameters(&self, server: &mut ServerConnection) -> Result<(), ServerError> {
         for (name, value) in &self.parameters {
-            match server.set_parameter(name, value).await {
-                Ok(()) | Err(ServerError::Refused { .. }) => {}
-                Err(error) => return Err(error),
-            }
+            server.set_parameter(name, value).await?;
         }
         Ok(())
     }

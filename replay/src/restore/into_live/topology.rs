@@ -2,6 +2,7 @@
 
 use redoubt_resp::reply::Value;
 use redoubt_shards::{SLOT_COUNT, Slots};
+use redoubt_types::HostPort;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The nodes of a target, by their addresses.
@@ -33,7 +34,8 @@ impl Topology {
                 let [host, port, ..] = node.as_array()? else {
                     return None;
                 };
-                let address = address(host.as_str().unwrap_or_default(), port.as_int()?, asked);
+                let port = u16::try_from(port.as_int()?).ok()?;
+                let address = address(HostPort::new(host.as_str().unwrap_or_default(), port), asked);
                 if index == 0 {
                     let owned = topology.masters.entry(address.clone()).or_default();
                     *owned = &*owned | &slots;
@@ -64,14 +66,10 @@ fn slot(number: &Value) -> Option<u16> {
 }
 
 /// An empty host stands for the host of the node that was asked.
-fn address(host: &str, port: i64, asked: &str) -> String {
-    match host {
-        "" => format!(
-            "{}:{port}",
-            asked.rsplit_once(':').map_or(asked, |(host, _)| host)
-        ),
-        _ if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}"),
-        _ => format!("{host}:{port}"),
+fn address(node: HostPort<'_>, asked: &str) -> String {
+    match node.host() {
+        "" => HostPort::new(HostPort::host_of(asked), node.port()).to_string(),
+        _ => node.to_string(),
     }
 }
 
@@ -88,9 +86,8 @@ impl Redirect {
     pub(super) fn parse(error: &str, asked: &str) -> Option<Self> {
         let mut words = error.split(' ');
         let code = words.next().filter(|code| matches!(*code, "MOVED" | "ASK"))?;
-        let (host, port) = words.nth(1)?.rsplit_once(':')?;
         Some(Redirect {
-            address: address(host, port.parse().ok()?, asked),
+            address: address(HostPort::parse(words.nth(1)?)?, asked),
             is_ask: code == "ASK",
         })
     }

@@ -15,6 +15,7 @@ pub mod files;
 mod movable;
 pub mod net;
 mod open_files;
+mod partial_file;
 pub mod planted;
 pub mod ports;
 mod rate_limit;
@@ -31,6 +32,7 @@ mod compat;
 
 pub use child::Child;
 pub use open_files::raise_open_files;
+pub use partial_file::PartialFile;
 pub use rate_limit::RateLimit;
 pub use retries::{Retry, backoff};
 pub use service_manager::ServiceState;

@@ -148,6 +148,13 @@ impl SlotRecord {
         self.outgoing.as_ref().filter(|outgoing| outgoing.given.is_some())
     }
 
+    /// Returns the slots that the shard owned at the command that begins at `at`, by undoing the later transfers. The result holds only
+    /// from `transfers_from` on.
+    pub fn slots_at(&self, at: Offset) -> Slots {
+        let later = self.transfers.iter().filter(|transfer| transfer.offset > at);
+        later.fold(self.slots.clone(), |slots, transfer| &slots ^ &transfer.slots)
+    }
+
     /// Whether the shard takes part in a move.
     pub fn is_moving(&self) -> bool {
         self.outgoing.is_some() || self.incoming.is_some()

@@ -13,10 +13,10 @@ use crate::config::{
 };
 use crate::keyspace::keys_by_db;
 use bytes::BytesMut;
-use redoubt_env::Env;
-use redoubt_env::files::{File, Files, Mode, read_password};
+use redoubt_env::files::read_password;
 use redoubt_env::net::Conn;
 use redoubt_env::net::tls::{ClientFiles, TlsNet};
+use redoubt_env::{Env, PartialFile};
 use redoubt_rdb::Transfer;
 use redoubt_resp::info::parse_info;
 use redoubt_resp::psync::{HandshakeOutcome, MasterHandshake, PsyncAnswer, ReplicaIdentity};
@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{Mutex, MutexGuard, oneshot};
+use tokio::sync::{Mutex, MutexGuard};
 
 const DIRECTORY: &str = "Make the `aside-dir` of redoubt-replay a directory that it can write, with space for the dataset's RDB file. \
                          Don't restart that replica, which would lose the writes.";
@@ -125,7 +125,7 @@ impl Saver {
         }
         // Create the file first, so that the replica does not fork for nothing.
         let path = dir.join(format!("aside-{}{ending}", env.wall().ms() / 1000));
-        let part = PartialFile::create(files, path.with_extension("part"));
+        let part = PartialFile::create(env, path.with_extension("part"));
         Ok(Some(Download {
             env: env.clone(),
             turn,
@@ -187,27 +187,6 @@ fn is_empty(info: &[u8], replid: ReplId) -> bool {
         && info.number("number_of_libraries") == Some(0)
 }
 
-/// A file that is removed unless it has been renamed.
-struct PartialFile {
-    files: Arc<dyn Files>,
-    path: PathBuf,
-    file: Arc<dyn File>,
-}
-
-impl PartialFile {
-    fn create(files: &Arc<dyn Files>, path: PathBuf) -> io::Result<Self> {
-        let file = files.open(&path, Mode::CreateNew)?;
-        let files = Arc::clone(files);
-        Ok(PartialFile { files, path, file })
-    }
-}
-
-impl Drop for PartialFile {
-    fn drop(&mut self) {
-        let _absent = self.files.remove(&self.path);
-    }
-}
-
 /// A save that is ready to begin. No other save begins while it exists.
 pub(super) struct Download<'a> {
     env: Env,
@@ -258,26 +237,14 @@ impl Download<'_> {
                 .rdb_bytes(&env, &mut transfer, LIVE_SILENCE_MAX, |_| {});
             let rdb = rdb.await.map_err(unreadable)?;
             if !rdb.is_empty() {
-                let result = self.part.file.write_at(&[IoSlice::new(&rdb)], written);
+                let result = self.part.file().write_at(&[IoSlice::new(&rdb)], written);
                 result.map_err(|e| unwritable(self.dir, &e))?;
                 written += rdb.len() as u64;
             }
         }
         transfer.finish().map_err(unreadable)?;
-
-        let (files, file) = (Arc::clone(&self.part.files), Arc::clone(&self.part.file));
-        let (part, path, dir) = (self.part.path.clone(), self.path.clone(), self.dir.to_owned());
-        let sync = move || -> io::Result<()> {
-            file.sync_data()?;
-            files.rename(&part, &path)?;
-            files.sync_dir(&dir)
-        };
-        // The sync blocks, and the other links must go on meanwhile.
-        let (done, synced) = oneshot::channel();
-        let started = env.spawn_thread("aside", move || drop(done.send(sync())));
-        started.map_err(unreadable)?;
-        let synced = synced.await.map_err(unreadable)?;
-        synced.map_err(|e| unwritable(self.dir, &e))
+        let published = self.part.publish(&self.path).await;
+        published.map_err(|e| unwritable(self.dir, &e))
     }
 
     /// Brings the link up, and waits until the replica announces an RDB at its position.

@@ -154,13 +154,8 @@ async fn read_record(client: &Client) -> Result<Option<Shard>, Failure> {
 }
 
 /// Whether the shard owned `slot` at the command that begins at `at`, or the record no longer knows.
-///
-/// Each transfer gains or loses its slots. For example, a shard that now lacks a slot, and has one transfer of it at offset 100, owned
-/// the slot at the commands that begin before 100.
 fn may_own(record: &SlotRecord, slot: u16, at: Offset) -> bool {
-    let later = record.transfers.iter().filter(|transfer| transfer.offset > at);
-    let has_changed = later.filter(|transfer| transfer.slots.contains(slot)).count() % 2 == 1;
-    at < record.transfers_from || record.slots.contains(slot) != has_changed
+    at < record.transfers_from || record.slots_at(at).contains(slot)
 }
 
 #[cfg(test)]

@@ -36,8 +36,7 @@ async fn get(
     access: Access,
     r: &v1::GetSettingsRequest,
 ) -> Result<Option<v1::ServerSettings>, Refusal> {
-    require(&access, Role::Writer, &r.journal)?;
-    check_leader(copy, &r.cluster_id, &r.journal)?;
+    check_reader(copy, &access, &r.cluster_id, &r.journal)?;
     if r.newer_than.is_none() {
         copy.confirm().await.map_err(proposal_refusal)?;
     }
@@ -45,9 +44,10 @@ async fn get(
     Ok((Some(settings.revision()) > r.newer_than).then(|| to_wire(&settings.to_settings())))
 }
 
-fn check_watch(copy: &JournalCopy, access: &Access, r: &v1::WatchSettingsRequest) -> Result<(), Refusal> {
-    require(access, Role::Writer, &r.journal)?;
-    check_leader(copy, &r.cluster_id, &r.journal)
+/// Checks that the caller may read the settings, and that this node leads.
+fn check_reader(copy: &JournalCopy, access: &Access, cluster: &str, journal: &str) -> Result<(), Refusal> {
+    require(access, Role::Writer, journal)?;
+    check_leader(copy, cluster, journal)
 }
 
 /// Returns whether the change was stored.
@@ -158,7 +158,7 @@ impl settings_edits_server::SettingsEdits for Router {
     ) -> RpcResult<v1::WatchSettingsResponse> {
         let (access, r) = (Access::from_request(&request)?, request.get_ref());
         let mut open = self.copy_for(&request, |r| &r.journal).await?;
-        let mut checked = check_watch(&open.copy, &access, r);
+        let mut checked = check_reader(&open.copy, &access, &r.cluster_id, &r.journal);
         if checked.is_ok() && r.wait_ms == 0 {
             checked = open.copy.confirm().await.map_err(proposal_refusal);
         } else if checked.is_ok() {
@@ -169,7 +169,7 @@ impl settings_edits_server::SettingsEdits for Router {
             let newer = async { drop(revisions.wait_for(|revision| *revision > r.revision).await) };
             let _in_time = self.host.env.timeout(wait, newer).await;
             open = self.copy_for(&request, |r| &r.journal).await?;
-            checked = check_watch(&open.copy, &access, r);
+            checked = check_reader(&open.copy, &access, &r.cluster_id, &r.journal);
         }
         let update = checked.map(|()| open.copy.state().settings.since(r.revision));
         let mut response = v1::WatchSettingsResponse::default();

@@ -147,26 +147,15 @@ impl LiveRestore {
                 );
                 Err(self.router.unfit(why).into())
             }
-            shard => Ok(shard.map(|shard| slots_at(&shard.record, at))),
+            shard => Ok(shard.map(|shard| whole_slots(&shard.record, at))),
         }
     }
 }
 
-/// Undoes the transfers after `at`. The slots of a transfer exactly at `at` are included, because the shard has all their keys there.
-fn slots_at(record: &SlotRecord, at: Offset) -> Slots {
-    let (mut slots, mut changing) = (record.slots.clone(), Slots::default());
-    for transfer in record
-        .transfers
-        .iter()
-        .rev()
-        .filter(|transfer| transfer.offset >= at)
-    {
-        if transfer.offset == at {
-            changing = &changing | &transfer.slots;
-        }
-        slots = &slots ^ &transfer.slots;
-    }
-    &slots | &changing
+/// The slots of a transfer exactly at `at` are included, because the shard has all their keys there.
+fn whole_slots(record: &SlotRecord, at: Offset) -> Slots {
+    let changing = record.transfers.iter().filter(|transfer| transfer.offset == at);
+    changing.fold(record.slots_at(at), |slots, transfer| &slots | &transfer.slots)
 }
 
 #[cfg(test)]
@@ -185,7 +174,7 @@ mod tests {
         let mut record = SlotRecord::default();
         record.slots = Slots::from_iter([5_u16]);
         record.transfers = vec![transfer(10, 5), transfer(20, 1)];
-        let owned = [9, 10, 20, 21].map(|at| slots_at(&record, Offset::new(at)).to_string());
+        let owned = [9, 10, 20, 21].map(|at| whole_slots(&record, Offset::new(at)).to_string());
         assert_eq!(owned, ["1", "1,5", "1,5", "5"]);
     }
 }

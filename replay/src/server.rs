@@ -3,12 +3,15 @@
 use crate::config::{SERVER_DEADLINE, SERVER_REPLY_BYTES_MAX};
 use crate::keyspace::keys_by_db;
 use redoubt_env::Env;
+use redoubt_env::net::tls::{ClientFiles, TlsNet};
 use redoubt_resp::info::{
     InfoError, ReplicationInfo, ServerInfo, parse_info, parse_replication, parse_server,
 };
 use redoubt_resp::reply::Value;
 use redoubt_resp_client::{Server, ServerError as CallError};
 use redoubt_types::HostPort;
+use std::io;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// A failure of the server.
@@ -30,6 +33,24 @@ pub(crate) struct ServerState {
     pub(crate) keys: u64,
     /// The number of function libraries.
     pub(crate) functions: usize,
+}
+
+/// Keeps the environment that connects to servers with TLS, from its first use on.
+#[derive(Default)]
+pub(crate) struct TlsEnv(OnceLock<Env>);
+
+impl TlsEnv {
+    /// Returns `env`, with TLS if `files` are given.
+    pub(crate) fn get(&self, env: &Env, files: Option<&ClientFiles>) -> io::Result<Env> {
+        match (files, self.0.get()) {
+            (None, _) => Ok(env.clone()),
+            (_, Some(with_tls)) => Ok(with_tls.clone()),
+            (Some(files), None) => {
+                let net = TlsNet::new(env.net().clone(), env.files().clone(), files.clone(), None)?;
+                Ok(self.0.get_or_init(|| env.clone().with_net(Arc::new(net))).clone())
+            }
+        }
+    }
 }
 
 /// A connection to the server.

@@ -10,12 +10,10 @@ use crate::master::Shared;
 use bytes::Bytes;
 use redoubt_client::Description;
 use redoubt_env::Env;
-use redoubt_env::net::tls::TlsNet;
 use redoubt_resp::psync::Auth;
 use redoubt_resp_client::without_arguments;
 use redoubt_types::{Offset, ReplId};
 use std::ops::Range;
-use std::sync::Arc;
 
 /// Returns the servers that the replay knows now.
 pub(super) fn servers(shared: &Shared) -> KnownServers<'_> {
@@ -54,17 +52,12 @@ pub(super) fn env_towards(
     config: &CompactionConfig,
     server: &Candidate,
 ) -> Result<Env, CompactionError> {
-    let env = shared.env.clone();
-    match (&config.tls, server.is_tls, shared.tls_to_servers.get()) {
-        (None, Some(true), _) => Err(CompactionError::NeedsTls(server.to_string())),
-        (None, ..) | (_, Some(false), _) => Ok(env),
-        (_, _, Some(with_tls)) => Ok(with_tls.clone()),
-        (Some(files), ..) => {
-            let net = TlsNet::new(env.net().clone(), env.files().clone(), files.clone(), None);
-            let with_tls = env.with_net(Arc::new(net.map_err(CompactionError::Tls)?));
-            Ok(shared.tls_to_servers.get_or_init(|| with_tls).clone())
-        }
+    let files = config.tls.as_ref().filter(|_| server.is_tls != Some(false));
+    if files.is_none() && server.is_tls == Some(true) {
+        return Err(CompactionError::NeedsTls(server.to_string()));
     }
+    let env = shared.tls_to_servers.get(&shared.env, files);
+    env.map_err(CompactionError::Tls)
 }
 
 /// Adds the server's name to its failure.

@@ -12,10 +12,10 @@ use crate::config::{
     SERVER_REPLY_BYTES_MAX,
 };
 use crate::keyspace::keys_by_db;
+use crate::server::TlsEnv;
 use bytes::BytesMut;
 use redoubt_env::files::read_password;
 use redoubt_env::net::Conn;
-use redoubt_env::net::tls::{ClientFiles, TlsNet};
 use redoubt_env::{Env, PartialFile};
 use redoubt_rdb::Transfer;
 use redoubt_resp::info::parse_info;
@@ -26,7 +26,6 @@ use redoubt_types::{BootTime, Offset, ReplId};
 use std::fmt::Display;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Mutex, MutexGuard};
@@ -67,10 +66,8 @@ type LastFailure = Option<(NotSaved, BootTime)>;
 /// Saves one replica at a time.
 pub(crate) struct Saver {
     dir: PathBuf,
-    user: Option<String>,
-    password_file: Option<PathBuf>,
-    tls: Option<ClientFiles>,
-    with_tls: OnceLock<Env>,
+    options: Options,
+    with_tls: TlsEnv,
     turn: Mutex<LastFailure>,
 }
 
@@ -81,10 +78,8 @@ impl Saver {
         Some(Saver {
             // The log names the file for a command that runs in another directory.
             dir: std::path::absolute(&dir).unwrap_or(dir),
-            user: options.replica_user.clone(),
-            password_file: options.replica_password_file.clone(),
-            tls: options.replica_tls.clone(),
-            with_tls: OnceLock::new(),
+            options: options.clone(),
+            with_tls: TlsEnv::default(),
             turn: Mutex::new(None),
         })
     }
@@ -144,16 +139,19 @@ impl Saver {
         address: &str,
         handshake: &MasterHandshake,
     ) -> Result<(Connection, Value), NotSaved> {
-        let towards = self.env_towards_replicas(env).map_err(unreadable)?;
+        let tls = self.options.replica_tls.as_ref();
+        let towards = self.with_tls.get(env, tls).map_err(unreadable)?;
         let server = Server::connect(&towards, address, Duration::MAX).await;
         let server =
             server.map_err(|e| unreadable(format!("can't connect to {address}: {}", io::Error::from(e))))?;
         let mut server = server.with_reply_limit(SERVER_REPLY_BYTES_MAX);
-        let file = self.password_file.as_deref();
+        let file = self.options.replica_password_file.as_deref();
         let password = file.and_then(|file| read_password(&**env.files(), file).ok());
         // A replica announces its own address, and may lie. So it gets only a password that it has sent itself (H28).
         if let Some(password) = password.filter(|password| handshake.has_shown(password)) {
-            let login = server.log_in(self.user.as_deref(), &password).await;
+            let login = server
+                .log_in(self.options.replica_user.as_deref(), &password)
+                .await;
             login.map_err(|error| match error {
                 ServerError::LoginRefused(why) => not_saved(why, LOGIN),
                 error => unreadable(error),
@@ -164,18 +162,6 @@ impl Saver {
             return Err(not_saved(why, LOGIN));
         }
         Ok((server.connection, info))
-    }
-
-    fn env_towards_replicas(&self, env: &Env) -> io::Result<Env> {
-        match (&self.tls, self.with_tls.get()) {
-            (None, _) => Ok(env.clone()),
-            (_, Some(with_tls)) => Ok(with_tls.clone()),
-            (Some(files), None) => {
-                let net = TlsNet::new(env.net().clone(), env.files().clone(), files.clone(), None)?;
-                let with_tls = env.clone().with_net(Arc::new(net));
-                Ok(self.with_tls.get_or_init(|| with_tls).clone())
-            }
-        }
     }
 }
 

@@ -8,6 +8,7 @@ use super::ports::Exposure;
 use super::registry::Registry;
 use super::save::Saver;
 use crate::config::UPSTREAMS_AGE_MAX;
+use crate::server::TlsEnv;
 use crate::source::{HistoryError, Moment, PositionSearch, StreamPosition};
 use redoubt_client::{Client, TailedEntry, Upstream, own_network};
 use redoubt_env::Env;
@@ -17,7 +18,7 @@ use redoubt_resp::psync::Auth;
 use redoubt_security::Reloads;
 use redoubt_types::{Base, BootTime, Offset};
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -75,7 +76,7 @@ pub(crate) struct Shared {
     /// The file from which the password of `login` was read.
     pub(crate) login_file: Option<PathBuf>,
     /// Connects to servers with TLS.
-    pub(crate) tls_to_servers: OnceLock<Env>,
+    pub(crate) tls_to_servers: TlsEnv,
     /// Saves the replicas that hold lost writes. Without it, they are overwritten.
     pub(crate) saver: Option<Saver>,
     pub(super) failing_replicas: Mutex<FailingReplicas>,
@@ -101,7 +102,7 @@ impl Shared {
             password,
             login: Mutex::default(),
             login_file: None,
-            tls_to_servers: OnceLock::new(),
+            tls_to_servers: TlsEnv::default(),
             saver: None,
             failing_replicas: Mutex::default(),
             budget: Budget::default(),

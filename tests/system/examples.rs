@@ -76,3 +76,25 @@ async fn each_example_prints_every_change_and_resumes_after_a_crash() {
         assert_eq!(example.wait_for_line("db 0: SET last 1", SOON).await, [""; 0]);
     }
 }
+
+#[tokio::test]
+async fn the_status_example_prints_the_roles_and_a_cells_warning_with_its_topic_and_remedy() {
+    let cluster = DevCluster::start(Options::default().replicas(0)).await;
+    let mut conn = cluster.connect("proxy-1").await;
+    run_commands(&mut conn, "CONFIG SET maxmemory 1").await;
+    let endpoints = cluster.endpoints().join(",");
+    eventually("the roles and the warning", SOON, || async {
+        let example = ClientProgram::start("../../examples/python/status.py", &[&endpoints, "default"]);
+        let lines = example.wait_for_exit(SOON).await;
+        let count = |role: &str| lines.iter().filter(|line| line.contains(role)).count();
+        let has_roles = (count("NODE_ROLE_LEADER"), count("NODE_ROLE_FOLLOWER")) == (1, 2);
+        let has_warning = lines.windows(2).any(|pair| {
+            pair[0].starts_with("cell ")
+                && pair[0].contains(": WARNING_TOPIC_WRITES_FAIL: the server refuses a write")
+                && pair[1].starts_with("  remedy: ")
+                && pair[1].contains("CONFIG SET maxmemory")
+        });
+        ensure(has_roles && has_warning, lines.join("\n"))
+    })
+    .await;
+}

@@ -13,7 +13,7 @@ use redoubt_client::{Cell, CellResponse, Client, Upstream, WriterError};
 use redoubt_env::{Env, Retry, planted};
 use redoubt_security::Reloads;
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::warning::{LOOPS_REPORTED_MAX, Topic, Warning, fit, rough_duration, with_remedy};
+use redoubt_types::warning::{LOOPS_REPORTED_MAX, Topic, Warning, fit, rough_duration, texts, with_remedy};
 use redoubt_types::{CellDetails, Epoch, WallTime, payload_crc, version};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -117,9 +117,14 @@ impl Reporter {
             }
         }
         let service = self.status.service.borrow_and_update().clone();
-        let (mut cell, mut details) = (self.describe(&service), self.details(&service));
-        cell.warnings.extend(clock_warning);
-        cell.warnings.extend(link.warning().filter(|_| is_standby));
+        let (mut cell, mut details) = (self.describe(), self.details(&service));
+        let more = clock_warning
+            .into_iter()
+            .chain(link.warning().filter(|_| is_standby));
+        details
+            .warnings
+            .extend(more.map(|text| Warning::about_setting(&text)));
+        cell.warnings = texts(&details.warnings);
         if self.status.is_read_replica {
             mark_as_read_replica(&mut cell.unfit, &mut details);
         }
@@ -199,10 +204,25 @@ impl Reporter {
         details.master_name_crc = has_sentinel.then(|| payload_crc(self.master_name.as_bytes()));
         details.gives_way = service.gives_way.is_some();
         details.serving_wall = self.has_session().then(|| self.env.wall());
+        // A report that arrives shows that the nodes are reached again.
+        let loops = self.env.failing_loops().into_iter();
+        let loops = loops
+            .filter(|warning| warning.topic != Topic::Nodes && Some(warning) != service.warning.as_ref());
+        let settings = self.status.server.borrow().warnings.messages();
+        let warnings = &mut details.warnings;
+        warnings.extend(
+            service
+                .warning
+                .iter()
+                .cloned()
+                .chain(loops.take(LOOPS_REPORTED_MAX)),
+        );
+        warnings.extend(settings.iter().map(|text| Warning::about_setting(text)));
+        warnings.extend(self.reloads.expiry_warnings(&self.env));
         details
     }
 
-    fn describe(&mut self, service: &Service) -> Cell {
+    fn describe(&mut self) -> Cell {
         self.status.serving.mark_unchanged();
         let seen = self.status.server.borrow_and_update().clone();
         let is_master = self.has_session() && seen.at.is_some();
@@ -235,19 +255,9 @@ impl Reporter {
             true => String::new(),
             false => port.to_owned(),
         };
-        // A report that arrives shows that the nodes are reached again.
-        let loops = self.env.failing_loops().into_iter();
-        let loops = loops
-            .filter(|warning| warning.topic != Topic::Nodes && Some(warning) != service.warning.as_ref());
-        let measured = service.warning.iter().cloned();
-        let measured = measured.chain(loops.take(LOOPS_REPORTED_MAX));
-        let measured = Vec::from_iter(measured.map(|warning| warning.to_string()));
-        let expiring = self.reloads.certificate_warnings(&self.env);
-        let warnings = [measured, seen.warnings.messages(), expiring].concat();
         Cell {
             offset: seen.offset,
             unfit: fit(&unfit),
-            warnings: warnings.iter().map(|text| fit(text)).collect(),
             stale_reads: offered(&self.cell.stale_reads),
             tls_stale_reads: offered(&self.cell.tls_stale_reads),
             upstream: (is_master || seen.is_fed).then(|| Upstream {

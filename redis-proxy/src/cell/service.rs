@@ -30,8 +30,3 @@ impl Service {
         (warning.topic == Topic::Outage).then_some(&warning.cause)
     }
 }
-
-/// Whether a cell's reported warning says that it serves no client.
-pub(crate) fn is_outage(warning: &str) -> bool {
-    Topic::of(warning) == Topic::Outage
-}

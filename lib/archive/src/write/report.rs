@@ -51,7 +51,7 @@ pub(super) async fn run(job: Job, state: watch::Receiver<WriterProgress>) {
             },
             full_syncs: 0,
         }];
-        let reporting = client.report_replay(&config.name, &reports, &[], warning.as_slice());
+        let reporting = client.report_as_replay(&config.name, &reports, &[], warning.as_slice());
         let _timed_out = env.timeout(RPC_DEADLINE, reporting).await;
     }
 }
@@ -77,7 +77,7 @@ impl Deadlines {
         }
     }
 
-    fn warning(&mut self, progress: &WriterProgress, now: BootTime) -> Option<String> {
+    fn warning(&mut self, progress: &WriterProgress, now: BootTime) -> Option<Warning> {
         while let Some(&(at, tail)) = self.tails.front()
             && now.since(at) >= self.delay_max
         {
@@ -90,7 +90,7 @@ impl Deadlines {
             let delay = rough_duration(self.delay_max);
             let remedy = "Restart redoubt-replay, which ends an upload that hangs. If the archive stays late, set the replay's `archive` \
                           to a store that accepts uploads faster than the clients write.";
-            Warning::new(Topic::LateArchive, format!("it lacks writes that are older than {delay}"), remedy).to_string()
+            Warning::new(Topic::LateArchive, format!("it lacks writes that are older than {delay}"), remedy)
         })
     }
 }

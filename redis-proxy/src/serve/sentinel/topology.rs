@@ -15,11 +15,11 @@ mod peers;
 pub(crate) mod tests;
 
 use super::view::{Address, Instance, PortKind, View};
-use crate::cell::service::is_outage;
 use crate::cell::service::standbys::REPORT_AGE_MAX;
 use crate::serve::lettuce;
 use peers::{Peer, Peers};
 use redoubt_client::{Cell, Writer};
+use redoubt_types::warning::Topic;
 use redoubt_types::{
     BootTime, HolderId, NodeId, RegionMaster, RegionRole, RegionSentinel, RegionStatus, Vitals,
 };
@@ -312,10 +312,12 @@ impl Topology {
             && report
                 .region()
                 .is_some_and(|it| it.silence > RegionStatus::SILENCE_MAX);
-        let has_outage = is_silent
-            || self.cells.iter().any(|(cell, _)| {
-                Some(cell.holder) == master.holder && cell.warnings.iter().any(|warning| is_outage(warning))
-            });
+        let serving = self
+            .cells
+            .iter()
+            .find(|(cell, _)| Some(cell.holder) == master.holder);
+        let details = serving.map(|(cell, _)| cell.details(report.vitals.as_ref()));
+        let has_outage = is_silent || details.is_some_and(|it| it.warning(Topic::Outage).is_some());
         if master.epoch == epoch
             && writer.serves()
             && writer.lease_remaining != Some(Duration::ZERO)

@@ -17,7 +17,6 @@ pub(crate) fn failing_loop(journal: &JournalName, cause: &str, remedy: &str) -> 
 }
 
 /// Returns the warnings for the status of the copy that runs in `env`.
-pub(crate) fn of_copy(env: &Env) -> Vec<String> {
-    let warnings = env.failing_loops();
-    Vec::from_iter(warnings.iter().take(LOOPS_REPORTED_MAX).map(Warning::to_string))
+pub(crate) fn of_copy(env: &Env) -> Vec<Warning> {
+    Vec::from_iter(env.failing_loops().into_iter().take(LOOPS_REPORTED_MAX))
 }

@@ -13,4 +13,5 @@ mod power_cut;
 mod quorum;
 mod reads;
 mod replication;
+mod reports;
 mod standard;

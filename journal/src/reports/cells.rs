@@ -12,7 +12,7 @@ use crate::election::nearness::Location;
 use redoubt_env::blocking::lock;
 use redoubt_env::net::host_of;
 use redoubt_proto::v1;
-use redoubt_types::warning::{Topic, with_remedy};
+use redoubt_types::warning::{Topic, Warning, with_remedy};
 use redoubt_types::{BootTime, CellDetails, Epoch, HolderId, Offset, WallTime, Zone};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -59,7 +59,7 @@ struct CellReports {
     /// How often the journal had rejoined when the reports arrived.
     rejoins: u32,
     cells: BTreeMap<u64, (v1::Cell, BootTime)>,
-    /// The details of those cells that have sent any.
+    /// The cells' details, with their warnings.
     details: BTreeMap<HolderId, CellDetails>,
     writer_clock: WriterClock,
     /// For each cell that was silent, when a report arrived again.
@@ -169,10 +169,10 @@ impl Cells {
     }
 
     /// Returns the warning of the cell `holder`, if it serves no client.
-    pub(crate) fn outage_of(&self, holder: HolderId) -> Option<String> {
+    pub(crate) fn outage_of(&self, holder: HolderId) -> Option<Warning> {
         let reports = lock(&self.0);
-        let mut warnings = reports.cells.get(&holder.get())?.0.warnings.iter();
-        warnings.find(|text| Topic::of(text) == Topic::Outage).cloned()
+        let (cell, _) = reports.cells.get(&holder.get())?;
+        reports.details_of(cell)?.warning(Topic::Outage).cloned()
     }
 
     /// Plans a handover for a writer that can't serve, unless one is planned already or no standby is fit. Returns the successor.

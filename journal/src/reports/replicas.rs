@@ -6,6 +6,7 @@ use redoubt_env::blocking::lock;
 use redoubt_env::net::{host_of, is_loopback};
 use redoubt_proto::v1;
 use redoubt_types::BootTime;
+use redoubt_types::warning::{Warning, fill_for_older_peer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -30,6 +31,7 @@ pub(crate) fn upstreams(cells: Vec<v1::CellStatus>) -> Vec<v1::Upstream> {
 struct Report {
     received_at: BootTime,
     request: v1::ReportReplicasRequest,
+    warnings: Vec<Warning>,
 }
 
 impl Report {
@@ -43,10 +45,18 @@ impl Report {
 pub(crate) struct ReplicaReports(Mutex<BTreeMap<String, Report>>);
 
 impl ReplicaReports {
-    pub(crate) fn put(&self, env: &Env, request: v1::ReportReplicasRequest) {
+    pub(crate) fn put(&self, env: &Env, request: v1::ReportReplicasRequest, mut warnings: Vec<Warning>) {
+        fill_for_older_peer(&mut warnings, &request.warnings);
         let mut reports = lock(&self.0);
         let received_at = env.now();
-        reports.insert(request.replay.clone(), Report { received_at, request });
+        reports.insert(
+            request.replay.clone(),
+            Report {
+                received_at,
+                request,
+                warnings,
+            },
+        );
         if reports.len() > REPLAYS_MAX
             && let Some(oldest) = reports
                 .iter()
@@ -84,7 +94,16 @@ impl ReplicaReports {
     }
 
     /// Returns the warnings that replays reported recently, each with its replay's name.
-    pub(crate) fn warnings(&self, env: &Env) -> Vec<String> {
+    pub(crate) fn warnings(&self, env: &Env) -> Vec<(String, Warning)> {
+        let (reports, now) = (lock(&self.0), env.now());
+        let fresh = reports.iter().filter(|(_, report)| report.is_fresh(now));
+        let named =
+            fresh.flat_map(|(replay, report)| report.warnings.iter().map(|it| (replay.clone(), it.clone())));
+        named.collect()
+    }
+
+    /// Returns those warnings as the replays have worded them, each after its replay's name.
+    pub(crate) fn warning_texts(&self, env: &Env) -> Vec<String> {
         let (reports, now) = (lock(&self.0), env.now());
         let fresh = reports.iter().filter(|(_, report)| report.is_fresh(now));
         let texts =

@@ -170,7 +170,7 @@ impl OpenCopy {
                 false => Vec::new(),
             },
             is_open_to_all: is_open_to_all(copy.config()),
-            replay_warnings: self.replica_reports.warnings(env),
+            replay_warnings: self.replica_reports.warning_texts(env),
         }
     }
 }

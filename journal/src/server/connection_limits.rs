@@ -105,7 +105,13 @@ impl Peer {
                 if certificate_role.is_none()
                     && matches!(
                         method,
-                        "Identify" | "Describe" | "Status" | "WatchWriter" | "ListJournals" | "ConfirmTail"
+                        "Identify"
+                            | "Describe"
+                            | "Status"
+                            | "GetStatus"
+                            | "WatchWriter"
+                            | "ListJournals"
+                            | "ConfirmTail"
                     ) => {}
             Err(refusal) => return Err((role, refusal)),
         }

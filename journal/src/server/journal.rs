@@ -13,6 +13,7 @@ use crate::open_copy::OpenCopy;
 use crate::tail::{Cursor, TailEvent};
 use futures_util::stream::{self, StreamExt};
 use redoubt_proto::{InvalidField, epoch, holder, lineage_step, lineage_step_from, lineage_to, required, v1};
+use redoubt_types::warning::Warning;
 use redoubt_types::{Offset, WallTime};
 use std::sync::Arc;
 use v1::Reason;
@@ -236,7 +237,11 @@ impl OpenCopy {
         events.map(response).boxed()
     }
 
-    pub(crate) async fn report_replicas(&self, r: v1::ReportReplicasRequest) -> v1::ReportReplicasResponse {
+    pub(crate) async fn report_replicas(
+        &self,
+        r: v1::ReportReplicasRequest,
+        warnings: Vec<Warning>,
+    ) -> v1::ReportReplicasResponse {
         let refused = self.check(&r.cluster_id, &r.journal);
         let refused = refused.and_then(|()| check_report(&r).map_err(invalid)).err();
         let (mut differing, mut upstreams) = (Vec::new(), Vec::new());
@@ -252,7 +257,7 @@ impl OpenCopy {
             let reported = r.replicas.iter().map(|replica| &replica.address);
             let reported = reported.filter(|a| schedule.differing().any(|d| d == *a));
             differing.extend(reported.cloned());
-            self.replica_reports.put(env, r);
+            self.replica_reports.put(env, r, warnings);
             upstreams = crate::reports::replicas::upstreams(self.cells.all(env.now()));
         }
         v1::ReportReplicasResponse {

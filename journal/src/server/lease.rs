@@ -7,8 +7,8 @@ use crate::admission::{Acquire, AdmissionOutcome, Command, LeaseDecision};
 use crate::open_copy::OpenCopy;
 use crate::raft::JournalState;
 use redoubt_env::blocking::lock;
-use redoubt_proto::service::ServiceState;
-use redoubt_proto::{InvalidField, holder, lineage_to, v1};
+use redoubt_proto::{InvalidField, holder, lineage_to, reports, v1};
+use redoubt_types::warning::fill_for_older_peer;
 use redoubt_types::{CellDetails, HolderId, WallTime, Zone};
 use std::time::Duration;
 use v1::Reason;
@@ -153,12 +153,7 @@ impl OpenCopy {
     }
 
     /// Records a cell's report. If the cell is the writer and must hand over now, returns the cell's epoch.
-    pub(crate) fn record_cell_report(
-        &self,
-        r: v1::ReportCellRequest,
-        zone: Option<Zone>,
-        details: Option<CellDetails>,
-    ) -> Result<Option<u64>, v1::Refusal> {
+    pub(crate) fn record_cell_report(&self, r: v1::ReportRequest) -> Result<Option<u64>, v1::Refusal> {
         self.check(&r.cluster_id, &r.journal)?;
         let (_, term) = self.copy.consensus.leading().map_err(proposal_refusal)?;
         let cell = r.cell.ok_or_else(|| invalid_field("cell", "is missing"))?;
@@ -168,19 +163,21 @@ impl OpenCopy {
         self.cells.lead(term, now);
         let rejoins = self.copy.state().admission.region().rejoins;
         self.cells.forget_before_rejoin(rejoins);
+        let mut details = r
+            .details
+            .map_or_else(|| CellDetails::of_older_cell(&cell.unfit), reports::details_from);
+        fill_for_older_peer(&mut details.warnings, &cell.warnings);
+        let gives_way = details.gives_way && !redoubt_env::planted::on("faulty_cell_keeps_serving");
+        let serving_wall = details.serving_wall;
         self.cells.put(cell, now);
-        let gives_way = details.as_ref().is_some_and(|details| details.gives_way);
-        let gives_way = gives_way && !redoubt_env::planted::on("faulty_cell_keeps_serving");
-        let serving_wall = details.as_ref().and_then(|details| details.serving_wall);
-        if let Some(details) = details {
-            self.cells.put_details(holder, details);
-        }
+        self.cells.put_details(holder, details);
         let state = self.copy.state();
         let writer = state.admission.writer().filter(|w| !w.released);
         let Some(writer) = writer.filter(|w| w.holder == holder) else {
             return Ok(None);
         };
-        self.cells.record_writer_zone(writer.epoch, zone);
+        self.cells
+            .record_writer_zone(writer.epoch, Zone::parse(&r.zone).ok());
         if let Some(wall) = serving_wall {
             self.cells.record_writer_clock(writer, wall, now);
         }
@@ -205,16 +202,19 @@ impl OpenCopy {
         is_new && self.copy.state().admission.session().is_some()
     }
 
-    /// Returns the state that the leader reports to each cell.
-    pub(crate) fn service(&self) -> ServiceState {
+    /// Returns the leader's response to a cell's report. `hand_over` is the epoch that the cell must end.
+    pub(crate) fn service(&self, hand_over: Option<u64>) -> v1::ReportResponse {
         let state = self.copy.state();
         let writer = state.admission.writer().filter(|w| !w.released);
         let outage = writer.and_then(|writer| self.cells.outage_of(writer.holder));
         let wall = writer.map(|writer| self.cells.time_to_pass(writer, self.copy.env().now()));
         let role =
             lock(&self.copy.consensus.link).role_for_cells(state.admission.region(), self.copy.env().now());
-        let mut service = ServiceState::new(state.admission.position().tail, outage, wall);
-        service.role = redoubt_proto::region::role_to(role);
+        let mut service = v1::ReportResponse::default();
+        (service.hand_over, service.tail) = (hand_over, Some(state.admission.position().tail.get()));
+        service.outage = outage.as_ref().map(reports::warning_to);
+        service.writer_wall_ms = wall.map(WallTime::ms);
+        service.region_role = redoubt_proto::region::role_to(role);
         service.is_paired = state.admission.region().partner.is_some();
         service
     }

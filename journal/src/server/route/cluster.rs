@@ -2,16 +2,12 @@
 
 use super::{ResponseStream, Router, RpcResult};
 use crate::catalog::member_from_wire;
-use crate::copy::JournalCopy;
 use crate::members::{Change, ChangeProgress};
 use crate::server::audit;
-use crate::server::request::meant;
 use crate::storage::SeedMember;
-use crate::warnings;
 use redoubt_proto::v1::cluster_server::Cluster;
 use redoubt_proto::{InvalidField, required, v1, vitals};
-use redoubt_types::{JournalName, Vitals};
-use std::time::Duration;
+use redoubt_types::JournalName;
 use tonic::{Request, Response, Status};
 
 fn parse_member(field: &'static str, wire_member: Option<&v1::Member>) -> Result<SeedMember, InvalidField> {
@@ -45,16 +41,6 @@ fn format_change(change: Result<&Change, &InvalidField>) -> String {
 }
 
 impl Router {
-    fn vitals(&self, copy: &JournalCopy) -> Vitals {
-        let (host, commits) = (&self.host, &copy.appends.durations);
-        let mut vitals = host.disk_needs.vitals();
-        vitals.certificate_warnings = host.config.ports.reloads.certificate_warnings(&host.env);
-        vitals.warnings = warnings::of_copy(copy.env());
-        vitals.commits = commits.count();
-        vitals.commit_time = Duration::from_secs_f64(commits.sum());
-        vitals
-    }
-
     /// Takes one step of a membership change, and records the request in the audit log.
     async fn change_and_record<T>(
         &self,
@@ -87,18 +73,12 @@ impl Cluster for Router {
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
         let open = self.copy_for(&request, |r| &r.journal).await?;
-        // A request for an unknown journal reaches `default`, which the caller may have no right to read.
-        let is_known = meant(&request.get_ref().journal) == open.copy.journal().as_str();
-        let wants_vitals = is_known && vitals::are_requested(request.metadata());
-        let mut is_new_leader = open.is_new_leader();
-        let mut response = Response::new(open.status(request.get_ref()).await);
-        if wants_vitals {
-            // The node may have become the leader while it answered.
-            is_new_leader |= open.is_new_leader();
-            let mut vitals = self.vitals(&open.copy);
-            vitals.is_new_leader = is_new_leader;
-            vitals.cells = open.cells.details();
-            vitals.region = crate::mirror::status::if_paired(&open);
+        let wants_vitals = vitals::are_requested(request.metadata());
+        let (status, vitals) = self
+            .status_with_vitals(&open, request.get_ref(), wants_vitals)
+            .await;
+        let mut response = Response::new(status);
+        if let Some(vitals) = vitals {
             vitals::write(response.metadata_mut(), vitals);
         }
         Ok(response)

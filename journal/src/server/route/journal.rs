@@ -5,12 +5,12 @@ use super::{ResponseStream, Router, RpcResult};
 use crate::open_copy::OpenCopy;
 use crate::server::authorize::Access;
 use crate::server::{appends, base, watch_writer};
-use crate::value_and_refusal;
 use futures_util::TryFutureExt;
 use futures_util::stream::{self, StreamExt};
 use redoubt_frames::Messages;
-use redoubt_proto::v1;
 use redoubt_proto::v1::journal_server::Journal;
+use redoubt_proto::v1::reports_server::Reports;
+use redoubt_proto::{service, v1};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::Instrument;
 
@@ -190,18 +190,8 @@ impl Journal for Router {
         &self,
         request: Request<v1::ReportCellRequest>,
     ) -> RpcResult<v1::ReportCellResponse> {
-        let open = self.copy_for(&request, |r| &r.journal).await?;
-        let zone = redoubt_proto::zone::read(request.metadata());
-        let details = redoubt_proto::service::read_details(request.metadata());
-        let r = request.into_inner();
-        let record = || open.record_cell_report(r, zone, details);
-        let (epoch, refused) = value_and_refusal(open.span.in_scope(record));
-        let hand_over = epoch.flatten();
-        let mut response = Response::new(v1::ReportCellResponse { refused, hand_over });
-        if response.get_ref().refused.is_none() {
-            open.service().write(response.metadata_mut());
-        }
-        Ok(response)
+        let response = self.report(service::from_older_request(request)).await?;
+        Ok(service::to_older_response(response.into_inner()))
     }
 
     async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> RpcResult<v1::HandOverResponse> {
@@ -221,7 +211,7 @@ impl Journal for Router {
         request: Request<v1::ReportReplicasRequest>,
     ) -> RpcResult<v1::ReportReplicasResponse> {
         let open = self.copy_for(&request, |r| &r.journal).await?;
-        respond(&open, open.report_replicas(request.into_inner())).await
+        respond(&open, open.report_replicas(request.into_inner(), Vec::new())).await
     }
 
     async fn get_base(&self, request: Request<v1::GetBaseRequest>) -> RpcResult<Self::GetBaseStream> {

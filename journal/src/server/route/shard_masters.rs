@@ -8,7 +8,7 @@ use crate::server::responses::refusal;
 use crate::value_and_refusal;
 use redoubt_proto::v1::{self, Reason, shard_masters_server};
 use redoubt_shards::{Question, wire};
-use redoubt_types::{CellDetails, HolderId, ServerCondition};
+use redoubt_types::{HolderId, ServerCondition};
 use tonic::{Request, Response};
 
 /// Returns the present state of a shard that this node leads.
@@ -27,10 +27,8 @@ fn live_shard(open: &OpenCopy) -> v1::LiveShard {
     for status in open.cells.all(now) {
         let Some(report) = status.cell else { continue };
         let holder = HolderId::new(report.holder);
-        let server = match holder.and_then(|holder| details.get(&holder)) {
-            Some(details) => details.server,
-            None => CellDetails::of_older_cell(&report.unfit).server,
-        };
+        let details = holder.and_then(|holder| details.get(&holder));
+        let server = details.map(|details| details.server).unwrap_or_default();
         let mut cell = v1::LiveCell::default();
         (cell.name, cell.address, cell.tls_address) = (report.name, report.address, report.tls_address);
         (cell.age_ms, cell.offset) = (status.age_ms, report.offset);

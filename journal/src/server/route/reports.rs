@@ -1,0 +1,107 @@
+//! Implements the gRPC service `redoubt.v1.Reports`: a node's status with its vitals, and the reports of cells and replays.
+
+use super::{Router, RpcResult};
+use crate::open_copy::OpenCopy;
+use crate::raft::consensus::RaftRole;
+use crate::server::request::meant;
+use crate::server::responses::invalid;
+use crate::warnings;
+use redoubt_proto::v1::{self, NodeRole, reports_server::Reports};
+use redoubt_proto::{reports, required};
+use redoubt_types::warning::texts;
+use redoubt_types::{Vitals, Zone};
+use std::time::Duration;
+use tonic::{Request, Response};
+use tracing::Instrument;
+
+impl Router {
+    /// Returns the status of the copy `open`. It adds the vitals if they are wanted, and if the request names that copy's journal.
+    pub(super) async fn status_with_vitals(
+        &self,
+        open: &OpenCopy,
+        request: &v1::StatusRequest,
+        wants_vitals: bool,
+    ) -> (v1::StatusResponse, Option<Vitals>) {
+        let was_new_leader = open.is_new_leader();
+        let status = open.status(request).await;
+        // A request for an unknown journal reaches `default`, which the caller may have no right to read.
+        if !wants_vitals || meant(&request.journal) != open.copy.journal().as_str() {
+            return (status, None);
+        }
+        let (host, env, commits) = (&self.host, open.copy.env(), &open.copy.appends.durations);
+        let mut vitals = host.disk_needs.vitals();
+        let expiring = host.config.ports.reloads.expiry_warnings(&host.env);
+        let failing = warnings::of_copy(env);
+        (vitals.certificate_warnings, vitals.warnings) = (texts(&expiring), texts(&failing));
+        vitals.node_warnings = [expiring, failing].concat();
+        vitals.replay_warnings = open.replica_reports.warnings(env);
+        vitals.commits = commits.count();
+        vitals.commit_time = Duration::from_secs_f64(commits.sum());
+        // The node may have become the leader while it answered.
+        vitals.is_new_leader = open.is_new_leader() || was_new_leader;
+        vitals.cells = open.cells.details();
+        vitals.region = crate::mirror::status::if_paired(open);
+        (status, Some(vitals))
+    }
+}
+
+#[tonic::async_trait]
+impl Reports for Router {
+    async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> RpcResult<v1::GetStatusResponse> {
+        let open = self.copy_for(&request, |r| &r.journal).await?;
+        let journal = request.into_inner().journal;
+        let (status, vitals) = self
+            .status_with_vitals(&open, &v1::StatusRequest { journal }, true)
+            .await;
+        let mut response = v1::GetStatusResponse::default();
+        response.set_role(match open.copy.consensus.role() {
+            _ if vitals.is_none() => NodeRole::NotBootstrapped,
+            RaftRole::NotBootstrapped => NodeRole::NotBootstrapped,
+            RaftRole::Learner => NodeRole::Learner,
+            RaftRole::Follower => NodeRole::Follower,
+            RaftRole::Candidate => NodeRole::Candidate,
+            RaftRole::Leader => NodeRole::Leader,
+            RaftRole::Stopped => NodeRole::Stopped,
+        });
+        (response.status, response.vitals) = (Some(status), vitals.map(reports::vitals_to));
+        response.zone = self
+            .host
+            .placement
+            .active_zone()
+            .map_or("", Zone::as_str)
+            .to_owned();
+        Ok(Response::new(response))
+    }
+
+    async fn report(&self, request: Request<v1::ReportRequest>) -> RpcResult<v1::ReportResponse> {
+        let open = self.copy_for(&request, |r| &r.journal).await?;
+        let mut response = v1::ReportResponse::default();
+        match open
+            .span
+            .in_scope(|| open.record_cell_report(request.into_inner()))
+        {
+            Ok(hand_over) => response = open.service(hand_over),
+            Err(refused) => response.refused = Some(refused),
+        }
+        Ok(Response::new(response))
+    }
+
+    async fn report_replay(
+        &self,
+        request: Request<v1::ReportReplayRequest>,
+    ) -> RpcResult<v1::ReportReplayResponse> {
+        let (metadata, extensions, r) = request.into_parts();
+        let mut response = v1::ReportReplayResponse::default();
+        match required("report", r.report) {
+            Ok(report) => {
+                let request = Request::from_parts(metadata, extensions, report);
+                let open = self.copy_for(&request, |r| &r.journal).await?;
+                let recording =
+                    open.report_replicas(request.into_inner(), reports::warnings_from(r.warnings));
+                response.response = Some(recording.instrument(open.span.clone()).await);
+            }
+            Err(missing) => response.response.get_or_insert_default().refused = Some(invalid(missing)),
+        }
+        Ok(Response::new(response))
+    }
+}

@@ -11,7 +11,7 @@
 //!
 //! The data passes through these modules in order:
 //! - `transactions` splits the journal's stream into transactions.
-//! - `translate` turns them into commands, using `filter`, `keys`, `partial`, `expiry` and `master_only`.
+//! - `translate` turns them into commands, using `filter`, `partial`, `expiry` and `master_only`.
 //! - `batch` builds the batches and interprets the replies.
 //! - `target` is the connection, and `position` records how much of the journal the target has applied.
 //!
@@ -26,11 +26,12 @@ pub(crate) mod endpoint;
 mod expiry;
 pub(crate) mod filter;
 mod follow;
-mod keys;
 mod load;
 mod position;
 mod progress;
 mod rate_limit;
+#[cfg(test)]
+mod sample_commands;
 pub(crate) mod target;
 mod transactions;
 pub(crate) mod translate;

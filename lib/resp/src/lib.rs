@@ -4,10 +4,11 @@
 //! scanner also runs in linear time and uses bounded memory. The scanners find all frame boundaries. The crate `redis-protocol` is used
 //! only to decode a single frame, after a scanner has found that frame's end and checked its nesting depth.
 //!
-//! The modules cover client requests ([`request`]), server replies ([`reply`], [`info`]), server capabilities ([`compatibility`],
+//! The modules cover client requests ([`request`]), server replies ([`reply`], [`info`]), server capabilities ([`command_table`], [`compatibility`],
 //! [`configuration`]), the replication stream ([`stream`]) and the replication handshake ([`psync`]). This list follows the order of the
 //! data path.
 
+pub mod command_table;
 mod compat;
 pub mod compatibility;
 pub mod configuration;

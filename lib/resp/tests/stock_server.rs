@@ -7,14 +7,16 @@
 
 use bytes::{Bytes, BytesMut};
 use redoubt_rdb::empty_rdb;
+use redoubt_resp::command_table::CommandTable;
 use redoubt_resp::info::{Role, parse_replication, parse_server};
 use redoubt_resp::psync::{
     HandshakeOutcome, MasterHandshake, PsyncAnswer, PsyncAsk, PsyncRequest, ReplicaAcks, ReplicaHandshake,
     ReplicaIdentity,
 };
 use redoubt_resp::reply::{ReplyRewriter, Value, parse_frame};
-use redoubt_resp::request::{RequestEvent, RequestScanner};
+use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
 use redoubt_resp::stream::encode_command;
+use redoubt_test_server::commands::{replies, sample_commands, tested_servers};
 use redoubt_test_server::{REDIS_SERVER, ServerProcess};
 use redoubt_types::{Offset, ReplId};
 use std::io::{Read, Write};
@@ -265,5 +267,76 @@ fn the_scanner_sees_the_commands_and_the_errors_that_the_server_sees() {
         }
         assert_eq!(replies, commands, "{shown}");
         assert_eq!(server_error, Some(error.unwrap_or_default()), "{shown}");
+    }
+}
+
+/// Compares the keys that `table` finds in `words` with the server's reply to `COMMAND GETKEYS`. Returns whether the table knows the keys.
+fn compare_keys(table: &CommandTable, words: &[String], reply: &Value, program: &str) -> bool {
+    let args = Vec::from_iter(words.iter().map(String::as_bytes));
+    // The server also calls a `PFMERGE` invalid that has only its destination.
+    let is_invalid = reply
+        .as_error()
+        .is_some_and(|error| error.contains("Invalid arguments"));
+    let Some(keys) = table.keys_of(&args).filter(|_| !is_invalid) else {
+        return false;
+    };
+    let found = Vec::from_iter(keys.iter().map(|key| key.name));
+    // The server answers with an error if a command has no keys.
+    let expected = Vec::from_iter(
+        reply
+            .as_array()
+            .unwrap_or_default()
+            .iter()
+            .filter_map(Value::as_bytes),
+    );
+    assert!(found == expected, "{program}: {words:?}: {reply:?}");
+    if let Some(first) = expected.first() {
+        let positions = &table.find(args[0], args[1]).unwrap().keys;
+        assert_eq!(
+            positions.first(args[1..].iter().copied()),
+            Some(*first),
+            "{program}: {words:?}"
+        );
+        let head = RequestHead {
+            args: words.iter().cloned().map(Bytes::from).collect(),
+            arg_count: words.len(),
+        };
+        let leading = positions.leading(&head);
+        assert!(
+            !leading.is_empty() && leading == expected[..leading.len()],
+            "{program}: {words:?}: {leading:?}"
+        );
+    }
+    !found.is_empty()
+}
+
+#[test]
+fn the_command_table_finds_the_keys_that_each_server_finds() {
+    for (program, server) in tested_servers() {
+        let parse = |line| parse_frame(&replies(&server, line)).unwrap().unwrap().0;
+        let table = CommandTable::from_reply(&parse("COMMAND\r\n"));
+        let mut unknown = Vec::new();
+        for name in parse("COMMAND LIST\r\n").as_array().unwrap() {
+            let command = table.get(name.as_bytes().unwrap()).unwrap();
+            let mut samples = sample_commands(&command.name);
+            samples.retain(|words| command.accepts(words.len()) && !command.has_subcommands);
+            let lines = samples
+                .iter()
+                .map(|words| format!("COMMAND GETKEYS {}\r\n", words.join(" ")));
+            let bytes = replies(&server, &String::from_iter(lines));
+            let (mut at, mut has_keys, mut is_known) = (0, false, false);
+            for words in &samples {
+                let (reply, length) = parse_frame(&bytes[at..]).unwrap().unwrap();
+                at += length;
+                has_keys |= reply.as_array().is_some_and(|keys| !keys.is_empty());
+                is_known |= compare_keys(&table, words, &reply, &program);
+            }
+            if has_keys && !is_known {
+                unknown.push(&command.name);
+            }
+        }
+        unknown.sort_unstable();
+        // The specifications of these commands are incomplete.
+        assert_eq!(unknown, ["migrate", "sort_ro"], "{program}");
     }
 }

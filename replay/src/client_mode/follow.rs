@@ -4,7 +4,6 @@
 //! A key on the target stores the *position*, which says how much of the journal the target has applied.
 
 use super::batch::{BATCH_COMMANDS_MAX, Batch};
-use super::keys::KeySpecs;
 use super::position::{Place, Position, Stage, TargetState, Unfollowable, resume};
 use super::progress::{Progress, page, report_periodically};
 use super::rate_limit::CommandRate;
@@ -18,6 +17,7 @@ use futures_util::FutureExt;
 use redoubt_client::{Client, ClientConfig, TailError, TailEvent, Tailer};
 use redoubt_env::net::{BoxFuture, Net};
 use redoubt_env::{Env, Retry, ServiceState};
+use redoubt_resp::command_table::CommandTable;
 use redoubt_security::Reloads;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning};
@@ -168,7 +168,7 @@ async fn follow_for_ever(
     let translator = Translator {
         position_key: config.position_key.clone(),
         filter: config.filter.clone(),
-        keys: Arc::default(),
+        keys: CommandTable::default(),
     };
     let follower = Follower {
         rate_limit: CommandRate::new(config.commands_per_second_max, env.now()),
@@ -252,7 +252,7 @@ impl Follower {
         if !self.config.filter.prefixes.is_empty() {
             // Ask for the key specifications on each connection, because another server may have the address now.
             let commands = target.call(&[b"COMMAND"]).await?;
-            self.translator.keys = Arc::new(KeySpecs::from_command_reply(&commands));
+            self.translator.keys = CommandTable::from_reply(&commands);
         }
         let target_state = self.read_target_state(&mut target).await?;
         self.uncertain_batch.take_if(|(at, _)| *at != target_state);

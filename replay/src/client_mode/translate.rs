@@ -18,16 +18,15 @@ use super::base::BaseError;
 use super::expiry::{ExpiryError, deferred};
 use super::filter::Filter;
 use super::filter::partial::{Narrowed, narrowed};
-use super::keys::KeySpecs;
 use super::transactions::Transaction;
 use bytes::Bytes;
 use master_only::as_client_command;
 use redoubt_rdb::{Item, RdbReader};
+use redoubt_resp::command_table::CommandTable;
 use redoubt_resp::stream::{Command, commands, encoded};
 use redoubt_types::{Db, Offset};
 use restored_hash::restored_hash_rdb;
 use std::borrow::Cow;
-use std::sync::Arc;
 
 /// The database of the position's key.
 pub(crate) const POSITION_DB: Db = Db::new(0);
@@ -132,7 +131,7 @@ pub(crate) struct Translator {
     pub(crate) position_key: String,
     pub(crate) filter: Filter,
     /// The target's key specifications. They are requested only if the filter has key prefixes.
-    pub(crate) keys: Arc<KeySpecs>,
+    pub(crate) keys: CommandTable,
 }
 
 /// Returns a command's name for messages, escaped and shortened. Messages never show a key or a value.
@@ -345,7 +344,7 @@ mod tests {
         let translator = Translator {
             position_key: KEY.to_owned(),
             filter,
-            keys: Arc::new(super::super::keys::tests::keys()),
+            keys: super::super::sample_commands::keys(),
         };
         let mut all = Vec::new();
         while let Some(transaction) = splitter.next() {
@@ -508,7 +507,7 @@ mod tests {
         let translator = Translator {
             position_key: KEY.to_owned(),
             filter: Filter::default(),
-            keys: Arc::default(),
+            keys: CommandTable::default(),
         };
         let restore: [&[u8]; 6] = [b"RESTORE", b"h", b"7", dump, b"ABSTTL", b"REPLACE"];
         let effects = translator.translate_transaction(&transaction(&restore)).unwrap();

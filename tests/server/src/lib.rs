@@ -8,6 +8,7 @@
     reason = "it drives a real process, and a failure is a failed test"
 )]
 
+pub mod commands;
 mod waits;
 
 pub use waits::{block_until, ensure, eventually};

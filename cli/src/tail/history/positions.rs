@@ -53,6 +53,53 @@ pub(super) fn is_key(earlier: &[&[u8]], index: usize, follows_store: bool) -> bo
 #[cfg(test)]
 mod tests {
     use super::*;
+    use redoubt_resp::command_table::CommandTable;
+    use redoubt_resp::reply::parse_frame;
+    use redoubt_test_server::commands::{replies, sample_commands, tested_servers};
+
+    #[test]
+    fn the_list_agrees_with_the_command_table_of_each_server() {
+        for (program, server) in tested_servers() {
+            let parse = |line| parse_frame(&replies(&server, line)).unwrap().unwrap().0;
+            let table = CommandTable::from_reply(&parse("COMMAND\r\n"));
+            let mut compared = 0;
+            for name in parse("COMMAND LIST\r\n").as_array().unwrap() {
+                let command = table.get(name.as_bytes().unwrap()).unwrap();
+                // Only writes reach the stream. It shows these blocking commands as other commands.
+                if !command.is_write
+                    || [
+                        "blpop",
+                        "brpop",
+                        "bzpopmin",
+                        "bzpopmax",
+                        "blmpop",
+                        "bzmpop",
+                        "xreadgroup",
+                    ]
+                    .contains(&&*command.name)
+                {
+                    continue;
+                }
+                for words in sample_commands(&command.name) {
+                    let args = Vec::from_iter(words.iter().map(String::as_bytes));
+                    let is_refused = !command.accepts(args.len())
+                        || (args[0] == b"SORT" && args.contains(&&b"STOREDIST"[..]));
+                    let Some(keys) = table.keys_of(&args).filter(|_| !is_refused) else {
+                        continue;
+                    };
+                    let mut expected = Vec::from_iter(keys.iter().map(|key| key.name));
+                    let is_listed =
+                        |at: &usize| is_key(&args[..*at], *at, args[at - 1].starts_with(b"STORE"));
+                    let mut listed = Vec::from_iter((1..args.len()).filter(is_listed).map(|at| args[at]));
+                    expected.sort_unstable();
+                    listed.sort_unstable();
+                    assert!(listed == expected, "{program}: {words:?}");
+                    compared += 1;
+                }
+            }
+            assert!(compared > 1000, "{program}: {compared}");
+        }
+    }
 
     #[test]
     fn only_arguments_in_key_positions_are_keys() {

@@ -5,7 +5,7 @@
 //! depend on the excluded keys. If an included key's new value depends on an excluded key, no correct rewrite exists, and the replay stops
 //! before the command. This module is pure.
 
-use crate::client_mode::keys::Key;
+use redoubt_resp::command_table::Key;
 use std::borrow::Cow;
 
 /// The replacement that is sent for a command.
@@ -89,7 +89,7 @@ pub(crate) fn narrowed<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client_mode::keys::tests::keys;
+    use crate::client_mode::sample_commands::keys;
 
     /// Narrows `command` to the keys that begin with `in`.
     fn narrow_text(command: &str) -> Result<String, DependsOnExcludedKey> {

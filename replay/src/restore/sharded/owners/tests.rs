@@ -58,7 +58,7 @@ fn read(origin: Origin, cuts: &[(&Shard, u64)]) -> Result<(usize, u64), OwnerErr
     let parts = choose(&Vec::from_iter(cuts.iter().map(history)), origin, moment)?;
     assert_eq!(
         parts.iter().map(|part| part.slots.len()).sum::<usize>(),
-        SLOT_COUNT.into()
+        usize::from(SLOT_COUNT)
     );
     let part = parts.iter().find(|part| part.slots.contains(0)).unwrap();
     Ok((part.shard, part.at.get()))

@@ -1,5 +1,8 @@
-use super::*;
+//! Describes some commands for the unit tests, and checks which keys client mode finds in them.
+
 use bytes::Bytes;
+use redoubt_resp::command_table::CommandTable;
+use redoubt_resp::reply::Value;
 
 fn text(text: &str) -> Value {
     Value::Bulk(Bytes::copy_from_slice(text.as_bytes()))
@@ -30,7 +33,7 @@ fn specification(flags: &str, begin: &str, find: &str) -> String {
 }
 
 /// Returns some of the key specifications of Redis 7.0.
-pub(crate) fn keys() -> KeySpecs {
+pub(crate) fn keys() -> CommandTable {
     const ONE: &str = "lastkey 0 keystep 1 limit 0";
     const REST: &str = "lastkey -1 keystep 1 limit 0";
     let command = |name: &str, specifications: &[String], subcommands: &str| {
@@ -77,7 +80,7 @@ pub(crate) fn keys() -> KeySpecs {
         command("msetex", &[overwritten("keynumidx 0 firstkey 1 keystep 2")], ""),
         command("xgroup", &[], &xgroup_create),
     ];
-    KeySpecs::from_command_reply(&Value::Array(value(&mut all.join(" ").split_whitespace())))
+    CommandTable::from_reply(&Value::Array(value(&mut all.join(" ").split_whitespace())))
 }
 
 #[test]
@@ -125,6 +128,6 @@ fn key_specifications_locate_the_keys() {
 #[test]
 fn keys_are_unknown_without_key_specifications() {
     let old = value(&mut "[ set -3 [ write ] 1 1 1 ]".split_whitespace());
-    let keys = KeySpecs::from_command_reply(&Value::Array(old));
+    let keys = CommandTable::from_reply(&Value::Array(old));
     assert_eq!(keys.keys_of(&[b"SET", b"a", b"b"]), None);
 }

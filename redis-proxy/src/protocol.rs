@@ -1,6 +1,7 @@
 //! Knows the commands and replies of a Redis server. Everything here is pure, and knows no other part of the proxy.
 
 pub(crate) mod cluster_commands;
+pub mod command_keys;
 pub(crate) mod command_table;
 pub(crate) mod glob;
 pub(crate) mod identity;

@@ -6,7 +6,7 @@ use super::guard::SlotGuard;
 use super::link::Link;
 use super::moves::TouchedKeys;
 use super::unanswered::{Unanswered, UnansweredCommands};
-use crate::session::hold::clean_reads::command_keys::KeyedCommands;
+use crate::protocol::command_keys::KeyedCommands;
 use crate::session::services::BeforeAppend;
 use crate::session::upstream::Control;
 use crate::session::{EndReason, Session};

@@ -18,8 +18,9 @@
 //! Each of these conditions has a test that fails if the condition is removed: see `h21_…` in `hold`, `forward/shared` and
 //! `redis-proxy/tests`.
 
-pub mod command_keys;
 pub(crate) mod dirty_keys;
+
+pub use crate::protocol::command_keys;
 
 use command_keys::KeyedCommands;
 use dirty_keys::{DirtyKeys, ReadKeys};

@@ -2,7 +2,7 @@
 //!
 //! Any argument of an effect may be a key. A wrong guess is harmless: the source finds no such key, and the target deletes it.
 
-use crate::session::hold::clean_reads::command_keys::{Effect, KeyedCommands};
+use crate::protocol::command_keys::{Effect, KeyedCommands};
 use bytes::{Buf, Bytes, BytesMut};
 use redoubt_env::planted;
 use redoubt_resp::stream::commands;

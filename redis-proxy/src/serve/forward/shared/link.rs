@@ -7,10 +7,10 @@
 //! The connection of a [group](super::groups) uses the login of its clients instead, and is never opened again.
 
 use super::shareable::ShareableCommands;
+use crate::protocol::command_keys::KeyedCommands;
 use crate::protocol::identity::Identity;
 use crate::protocol::resp_version::{Protocol, version_of};
 use crate::session::Session;
-use crate::session::hold::clean_reads::command_keys::KeyedCommands;
 use crate::session::upstream::protected_connections::SHARED_NAME;
 use crate::session::upstream::remedy;
 use crate::session::upstream::{

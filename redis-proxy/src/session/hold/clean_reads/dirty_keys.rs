@@ -15,7 +15,7 @@
 //! The stored offset is the end of the effect's whole *transaction*, not the end of the effect itself. The reason is that the first half of
 //! a transaction may be on the disks of a majority and still never become part of the journal (H3).
 
-use super::command_keys::{Effect, KeyedCommands};
+use crate::protocol::command_keys::{Effect, KeyedCommands};
 use redoubt_env::planted;
 use redoubt_resp::request::RequestHead;
 use redoubt_resp::stream::commands;

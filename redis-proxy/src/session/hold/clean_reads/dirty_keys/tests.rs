@@ -1,5 +1,5 @@
 use super::*;
-use crate::session::hold::clean_reads::command_keys::tests::sample_commands;
+use crate::protocol::command_keys::tests::sample_commands;
 use crate::test_support::{command, encoded, offset};
 use bytes::Bytes;
 use proptest::prelude::*;

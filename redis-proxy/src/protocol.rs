@@ -2,7 +2,6 @@
 
 pub(crate) mod cluster_commands;
 pub mod command_keys;
-pub(crate) mod command_table;
 pub(crate) mod glob;
 pub(crate) mod identity;
 pub(crate) mod number;

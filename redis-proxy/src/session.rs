@@ -31,7 +31,7 @@ use crate::session::upstream::protected_connections::Peers;
 use backpressure::{Mark as Passed, Pressure};
 use counters::Counters;
 use pause::Pause;
-use redoubt_resp::reply::Value;
+use redoubt_resp::command_table::CommandTable;
 use redoubt_types::{BootTime, Epoch, ReplId, RunId};
 use services::Services;
 use std::sync::Arc;
@@ -126,12 +126,12 @@ impl Session {
         }
     }
 
-    /// Records the server's reply to `COMMAND`. That reply does not change within a session.
-    pub(crate) fn learn_commands(&self, reply: &Value) {
-        self.peers.set_arities(reply);
-        self.services
-            .server_commands
-            .get_or_init(|| Arc::new(ServerCommands::of(reply)));
+    /// Records the server's commands. They do not change within a session.
+    pub(crate) fn learn_commands(&self, commands: &CommandTable) {
+        self.peers.set_commands(commands.clone());
+        let kinds = &self.services.server_commands;
+        kinds.get_or_init(|| Arc::new(ServerCommands(commands.clone())));
+        self.pause.learn_commands(commands);
     }
 
     /// Returns when the release deadline starts for a wait that began at `since`. The release deadline is the time limit for holding a

@@ -42,6 +42,42 @@ pub(crate) fn entry(name: &str, flags: &str, first_key: i64, subcommands: &[Valu
     Value::Array(fields)
 }
 
+/// Returns an entry of the reply to `COMMAND`. Semicolons separate the parts of `line`: the name and the arity; the flags; the first key,
+/// the last key and the step; and the two halves of a key specification. Later parts may be missing.
+pub(crate) fn described(line: &str, subcommands: &[&str]) -> Value {
+    let word = |word: &str| {
+        word.parse()
+            .map_or(Value::Bulk(word.to_owned().into()), Value::Int)
+    };
+    let words = |text: &str| Vec::from_iter(text.split_whitespace().map(word));
+    let parts = Vec::from_iter(line.split(';').chain([""; 4]).map(str::trim));
+    let half = |name: &str, kind: &str, fields: &str| {
+        let half = vec![
+            word("type"),
+            word(kind),
+            word("spec"),
+            Value::Array(words(fields)),
+        ];
+        [word(name), Value::Array(half)]
+    };
+    let specification = parts[3].split_once(' ').map(|(kind, _)| {
+        let find = if parts[4].is_empty() { "unknown" } else { "keynum" };
+        Value::Array(
+            [
+                half("begin_search", kind, parts[3]),
+                half("find_keys", find, parts[4]),
+            ]
+            .concat(),
+        )
+    });
+    let subcommands = subcommands.iter().map(|line| described(line, &[])).collect();
+    let mut fields = words(parts[0]);
+    fields.push(Value::Array(words(parts[1])));
+    fields.extend(words(if parts[2].is_empty() { "0 0 0" } else { parts[2] }));
+    fields.extend([vec![], vec![], Vec::from_iter(specification), subcommands].map(Value::Array));
+    Value::Array(fields)
+}
+
 /// Returns a shortened entry of the reply to `COMMAND`. The entry has no fields after the flags.
 pub(crate) fn short_entry(name: &str, flags: &str) -> Value {
     Value::Array(first_fields(name, flags))

@@ -4,7 +4,7 @@
 //! *unclear* and counts as touching every key (H21). Examples are modules' commands, scripts, commands on a whole database, and reads with
 //! incomplete key specifications. This module does no I/O.
 
-use crate::protocol::command_table::{Command, CommandMap};
+use redoubt_resp::command_table::{CommandInfo, CommandTable};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 
@@ -27,24 +27,14 @@ const KEYLESS_COMMANDS: &[&str] = &[
 /// The server updates that cache without sending a separate write in the replication stream.
 const READS_BEYOND_KEYS: &[&str] = &["pfcount"];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum KeyAccess {
-    Reads,
-    Writes,
-}
-
 /// The server's commands that name all their keys.
 #[derive(Clone, Debug, Default)]
-pub struct KeyedCommands {
-    commands: CommandMap<KeyAccess>,
-}
+pub struct KeyedCommands(pub(crate) CommandTable);
 
 impl KeyedCommands {
     /// Builds the table from the reply to `COMMAND`. A command whose entry can't be parsed is unclear.
     pub fn of(reply: &Value) -> Self {
-        KeyedCommands {
-            commands: CommandMap::from_reply(reply, kind_of),
-        }
+        KeyedCommands(CommandTable::from_reply(reply))
     }
 
     /// Returns the keys that this command of the stream can touch.
@@ -58,45 +48,34 @@ impl KeyedCommands {
         {
             return Effect::Nothing;
         }
-        match self.commands.get(name, rest.first().copied()) {
-            Some(KeyAccess::Writes) => Effect::Named,
+        match self.0.find(name, rest.first().copied().unwrap_or_default()) {
+            // All arguments of a write count as keys, so their positions don't matter.
+            Some(command) if command.is_write && has_clear_keys(command) => Effect::Named,
             _ => Effect::Unclear,
         }
     }
 
     /// Whether a client's command is a read whose reply depends only on the keys that it names.
     pub fn reads_only_named(&self, head: &RequestHead) -> bool {
-        let subcommand = (head.arg_count > 1).then(|| head.arg(1));
-        self.commands.get(head.name(), subcommand) == Some(KeyAccess::Reads)
+        self.0
+            .find(head.name(), head.arg(1))
+            .is_some_and(reads_only_named)
     }
 }
 
-/// Returns whether a command reads or writes the keys that it names. Returns `None` if it may touch other keys, or names no key.
-fn kind_of(command: &Command<'_>) -> Option<KeyAccess> {
-    /// With these flags, a read may use keys that its argument positions don't show.
-    const HIDDEN_KEY_FLAGS: &[&str] = &["movablekeys", "module", "blocking", "may_replicate"];
-    let specifications = command.key_specifications();
-    let unclear = command.has_any_flag(&["module"]) || specifications.iter().any(is_inexact_key_spec);
-    if command.fixed_first_key().is_none() || unclear {
-        None
-    } else if command.has_any_flag(&["write"]) {
-        // All arguments of a write count as keys, so their positions don't matter.
-        Some(KeyAccess::Writes)
-    } else {
-        let reads = command.has_any_flag(&["readonly"])
-            && !command.has_any_flag(HIDDEN_KEY_FLAGS)
-            && !READS_BEYOND_KEYS.contains(&&*command.name);
-        reads.then_some(KeyAccess::Reads)
-    }
+/// Whether the command is built in, and the server describes its keys exactly.
+fn has_clear_keys(command: &CommandInfo) -> bool {
+    command.keys.is_fixed_and_exact() && !command.is_module
 }
 
-/// Whether a key specification includes an argument that is not a key, or omits some keys.
-fn is_inexact_key_spec(spec: &Value) -> bool {
-    let fields = spec.as_array().unwrap_or_default();
-    let at = fields.iter().position(|f| f.as_str() == Some("flags"));
-    let flags = at.and_then(|at| fields.get(at + 1)).and_then(Value::as_array);
-    let mut flags = flags.unwrap_or_default().iter().filter_map(Value::as_str);
-    flags.any(|flag| flag.eq_ignore_ascii_case("not_key") || flag.eq_ignore_ascii_case("incomplete"))
+/// Whether the command is a read whose reply depends only on the keys in its fixed range.
+pub(crate) fn reads_only_named(command: &CommandInfo) -> bool {
+    let may_use_other_keys = command.has_movable_keys || command.is_blocking || command.may_replicate;
+    command.is_readonly
+        && !command.is_write
+        && has_clear_keys(command)
+        && !may_use_other_keys
+        && !READS_BEYOND_KEYS.contains(&&*command.name)
 }
 
 #[cfg(test)]

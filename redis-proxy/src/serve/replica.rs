@@ -3,7 +3,7 @@
 //! | module | step |
 //! |---|---|
 //! | `client`, `rare_events`, `requests` | Read the client's commands |
-//! | `commands`, `keys` | Decide whether this cell or the master answers, or the client is redirected |
+//! | `commands` | Decide whether this cell or the master answers, or the client is redirected |
 //! | `connection`, `transaction`, `queries` | Run the commands in the client's order |
 //! | `rounds` | For a current read, learn a tail that covers every write which was acknowledged before the read arrived (H33) |
 //! | `freshness` | For a read that may be old, know a tail that is at most `--stale-reads-max-ms` old |
@@ -22,7 +22,6 @@ mod connection;
 mod expiry;
 mod freshness;
 mod identity;
-mod keys;
 mod link;
 mod links;
 mod queries;

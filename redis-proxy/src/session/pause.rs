@@ -1,7 +1,7 @@
 //! Holds the state of `CLIENT PAUSE` for a session. [`crate::serve::inspect::pause`] gives the rules.
 
 use crate::protocol::writes::WriteCommands;
-use redoubt_env::Task;
+use redoubt_resp::command_table::CommandTable;
 use redoubt_types::BootTime;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -36,8 +36,7 @@ pub enum PauseRequest {
 #[derive(Debug, Default)]
 pub struct Pause {
     pub(crate) paused: watch::Sender<Option<ActivePause>>,
-    pub(crate) writes: OnceLock<Arc<WriteCommands>>,
-    pub(crate) load_task: OnceLock<Task<()>>,
+    writes: OnceLock<Arc<WriteCommands>>,
 }
 
 impl Pause {
@@ -62,6 +61,13 @@ impl Pause {
     pub(crate) fn active(&self, now: BootTime) -> Option<PauseKind> {
         let paused = self.paused.borrow().filter(|paused| now < paused.until);
         paused.map(|paused| paused.kind)
+    }
+
+    pub(super) fn learn_commands(&self, commands: &CommandTable) {
+        self.writes
+            .get_or_init(|| Arc::new(WriteCommands(commands.clone())));
+        // Wake the waiting clients, so that they check again.
+        self.paused.send_modify(|_| {});
     }
 
     /// Returns the commands that may write, once they are known.

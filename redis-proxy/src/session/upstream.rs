@@ -19,7 +19,7 @@ pub(crate) mod unblock;
 
 pub use crate::compat::in_upstream::*;
 pub use check_identity::{ProveError, Proven, prove, prove_for_client};
-pub(crate) use check_identity::{connect_unproven, prove_open, prove_with_commands};
+pub(crate) use check_identity::{connect_unproven, load_commands, prove_open};
 pub use control::Control;
 pub(crate) use control::reject_busy_replies;
 pub(crate) use fetch_commands::{NAMES_PER_PART, call_hidden, fetch_command_table};

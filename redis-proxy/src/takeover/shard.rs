@@ -15,6 +15,7 @@ use crate::takeover::Event;
 use crate::takeover::actions::{Save, journal_error_event};
 use redoubt_env::net::is_loopback;
 use redoubt_env::{Task, planted};
+use redoubt_resp::command_table::CommandTable;
 use redoubt_shards::Slots;
 use redoubt_types::{BootTime, Epoch, Offset, RunId};
 use std::sync::Arc;
@@ -232,7 +233,7 @@ impl ShardTakeover {
             secret,
             bus,
             control: server.control,
-            commands,
+            commands: CommandTable::from_reply(&commands),
             start: Offset::new(start),
             slots,
         });

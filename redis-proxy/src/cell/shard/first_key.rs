@@ -1,8 +1,7 @@
 //! Finds the first key of a command that writes or blocks. In cluster mode, that key's slot is the slot of all its keys. This module is
 //! pure.
 
-use crate::protocol::command_table::{Command, CommandMap};
-use redoubt_resp::reply::Value;
+use redoubt_resp::command_table::CommandTable;
 
 /// The reason that a command may write after the server has executed later commands of other clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,32 +12,18 @@ pub(super) enum Delay {
     Module,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Position {
-    At(usize),
-    /// After the first `STREAMS` from this argument on.
-    AfterStreams(usize),
-}
-
-/// The server's commands that have keys, and write or block.
-#[derive(Debug, Default)]
-pub(super) struct FirstKeys(CommandMap<(Position, Option<Delay>)>);
+/// Knows the server's commands that have keys, and write or block.
+#[derive(Clone, Debug, Default)]
+pub(super) struct FirstKeys(pub(super) CommandTable);
 
 impl FirstKeys {
-    /// Builds the table from the reply to `COMMAND`.
-    pub(super) fn of(reply: &Value) -> Self {
-        FirstKeys(CommandMap::from_reply(reply, |command| {
-            let delay = match () {
-                () if command.has_any_flag(&["blocking"]) => Some(Delay::WaitsForKey),
-                () if !command.has_any_flag(&["write"]) => return None,
-                () => command.has_any_flag(&["module"]).then_some(Delay::Module),
-            };
-            Some((position_in(command)?, delay))
-        }))
-    }
-
     pub(super) fn delay(&self, name: &[u8], second: &[u8]) -> Option<Delay> {
-        self.0.get(name, Some(second))?.1
+        let command = self.0.find(name, second)?;
+        match command.keys.has_leading() {
+            true if command.is_blocking => Some(Delay::WaitsForKey),
+            true if command.is_write && command.is_module => Some(Delay::Module),
+            _ => None,
+        }
     }
 
     /// Returns the first key of the command `name`. Takes no argument after that key from `args`.
@@ -48,97 +33,37 @@ impl FirstKeys {
         mut args: impl Iterator<Item = &'a [u8]>,
     ) -> Option<&'a [u8]> {
         let second = args.next()?;
-        let mut args = [second].into_iter().chain(args);
-        match self.0.get(name, Some(second))?.0 {
-            Position::At(position) => args.nth(position.checked_sub(1)?),
-            Position::AfterStreams(from) => args
-                .skip(from.checked_sub(1)?)
-                .skip_while(|arg| !arg.eq_ignore_ascii_case(b"streams"))
-                .nth(1),
-        }
-    }
-}
-
-fn position_in(command: &Command<'_>) -> Option<Position> {
-    if let Some(position) = command.fixed_first_key() {
-        return Some(Position::At(position));
-    }
-    let first = command.key_specifications().first()?;
-    let field = |part: &str, name: &str| first.field(part)?.field("spec")?.field(name);
-    let number = |part, name| usize::try_from(field(part, name)?.as_int()?).ok();
-    match field("begin_search", "keyword") {
-        None => Some(Position::At(
-            number("begin_search", "index")? + number("find_keys", "firstkey").unwrap_or(0),
-        )),
-        Some(word) if word.as_str() == Some("STREAMS") => {
-            number("begin_search", "startfrom").map(Position::AfterStreams)
-        }
-        Some(_) => None,
+        let command = self
+            .0
+            .find(name, second)
+            .filter(|it| it.is_write || it.is_blocking)?;
+        command.keys.first([second].into_iter().chain(args))
     }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-
-    fn words(line: &str) -> Vec<Value> {
-        let value = |word: &str| {
-            word.parse()
-                .map_or(Value::Bulk(word.to_owned().into()), Value::Int)
-        };
-        line.split_whitespace().map(value).collect()
-    }
+    use crate::test_support::described;
+    use redoubt_resp::reply::Value;
 
     /// Returns some commands of Redis 8.8.
     pub(in crate::cell::shard) fn table() -> FirstKeys {
-        let command = |(name, flags, first_key, [begin, find]): (&str, &str, i64, [&str; 2])| {
-            let spec = |name, fields| {
-                [
-                    words(name),
-                    vec![Value::Array(
-                        [words("spec"), vec![Value::Array(words(fields))]].concat(),
-                    )],
-                ]
-                .concat()
-            };
-            let specs = vec![Value::Array(
-                [spec("begin_search", begin), spec("find_keys", find)].concat(),
-            )];
-            let rest = words(&format!("{first_key} 0 0 0 0"));
-            Value::Array(
-                [
-                    words(&format!("{name} -2")),
-                    vec![Value::Array(words(flags))],
-                    rest,
-                    vec![Value::Array(specs)],
-                ]
-                .concat(),
-            )
-        };
-        let commands = [
-            ("get", "readonly", 1, ["", ""]),
-            ("set", "write", 1, ["", ""]),
-            ("del", "write", 1, ["", ""]),
-            ("restore", "write", 1, ["", ""]),
-            ("restore-asking", "write", 1, ["", ""]),
-            ("xgroup|create", "write", 2, ["", ""]),
-            ("VADD", "write module", 1, ["", ""]),
-            ("flushall", "write", 0, ["", ""]),
-            ("msetex", "write", 0, ["index 1", "keynumidx 0 firstkey 1"]),
-            (
-                "blmpop",
-                "write blocking",
-                0,
-                ["index 2", "keynumidx 0 firstkey 1"],
-            ),
-            (
-                "xreadgroup",
-                "write blocking",
-                0,
-                ["keyword STREAMS startfrom 4", ""],
-            ),
+        let plain = [
+            "get 2; readonly; 1 1 1",
+            "set -3; write; 1 1 1",
+            "del -2; write; 1 -1 1",
+            "restore -4; write; 1 1 1",
+            "restore-asking -4; write; 1 1 1",
+            "VADD -5; write module; 1 1 1",
+            "flushall -1; write",
+            "msetex -4; write; ; index 1; keynumidx 0 firstkey 1 keystep 2",
+            "blmpop -5; write blocking; ; index 2; keynumidx 0 firstkey 1 keystep 1",
+            "xreadgroup -7; write blocking; ; keyword STREAMS startfrom 4",
         ];
-        FirstKeys::of(&Value::Array(commands.map(command).into()))
+        let xgroup = described("xgroup -2", &["xgroup|create -5; write; 2 2 1"]);
+        let commands = plain.iter().map(|line| described(line, &[])).chain([xgroup]);
+        FirstKeys(CommandTable::from_reply(&Value::Array(commands.collect())))
     }
 
     #[test]

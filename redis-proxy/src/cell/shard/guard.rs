@@ -18,7 +18,6 @@ use redoubt_env::planted;
 use redoubt_shards::{Slots, slot_of};
 use redoubt_types::Offset;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// A script can delete whole slots with these commands. A server outside cluster mode can't replay them.
 const SLOT_DELETIONS: [&[u8]; 2] = [b"cluster", b"trimslots"];
@@ -27,7 +26,7 @@ const DELETIONS: [&[u8]; 3] = [b"del", b"unlink", b"hdel"];
 /// Reads the stream of one session. It keeps no value in memory.
 #[derive(Default)]
 pub(super) struct SlotGuard {
-    first_keys: Arc<FirstKeys>,
+    first_keys: FirstKeys,
     /// An earlier session has made the copies before this offset.
     start: Offset,
     owned: Slots,
@@ -74,7 +73,7 @@ fn take_argument<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
 
 impl SlotGuard {
     /// `start` MUST be an offset that the server has reported.
-    pub(super) fn new(first_keys: Arc<FirstKeys>, start: Offset, owned: Slots) -> Self {
+    pub(super) fn new(first_keys: FirstKeys, start: Offset, owned: Slots) -> Self {
         SlotGuard {
             first_keys,
             start,

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use redoubt_env::blocking::lock;
 use redoubt_env::net::{BoxFuture, Conn};
 use redoubt_env::simulation;
-use redoubt_resp::reply::Value;
+use redoubt_resp::command_table::CommandTable;
 use redoubt_shards::{Answer, Question, Slots};
 use redoubt_types::Offset;
 use std::any::Any;
@@ -29,8 +29,7 @@ pub(crate) struct Prepared {
     pub(crate) bus: Option<(Box<dyn Conn>, u16)>,
     /// A connection that the server has accepted before any client's.
     pub(crate) control: Control,
-    /// The server's reply to `COMMAND`.
-    pub(crate) commands: Value,
+    pub(crate) commands: CommandTable,
     /// The server's offset once it had the record's slots, and no client.
     pub(crate) start: Offset,
     /// The own and the importing slots that the server has got. The routes may have changed since.
@@ -52,7 +51,7 @@ pub(crate) struct ShardSession {
     pub(super) is_adopted: bool,
     /// Takes the work that others ask of the mover.
     pub(crate) jobs: mpsc::Sender<Job>,
-    pub(super) keyed_commands: Arc<KeyedCommands>,
+    pub(super) keyed_commands: KeyedCommands,
     pub(super) unanswered: Unanswered,
     guard: Mutex<SlotGuard>,
     /// Takes the messages that other shards have published.
@@ -71,15 +70,15 @@ impl ShardSession {
         jobs: mpsc::Sender<Job>,
         arrivals: mpsc::Sender<Bytes>,
     ) -> Self {
-        let first_keys = Arc::new(FirstKeys::of(&prepared.commands));
+        let first_keys = FirstKeys(prepared.commands.clone());
         let owned = cell.routes.borrow().open.clone();
         ShardSession {
             cell,
             secret: prepared.secret.clone(),
             is_adopted: prepared.bus.is_none(),
             jobs,
-            keyed_commands: Arc::new(KeyedCommands::of(&prepared.commands)),
-            unanswered: Unanswered::new(Arc::clone(&first_keys)),
+            keyed_commands: KeyedCommands(prepared.commands.clone()),
+            unanswered: Unanswered::new(first_keys.clone()),
             guard: Mutex::new(SlotGuard::new(first_keys, prepared.start, owned)),
             arrivals,
             touched: Mutex::default(),

@@ -16,12 +16,12 @@ type Senders = BTreeMap<(Delay, u16), watch::Sender<()>>;
 /// The unanswered commands of a session. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Unanswered {
-    first_keys: Arc<FirstKeys>,
+    first_keys: FirstKeys,
     senders: Arc<Mutex<Senders>>,
 }
 
 impl Unanswered {
-    pub(super) fn new(first_keys: Arc<FirstKeys>) -> Self {
+    pub(super) fn new(first_keys: FirstKeys) -> Self {
         let senders = Arc::default();
         Unanswered { first_keys, senders }
     }

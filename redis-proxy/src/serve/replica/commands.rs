@@ -1,14 +1,13 @@
 //! Decides who answers each command at a replica. This module is pure.
 
 use super::expiry::{EXEC, Evidence, MULTI};
-use super::keys::KeyPositions;
 use super::requests::{Request, encode};
 use crate::cell::settings::names::{changed_by, parameter};
-use crate::protocol::command_keys::KeyedCommands;
-use crate::protocol::command_table::{Command, CommandMap};
+use crate::protocol::command_keys::reads_only_named;
 use crate::serve::inspect::{CommandAction, inspect};
 use crate::session::upstream::protected_connections::Peers;
 use bytes::{Bytes, BytesMut};
+use redoubt_resp::command_table::{CommandInfo, CommandTable};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 use redoubt_shards::slot_of;
@@ -101,30 +100,19 @@ pub(super) enum Class {
     OwnServer,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Entry {
-    class: Class,
-    arity: i64,
-    keys: KeyPositions,
-    may_block: bool,
-    /// Whether this port accepts the command.
-    is_allowed: bool,
-}
-
 /// The commands of a server.
 #[derive(Debug)]
 pub(super) struct Commands {
-    entries: CommandMap<Entry>,
-    /// The commands that have subcommands.
-    containers: CommandMap<Entry>,
-    keyed: KeyedCommands,
+    table: CommandTable,
     is_shard: bool,
 }
 
-fn class_of(command: &Command<'_>, keys: KeyPositions) -> Class {
+fn class_of(command: &CommandInfo, is_shard: bool) -> Class {
     let (name, subcommand) = command.name.split_once('|').unwrap_or((&command.name, ""));
     match (name, subcommand) {
         ("auth" | "hello" | "select" | "readonly" | "readwrite", _) => Class::Identity,
+        // A server refuses this command unless it is in cluster mode.
+        ("asking", _) if !is_shard => Class::AnyServer,
         ("multi" | "exec" | "discard" | "unwatch" | "asking" | "quit" | "reset", _) | ("client", "reply") => {
             Class::State
         }
@@ -142,22 +130,22 @@ fn class_of(command: &Command<'_>, keys: KeyPositions) -> Class {
         ("publish" | "spublish" | "script", _) | ("function", "kill") => Class::Change,
         ("eval" | "evalsha" | "fcall", _) => Class::Script,
         ("eval_ro" | "evalsha_ro" | "fcall_ro", _) => Class::Read,
-        _ if command.has_any_flag(&["write"]) => Class::Write,
-        _ if command.has_any_flag(&["readonly"]) => Class::Read,
+        _ if command.is_write => Class::Write,
+        _ if command.is_readonly => Class::Read,
         // `WATCH` is an example.
-        _ if keys != KeyPositions::None => Class::Write,
-        _ if command.has_any_flag(&["module"]) => Class::Change,
+        _ if command.keys.has_leading() => Class::Write,
+        _ if command.is_module => Class::Change,
         _ => Class::OwnServer,
     }
 }
 
 /// Whether the stale-reads port takes the command. Its clients may neither change data nor affect other clients.
-fn is_for_readers(command: &Command<'_>, class: Class) -> bool {
+fn is_for_readers(command: &CommandInfo, class: Class) -> bool {
     match (&*command.name, class) {
         ("client|no-evict" | "function|kill", _) => true,
         ("script|flush" | "script|debug", _) | (_, Class::Write) => false,
         (name, Class::Change) => name.split('|').next() == Some("script"),
-        _ => !command.has_any_flag(&["admin"]),
+        _ => !command.is_admin,
     }
 }
 
@@ -177,70 +165,51 @@ fn quoted(arg: &[u8]) -> String {
 impl Commands {
     /// Builds the table from the reply to `COMMAND`. Without shards, it allows only the commands of the stale-reads port.
     pub(super) fn of(reply: &Value, is_shard: bool) -> Self {
-        let entry = |command: &Command<'_>, is_container| {
-            let keys = KeyPositions::of(command);
-            let class = match class_of(command, keys) {
-                // A server refuses this command unless it is in cluster mode.
-                _ if !is_shard && command.name == "asking" => Class::AnyServer,
-                class => class,
-            };
-            (command.has_subcommands() == is_container).then(|| Entry {
-                class,
-                arity: command.arity().unwrap_or(-1),
-                keys,
-                may_block: command.has_any_flag(&["blocking"]),
-                is_allowed: is_shard || is_for_readers(command, class),
-            })
-        };
-        Commands {
-            entries: CommandMap::from_reply(reply, |command| entry(command, false)),
-            containers: CommandMap::from_reply(reply, |command| entry(command, true)),
-            keyed: KeyedCommands::of(reply),
-            is_shard,
-        }
+        let table = CommandTable::from_reply(reply);
+        Commands { table, is_shard }
     }
 
     /// Whether the fields of a hash can expire.
     pub(super) fn has_field_deadlines(&self) -> bool {
-        self.entries.contains("hpexpireat")
+        self.table.get(b"hpexpireat").is_some()
     }
 
     /// Whether no server gets the command, so that its first arguments are enough.
     pub(super) fn is_never_run(&self, head: &RequestHead) -> bool {
-        !self.find(head).is_ok_and(|entry| entry.class != Class::Write)
+        !self.find(head).is_ok_and(|(_, class)| class != Class::Write)
     }
 
-    /// Returns the command's entry, or the line with which a server would refuse it.
-    fn find(&self, head: &RequestHead) -> Result<Entry, String> {
-        let entry = self
-            .entries
-            .get(head.name(), head.args.get(1).map(|word| &word[..]));
-        let container = || self.containers.get(head.name(), None);
+    fn container(&self, head: &RequestHead) -> Option<&CommandInfo> {
+        self.table
+            .get(head.name())
+            .filter(|command| command.has_subcommands)
+    }
+
+    /// Returns the command's entry and class, or the line with which a server would refuse it.
+    fn find(&self, head: &RequestHead) -> Result<(&CommandInfo, Class), String> {
+        let command = match head.arg_count {
+            1 => self.table.get(head.name()),
+            _ => self.table.find(head.name(), head.arg(1)),
+        };
         let name = || quoted(head.name());
-        let count = head.arg_count as i64;
-        match entry.or_else(|| container().filter(|_| count == 1)) {
-            Some(entry)
-                if entry.is_allowed
-                    && (count == entry.arity || (entry.arity < 0 && count >= -entry.arity)) =>
-            {
-                Ok(entry)
-            }
-            Some(entry) if entry.is_allowed => {
-                let name = self.full_name(head);
-                Err(format!("-ERR wrong number of arguments for {name} command"))
-            }
-            Some(_) => Err(format!(
+        match command.map(|command| (command, class_of(command, self.is_shard))) {
+            Some((command, class)) if !self.is_shard && !is_for_readers(command, class) => Err(format!(
                 "-ERR {} is not a read command, and this port serves only reads from a replica",
                 name()
             )),
-            _ if container().is_some() => {
+            Some((command, class)) if command.accepts(head.arg_count) => Ok((command, class)),
+            Some(_) => {
+                let name = self.full_name(head);
+                Err(format!("-ERR wrong number of arguments for {name} command"))
+            }
+            None if self.container(head).is_some() => {
                 let name = name().trim_matches('\'').to_ascii_uppercase();
                 Err(format!(
                     "-ERR unknown subcommand {}. Try {name} HELP.",
                     quoted(head.arg(1))
                 ))
             }
-            _ => {
+            None => {
                 let mut args = String::new();
                 for arg in head.args.iter().skip(1) {
                     if args.len() < QUOTED_BYTES_MAX {
@@ -257,7 +226,7 @@ impl Commands {
 
     /// Returns the quoted name of a command, with its subcommand.
     fn full_name(&self, head: &RequestHead) -> String {
-        let words = 1 + usize::from(self.containers.get(head.name(), None).is_some());
+        let words = 1 + usize::from(self.container(head).is_some());
         quoted(&head.args[..words.min(head.args.len())].join(&b'|')).to_ascii_lowercase()
     }
 
@@ -274,12 +243,12 @@ impl Commands {
     /// Decides about a command. `is_readonly` says whether the client has sent `READONLY`.
     pub(super) fn route(&self, request: &Request, is_readonly: bool) -> Route {
         let head = &request.head;
-        let entry = match self.find(head) {
-            Ok(entry) => entry,
+        let (command, class) = match self.find(head) {
+            Ok(found) => found,
             Err(line) => return Route::Reply(line),
         };
-        let keys = match entry.class {
-            Class::Write | Class::Read | Class::Script => entry.keys.keys(head),
+        let keys = match class {
+            Class::Write | Class::Read | Class::Script => command.keys.leading(head),
             _ => Vec::new(),
         };
         let mut slots = keys.iter().filter(|_| self.is_shard).map(|key| slot_of(key));
@@ -287,7 +256,7 @@ impl Commands {
         if slots.any(|other| Some(other) != slot) {
             return Route::Reply(CROSSSLOT.to_owned());
         }
-        let mut bytes = match (slot, entry.class, &request.bytes) {
+        let mut bytes = match (slot, class, &request.bytes) {
             (Some(slot), class, _) if class != Class::Read || !is_readonly => return Route::Redirect(slot),
             (_, Class::Write, _) => return Route::Reply(READONLY.to_owned()),
             (_, _, None) => {
@@ -297,11 +266,11 @@ impl Commands {
             }
             (_, _, Some(bytes)) => bytes.clone(),
         };
-        if let Some(line) = self.answer_without_server(head, entry.class) {
+        if let Some(line) = self.answer_without_server(head, class) {
             return Route::Reply(line);
         }
-        let kind = match entry.class {
-            Class::Read => self.kind_of_read(head, entry, keys.len()),
+        let kind = match class {
+            Class::Read => Self::kind_of_read(head, command, keys.len()),
             Class::KeylessRead => QueryKind::Read(Evidence::NotNeeded),
             Class::Script => {
                 let name = Bytes::from([head.name(), b"_RO"].concat());
@@ -360,7 +329,7 @@ impl Commands {
         }
     }
 
-    fn kind_of_read(&self, head: &RequestHead, entry: Entry, key_count: usize) -> QueryKind {
+    fn kind_of_read(head: &RequestHead, command: &CommandInfo, key_count: usize) -> QueryKind {
         /// The reads whose keys are counted, and which run no script.
         const COUNTED: [&str; 7] = [
             "sintercard",
@@ -378,12 +347,10 @@ impl Commands {
         let name = head.name();
         // A cursor is valid in one server only.
         let has_cursor = name[name.len().saturating_sub(4)..].eq_ignore_ascii_case(b"scan");
-        let names_all_keys = match entry.keys {
-            KeyPositions::Counted { .. } => COUNTED.iter().any(|name| head.is(0, name)),
-            _ => self.keyed.reads_only_named(head),
-        };
+        let names_all_keys =
+            reads_only_named(command) || (command.keys.is_counted() && COUNTED.contains(&&*command.name));
         match key_count {
-            _ if entry.may_block
+            _ if command.is_blocking
                 && (!head.is(0, "xread") || (1..head.arg_count).any(|at| head.is(at, "block"))) =>
             {
                 QueryKind::BlockingRead

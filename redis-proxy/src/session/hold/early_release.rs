@@ -19,8 +19,8 @@
 //! Inside a transaction nothing is executed before EXEC, not even a script, so the replies before EXEC reveal nothing. Sending MULTI does
 //! not prove that a transaction has begun, because the user may lack the permission for MULTI. Only the reply to MULTI proves it.
 
-use crate::protocol::command_table::{Command, CommandMap};
 use redoubt_env::planted;
+use redoubt_resp::command_table::CommandTable;
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 use std::collections::VecDeque;
@@ -77,25 +77,15 @@ pub(crate) fn kills_script(head: &RequestHead) -> bool {
     (head.is(0, "script") || head.is(0, "function")) && head.is(1, "kill")
 }
 
-/// The commands whose replies come from the server itself, and not from a script or module.
+/// Knows which commands get their replies from the server itself, and not from a script or module.
 #[derive(Clone, Debug, Default)]
-pub struct ServerCommands {
-    /// Maps each of these commands to a flag that is true if the command is read-only.
-    built_in: CommandMap<bool>,
-}
+pub struct ServerCommands(pub(crate) CommandTable);
 
 impl ServerCommands {
     /// Builds the table from the reply to `COMMAND`. If a command's entry can't be parsed, the proxy assumes that the command can return
     /// any reply.
     pub fn of(reply: &Value) -> Self {
-        let is_read_only = |command: &Command<'_>| {
-            let can_return_any_reply =
-                SCRIPTS.contains(&command.name.as_str()) || command.has_any_flag(&["module"]);
-            (!can_return_any_reply).then(|| command.has_any_flag(&["readonly"]))
-        };
-        ServerCommands {
-            built_in: CommandMap::from_reply(reply, is_read_only),
-        }
+        ServerCommands(CommandTable::from_reply(reply))
     }
 
     /// Returns the kind of this command.
@@ -112,9 +102,10 @@ impl ServerCommands {
             // Unlike the other `NoData` replies, the reply to `FUNCTION STATS` shows some data: information about the stored functions. So
             // `Replies` holds this reply back while a change to the functions is uncommitted.
             () if is("function") && head.is(1, "stats") => RequestKind::NoData,
-            () => match self.built_in.get(head.name(), None) {
-                Some(true) => RequestKind::Read,
-                Some(false) => RequestKind::Command,
+            () if runs_script(head) => RequestKind::Anything,
+            () => match self.0.get(head.name()).filter(|command| !command.is_module) {
+                Some(command) if command.is_readonly => RequestKind::Read,
+                Some(_) => RequestKind::Command,
                 None => RequestKind::Anything,
             },
         }

@@ -19,7 +19,7 @@
 //!
 //! The same task runs the rounds of invalidations for caching clients ([`crate::session::hold::Hold::run_invalidation_rounds`]).
 
-use super::{BARRIER, Control, ProveError, fetch_command_table, prove_open};
+use super::{BARRIER, Control, ProveError, load_commands, prove_open};
 use crate::session::hold::BatchId;
 use crate::session::{EndReason, Mark, Session};
 use redoubt_env::{Env, planted};
@@ -262,9 +262,7 @@ async fn connect(session: &Session, env: &Env) -> Result<Control, ProveError> {
         Ok::<_, ProveError>(prove_open(session, env, control).await?.control)
     };
     let mut control = connect().await?;
-    if session.services.server_commands.get().is_none() {
-        session.learn_commands(&fetch_command_table(&mut control, connect()).await?);
-    }
+    load_commands(session, &mut control, connect()).await?;
     control.deadline_min = Duration::ZERO;
     Ok(control)
 }

@@ -13,6 +13,7 @@ use crate::session::{EndReason, Session};
 use bytes::BytesMut;
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, planted};
+use redoubt_resp::command_table::CommandTable;
 use redoubt_resp::info::parse_server;
 use redoubt_resp::reply::{Value, is_busy_or_loading};
 use redoubt_types::limits::{PROVE_DEADLINE, UPSTREAM_RETRY_PAUSE};
@@ -111,15 +112,18 @@ pub(crate) async fn prove_open(
     }
 }
 
-/// Like [`prove`], and also returns the server's reply to `COMMAND`.
-pub(crate) async fn prove_with_commands(
+/// Returns the commands of the session's server. If the session lacks them, this function reads them through `control`, which must be
+/// proven. The result of `reconnect` may replace `control`.
+pub(crate) async fn load_commands(
     session: &Session,
-    env: &Env,
-) -> Result<(Control, Value), ProveError> {
-    let connect = || async { Ok::<_, ProveError>(prove(session, env).await?.control) };
-    let mut control = connect().await?;
-    let commands = fetch_command_table(&mut control, connect()).await?;
-    Ok((control, commands))
+    control: &mut Control,
+    reconnect: impl Future<Output = Result<Control, ProveError>>,
+) -> Result<CommandTable, ProveError> {
+    if session.peers.commands().is_empty() {
+        let reply = fetch_command_table(control, reconnect).await?;
+        session.learn_commands(&CommandTable::from_reply(&reply));
+    }
+    Ok(session.peers.commands())
 }
 
 /// Opens a proven connection for a client, and then logs the proxy's user out. The server alone then decides what the client may do.

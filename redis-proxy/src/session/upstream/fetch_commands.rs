@@ -1,4 +1,4 @@
-//! Reads the server's reply to `COMMAND`. [`crate::protocol::command_table`] interprets that reply.
+//! Asks the server for its reply to `COMMAND`. [`redoubt_resp::command_table`] parses that reply.
 
 use super::{Control, OWN, reject_busy_replies};
 use redoubt_resp::reply::Value;

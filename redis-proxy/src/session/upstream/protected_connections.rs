@@ -7,10 +7,10 @@
 
 use super::DEFAULT_USER;
 use super::server_bugs::Faults;
-use crate::protocol::command_table::CommandMap;
 use crate::protocol::port_kind::PortKind;
 use redoubt_env::blocking::lock;
 use redoubt_env::net::BoxFuture;
+use redoubt_resp::command_table::CommandTable;
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,7 +94,7 @@ struct Shared {
     user_space: Option<Arc<dyn UserSpace>>,
     shard: Option<Arc<dyn DatasetView>>,
     faults: Option<Faults>,
-    arities: CommandMap<i64>,
+    commands: CommandTable,
 }
 
 /// A guard. While it exists, its connection counts as the proxy's own.
@@ -212,20 +212,21 @@ impl Peers {
         lock(&self.shared).faults.unwrap_or_default()
     }
 
-    /// Records how many arguments each command takes, from the server's reply to `COMMAND`.
-    pub(crate) fn set_arities(&self, commands: &Value) {
-        lock(&self.shared).arities = CommandMap::from_reply(commands, |command| {
-            command.arity().filter(|_| !command.has_subcommands())
-        });
+    pub(crate) fn set_commands(&self, commands: CommandTable) {
+        lock(&self.shared).commands = commands;
+    }
+
+    /// Returns the server's commands. The table is empty until the server has listed them.
+    pub(crate) fn commands(&self) -> CommandTable {
+        lock(&self.shared).commands.clone()
     }
 
     /// Whether the server would reject the command because it has the wrong number of arguments, according to the server's reply to
     /// `COMMAND`.
     pub(crate) fn has_wrong_arity(&self, head: &RequestHead) -> bool {
-        let subcommand = head.args.get(1).map(|word| &word[..]);
-        let arity = lock(&self.shared).arities.get(head.name(), subcommand);
-        let count = head.arg_count as i64;
-        arity.is_some_and(|arity| if arity > 0 { count != arity } else { count < -arity })
+        let commands = self.commands();
+        let command = commands.find(head.name(), head.arg(1));
+        command.is_some_and(|command| !command.accepts(head.arg_count))
     }
 
     /// Registers one of the proxy's own connections. The guard MUST be dropped before the connection is closed. After the close, another

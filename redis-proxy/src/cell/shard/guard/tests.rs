@@ -11,7 +11,7 @@ fn slots(keys: &[&str]) -> Slots {
 }
 
 fn guard() -> SlotGuard {
-    SlotGuard::new(Arc::new(table()), START, slots(&["a", "b"]))
+    SlotGuard::new(table(), START, slots(&["a", "b"]))
 }
 
 #[test]

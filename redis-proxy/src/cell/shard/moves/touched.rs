@@ -9,7 +9,6 @@ use redoubt_resp::stream::commands;
 use redoubt_shards::{Slots, slot_of};
 use redoubt_types::Offset;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// Effects that delete keys of any slot without naming them.
 const FLUSHES: &[&str] = &["flushall", "flushdb", "sflush", "swapdb", "trimslots", "cluster"];
@@ -29,7 +28,7 @@ pub(super) struct Changes {
 /// Reads the captured stream during a move.
 pub(in crate::cell::shard) struct TouchedKeys {
     slots: Slots,
-    table: Arc<KeyedCommands>,
+    table: KeyedCommands,
     /// The bytes that are not parsed yet, and their offset.
     unparsed: (BytesMut, Offset),
     /// The length of the incomplete command at which the last parse ended.
@@ -41,7 +40,7 @@ pub(in crate::cell::shard) struct TouchedKeys {
 }
 
 impl TouchedKeys {
-    pub(super) fn new(slots: Slots, table: Arc<KeyedCommands>) -> Self {
+    pub(super) fn new(slots: Slots, table: KeyedCommands) -> Self {
         TouchedKeys {
             slots,
             table,
@@ -142,7 +141,7 @@ mod tests {
         for cut in 0..bytes.len() {
             let mut touched = TouchedKeys::new(
                 [slot_of(b"a"), slot_of(b"b")].into_iter().collect(),
-                Arc::default(),
+                KeyedCommands::default(),
             );
             let offset = |position: usize| Offset::new(100 + position as u64);
             touched.feed(offset(0), &bytes[..cut]);

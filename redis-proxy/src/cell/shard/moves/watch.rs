@@ -26,7 +26,7 @@ impl Mover {
             session: Arc::clone(&self.session),
             shard: Arc::clone(&self.shard),
         };
-        *self.shard.touched() = Some(TouchedKeys::new(slots, Arc::clone(&self.shard.keyed_commands)));
+        *self.shard.touched() = Some(TouchedKeys::new(slots, self.shard.keyed_commands.clone()));
         let [start] = server.numbers(["master_repl_offset"]).await?;
         if let Some(touched) = &mut *self.shard.touched() {
             touched.start_at(Offset::new(start));

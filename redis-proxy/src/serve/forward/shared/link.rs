@@ -14,7 +14,7 @@ use crate::session::Session;
 use crate::session::upstream::protected_connections::SHARED_NAME;
 use crate::session::upstream::remedy;
 use crate::session::upstream::{
-    BARRIER, Control, OWN, ProveError, prove_for_client, prove_with_commands, reject_busy_replies,
+    BARRIER, Control, OWN, ProveError, load_commands, prove, prove_for_client, reject_busy_replies,
 };
 use redoubt_env::net::{BoxFuture, Conn};
 use redoubt_env::{Env, planted};
@@ -101,7 +101,9 @@ impl Link {
 }
 
 async fn try_open(session: &Session, protocol: Protocol, env: &Env) -> Result<NewConnection, ProveError> {
-    let (mut control, table) = prove_with_commands(session, env).await?;
+    let connect = || async { Ok(prove(session, env).await?.control) };
+    let mut control = connect().await?;
+    let table = load_commands(session, &mut control, connect()).await?;
     if session.upstream.login().is_some() {
         control.reset(PROVE_DEADLINE).await?;
     }
@@ -114,7 +116,7 @@ async fn try_open(session: &Session, protocol: Protocol, env: &Env) -> Result<Ne
         &[b"CLIENT", b"SETNAME", SHARED_NAME.as_bytes()],
     ];
     let replies = control.call_all(setup_commands, PROVE_DEADLINE).await?;
-    let mut plain = ShareableCommands::from_command_reply(&table);
+    let mut plain = ShareableCommands::new(table.clone());
     if session.shard().is_some() {
         plain = plain.for_shard();
     }
@@ -142,7 +144,7 @@ async fn try_open(session: &Session, protocol: Protocol, env: &Env) -> Result<Ne
         }
     }
     let conn = control.into_shared_conn()?;
-    session.clean.set_keyed(KeyedCommands::of(&table));
+    session.clean.set_keyed(KeyedCommands(table));
     Ok((conn, plain))
 }
 

@@ -4,9 +4,9 @@
 //! arguments). A command is *plain* if it neither needs nor sets state on its connection, never blocks, and has exactly one reply. Plain
 //! commands may share a connection. An unknown command is not plain, except an unknown subcommand of `CLIENT`. This module does no I/O.
 
-use crate::protocol::command_table::{Command, CommandMap};
 use crate::protocol::resp_version::is_plain_name;
 use crate::serve::rewrite::cursors::cursor_position;
+use redoubt_resp::command_table::{CommandInfo, CommandTable};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 
@@ -24,10 +24,6 @@ const PLAIN_DESPITE_FLAGS: &[&str] = &[
     "spublish",
     "time",
 ];
-/// A plain command has one of these flags.
-const DATA_FLAGS: &[&str] = &["readonly", "write"];
-/// A plain command has none of these flags.
-const UNSHAREABLE_FLAGS: &[&str] = &["admin", "blocking", "module", "noscript", "pubsub"];
 
 /// The kind of connection that a command needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,11 +38,10 @@ pub enum ConnectionNeed {
     Needs,
 }
 
-/// The server's commands, each with the kind of connection that it needs.
+/// Knows the kind of connection that each of the server's commands needs.
 #[derive(Clone, Debug, Default)]
 pub struct ShareableCommands {
-    /// A command that has subcommands has no entry of its own. Each of its subcommands has one.
-    commands: CommandMap<ConnectionNeed>,
+    commands: CommandTable,
     users: Users,
     /// Whether scans need a dedicated connection, which tags their cursors.
     tags_cursors: bool,
@@ -67,11 +62,13 @@ enum Users {
 impl ShareableCommands {
     /// Builds the table from the reply to `COMMAND`. A command whose entry can't be parsed is not plain.
     pub fn from_command_reply(reply: &Value) -> Self {
-        let need = |command: &Command<'_>| (!command.has_subcommands()).then(|| need_of(command));
+        Self::new(CommandTable::from_reply(reply))
+    }
+
+    pub(super) fn new(commands: CommandTable) -> Self {
         ShareableCommands {
-            commands: CommandMap::from_reply(reply, need),
-            users: Users::Anonymous,
-            tags_cursors: false,
+            commands,
+            ..Self::default()
         }
     }
 
@@ -111,7 +108,9 @@ impl ShareableCommands {
 
     /// Whether the server has this subcommand, given in lower case as `command|subcommand`.
     pub fn knows(&self, name: &str) -> bool {
-        self.commands.contains(name)
+        self.commands
+            .get(name.as_bytes())
+            .is_some_and(|command| !command.has_subcommands)
     }
 
     /// Returns what this command needs from its connection.
@@ -125,8 +124,7 @@ impl ShareableCommands {
 
     /// Returns what this command would need if anonymous clients could share a connection.
     pub(crate) fn anonymous_need(&self, head: &RequestHead) -> ConnectionNeed {
-        let subcommand = (head.arg_count > 1).then(|| head.arg(1));
-        let need = self.commands.get(head.name(), subcommand);
+        let need = self.commands.find(head.name(), head.arg(1)).map(need_of);
         let need = need.or_else(|| {
             self.is_unknown_client_command(head)
                 .then_some(ConnectionNeed::Plain)
@@ -156,16 +154,19 @@ impl ShareableCommands {
     }
 }
 
-fn need_of(command: &Command<'_>) -> ConnectionNeed {
+fn need_of(command: &CommandInfo) -> ConnectionNeed {
+    let is_unshareable = command.is_admin
+        || command.is_blocking
+        || command.is_module
+        || command.is_noscript
+        || command.is_pubsub;
     match &*command.name {
         "client|setname" | "client|setinfo" => ConnectionNeed::Names,
         "quit" => ConnectionNeed::Quits,
         // On newer servers these commands block the connection until the keys are deleted.
         "flushall" | "flushdb" | "sflush" => ConnectionNeed::Needs,
+        _ if (command.is_readonly || command.is_write) && !is_unshareable => ConnectionNeed::Plain,
         name if PLAIN_DESPITE_FLAGS.contains(&name) => ConnectionNeed::Plain,
-        _ if command.has_any_flag(DATA_FLAGS) && !command.has_any_flag(UNSHAREABLE_FLAGS) => {
-            ConnectionNeed::Plain
-        }
         _ => ConnectionNeed::Needs,
     }
 }

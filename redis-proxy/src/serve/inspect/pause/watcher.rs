@@ -1,16 +1,11 @@
-//! Reports the state of `CLIENT PAUSE` to the tasks that read from clients. This module also asks the server which commands a write pause
-//! covers.
+//! Reports the state of `CLIENT PAUSE` to the tasks that read from clients.
 
 use super::{PauseKind, WriteCommands};
 use crate::session::Session;
 use crate::session::pause::ActivePause;
-use crate::session::upstream::prove_with_commands;
-use crate::session::upstream::remedy;
 use crate::session::watched::Watched;
 use redoubt_env::{Env, Timer};
 use redoubt_types::BootTime;
-use redoubt_types::limits::UPSTREAM_RETRY_PAUSE;
-use redoubt_types::warning::Topic;
 use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
@@ -19,33 +14,6 @@ use std::time::Duration;
 pub(crate) async fn propagate_pause(session: Arc<Session>, env: Env) {
     env.sleep_on_all_threads(Duration::ZERO).await;
     session.commit_barrier().await;
-}
-
-/// Starts the task that asks the server which commands may write, unless it was started before.
-fn start_loading_writes(session: &Arc<Session>, env: &Env) {
-    session.pause.load_task.get_or_init(|| {
-        let (session, env) = (Arc::clone(session), env.clone());
-        env.clone().spawn(async move {
-            let mut retry = env.retry();
-            while session.ended().is_none() {
-                match prove_with_commands(&session, &env).await {
-                    Ok((_, commands)) => {
-                        let writes = WriteCommands::of(&commands);
-                        let _first = session.pause.writes.set(Arc::new(writes));
-                        // Wake the waiting clients, so that they check again.
-                        session.pause.paused.send_modify(|_| {});
-                        return;
-                    }
-                    Err(error) => {
-                        let failed = "can't ask the server which commands write, so `CLIENT PAUSE WRITE` holds all commands";
-                        let warning = remedy::warning(Topic::Retry, failed, &error, &session.upstream);
-                        retry.failed(env.now(), warning);
-                    }
-                }
-                env.sleep(UPSTREAM_RETRY_PAUSE).await;
-            }
-        })
-    });
 }
 
 /// One task's view of the pause.
@@ -89,8 +57,7 @@ impl Watcher {
             self.end = None;
             return None;
         }
-        if kind == PauseKind::Write && self.session.pause.writes().is_none() {
-            start_loading_writes(&self.session, &self.env);
+        if self.session.pause.writes().is_none() {
             return Some(PauseKind::All);
         }
         Some(kind)
@@ -98,6 +65,6 @@ impl Watcher {
 
     /// Returns the commands that may write, if they are paused.
     pub fn held_writes(&self, paused: Option<PauseKind>) -> Option<Arc<WriteCommands>> {
-        paused.and(self.session.pause.writes().cloned())
+        paused.and(self.session.pause.writes()).cloned()
     }
 }

@@ -1,38 +1,5 @@
 use super::*;
-
-fn words(line: &str) -> Vec<Value> {
-    let value = |word: &str| {
-        word.parse()
-            .map_or(Value::Bulk(word.to_owned().into()), Value::Int)
-    };
-    line.split_whitespace().map(value).collect()
-}
-
-/// `line` has a command's name and arity, its flags, its first key, last key and step, and two parts of a key specification.
-fn command(line: &str, subcommands: &[&str]) -> Value {
-    let parts = Vec::from_iter(line.split(';').chain([""; 4]).map(words));
-    let part = |name: &str, fields: &[Value]| {
-        let spec = [words("spec"), vec![Value::Array(fields.to_vec())]].concat();
-        [words(name), vec![Value::Array(spec)]].concat()
-    };
-    let specification = [part("begin_search", &parts[3]), part("find_keys", &parts[4])].concat();
-    let keys = if parts[2].is_empty() {
-        words("0 0 0")
-    } else {
-        parts[2].clone()
-    };
-    let subcommands = subcommands.iter().map(|line| command(line, &[])).collect();
-    let rest = [vec![], vec![], vec![Value::Array(specification)], subcommands].map(Value::Array);
-    Value::Array(
-        [
-            parts[0].clone(),
-            vec![Value::Array(parts[1].clone())],
-            keys,
-            rest.into(),
-        ]
-        .concat(),
-    )
-}
+use crate::test_support::described;
 
 /// Returns some commands of Redis 7.0, and of a module.
 pub(in crate::serve::replica) fn table(is_shard: bool) -> Commands {
@@ -60,8 +27,8 @@ pub(in crate::serve::replica) fn table(is_shard: bool) -> Commands {
         "ping -1; fast",
         "select 2; fast",
     ];
-    let config = command("config -2", &["config|set -4; admin", "config|get -3; admin"]);
-    let commands = plain.iter().map(|line| command(line, &[])).chain([config]);
+    let config = described("config -2", &["config|set -4; admin", "config|get -3; admin"]);
+    let commands = plain.iter().map(|line| described(line, &[])).chain([config]);
     Commands::of(&Value::Array(commands.collect()), is_shard)
 }
 

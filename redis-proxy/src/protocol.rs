@@ -4,6 +4,7 @@ pub(crate) mod cluster_commands;
 pub mod command_keys;
 pub(crate) mod glob;
 pub(crate) mod identity;
+pub(crate) mod login;
 pub(crate) mod number;
 pub(crate) mod port_kind;
 pub(crate) mod reply;

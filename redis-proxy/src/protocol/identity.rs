@@ -1,8 +1,9 @@
-//! Tracks the login, the database and the RESP version of a dedicated connection. Together they are the connection's *identity*.
+//! Tracks the login, the database and the RESP version of a client's connection. Together they are the connection's *identity*.
 //!
 //! The server alone judges `AUTH`, `HELLO` and `SELECT`. So a command changes the identity only when the server's reply accepts it. If the
 //! effect of a command is unclear, the identity becomes unknown for good (H31). This module does no I/O.
 
+use super::login::{Step, steps};
 use super::resp_version::Protocol;
 use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::{IDENTITY_CHANGES_MAX, REQUEST_HEAD_ARG_BYTES_MAX};
@@ -18,12 +19,9 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Returns `None` if the command's head may hold only the start of an argument.
-    fn new(user: &[u8], password: &[u8]) -> Option<Self> {
-        (user.len().max(password.len()) < REQUEST_HEAD_ARG_BYTES_MAX).then(|| Credentials {
-            user: user.into(),
-            password: password.into(),
-        })
+    fn new(user: &[u8], password: &[u8]) -> Self {
+        let (user, password) = (user.into(), password.into());
+        Credentials { user, password }
     }
 }
 
@@ -41,12 +39,29 @@ pub(crate) struct Identity {
     pub(crate) credentials: Option<Credentials>,
     pub(crate) db: u32,
     pub(crate) protocol: Protocol,
+    /// Whether the client has sent `READONLY`. Only a standby tracks it.
+    pub(crate) is_readonly: bool,
 }
 
 impl Identity {
     /// Whether the client has not logged in and uses database 0.
     pub(crate) fn is_anonymous(&self) -> bool {
         self.credentials.is_none() && self.db == 0
+    }
+
+    /// Records a command that a server has accepted. `head` MUST have all arguments in full.
+    pub(crate) fn record(&mut self, head: &RequestHead) {
+        for step in steps(head) {
+            match step {
+                Step::Login(user, password) => self.credentials = Some(Credentials::new(user, password)),
+                Step::Select(db) => self.db = db,
+                Step::Version(protocol) => self.protocol = protocol.unwrap_or_default(),
+                Step::Name(_) | Step::Unknown(_) => {}
+            }
+        }
+        if head.is(0, "readonly") || head.is(0, "readwrite") {
+            self.is_readonly = head.is(0, "readonly");
+        }
     }
 }
 
@@ -63,43 +78,34 @@ enum Change {
 }
 
 impl Change {
-    /// Parses an `AUTH`, a `SELECT` or a `HELLO` with arguments. Returns `None` if even a refusal may change the identity.
+    /// Returns the effect of an `AUTH`, a `SELECT` or a `HELLO` with arguments. Returns `None` if even a refusal may change the identity.
     fn of(head: &RequestHead, is_whole_array: bool) -> Option<Self> {
-        // The server could split an inline command differently, so the proxy takes no credentials from one.
-        let credentials = |user, password| {
-            Credentials::new(user, password).filter(|_| is_whole_array && !head.is_partial())
+        // The server could split an inline command differently, and the head may hold only the start of an argument.
+        let credentials = |user: &[u8], password: &[u8]| {
+            let is_whole = !head.is_partial() && user.len().max(password.len()) < REQUEST_HEAD_ARG_BYTES_MAX;
+            (is_whole_array && is_whole).then(|| Credentials::new(user, password))
         };
-        let protocol = match head.arg(1) {
-            b"2" => Some(Protocol::Resp2),
-            b"3" => Some(Protocol::Resp3),
-            _ => None,
-        };
-        let hello = |credentials| Some(Change::Hello(protocol?, credentials));
-        let change = match head.arg_count {
-            2 if head.is(0, "auth") => credentials(b"default", head.arg(1)).map(Change::Auth),
-            3 if head.is(0, "auth") => credentials(head.arg(1), head.arg(2)).map(Change::Auth),
-            2 if head.is(0, "select") => {
-                let db = str::from_utf8(head.arg(1)).ok().and_then(|db| db.parse().ok());
-                db.map(Change::Select)
+        Some(match steps(head)[..] {
+            [Step::Login(user, password)] => {
+                credentials(user, password).map_or(Change::Unclear, Change::Auth)
             }
-            _ if !head.is(0, "hello") => None,
-            2 => hello(None),
-            4 if head.is(2, "setname") => hello(None),
-            5 | 7 if head.is(2, "auth") && (head.arg_count == 5 || head.is(5, "setname")) => {
-                return hello(Some(credentials(head.arg(3), head.arg(4))?));
+            [Step::Select(db)] => Change::Select(db),
+            [Step::Version(protocol)] | [Step::Version(protocol), Step::Name(_)] => {
+                protocol.map_or(Change::Unclear, |protocol| Change::Hello(protocol, None))
             }
-            _ => return None,
-        };
-        Some(change.unwrap_or(Change::Unclear))
+            [Step::Version(protocol), Step::Login(user, password)]
+            | [
+                Step::Version(protocol),
+                Step::Login(user, password),
+                Step::Name(_),
+            ] => Change::Hello(protocol?, Some(credentials(user, password)?)),
+            [Step::Version(_), ..] => return None,
+            _ => Change::Unclear,
+        })
     }
 }
 
-/// Whether the command may change the identity. `RESET` is missing, because it always keeps a client on its dedicated connection.
-pub(crate) fn may_change_identity(head: &RequestHead) -> bool {
-    head.is(0, "auth") || head.is(0, "select") || (head.is(0, "hello") && head.arg_count > 1)
-}
-
-/// The identity of one connection.
+/// The identity of one dedicated connection.
 #[derive(Debug, Default)]
 pub(crate) struct IdentityTracker {
     identity: Identity,
@@ -116,7 +122,7 @@ impl IdentityTracker {
         }
     }
 
-    /// Records that command `number` was forwarded, and that it [may change the identity](may_change_identity).
+    /// Records that command `number` was forwarded, and that it [may change the identity](super::login::may_change_identity).
     pub(crate) fn on_command(&mut self, number: u64, head: &RequestHead, is_whole_array: bool) {
         self.expect(number, Change::of(head, is_whole_array));
     }

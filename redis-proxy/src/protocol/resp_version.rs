@@ -5,7 +5,6 @@
 //! uses, so the proxy never guesses. This module does no I/O.
 
 use redoubt_resp::reply::Value;
-use redoubt_resp::request::RequestHead;
 
 /// A version of RESP.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,12 +14,6 @@ pub(crate) enum Protocol {
     Resp2 = 2,
     /// The version that `HELLO 3` selects.
     Resp3 = 3,
-}
-
-/// Returns the client name, if the command is a `HELLO` that sets only the RESP version and that name.
-pub(crate) fn name_in_hello(head: &RequestHead) -> Option<&[u8]> {
-    let sets_name = head.is(0, "hello") && head.arg_count == 4 && head.is(2, "setname");
-    (sets_name && !head.is_partial() && is_plain_name(head.arg(3))).then(|| head.arg(3))
 }
 
 /// Whether every server accepts `name` as a client name, library name or library version. The name must also be so short that a
@@ -44,27 +37,6 @@ pub(crate) fn version_of(reply: &Value) -> Option<Protocol> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::head;
-
-    fn name_set_by(words: &str) -> Option<String> {
-        name_in_hello(&head(words)).map(|name| String::from_utf8_lossy(name).into_owned())
-    }
-
-    #[test]
-    fn hello_with_only_a_version_and_name_sets_that_name() {
-        assert_eq!(name_set_by("HELLO"), None);
-        assert_eq!(name_set_by("hello 3"), None);
-        assert_eq!(name_set_by("HELLO 2 setname me"), Some("me".to_owned()));
-        for more in [
-            "HELLO 3 AUTH u p",
-            "HELLO 3 SETNAME m\u{e9}",
-            "HELLO 3 SETNAME a SETNAME b",
-            "HELLO 3 SETNAME",
-            "GET k",
-        ] {
-            assert_eq!(name_set_by(more), None, "{more}");
-        }
-    }
 
     #[test]
     fn version_is_unknown_unless_the_reply_shows_it() {

@@ -21,7 +21,6 @@ mod commands;
 mod connection;
 mod expiry;
 mod freshness;
-mod identity;
 mod link;
 mod links;
 mod queries;

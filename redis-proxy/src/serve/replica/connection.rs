@@ -15,6 +15,7 @@ use super::transaction::{Execution, Transaction};
 use crate::cell::serving_cell::WriterLocation;
 use crate::cell::shard::ClusterView;
 use crate::protocol::port_kind::PortKind;
+use crate::protocol::resp_version::Protocol;
 use crate::serve::lettuce;
 use crate::serve::rewrite::monitor::Monitor;
 use redoubt_resp::reply::FrameEnd;
@@ -214,7 +215,7 @@ impl<'a> Connection<'a> {
             .commands
             .route(&request, links.identity.is_readonly && !is_removed);
         let is = |names: &[&str]| names.iter().any(|name| request.head.is(0, name));
-        let is_subscriber = !links.identity.is_resp3 && !links.subscriptions.is_empty();
+        let is_subscriber = links.identity.protocol == Protocol::Resp2 && !links.subscriptions.is_empty();
         let route = match route {
             Route::Redirect(slot) if is_removed => Route::Redirect(slot),
             _ if is_removed => Route::Reply(format!("-{REMOVED}")),

@@ -1,8 +1,9 @@
 //! Carries a client's commands to the standby's server or to the master.
 
 use super::expiry::is_error;
-use super::identity::Identity;
 use super::requests::encode;
+use crate::protocol::identity::Identity;
+use crate::protocol::resp_version::Protocol;
 use crate::serve::forward::shared::ClientNames;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::net::{BoxFuture, Conn};
@@ -166,7 +167,7 @@ impl Link {
         identity: &Identity,
         names: &ClientNames,
     ) -> io::Result<LoginResult> {
-        let mut commands = identity.commands();
+        let mut commands = commands_for(identity);
         let required = commands.len();
         commands.extend(names.commands().iter().map(|command| encode(command)));
         self.send(&[commands.concat(), encode(&["PING"]).into()].concat())
@@ -184,6 +185,18 @@ impl Link {
     }
 }
 
+/// Returns the commands that give a new connection this identity.
+fn commands_for(identity: &Identity) -> Vec<Bytes> {
+    let login = identity.credentials.as_ref();
+    let commands = [
+        login.map(|login| encode(&[&b"AUTH"[..], &login.user, &login.password])),
+        (identity.protocol == Protocol::Resp3).then(|| encode(&["HELLO", "3"])),
+        (identity.db != 0).then(|| encode(&["SELECT", &identity.db.to_string()])),
+        identity.is_readonly.then(|| encode(&["READONLY"])),
+    ];
+    commands.into_iter().flatten().collect()
+}
+
 /// A server's verdict on a client's identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LoginResult {
@@ -192,4 +205,26 @@ pub(super) enum LoginResult {
     NeedsLogin,
     /// For example, the password has changed since the client's login.
     Refused,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_support::{encoded, head};
+
+    #[test]
+    fn a_new_connection_gets_the_last_login_and_modes() {
+        let mut identity = Identity::default();
+        for line in [
+            "AUTH old",
+            "SELECT 2",
+            "hello 3 SETNAME auth AUTH app auth",
+            "HELLO",
+            "READONLY",
+        ] {
+            identity.record(&head(line));
+        }
+        let expected = ["AUTH app auth", "HELLO 3", "SELECT 2", "READONLY"];
+        assert_eq!(commands_for(&identity), expected.map(encoded));
+    }
 }

@@ -8,9 +8,9 @@
 
 use super::cell::ReplicaCell;
 use super::freshness::Freshness;
-use super::identity::Identity;
 use super::link::{Link, LinkState, LoginResult, ServerLink, UNUSED_MAX};
 use super::subscriptions::Subscriptions;
+use crate::protocol::identity::Identity;
 use crate::serve::accept::incoming::TOO_MANY_CLIENTS;
 use crate::serve::forward::shared::ClientNames;
 use crate::serve::own_server::connect_for_client;
@@ -138,7 +138,10 @@ impl<'a> Links<'a> {
     pub(super) fn lose_master(&mut self) -> io::Result<()> {
         self.master = None;
         let was_local = self.local.take().is_some();
-        match was_local || self.is_listening() || (self.server.is_none() && self.identity.login.is_some()) {
+        match was_local
+            || self.is_listening()
+            || (self.server.is_none() && self.identity.credentials.is_some())
+        {
             true => Err(io::Error::other("the client's listening link has ended")),
             false => Ok(()),
         }
@@ -183,7 +186,7 @@ impl<'a> Links<'a> {
         let fit = cell.fit_server().map(|(run_id, _)| run_id);
         // A server logs a connection in as `default` when it accepts it. So the connection is opened after this wait.
         let has_users = match fit {
-            Some(run_id) if self.identity.login.is_none() => cell.admits_anonymous(run_id).await,
+            Some(run_id) if self.identity.credentials.is_none() => cell.admits_anonymous(run_id).await,
             Some(run_id) => cell.has_current_settings(run_id).await,
             None => false,
         };
@@ -191,7 +194,7 @@ impl<'a> Links<'a> {
         let is_provisional = !has_users
             && settings_round.is_some()
             && cell.rounds.are_failing()
-            && (self.identity.login.is_none() || self.master.is_some());
+            && (self.identity.credentials.is_none() || self.master.is_some());
         let (true, Ok(permit)) = (
             has_users || is_provisional,
             Arc::clone(&cell.link_permits).try_acquire_owned(),

@@ -8,10 +8,13 @@ use super::events::Event;
 use super::replies::{Context, SENTINEL_VERSION};
 use super::subscriptions::Subscriptions;
 use super::view::View;
+use crate::protocol::login::{Step, steps};
+use crate::protocol::number::parse_number;
 use crate::protocol::reply::{Reply, bulk};
 use crate::protocol::resp_version::Protocol;
 use crate::serve::lettuce;
 use bytes::{Bytes, BytesMut};
+use redoubt_resp::request::RequestHead;
 use std::io;
 use std::ops::RangeInclusive;
 
@@ -187,20 +190,26 @@ impl Session {
     }
 
     fn hello(&mut self, args: &[Bytes]) -> Result<Reply, String> {
-        let resp = match args.first().map(|version| text(version).parse::<i64>()) {
-            None => self.resp,
-            Some(Ok(2)) => Protocol::Resp2,
-            Some(Ok(3)) => Protocol::Resp3,
-            Some(Ok(_)) => return Err("NOPROTO unsupported protocol version".to_owned()),
-            Some(Err(_)) => return Err("ERR Protocol version is not an integer or out of range".to_owned()),
+        let head = RequestHead {
+            args: [&[Bytes::from("hello")], args].concat(),
+            arg_count: 1 + args.len(),
         };
-        let mut options = args.get(1..).unwrap_or_default();
-        while let [option, rest @ ..] = options {
-            options = match (&*option.to_ascii_lowercase(), rest) {
-                (b"auth", [_, _, rest @ ..]) => rest,
-                (b"setname", [name, rest @ ..]) => self.set_name(name.clone()).map(|()| rest)?,
-                _ => return Err(format!("ERR Syntax error in HELLO option '{}'", quoted(option))),
-            };
+        let mut resp = self.resp;
+        for step in steps(&head) {
+            match step {
+                Step::Version(Some(version)) => resp = version,
+                Step::Version(None) if parse_number::<i64>(head.arg(1)).is_some() => {
+                    return Err("NOPROTO unsupported protocol version".to_owned());
+                }
+                Step::Version(None) => {
+                    return Err("ERR Protocol version is not an integer or out of range".to_owned());
+                }
+                Step::Name(name) => self.set_name(Bytes::copy_from_slice(name))?,
+                Step::Unknown(option) => {
+                    return Err(format!("ERR Syntax error in HELLO option '{}'", quoted(option)));
+                }
+                Step::Login(..) | Step::Select(_) => {}
+            }
         }
         self.resp = resp;
         Ok(Reply::Map(vec![

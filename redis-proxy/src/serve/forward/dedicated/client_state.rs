@@ -5,7 +5,8 @@
 //! has only *greeted* the server, as libraries do when they connect, need not wait that long.
 
 use super::requests::command_kind::{debugs_scripts, is_any, may_block, subscribes};
-use crate::protocol::identity::{Identity, IdentityTracker, may_change_identity};
+use crate::protocol::identity::{Identity, IdentityTracker};
+use crate::protocol::login::may_change_identity;
 use crate::serve::rewrite::cursors::cursor_position;
 use crate::session::counters::DedicatedReason;
 use redoubt_resp::request::RequestHead;

@@ -3,12 +3,11 @@
 use super::super::commands::Class;
 use super::super::expiry::is_error;
 use super::super::freshness::CHECK_EVERY;
-use super::super::identity::{hides_option, login_in};
 use super::super::links::NoMaster;
 use super::super::requests::{Request, encode};
 use super::Connection;
 use crate::protocol::cluster_commands::shows_owners;
-use crate::protocol::resp_version::name_in_hello;
+use crate::protocol::login::{hides_option, login_count, name_in_hello};
 use crate::serve::inspect::{CommandAction, inspect};
 use crate::serve::relay;
 use crate::serve::rewrite::monitor::Monitor;
@@ -134,11 +133,7 @@ impl Connection<'_> {
         } else if hides_option(head) {
             return Ok(Err("-ERR Syntax error in HELLO option".to_owned()));
         }
-        let (cell, links, is_login) = (
-            self.queries.cell,
-            &mut self.queries.links,
-            login_in(head).is_some(),
-        );
+        let (cell, links, is_login) = (self.queries.cell, &mut self.queries.links, login_count(head) > 0);
         let has_server = !links.is_listening() && links.open_server().await?;
         let is_here = match links
             .server
@@ -355,7 +350,7 @@ impl Connection<'_> {
 
 /// Whether a `HELLO` has one login, and the server has refused that.
 fn is_only_login_refused(head: &RequestHead, reply: &[u8]) -> bool {
-    reply.starts_with(b"-WRONGPASS") && (2..head.arg_count).filter(|at| head.is(*at, "auth")).count() == 1
+    reply.starts_with(b"-WRONGPASS") && login_count(head) == 1
 }
 
 /// Whether a `CLIENT KILL` has an address, or a filter that only one connection can match.

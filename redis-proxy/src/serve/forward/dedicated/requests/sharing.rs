@@ -2,7 +2,7 @@
 
 use super::Requests;
 use crate::protocol::identity::Identity;
-use crate::protocol::resp_version::name_in_hello;
+use crate::protocol::login::name_in_hello;
 use crate::serve::forward::dedicated::client_state::ClientState;
 use crate::serve::forward::shared::ClientNames;
 use crate::serve::forward::shared::shareable::{ConnectionNeed, ShareableCommands};
@@ -50,8 +50,7 @@ impl Requests {
         if remembers {
             self.names.remember(head);
         }
-        // The server refuses another version before it sets the name.
-        if let Some(name) = name_in_hello(head).filter(|_| head.is(1, "2") || head.is(1, "3")) {
+        if let Some(name) = name_in_hello(head) {
             self.names.remember_name(name);
         }
         let is_plain = need == ConnectionNeed::Plain || remembers;

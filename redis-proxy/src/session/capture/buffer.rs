@@ -458,7 +458,7 @@ mod tests {
     #[cfg(feature = "planted-bugs")]
     #[test]
     fn catches_an_entry_that_holds_part_of_another_transaction() {
-        let test = "capture::buffer::tests::part_of_a_small_transaction_waits_for_the_rest";
+        let test = "session::capture::buffer::tests::part_of_a_small_transaction_waits_for_the_rest";
         redoubt_env::planted::assert_catches(test, "h03_part_of_a_group");
     }
 }

@@ -53,7 +53,7 @@ fn h25_a_script_that_says_busy_is_not_believed() {
 #[test]
 fn catches_a_script_that_is_believed() {
     planted::assert_catches(
-        "hold::early_release::tests::h25_a_script_that_says_busy_is_not_believed",
+        "session::hold::early_release::tests::h25_a_script_that_says_busy_is_not_believed",
         "h25_any_busy_is_the_servers",
     );
 }

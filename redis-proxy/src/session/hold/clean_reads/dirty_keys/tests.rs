@@ -89,7 +89,7 @@ fn a_long_key_is_identified_by_its_start() {
 #[test]
 fn catches_reads_that_do_not_ask_for_their_keys() {
     redoubt_env::planted::assert_catches(
-        "hold::clean_reads::dirty_keys::tests::h21_a_key_is_clean_when_its_last_effect_is_committed",
+        "session::hold::clean_reads::dirty_keys::tests::h21_a_key_is_clean_when_its_last_effect_is_committed",
         "h21_keys_are_not_asked",
     );
 }
@@ -98,7 +98,7 @@ fn catches_reads_that_do_not_ask_for_their_keys() {
 #[test]
 fn catches_unclear_effects_that_touch_nothing() {
     redoubt_env::planted::assert_catches(
-        "hold::clean_reads::dirty_keys::tests::h21_an_unclear_effect_touches_every_key",
+        "session::hold::clean_reads::dirty_keys::tests::h21_an_unclear_effect_touches_every_key",
         "h21_unclear_touches_nothing",
     );
 }

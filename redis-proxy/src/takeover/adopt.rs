@@ -42,7 +42,7 @@ use follow::Follower;
 use redoubt_client::{
     ADOPTED, ADOPTING, AppendStart, Client, ClientError, Grant, ReplicaReport, Writer, WriterError,
 };
-use redoubt_env::files::remove_if_present;
+use redoubt_env::files::{Mode, remove_if_present};
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, Task};
 use redoubt_resp::configuration::Lines;
@@ -334,7 +334,9 @@ impl Adopter<'_> {
         let path = self.fresh_file_path("rdb")?;
         let on_progress =
             |bytes: u64| (self.progress)(format!("received {bytes} bytes of the server's dataset"));
-        let (summary, checksum) = snapshot.write_to(&path, on_progress).await?;
+        let file = self.env.files().open(&path, Mode::CreateNew);
+        let file = file.map_err(AdoptError::Spool)?;
+        let (summary, checksum) = snapshot.write_to(&*file, on_progress).await?;
         let base = Base {
             name: BaseName { at, checksum },
             replid,

@@ -12,15 +12,14 @@ use crate::session::capture::link::{Link, Target};
 use crate::session::context::CellContext;
 use crate::takeover::adopt::snapshot::Snapshot;
 use bytes::BytesMut;
+use redoubt_env::PartialFile;
 use redoubt_env::files::Mode;
 use redoubt_resp::stream::commands;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{Offset, RunId};
 use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// The maximum number of extra bytes that are inspected. Extra bytes are stream bytes that the journal lacks. A master rarely writes more
 /// than this by itself. So if there are more extra bytes, the dataset is saved without inspection.
@@ -75,40 +74,20 @@ pub(super) async fn save_if_diverged(
         return Ok(Some((path, extra_bytes)));
     }
     redoubt_env::simulation::reached("a former master is saved");
-    let part = path.with_extension("part");
-    let _absent = files.remove(&part);
-    if let Err(error) = save(context, run_id, &part, &path).await {
-        let _absent = files.remove(&part);
-        return Err(not_saved(error.to_string()));
-    }
+    let saved = save(context, run_id, &path).await;
+    saved.map_err(|error| not_saved(error.to_string()))?;
     Ok(Some((path, extra_bytes)))
 }
 
-/// Writes the dataset to the temporary file `part`, syncs that file, and durably renames it to `path`. Both paths are in --aside-dir.
-async fn save(
-    context: &CellContext,
-    run_id: RunId,
-    part: &Path,
-    path: &Path,
-) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let files = Arc::clone(context.env.files());
-    // Test first that the directory is writable, so that the server does not fork for nothing.
-    files.open(part, Mode::CreateNew)?;
-    files.remove(part)?;
-    let snapshot = Snapshot::request(&context.env, &context.upstream, run_id).await?;
-    snapshot.write_to(part, |_| {}).await?;
-    let [part, path, dir] = [part, path, &context.config.aside_dir].map(Path::to_owned);
-    let sync = move || {
-        files.open(&part, Mode::Write)?.sync_data()?;
-        files.rename(&part, &path)?;
-        files.sync_dir(&dir)
-    };
-    // The sync blocks, and this cell must keep forwarding client requests meanwhile. So sync on another thread.
-    let (done, synced) = oneshot::channel();
-    context
-        .env
-        .spawn_thread("aside", move || drop(done.send(sync())))?;
-    Ok(synced.await??)
+/// Writes the dataset to a temporary file, and durably renames that file to `path`.
+async fn save(context: &CellContext, run_id: RunId, path: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let (env, part) = (&context.env, path.with_extension("part"));
+    let _absent = env.files().remove(&part);
+    // Create the file first, so that the server does not fork for nothing.
+    let part = PartialFile::create(env, part)?;
+    let snapshot = Snapshot::request(env, &context.upstream, run_id).await?;
+    snapshot.write_to(part.file(), |_| {}).await?;
+    Ok(part.publish(path).await?)
 }
 
 /// Whether the last `extra_bytes` bytes of the stream have only commands that a master writes by itself. `false` if they can't be read.

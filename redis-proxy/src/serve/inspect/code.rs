@@ -7,7 +7,7 @@
 //! | `FUNCTION RESTORE` | the libraries in the payload, which are usually compressed |
 
 use super::CheckOutcome;
-use crate::protocol::set_repl::{NAME, names_set_repl};
+use crate::protocol::set_repl::NAME;
 use redoubt_rdb::FunctionDump;
 use redoubt_resp::request::RequestHead;
 use std::ops::Range;
@@ -152,7 +152,7 @@ mod tests {
     fn only_a_commands_code_is_searched_however_it_is_split() {
         // The compressed code is `set_ set_repl`, whose second `set_` is a copy.
         let compressed = b"\xf5\xc3\x0d\x0d\x04set_ \x40\x04\x03repl0123456789";
-        assert!(!names_set_repl(compressed));
+        assert!(!crate::protocol::set_repl::names_set_repl(compressed));
         let commands: [(&[&[u8]], bool); 9] = [
             (&[b"EVAL_RO", b"$1\r\nsset_repl", b"0"], true),
             (&[b"EVAL", b"", b"1", b"set_repl"], false),

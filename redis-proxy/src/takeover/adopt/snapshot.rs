@@ -6,14 +6,13 @@
 use super::AdoptError;
 use crate::session::upstream::{Control, OWN, Upstream};
 use redoubt_env::Env;
-use redoubt_env::files::Mode;
+use redoubt_env::files::File;
 use redoubt_rdb::{Summary, Transfer};
 use redoubt_resp::info::parse_server;
 use redoubt_resp::psync::{HandshakeOutcome, ReplicaIdentity};
 use redoubt_resp_client::Connection;
 use redoubt_types::{Offset, ReplId, RunId};
 use std::io::IoSlice;
-use std::path::Path;
 use std::time::Duration;
 
 /// How long the server may take to reply with the snapshot's offset. Before it replies, the server waits for other replicas that want an
@@ -101,14 +100,12 @@ impl Snapshot {
         }
     }
 
-    /// Writes the RDB to a new file at `path`, and reports the byte count to `progress`. Returns the RDB's summary and checksum.
+    /// Writes the RDB to the empty `file`, and reports the byte count to `progress`. Returns the RDB's summary and checksum.
     pub(crate) async fn write_to(
         mut self,
-        path: &Path,
+        file: &dyn File,
         mut progress: impl FnMut(u64),
     ) -> Result<(Summary, u64), AdoptError> {
-        let file = self.env.files().open(path, Mode::CreateNew);
-        let file = file.map_err(AdoptError::Spool)?;
         let (mut transfer, mut written) = (Transfer::default(), 0);
         while !transfer.is_whole() {
             let rdb = self.conn.rdb_bytes(&self.env, &mut transfer, SILENCE_MAX, |_| {});

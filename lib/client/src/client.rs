@@ -4,6 +4,7 @@ use crate::convert;
 use crate::error::ClientError;
 use crate::fault::NodeFault;
 use crate::health::{NodeSearch, SearchStep, SearchTarget};
+use crate::leader::leader_among;
 use crate::nodes::Nodes;
 use crate::printable::printable;
 use crate::read_ahead::ReadAhead;
@@ -281,23 +282,23 @@ impl Client {
     /// members.
     pub(crate) async fn members(&self) -> Vec<usize> {
         let nodes = &self.inner.nodes;
-        let (mut reached, mut newest) = (BTreeMap::new(), (false, Vec::new()));
-        for (endpoint, status) in self.status().await {
-            let Ok(status) = status else { continue };
-            if let Some(node) = nodes.find(&endpoint) {
-                reached.insert(status.identity.node, node);
-            }
-            let leads = status.role == "leader";
-            if (leads, status.members.len()) > (newest.0, newest.1.len()) {
-                newest = (leads, status.members);
-            }
-        }
+        let responses = self.status().await;
+        let reached = responses
+            .iter()
+            .filter_map(|(at, status)| Some((status.as_ref().ok()?.identity.node, nodes.find(at)?)));
+        let reached = BTreeMap::from_iter(reached);
+        let statuses = responses.iter().flat_map(|(_, status)| status);
+        let newest = leader_among(&responses).or(statuses.rev().max_by_key(|status| status.members.len()));
         // The address at which the client reaches a member may differ from the address that the member advertises.
         let index_of = |m: &Member| match reached.get(&m.node) {
             Some(node) => Some(*node),
             None => nodes.find_or_learn(&m.address),
         };
-        let found: Vec<usize> = newest.1.iter().filter_map(index_of).collect();
+        let found: Vec<usize> = newest
+            .iter()
+            .flat_map(|it| &it.members)
+            .filter_map(index_of)
+            .collect();
         match found.is_empty() {
             true => (0..nodes.len()).collect(),
             false => found,

@@ -68,7 +68,7 @@ impl Client {
         let ask = |node| async move { (node, self.ask_node(node, journal, wants_vitals).await) };
         let mut asked = join_all((0..nodes.len()).map(ask)).await;
         let answers = || asked.iter().flat_map(|(_, answer)| answer);
-        if !answers().any(|(status, _)| status.role == "leader") {
+        if !answers().any(|(status, _)| status.is_leader()) {
             let named = answers().find_map(|(status, _)| nodes.find_or_learn(status.leader.as_deref()?));
             if let Some(leader) = named.filter(|node| *node >= nodes.len()) {
                 asked.push(ask(leader).await);

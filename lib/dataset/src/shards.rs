@@ -2,7 +2,7 @@
 
 use crate::moves::Report;
 use crate::{Dataset, Error, Progress, check};
-use redoubt_client::{Client, ClientError, JournalList, Reason};
+use redoubt_client::{Client, ClientError, JournalList, Reason, leader_among};
 use redoubt_shards::{Change, SlotMap, Slots};
 use redoubt_types::limits::JOURNALS_MAX;
 use redoubt_types::{JournalName, Offset, Quota};
@@ -141,9 +141,7 @@ impl Dataset {
         loop {
             let responses = self.nodes.status_of(journal).await;
             // Only the leader has the replays' reports.
-            let has_leader = responses
-                .iter()
-                .any(|(_, status)| status.as_ref().is_ok_and(|status| status.role == "leader"));
+            let has_leader = leader_among(&responses).is_some();
             let is_done = match archived_end(&Facts::new(journal, &responses, &[])) {
                 Some(end) => end >= tail,
                 None => tail == Offset::ZERO || (has_leader && !needs_archive),

@@ -1,9 +1,11 @@
 //! Checks the quorum, the members, their disks and their certificates.
 
 use crate::{Facts, Kind, Problem};
-use redoubt_client::{ClientError, Description, Follows, Member, MemberStanding, NodeStatus, Recovery};
+use redoubt_client::{
+    ClientError, Description, Follows, Member, MemberStanding, NodeStatus, Recovery, leader_among,
+};
 use redoubt_types::warning::{rough_duration, split_remedy};
-use redoubt_types::{Unavailable, Vitals};
+use redoubt_types::{HostPort, Unavailable, Vitals};
 
 /// The fewest voters that survive the loss of a node.
 const VOTERS_MIN: usize = 3;
@@ -13,8 +15,8 @@ const RECIPES: &str = "For hosts of `redoubt setup`, see docs/run/disasters.md."
 
 /// Returns the leader and its description of the journal, if a quorum confirms that description.
 pub(crate) fn confirmed_leader<'a>(facts: &Facts<'a>) -> Option<(&'a NodeStatus, &'a Description)> {
-    let mut leaders = facts.statuses().filter(|status| status.role == "leader");
-    leaders.find_map(|leader| Some((leader, leader.description.as_ref().filter(|d| d.confirmed)?)))
+    let leader = leader_among(facts.responses)?;
+    Some((leader, leader.confirmed()?))
 }
 
 pub(crate) fn old_cluster(recovery: &Recovery) -> Problem {
@@ -314,8 +316,7 @@ fn renew(status: &NodeStatus) -> String {
         .members
         .iter()
         .find(|member| member.node == status.identity.node);
-    let host = own.and_then(|member| member.address.rsplit_once(':'));
-    let host = host.map_or("HOST", |(host, _)| host.trim_matches(['[', ']']));
+    let host = own.map_or("HOST", |member| HostPort::host_of(&member.address));
     format!(
         "Run `redoubt certs DIRECTORY --node {host}`, where DIRECTORY holds the CA. Add any other names of that host after commas. If the \
          CA's own certificate expires, name a new DIRECTORY, and append its ca.pem to every `--cluster-ca`. Then copy the new files over \

@@ -4,6 +4,7 @@
 //! then supply the state of each node's copies.
 
 use crate::convert;
+use crate::leader::LEADER;
 use crate::printable::printable;
 use crate::types::{Member, NodeStatus, Writer};
 use redoubt_proto::{InvalidField, v1};
@@ -53,7 +54,7 @@ pub struct ListedJournal {
 impl ListedJournal {
     /// Returns the leader's copy, if the leader responded.
     pub fn leader(&self) -> Option<&JournalCopy> {
-        let leaders = self.copies.iter().filter(|copy| copy.role == "leader");
+        let leaders = self.copies.iter().filter(|copy| copy.role == LEADER);
         leaders.max_by_key(|copy| copy.term)
     }
 

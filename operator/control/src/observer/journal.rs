@@ -107,7 +107,7 @@ impl JournalReader {
         let leader = self.leader.get(context, name, vec![address])?;
         let survey = leader.survey(leader.journal()).await;
         let mut responses = survey.responses.into_iter().flat_map(|(_, status)| status);
-        let status = responses.find(|status| status.role == "leader");
+        let status = responses.find(|status| status.is_leader());
         let status = status.ok_or_else(no_leader)?;
         let end = JournalEnd {
             cluster: description.cluster.to_string(),

@@ -1,7 +1,7 @@
 //! Checks the writer, the standbys and the read replicas.
 
 use crate::{Facts, Kind, Level, NO_REMEDY, Problem};
-use redoubt_client::{Cell, NodeStatus, Writer};
+use redoubt_client::{Cell, Description, NodeStatus, Writer};
 use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_resp::configuration::Difference;
 use redoubt_types::warning::{Topic, split_remedy};
@@ -33,6 +33,17 @@ pub fn awaits_cells(facts: &Facts<'_>) -> bool {
             && (cells.clone().count() <= facts.standbys_min
                 || holder.is_some_and(|holder| cells.all(|cell| cell.holder != holder)))
     })
+}
+
+/// Whether the journal proves that the server of the current epoch is a master. A promoted server adds its replid to the lineage. A resumed
+/// master adds none, so only a write proves it. That takes at most ten seconds, because even an idle master writes a PING that often.
+pub fn has_promoted(journal: &Description) -> bool {
+    let (writer, tail) = (&journal.writer, journal.position.tail);
+    let session = writer
+        .session
+        .as_ref()
+        .filter(|it| Some(it.epoch) == writer.epoch);
+    session.is_some_and(|session| journal.lineage.last().epoch == writer.epoch || tail > session.at)
 }
 
 /// Returns the reason why a serving cell refuses a handover, if it does.
@@ -224,17 +235,17 @@ fn writer_problem(
     writer: &Writer,
     cell: Option<&Cell>,
 ) -> Option<Problem> {
-    // A cell records its session before it promotes its server.
-    let is_replica = |cell: &Cell| cell.upstream.as_ref().is_some_and(|server| !server.is_master);
-    let is_taking_over = |cell: &Cell| {
-        !writer.serves() || is_replica(cell) && cell.unfit.is_empty() && cell.warning(Topic::Outage).is_none()
+    let is_taking_over = match cell {
+        Some(cell) => !writer.serves() || awaits_promotion(facts, leader, cell),
+        // Without a report, a writer counts as a cell if it has given an address for clients. A writer of the API has data and no session.
+        None => {
+            let is_starting = |journal: &Description| match writer.session {
+                Some(_) => !has_promoted(journal),
+                None => journal.position.tail == Offset::ZERO,
+            };
+            writer.holder_address.is_some() && leader.description.as_ref().is_some_and(is_starting)
+        }
     };
-    // Without a report, a writer counts as a cell if it has given an address for clients, and has neither a session nor data.
-    let is_empty = leader
-        .description
-        .as_ref()
-        .is_some_and(|journal| journal.position.tail == Offset::ZERO);
-    let is_first_takeover = is_empty && writer.session.is_none() && writer.holder_address.is_some();
     let name = &writer.holder_name;
     let message = if writer.epoch.is_none() {
         "No cell has ever served.".to_owned()
@@ -242,7 +253,7 @@ fn writer_problem(
         format!("No cell serves: {name} gave its lease back.")
     } else if writer.lease_remaining.is_some_and(|left| left.is_zero()) {
         format!("No cell serves: the lease of {name} has lapsed.")
-    } else if cell.map_or(is_first_takeover, is_taking_over) {
+    } else if is_taking_over {
         format!("No cell serves: {name} is still taking over.")
     } else {
         return None;
@@ -253,6 +264,16 @@ fn writer_problem(
         facts.command("events")
     );
     Some(Problem::new(Kind::NoWriter, message, remedy))
+}
+
+/// Whether the writer's report shows no master, and names no cause for that. A cell records its session before it promotes its server.
+fn awaits_promotion(facts: &Facts<'_>, leader: &NodeStatus, cell: &Cell) -> bool {
+    let is_replica = match &cell.upstream {
+        Some(server) => !server.is_master,
+        // A cell leaves out a replica whose link is down. A cell that reports no version may leave out any server.
+        None => cell.details(facts.vitals_of(leader)).version.is_some(),
+    };
+    is_replica && cell.unfit.is_empty() && cell.warning(Topic::Outage).is_none()
 }
 
 /// Returns the versions of two servers, if both are known and differ.

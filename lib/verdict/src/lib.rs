@@ -11,7 +11,7 @@ mod shards;
 #[cfg(test)]
 mod tests;
 
-pub use cells::{awaits_cells, hand_over_refusal, is_silent, product_and_version};
+pub use cells::{awaits_cells, hand_over_refusal, has_promoted, is_silent, product_and_version};
 pub use data::archived_end;
 pub use lines::ADD_LINES;
 pub use metrics::add_metrics;

@@ -357,6 +357,67 @@ fn a_journal_without_a_serving_writer_is_down() {
     });
 }
 
+#[test]
+fn a_writer_whose_replica_has_lost_its_link_before_the_promotion_is_not_well() {
+    let report_version = |c: &mut Cluster| {
+        let mut details = redoubt_types::CellDetails::default();
+        details.version = Some("0.1.1".to_owned());
+        c.vitals(1).cells.insert(HolderId::new(1).unwrap(), details);
+    };
+    assert_finds(&[Kind::NoWriter], "still taking over", report_version);
+    let promoted = after(|c| {
+        report_version(c);
+        c.leader().cells[0].0.upstream = Some(upstream(true));
+    });
+    assert_eq!(promoted, Verdict::default());
+}
+
+#[test]
+fn without_the_writers_report_only_the_journal_proves_the_promotion() {
+    let elect = |c: &mut Cluster| {
+        c.leader().cells.clear();
+        c.vitals(1).is_new_leader = true;
+        c.journal().writer.holder_address = Some("host:6379".to_owned());
+    };
+    assert_finds(&[Kind::NoWriter], "still taking over", elect);
+    let has_written = after(|c| {
+        elect(c);
+        c.journal().position.tail = Offset::new(1);
+    });
+    assert_eq!(has_written, Verdict::default());
+    let has_new_replid = after(|c| {
+        elect(c);
+        let mut steps = Vec::from_iter(c.journal().lineage.steps().cloned());
+        steps.push(redoubt_types::LineageStep {
+            replid: ReplId::from_random([2; 20]),
+            from: Offset::ZERO,
+            epoch: Some(Epoch::FIRST),
+        });
+        c.journal().lineage = Lineage::from_steps(&steps).unwrap();
+    });
+    assert_eq!(has_new_replid, Verdict::default());
+}
+
+#[test]
+fn a_deposed_leader_is_not_chosen() {
+    // The first node still claims to lead, and has the highest tail. The other nodes follow the second.
+    let mut cluster = Cluster::well();
+    cluster.journal().confirmed = false;
+    cluster.journal().position.tail = Offset::new(1);
+    cluster.nodes[1].role = "leader".to_owned();
+    let chosen = |nodes: &[NodeStatus]| {
+        let responses = Vec::from_iter(nodes.iter().map(|node| (String::new(), Ok(node.clone()))));
+        redoubt_client::leader_among(&responses).map(|leader| leader.identity.node.get())
+    };
+    assert_eq!(chosen(&cluster.nodes), Some(2), "a quorum confirms it");
+    for (node, leader) in cluster.nodes.iter_mut().zip([1, 2, 2]) {
+        node.leader = Some(member(leader).address);
+        node.description.as_mut().unwrap().confirmed = false;
+    }
+    assert_eq!(chosen(&cluster.nodes), Some(2), "most nodes follow it");
+    assert_eq!(chosen(&cluster.nodes[2..]), None);
+}
+
 fn upstream(is_master: bool) -> redoubt_client::Upstream {
     redoubt_client::Upstream {
         address: "a:6379".to_owned(),

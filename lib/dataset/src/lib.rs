@@ -1,8 +1,9 @@
-//! Creates and removes the shards of a dataset, and plans and requests its moves.
+//! Creates and removes the shards of a dataset, and plans and requests its moves. Also gathers the facts for the verdict on any journal.
 //!
 //! All state is in the slot records. So a caller may drop any future of this crate at any point, and repeat the call later.
 
 mod check;
+mod judge;
 mod mirrors;
 mod moves;
 pub mod plan;
@@ -10,6 +11,7 @@ mod questions;
 mod shards;
 mod survey;
 
+pub use judge::{Judged, Listing, Needs, judge, judge_all};
 pub use moves::{BATCH_SLOTS, Progress};
 pub use plan::Move;
 pub use survey::{all_shards, examine, survey};

@@ -1,6 +1,6 @@
 //! Runs all checks of a journal in order, and combines their problems into the verdict.
 
-use crate::{Facts, Kind, Level, Verdict, cells, data, nodes, regions, shards};
+use crate::{Facts, Kind, Level, Problem, Verdict, cells, data, nodes, regions, shards};
 use std::cmp::Reverse;
 
 impl Verdict {
@@ -30,6 +30,12 @@ impl Verdict {
         {
             problems.retain(|problem| !matches!(problem.kind, Kind::NotServed | Kind::WritesFail));
         }
+        Verdict::from(problems)
+    }
+}
+
+impl From<Vec<Problem>> for Verdict {
+    fn from(mut problems: Vec<Problem>) -> Verdict {
         problems.sort_by_key(|problem| Reverse(problem.level));
         let level = problems.first().map_or(Level::Well, |worst| worst.level);
         Verdict { level, problems }

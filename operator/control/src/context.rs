@@ -4,7 +4,7 @@ use crate::declaration::{self, Declaration, Instance, SiteAccess};
 use crate::flags::Flags;
 use crate::metrics::Metrics;
 use redoubt_agent::Agents;
-use redoubt_client::{Client, ClientConfig, ClosedCopies, ListedJournal};
+use redoubt_client::{Client, ClientConfig, JournalList, ListedJournal};
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_env::files::Files;
@@ -19,7 +19,6 @@ use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 /// Returns the site of a declared host. It receives the operator's executor, the host's name and the host's declared address.
@@ -152,13 +151,12 @@ impl Context {
         self.endpoints.subscribe()
     }
 
-    /// Lists the journals, and records their quotas. Returns `None` unless a quorum confirms the list.
-    pub(crate) async fn list_journals(&self, nodes: &Client) -> Option<(Vec<ListedJournal>, ClosedCopies)> {
-        let list = nodes.journals_with_codes(Duration::ZERO).await.ok();
-        let (list, closed) = list.filter(|(list, _)| list.confirmed)?;
-        let quota = |journal: &ListedJournal| (journal.name.to_string(), journal.quota);
-        *lock(&self.quotas) = list.journals.iter().map(quota).collect();
-        Some((list.journals, closed))
+    /// Records the journals' quotas, if a quorum confirms the list.
+    pub(crate) fn record_quotas(&self, list: Option<&JournalList>) {
+        if let Some(list) = list.filter(|list| list.confirmed) {
+            let quota = |journal: &ListedJournal| (journal.name.to_string(), journal.quota);
+            *lock(&self.quotas) = list.journals.iter().map(quota).collect();
+        }
     }
 
     pub(crate) fn quota(&self, journal: &str) -> Option<Quota> {

@@ -9,11 +9,11 @@ use crate::declaration::{Instance, split_name};
 use crate::metrics::Verdicts;
 use crate::stored::{ActiveStore, TaskHeading};
 use alarms::Alarms;
-use futures_util::stream::{self, StreamExt};
-use redoubt_client::{Client, ClosedCopies, ListedJournal, SurveyPace};
+use redoubt_client::Client;
+use redoubt_dataset::{Judged, Listing, Needs};
 use redoubt_executor::{Notice, NoticeState, Weight};
 use redoubt_types::JournalName;
-use redoubt_verdict::{Facts, Kind, Problem, QUERIES_MAX, Verdict, survey_pause};
+use redoubt_verdict::{Kind, Problem, Verdict, survey_pause};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -25,16 +25,14 @@ pub(crate) async fn run(context: Arc<Context>, active_store: ActiveStore) {
             endpoints.mark_unchanged();
             kept_client = None;
         }
-        if let Some(nodes) = kept_client
+        if let Some(mut nodes) = kept_client
             .take()
             .or_else(|| context.client(redoubt_store::JOURNAL).ok())
         {
-            let listed = context.list_journals(&nodes).await;
-            let is_listed = listed.is_some();
-            let (listed, closed) = listed.unwrap_or_default();
-            let verdicts = judge_all(&context, &nodes, &listed, &closed).await;
-            // A client stays bound to the first cluster that it has seen, so a failure replaces the client.
-            kept_client = is_listed.then_some(nodes);
+            let listing = Listing::read(&context.env, &mut nodes, None).await;
+            context.record_quotas(listing.list.as_ref());
+            let verdicts = judge_instances(&context, &nodes, &listing).await;
+            kept_client = listing.list.is_some_and(|list| list.confirmed).then_some(nodes);
             let is_acting = active_store.borrow().is_some();
             for notice in alarms.update(context.env.now(), &verdicts, is_acting) {
                 context.executor.notify(&notice);
@@ -46,72 +44,68 @@ pub(crate) async fn run(context: Arc<Context>, active_store: ActiveStore) {
     }
 }
 
-async fn judge_all(
-    context: &Context,
-    nodes: &Client,
-    listed: &[ListedJournal],
-    closed: &ClosedCopies,
-) -> Verdicts {
-    let (env, declaration) = (&context.env, &context.declaration());
+async fn judge_instances(context: &Context, nodes: &Client, listing: &Listing) -> Verdicts {
+    let declaration = context.declaration();
+    let instance_of = |name: &str| {
+        let dataset = || declaration.dataset(split_name(name)?.0);
+        declaration.instances.get(name).or_else(dataset)
+    };
+    let is_dataset = |instance: &Instance| listing.datasets.iter().any(|it| it.name == instance.name);
+    // Only a confirmed list proves that a journal is missing.
+    let confirmed = listing.list.iter().filter(|list| list.confirmed);
+    let existing = Vec::from_iter(
+        confirmed
+            .flat_map(|list| &list.journals)
+            .map(|it| it.name.as_str()),
+    );
     let instances = declaration
         .instances
         .values()
-        .filter(|instance| instance.journal && !instance.delete);
-    let datasets = &redoubt_dataset::survey(env, nodes, listed).await;
-    let existing = Vec::from_iter(listed.iter().map(|found| found.name.as_str()));
-    let names = instances.flat_map(|instance| {
-        let is_dataset = datasets.iter().any(|dataset| dataset.name == instance.name);
-        journals_of(instance, &existing, is_dataset)
-    });
+        .filter(|it| it.journal && !it.delete);
+    let names = instances.flat_map(|instance| journals_of(instance, &existing, is_dataset(instance)));
     let names = Vec::from_iter(names.chain([redoubt_store::JOURNAL.to_owned()]));
-    let pace = &SurveyPace::new(env);
-    let judge = |name: String| async move {
-        let journal = JournalName::parse(&name).ok()?;
-        let dataset = || declaration.dataset(split_name(&name)?.0);
-        let instance = declaration.instances.get(&name).or_else(dataset);
-        let mirror = instance.filter(|it| it.mirror);
-        if !listed.is_empty() && listed.iter().all(|found| found.name != journal) {
+    let (mut verdicts, mut journals) = (Verdicts::new(), Vec::new());
+    for name in names {
+        let instance = instance_of(&name);
+        if !existing.is_empty() && !existing.contains(&name.as_str()) {
             // `redoubt mirror add` creates a mirror's shards.
-            let problem = match mirror
-                .filter(|it| it.shards.is_some() && datasets.iter().all(|found| found.name != it.name))
+            let problem = match instance.is_some_and(|it| it.mirror && it.shards.is_some() && !is_dataset(it))
             {
-                Some(_) => unpaired_mirror(),
-                None => Problem::new(
+                true => unpaired_mirror(),
+                false => Problem::new(
                     Kind::NoWriter,
                     "The journal does not exist.",
                     "Run `redoubt operator plan` to see why.",
                 ),
             };
-            return Some((name, verdict_of(vec![problem])));
+            verdicts.insert(name, Verdict::from(vec![problem]));
+        } else if let Ok(journal) = JournalName::parse(&name) {
+            let needs = instance.map(|it| Needs::Declared(it.container_count(), &it.replay));
+            journals.push((journal, needs.unwrap_or(Needs::Standbys(0))));
         }
-        let survey = pace.run(nodes.survey(&journal)).await;
-        let mut facts = Facts::of(&journal, &survey, listed);
-        facts.closed = closed;
-        facts.datasets = datasets;
-        match instance {
-            Some(instance) => facts.declare(instance.container_count(), &instance.replay),
-            None => facts.standbys_min = 0,
-        }
-        let mut verdict = Verdict::of(&facts);
-        let mut described = survey
-            .responses
-            .iter()
-            .filter_map(|(_, status)| status.as_ref().ok()?.description.as_ref());
-        if mirror.is_some()
-            && described.all(|it| it.writer.epoch.is_none())
-            && let Some(problem) = verdict.problems.iter_mut().find(|it| it.kind == Kind::NoWriter)
-        {
-            *problem = unpaired_mirror();
-            verdict = verdict_of(verdict.problems);
-        }
-        Some((name, verdict))
-    };
-    let verdicts: Vec<_> = stream::iter(names)
-        .map(judge)
-        .buffered(QUERIES_MAX)
-        .collect()
-        .await;
-    verdicts.into_iter().flatten().collect()
+    }
+    for judged in redoubt_dataset::judge_all(&context.env, nodes, listing, &journals).await {
+        let name = judged.journal.to_string();
+        let verdict = match instance_of(&name).is_some_and(|it| it.mirror) {
+            true => verdict_on_mirror(judged),
+            false => judged.verdict,
+        };
+        verdicts.insert(name, verdict);
+    }
+    verdicts
+}
+
+/// Names the missing source in place of the missing writer, if the declared mirror has never had a writer.
+fn verdict_on_mirror(judged: Judged) -> Verdict {
+    let statuses = judged.survey.responses.iter().flat_map(|(_, status)| status);
+    let mut described = statuses.flat_map(|status| &status.description);
+    let mut problems = judged.verdict.problems;
+    if described.all(|it| it.writer.epoch.is_none())
+        && let Some(problem) = problems.iter_mut().find(|it| it.kind == Kind::NoWriter)
+    {
+        *problem = unpaired_mirror();
+    }
+    Verdict::from(problems)
 }
 
 /// Returns the journals to judge. These include the shards beyond the declared number, until they are deleted.
@@ -138,14 +132,6 @@ fn unpaired_mirror() -> Problem {
         "The instance is declared as a mirror, and has no source yet.",
         "Run the `redoubt mirror add` that `redoubt operator plan` prints.",
     )
-}
-
-fn verdict_of(mut problems: Vec<Problem>) -> Verdict {
-    problems.sort_by_key(|it| std::cmp::Reverse(it.level));
-    let mut verdict = Verdict::default();
-    verdict.level = problems.first().map(|it| it.level).unwrap_or_default();
-    verdict.problems = problems;
-    verdict
 }
 
 /// Raises an alarm for a failover. A failover may be over before any verdict shows it.

@@ -118,7 +118,7 @@ async fn plan_instances(
         report.add_wait_reason(&heading.subject, why);
     }
     if let Ok(nodes) = context.client(redoubt_store::JOURNAL) {
-        context.list_journals(&nodes).await;
+        context.record_quotas(nodes.journals(Duration::ZERO).await.ok().as_ref());
     }
     let declaration = context.declaration();
     let mut records = decode_records(entries)?;

@@ -12,10 +12,11 @@ use crate::cluster::{Cluster, Shared, Stage, addresses};
 use crate::machine::host::Host;
 use crate::machine::{clock, process};
 use futures_util::future::join_all;
-use redoubt_client::{Client, ClientError, ListedJournal};
+use redoubt_client::{Client, ClientError};
+use redoubt_dataset::{Listing, Needs};
 use redoubt_env::Env;
 use redoubt_types::JournalName;
-use redoubt_verdict::{Facts, Kind, Problem, Verdict, awaits_cells};
+use redoubt_verdict::{Kind, Problem, STANDBYS_MIN};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -120,10 +121,10 @@ impl Monitor {
                 nodes = client_of(env, endpoints.clone(), &JournalName::default());
             }
             let pause = env.timer(SURVEY_EVERY);
-            let (began, list) = (clock::now(), nodes.journals(Duration::ZERO).await);
+            let (began, list) = (clock::now(), nodes.journals_with_codes(Duration::ZERO).await);
             is_refused = matches!(list, Err(ClientError::Refused { .. }));
-            let listed = list.map(|list| list.journals).unwrap_or_default();
-            let survey = survey(env, cluster, &nodes, began, &listed).await;
+            let listing = Listing::from_list(env, &nodes, list.ok()).await;
+            let survey = survey(cluster, &nodes, began, &listing).await;
             for (name, problems) in &survey.problems {
                 if survey.kinds(name) != last.kinds(name) {
                     tracing::info!("VERDICT on {name}: {}", describe(problems));
@@ -184,30 +185,20 @@ pub(crate) fn describe(problems: &[Problem]) -> String {
         .unwrap_or_else(|| "well".to_owned())
 }
 
-pub(crate) async fn survey(
-    env: &Env,
-    cluster: &Cluster,
-    nodes: &Client,
-    began: Duration,
-    listed: &[ListedJournal],
-) -> Survey {
+pub(crate) async fn survey(cluster: &Cluster, nodes: &Client, began: Duration, listing: &Listing) -> Survey {
     let journals = &cluster.journals.get();
-    let datasets = &redoubt_dataset::survey(env, nodes, listed).await;
-    let names = listed
+    let names = listing
+        .journals()
         .iter()
         .map(|it| &it.name)
         .chain(journals.iter().map(|it| &it.name));
     let judge = |name: JournalName| async move {
-        let answers = nodes.survey(&name).await;
-        let mut facts = Facts::of(&name, &answers, listed);
-        facts.datasets = datasets;
-        if let Some(journal) = journals.iter().find(|journal| journal.name == name) {
-            facts.standbys_min = journal.standbys();
-        }
-        let mut problems = Verdict::of(&facts).problems;
+        let own = journals.iter().find(|journal| journal.name == name);
+        let needs = Needs::Standbys(own.map_or(STANDBYS_MIN, |journal| journal.standbys()));
+        let judged = redoubt_dataset::judge(&name, nodes.survey(&name).await, listing, needs);
+        let mut problems = judged.verdict.problems;
         problems.retain(|problem| !is_of_the_setup(cluster, problem));
-        let is_undecided = awaits_cells(&facts);
-        (is_undecided.then(|| name.clone()), (name, problems))
+        (judged.awaits_cells.then_some(judged.journal), (name, problems))
     };
     let judged = join_all(BTreeSet::from_iter(names.cloned()).into_iter().map(judge)).await;
     let (undecided, problems): (Vec<_>, _) = judged.into_iter().unzip();

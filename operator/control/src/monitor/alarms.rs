@@ -121,13 +121,14 @@ mod tests {
     use super::*;
 
     /// Runs one round a second. In `history`, `s` is a silent cell, `m` a missing member, `q` a lost quorum, `o` a lost quorum
-    /// of the operators' journal alone, and a dot is no problem.
+    /// of the operators' journal alone, `c` an old cluster, and a dot is no problem.
     fn alarms_of(history: &str, is_acting: bool) -> String {
         let (mut alarms, mut lines) = (Alarms::default(), Vec::new());
         for (second, letter) in (0..).zip(history.chars()) {
             let kinds = [
                 ('s', Kind::CellSilent),
                 ('m', Kind::MemberMissing),
+                ('c', Kind::OldCluster),
                 ('q', Kind::NoQuorum),
                 ('o', Kind::NoQuorum),
             ];
@@ -172,6 +173,10 @@ mod tests {
         assert_eq!(
             alarms_of(&"m".repeat(20), true),
             "10 journal nodes member_missing High Firing"
+        );
+        assert_eq!(
+            alarms_of(&"c".repeat(20), true),
+            "10 journal nodes old_cluster High Firing"
         );
     }
 

@@ -142,6 +142,7 @@ impl Cell {
         self.lease.release_predecessors().await;
         let mut core = Takeover::new(self.context.config.replay.clone());
         core.is_read_replica = self.is_read_replica;
+        core.is_shard = self.performer.shard.is_some();
         if self.waits_for_adoption {
             core.await_adoption();
         }

@@ -40,6 +40,7 @@ mod phase;
 mod promotion;
 
 use super::actions::{Action, Event, Moment};
+use super::shard::START_AGAIN;
 use crate::cell::server_state::{LastWriter, ServerState};
 use crate::session::EndReason;
 use crate::session::limits::WALL_WAIT_MAX;
@@ -80,6 +81,8 @@ pub struct Takeover {
     replay: String,
     /// Whether the cell never asks for an epoch.
     pub(super) is_read_replica: bool,
+    /// Whether the cell belongs to a shard, so that its server runs in cluster mode.
+    pub(super) is_shard: bool,
     /// Set if only an adoption may begin the journal.
     adoption: Option<AwaitedAdoption>,
     phase: Phase,
@@ -119,6 +122,7 @@ impl Takeover {
         Takeover {
             replay,
             is_read_replica: false,
+            is_shard: false,
             adoption: None,
             phase: Phase::Idle,
             last_epoch: None,
@@ -402,7 +406,7 @@ impl Takeover {
             self.phase = Phase::Demoting;
             return Action::Demote(state.server.run_id);
         }
-        self.refuse(foreign_server_reason(state, &self.replay))
+        self.refuse(self.foreign_server_reason(state))
     }
 
     fn on_granted(&mut self, grant: Grant, before_grant: Option<LastWriter>) -> Action {
@@ -455,7 +459,7 @@ impl Takeover {
         if state.is_known(&held.last_writer) {
             return self.demote(&state, &held.last_writer);
         }
-        let why = foreign_server_reason(&state, &self.replay);
+        let why = self.foreign_server_reason(&state);
         self.release(held.grant.epoch, why, true)
     }
 
@@ -476,25 +480,28 @@ impl Takeover {
             )),
         }
     }
+
+    fn foreign_server_reason(&self, state: &ServerState) -> String {
+        let cause = format!(
+            "the server is {state}; its replication ids are unknown to the journal, so its data is not the journal's, and a sync from \
+             the replay would erase it. It was left as it is"
+        );
+        // A server in cluster mode can't start with `replicaof`.
+        let remedy = match self.is_shard {
+            true => format!("Save its data if you need it. {START_AGAIN}"),
+            false => format!(
+                "To use the server here without its data, start it empty with `--replicaof {}`. To keep its data, point this proxy at \
+                 another server, or run `redoubt adopt` for a new journal.",
+                self.replay.replace(':', " ")
+            ),
+        };
+        with_remedy(&cause, &remedy)
+    }
 }
 
 /// A server prints an IPv6 address without its brackets.
 fn is_same_address(one: &str, other: &str) -> bool {
     HostPort::parse(one).map_or(one == other, |one| Some(one) == HostPort::parse(other))
-}
-
-fn foreign_server_reason(state: &ServerState, replay: &str) -> String {
-    with_remedy(
-        &format!(
-            "the server is {state}; its replication ids are unknown to the journal, so its data is not the journal's, and a sync from \
-             the replay would erase it. It was left as it is"
-        ),
-        &format!(
-            "To use the server here without its data, start it empty with `--replicaof {}`. To keep its data, point this proxy at \
-             another server, or run `redoubt adopt` for a new journal.",
-            replay.replace(':', " ")
-        ),
-    )
 }
 
 fn unserved_adoption_reason(state: &ServerState) -> String {

@@ -72,6 +72,31 @@ async fn s04_a_cell_that_would_ignore_the_slots_gets_no_epoch() {
 }
 
 #[tokio::test]
+async fn the_remedy_for_a_foreign_server_works_in_cluster_mode() {
+    let mut dataset = Sharded::start(1, 0, CellOptions::default()).await;
+    let cell = dataset.add_cell(1);
+    cell.server.start();
+    eventually("the server", SOON, || try_connect(cell.server_port)).await;
+    ask::<()>(cell.server_port, "CLUSTER ADDSLOTSRANGE 0 16383").await;
+    ask::<()>(cell.server_port, "SAVE").await;
+    cell.start().await;
+    let refusal = [
+        "ids are unknown to the journal",
+        "delete its nodes.conf and its RDB file",
+    ];
+    wait_for_log_with_all(&refusal, SOON, || cell.proxy.log()).await;
+    assert!(!cell.proxy.log().contains("--replicaof"));
+
+    cell.server.kill().await;
+    for file in ["nodes.conf", "dump.rdb"] {
+        std::fs::remove_file(cell.dir().join(file)).unwrap();
+    }
+    cell.server.start();
+    wait_for_log("serving epoch", PATIENCE, || cell.proxy.log()).await;
+    ask::<()>(cell.port, "SET b 1").await;
+}
+
+#[tokio::test]
 async fn s03_s04_a_restarted_master_is_fed_and_serves_only_its_slots() {
     let mut dataset = Sharded::start(2, 1, CellOptions::default()).await;
     let (port, other) = (dataset.port(1).await, dataset.port(2).await);

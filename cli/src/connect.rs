@@ -12,7 +12,7 @@ use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{ClusterId, JournalName};
 use std::time::Duration;
 
-pub(crate) use recovered::{leave_out_old_nodes, list_without_old_nodes};
+pub(crate) use recovered::leave_out_old_nodes;
 
 /// The time limit for one request to the nodes, including the search for the leader.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,9 +1,10 @@
 //! Reads the operator's records of its instances. With them, `status`, `health` and the page give the same verdict as the operator.
 
-use redoubt_client::{Client, ListedJournal};
+use redoubt_client::{Client, ListedJournal, Recovery};
+use redoubt_dataset::{Listing, Needs};
 use redoubt_env::Env;
 use redoubt_store::Reader;
-use redoubt_verdict::Facts;
+use redoubt_types::JournalName;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -42,10 +43,11 @@ struct Address {
 }
 
 impl Declared {
-    /// Adds a declared instance's needs to `facts`. They replace `--standbys`.
-    pub(crate) fn add_needs(&self, facts: &mut Facts<'_>) {
-        if let Some(instance) = self.0.get(facts.journal.as_str()) {
-            facts.declare(instance.containers.values().sum(), &instance.replay);
+    /// Returns the needs of a declared instance. Any other journal needs `standbys`.
+    pub(crate) fn needs(&self, journal: &JournalName, standbys: usize) -> Needs<'_> {
+        match self.0.get(journal.as_str()) {
+            Some(instance) => Needs::Declared(instance.containers.values().sum(), &instance.replay),
+            None => Needs::Standbys(standbys),
         }
     }
 
@@ -57,26 +59,29 @@ impl Declared {
 }
 
 /// Follows the operator's journal. A later read fetches only the changes.
+#[derive(Default)]
 pub(crate) struct DeclaredReader {
-    store: Reader,
+    /// The reader, with the recovery whose old nodes it avoids.
+    store: Option<(Reader, Option<Recovery>)>,
     latest: Declared,
 }
 
 impl DeclaredReader {
-    pub(crate) fn new(env: &Env, nodes: &Client) -> DeclaredReader {
-        DeclaredReader {
-            store: Reader::new(env, nodes),
-            latest: Declared::default(),
-        }
-    }
-
     /// Returns the declared instances. If the operator's journal can't be read, returns the result of the last read.
-    pub(crate) async fn read(&mut self, listed: &[ListedJournal]) -> &Declared {
+    pub(crate) async fn read(&mut self, env: &Env, nodes: &Client, listing: &Listing) -> &Declared {
+        self.store.take_if(|(_, avoided)| *avoided != listing.recovery);
+        let (store, _) = self.store.get_or_insert_with(|| {
+            let recovered = listing.recovery.as_ref().map(|it| nodes.without_old_nodes(it));
+            (
+                Reader::new(env, recovered.as_ref().unwrap_or(nodes)),
+                listing.recovery.clone(),
+            )
+        });
         let is_readable = |journal: &ListedJournal| {
             journal.name.as_str() == redoubt_store::JOURNAL && journal.leader().is_some()
         };
-        if listed.iter().any(is_readable)
-            && let Ok(entries) = self.store.read(READ_DEADLINE).await
+        if listing.journals().iter().any(is_readable)
+            && let Ok(entries) = store.read(READ_DEADLINE).await
         {
             let records = entries.iter().filter(|(key, _)| key.starts_with(RECORDS));
             let instances =

@@ -7,13 +7,14 @@ use crate::failure::Failure;
 use crate::journal_name;
 use crate::output::{self, Output, size};
 use crate::shards::list::DatasetView;
-use crate::status::{self, View};
+use crate::status::View;
 use futures_util::stream::{self, StreamExt};
-use redoubt_client::{Client, SurveyPace, TailEvent};
+use redoubt_client::{Client, TailEvent};
+use redoubt_dataset::{Judged, Listing};
 use redoubt_env::Env;
 use redoubt_types::warning::rough_duration;
 use redoubt_types::{JournalName, Offset};
-use redoubt_verdict::{Facts, Level, QUERIES_MAX, Verdict, archived_end, product_and_version};
+use redoubt_verdict::{Level, QUERIES_MAX, product_and_version};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -44,7 +45,7 @@ pub(crate) struct JournalHealth {
     /// The age of the oldest write that the archive lacks, or 0 if it lacks none. Null if there is no archive, or if the age is unknown.
     backup_age_ms: Option<u64>,
     #[serde(skip)]
-    archived_end: Option<Offset>,
+    pub(crate) archived_end: Option<Offset>,
     #[serde(skip)]
     is_electing: bool,
 }
@@ -53,60 +54,45 @@ impl Survey {
     /// Queries every journal that the certificate may read, or only the journal that `args` names.
     pub(crate) async fn take(
         env: &Env,
-        nodes: &Client,
+        nodes: &mut Client,
         args: &Health,
         declared: &mut DeclaredReader,
     ) -> Survey {
-        let (current, list) = crate::connect::list_without_old_nodes(nodes).await;
-        let (list, closed) = list.ok().unzip();
-        let closed = &closed.unwrap_or_default();
-        let named = list.as_ref().zip(args.journal.as_ref());
+        let listing = Listing::read(env, nodes, None).await;
+        let (listed, declared) = (listing.journals(), declared.read(env, nodes, &listing).await);
+        let named = listing.list.as_ref().zip(args.journal.as_ref());
         let unknown_name = named.and_then(|(list, name)| journal_name::check(list, name).err());
-        let listed = &list.map(|list| list.journals).unwrap_or_default();
-        let names = match &args.journal {
-            None if !listed.is_empty() => Vec::from_iter(listed.iter().map(|journal| journal.name.clone())),
-            name => vec![name.clone().unwrap_or_default()],
+        let with_needs = |name: &JournalName| (name.clone(), declared.needs(name, args.standbys));
+        let chosen = args.journal.clone().unwrap_or_default();
+        let journals = match args.journal.is_none() && !listed.is_empty() {
+            true => Vec::from_iter(listed.iter().map(|journal| with_needs(&journal.name))),
+            false => vec![with_needs(&chosen)],
         };
-        let declared = declared.read(listed).await;
-        let datasets = &redoubt_dataset::survey(env, &current, listed).await;
-        let pace = &SurveyPace::new(env);
-        let judge = |name: JournalName| async move {
-            let mut survey = pace.run(nodes.survey(&name)).await;
-            let (recovery, _) = status::choose_cluster(&mut survey, None);
-            let mut facts = Facts::of(&name, &survey, listed);
-            facts.recovery = recovery.as_ref();
-            facts.closed = closed;
-            facts.datasets = datasets;
-            facts.standbys_min = args.standbys;
-            declared.add_needs(&mut facts);
-            let view = View {
-                journal: Some(name.to_string()),
-                verdict: Verdict::of(&facts),
-                ..View::of(&survey, env.wall())
-            };
-            let own = listed.iter().find(|journal| journal.name == name);
+        let judged = redoubt_dataset::judge_all(env, nodes, &listing, &journals).await;
+        let health_of = |judged: Judged| {
+            let own = listed.iter().find(|journal| journal.name == judged.journal);
             JournalHealth {
-                is_electing: lacks_confirmation(&survey.responses)
-                    || redoubt_verdict::awaits_cells(&facts)
+                is_electing: lacks_confirmation(&judged.survey.responses)
+                    || judged.awaits_cells
                     || own.is_some_and(lacks_leader),
-                view,
-                virtual_ips: declared.virtual_ips(name.as_str()),
+                virtual_ips: declared.virtual_ips(judged.journal.as_str()),
                 backup_age_ms: None,
-                // The age might be read from the old cluster.
-                archived_end: archived_end(&facts).filter(|_| recovery.is_none()),
+                // The age might be read from another cluster.
+                archived_end: judged.archived_end.filter(|_| judged.foreign_nodes.is_none()),
+                view: View {
+                    journal: Some(judged.journal.to_string()),
+                    verdict: judged.verdict,
+                    ..View::of(&judged.survey, env.wall())
+                },
             }
         };
-        let journals: Vec<_> = stream::iter(names)
-            .map(judge)
-            .buffered(QUERIES_MAX)
-            .collect()
-            .await;
+        let journals = Vec::from_iter(judged.into_iter().map(health_of));
         let level = journals.iter().map(|journal| journal.view.verdict.level).max();
         Survey {
             level: level.unwrap_or(Level::Down),
             journals,
             unknown_name,
-            datasets: DatasetView::of(datasets, &args.journal.clone().unwrap_or_default()),
+            datasets: DatasetView::of(&listing.datasets, &chosen),
         }
     }
 
@@ -134,11 +120,11 @@ async fn backup_age(env: &Env, nodes: &Client, journal: &JournalHealth) -> Optio
 /// # Errors
 /// When the named journal does not exist. Also when a journal is degraded or down, and then the table is printed first.
 pub(crate) async fn run(env: &Env, args: &Health, output: Output) -> Result<(), Failure> {
-    let nodes = crate::connect::client(env, args.nodes());
-    let mut declared = DeclaredReader::new(env, &nodes);
+    let mut nodes = crate::connect::client(env, args.nodes());
+    let mut declared = DeclaredReader::default();
     let wait = ElectionWait::new(env);
     let mut survey = loop {
-        let survey = Survey::take(env, &nodes, args, &mut declared).await;
+        let survey = Survey::take(env, &mut nodes, args, &mut declared).await;
         let is_electing = survey.journals.iter().any(|journal| journal.is_electing);
         // Ask again if host names were still being looked up.
         if !(env.net().finish_look_ups().await || (is_electing && wait.pause().await)) {

@@ -3,7 +3,7 @@
 use crate::args::Journal;
 use crate::output;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use redoubt_client::{Cell, Client, Writer};
+use redoubt_client::{Cell, Client, Writer, leader_among};
 use redoubt_env::Env;
 use redoubt_types::warning::Topic;
 use redoubt_types::{BootTime, HolderId};
@@ -97,24 +97,18 @@ impl Leader {
         let waited = self.env.now().since(self.created_at);
         let mut pending = FuturesUnordered::from_iter(self.clients.iter().map(Client::status));
         while let Some(responses) = pending.next().await {
-            for status in responses.into_iter().flat_map(|(_, status)| status) {
-                if let Some(journal) = status.description
-                    && journal.confirmed
-                    && status.role == "leader"
-                {
-                    let is_writer = |cell: &Cell| Some(cell.holder) == journal.writer.holder;
-                    let has_new_report = status
-                        .cells
-                        .iter()
-                        .any(|(cell, age)| is_writer(cell) && *age < waited);
-                    let cells = status.cells.into_iter().filter(|(_, age)| !is_silent(*age));
-                    return Some(LeaderView {
-                        address: journal.leader,
-                        writer: journal.writer,
-                        cells: cells.map(|(cell, _)| cell).collect(),
-                        has_new_report,
-                    });
-                }
+            if let Some(leader) = leader_among(&responses)
+                && let Some(journal) = leader.confirmed()
+            {
+                let is_writer = |cell: &Cell| Some(cell.holder) == journal.writer.holder;
+                let mut reports = leader.cells.iter();
+                let live = reports.clone().filter(|(_, age)| !is_silent(*age));
+                return Some(LeaderView {
+                    address: journal.leader.clone(),
+                    writer: journal.writer.clone(),
+                    cells: live.map(|(cell, _)| cell.clone()).collect(),
+                    has_new_report: reports.any(|(cell, age)| is_writer(cell) && *age < waited),
+                });
             }
         }
         None

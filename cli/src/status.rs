@@ -5,7 +5,7 @@ mod table;
 mod view;
 
 use crate::args::Journal;
-use crate::connect::{NodeResponse, list_without_old_nodes};
+use crate::connect::NodeResponse;
 use crate::declared::DeclaredReader;
 use crate::election::{ElectionWait, lacks_confirmation, lacks_leader};
 use crate::failure::{self, Failure};
@@ -14,13 +14,13 @@ use crate::journal_name;
 use crate::output::{self, Output};
 use crate::shards::list::DatasetView;
 use redoubt_client::{Client, ClientError, JournalList, Reason, Survey};
+use redoubt_dataset::Listing;
 use redoubt_env::Env;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{ClusterId, Unavailable};
-use redoubt_verdict::{Facts, Verdict};
-use std::time::Duration;
+use redoubt_verdict::STANDBYS_MIN;
 
-pub(crate) use view::{View, choose_cluster};
+pub(crate) use view::View;
 
 /// The warning that follows each suggestion to bootstrap, because a node that has lost its data looks like a new node.
 const WIPED_NODE_WARNING: &str = "Do not bootstrap a member that has lost its data: that makes a second cluster. List the other nodes in \
@@ -35,61 +35,49 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
     let (wanted, name) = (journal.cluster, journal.journal.clone());
     let client = crate::connect::client(env, journal);
     let wait = ElectionWait::new(env);
-    let (mut survey, (client, list), existence_check) = loop {
-        let results = tokio::join!(
+    let (mut nodes, mut reader) = (client.clone(), DeclaredReader::default());
+    let (judged, listing, existence_check) = loop {
+        let (survey, listing, existence_check) = tokio::join!(
             client.survey(&name),
-            async {
-                match wanted {
-                    Some(_) => (client.clone(), client.journals_with_codes(Duration::ZERO).await),
-                    None => list_without_old_nodes(&client).await,
-                }
-            },
+            Listing::read(env, &mut nodes, wanted),
             refuse_unknown(&client)
         );
-        let (survey, (_, list), _) = &results;
-        let is_electing = lacks_confirmation(&survey.responses)
-            || redoubt_verdict::awaits_cells(&Facts::of(&name, survey, &[]))
-            || list.iter().flat_map(|(list, _)| &list.journals).any(lacks_leader);
+        let needs = reader
+            .read(env, &nodes, &listing)
+            .await
+            .needs(&name, STANDBYS_MIN);
+        let judged = redoubt_dataset::judge(&name, survey, &listing, needs);
+        let is_electing = lacks_confirmation(&judged.survey.responses)
+            || judged.awaits_cells
+            || listing.journals().iter().any(lacks_leader);
         // Ask again if host names were still being looked up, so that a slow name server does not make the nodes look unreachable.
         if !(env.net().finish_look_ups().await || (is_electing && wait.pause().await)) {
-            break results;
+            break (judged, listing, existence_check);
         }
     };
-    let (list, closed) = list.ok().unzip();
-    let closed = closed.unwrap_or_default();
-    if let Some(list) = list.as_ref().filter(|_| !name.is_default()) {
+    let (list, survey) = (listing.list.as_ref(), judged.survey);
+    if let Some(list) = list.filter(|_| !name.is_default()) {
         journal_name::check(list, &name)?;
     }
     existence_check?;
     let lacks_journal = |list: &JournalList| list.confirmed && list.get(&name).is_none();
-    if name.is_default() && list.as_ref().is_some_and(lacks_journal) {
+    if name.is_default() && list.is_some_and(lacks_journal) {
         return Err(Failure::failed(
             "this certificate may not read the journal `default`, only named journals: choose one with --journal",
         ));
     }
-    let (recovery, foreign_nodes) = choose_cluster(&mut survey, wanted);
-    let listed = list.as_ref().map_or(&[][..], |list| &list.journals);
-    let datasets = redoubt_dataset::survey(env, &client, listed).await;
-    let mut facts = Facts::of(&name, &survey, listed);
-    facts.recovery = recovery.as_ref();
-    facts.closed = &closed;
-    facts.datasets = &datasets;
-    DeclaredReader::new(env, &client)
-        .read(listed)
-        .await
-        .add_needs(&mut facts);
     let view = View {
-        verdict: Verdict::of(&facts),
+        verdict: judged.verdict,
         journal: output::name_of(&name),
-        journals: list.as_ref().and_then(Summary::from_list),
-        datasets: DatasetView::of(&datasets, &name),
+        journals: list.and_then(Summary::from_list),
+        datasets: DatasetView::of(&listing.datasets, &name),
         ..View::of(&survey, env.wall())
     };
     match output {
         Output::Table => output::line(&table::render(&view, output::columns())),
         Output::Json => output::line(&serde_json::to_string(&view).unwrap_or_default()),
     }
-    if let Some(foreign_nodes) = foreign_nodes {
+    if let Some(foreign_nodes) = judged.foreign_nodes {
         return Err(Failure::failed(foreign_nodes));
     }
     note_wiped(&survey.responses);

@@ -10,6 +10,7 @@ mod key_history;
 mod messages;
 mod metrics;
 mod reload;
+mod same_verdict;
 mod setup;
 mod ui;
 mod warnings;

@@ -18,12 +18,12 @@ pub(super) struct Answer {
     members: Vec<Member>,
 }
 
-impl From<&NodeStatus> for Answer {
-    fn from(status: &NodeStatus) -> Answer {
+impl Answer {
+    pub(super) fn new(status: &NodeStatus, leader: Option<&NodeStatus>) -> Answer {
         Answer {
             node: status.identity.node,
             cluster: status.identity.cluster,
-            is_leader: status.role == "leader",
+            is_leader: leader == Some(status),
             members: status.members.clone(),
         }
     }

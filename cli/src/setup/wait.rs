@@ -11,10 +11,10 @@ use crate::declared::DeclaredReader;
 use crate::duration;
 use crate::failure::{Failure, cause_of};
 use crate::health::Survey;
-use redoubt_client::{Client, Follows, NodeStatus};
+use redoubt_client::{Client, Follows, NodeStatus, leader_among};
 use redoubt_env::Env;
 use redoubt_types::{BootTime, ClusterId, JournalName, Unavailable};
-use redoubt_verdict::{Facts, Kind, Level, archived_end};
+use redoubt_verdict::{Kind, Level};
 use std::time::Duration;
 
 const TAKEOVER_MAX: Duration = Duration::from_secs(4);
@@ -64,7 +64,7 @@ impl<'a> Watch<'a> {
                     host.clone(),
                     response
                         .and_then(|(_, status)| status.as_ref().ok())
-                        .map(Answer::from),
+                        .map(|status| Answer::new(status, leader_among(&responses))),
                 )
             };
             let errors = responses
@@ -104,7 +104,7 @@ impl<'a> Watch<'a> {
 
     /// Returns the cluster of the leader.
     pub(super) async fn cluster(&self) -> Option<ClusterId> {
-        leader(&self.responses().await)?.identity.cluster
+        leader_among(&self.responses().await)?.identity.cluster
     }
 
     /// Whether a cell has ever served the journal.
@@ -135,11 +135,13 @@ impl<'a> Watch<'a> {
             if problems.any(|problem| problem.kind != Kind::Setting || self.choices.user.is_some()) {
                 return Err(describe(&survey));
             }
-            let (name, responses) = (JournalName::default(), self.responses().await);
-            let is_archived =
-                archived_end(&Facts::new(&name, &responses, &[])).is_some_and(|end| end.get() > 0);
+            let responses = self.responses().await;
+            let is_archived = survey
+                .journals
+                .iter()
+                .any(|it| it.archived_end.is_some_and(|end| end.get() > 0));
             // A new leader gets the verdict `well` before it has heard from all cells.
-            if leader(&responses).is_none_or(|leader| leader.cells.len() < self.choices.cells().len()) {
+            if leader_among(&responses).is_none_or(|leader| leader.cells.len() < self.choices.cells().len()) {
                 return Err("\n  Not every cell has reported yet.".to_owned());
             }
             match self.choices.archive.is_none() || is_archived {
@@ -157,7 +159,8 @@ impl<'a> Watch<'a> {
     pub(super) async fn until_as_well_as(&self, before: Level, started: BootTime) -> Result<Level, Failure> {
         let ask = async || {
             let elapsed = self.env.now().since(started);
-            let is_back = leader(&self.responses().await).is_some_and(|leader| self.is_back(leader, elapsed));
+            let is_back =
+                leader_among(&self.responses().await).is_some_and(|leader| self.is_back(leader, elapsed));
             // The verdict comes second, so that it includes the reports that show this host as back.
             let survey = self.survey().await;
             let is_expected = self.cells_may_differ && survey.level == Level::Degraded;
@@ -199,8 +202,8 @@ impl<'a> Watch<'a> {
     }
 
     async fn survey(&self) -> Survey {
-        let mut declared = DeclaredReader::new(&self.env, &self.nodes);
-        Survey::take(&self.env, &self.nodes, &self.needs, &mut declared).await
+        let (mut nodes, mut declared) = (self.nodes.clone(), DeclaredReader::default());
+        Survey::take(&self.env, &mut nodes, &self.needs, &mut declared).await
     }
 
     /// Repeats `ask` until it succeeds. Its error has a line for each remaining problem.
@@ -218,11 +221,6 @@ impl<'a> Watch<'a> {
             ))
         })
     }
-}
-
-fn leader(responses: &[NodeResponse]) -> Option<&NodeStatus> {
-    let mut statuses = responses.iter().filter_map(|(_, status)| status.as_ref().ok());
-    statuses.find(|status| status.role == "leader")
 }
 
 fn describe(survey: &Survey) -> String {

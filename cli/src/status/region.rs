@@ -1,7 +1,6 @@
 //! Describes a journal's pair of regions, for `redoubt status` and the web page.
 
 use crate::{duration, output};
-use redoubt_client::Survey;
 use redoubt_types::{RegionRole, RegionStatus};
 use serde::Serialize;
 
@@ -20,16 +19,8 @@ pub(crate) struct RegionView {
 }
 
 impl RegionView {
-    pub(super) fn of(survey: &Survey) -> Option<RegionView> {
-        let statuses = survey
-            .responses
-            .iter()
-            .filter_map(|(_, status)| status.as_ref().ok());
-        let is_confirmed =
-            |status: &redoubt_client::NodeStatus| status.description.as_ref().is_some_and(|it| it.confirmed);
-        let best = statuses.max_by_key(|status| (is_confirmed(status), status.role == "leader"))?;
-        let status = survey.vitals.get(&best.identity.node)?.region.as_ref()?;
-        Some(RegionView {
+    pub(super) fn of(status: &RegionStatus) -> RegionView {
+        RegionView {
             role: status.own.role.name(),
             remote_role: status.remote.as_ref().map(|remote| remote.role.name()),
             remote_endpoints: status.remote_endpoints.clone(),
@@ -37,7 +28,7 @@ impl RegionView {
             lag_ms: status.lag().map(duration::ms),
             lag_bytes: status.lag_bytes(),
             summary: summary(status),
-        })
+        }
     }
 
     pub(super) fn is_source(&self) -> bool {

@@ -11,66 +11,16 @@ use crate::journal::list::Summary;
 use crate::member::follows_word;
 use crate::shards::list::DatasetView;
 use redoubt_client::{
-    Cell, ClientError, CompactionStatus, Description, NodeStatus, Reason, Recovery, ReplicaReport, Survey,
-    VitalsByNode, Writer,
+    Cell, CompactionStatus, Description, NodeStatus, ReplicaReport, Survey, VitalsByNode, Writer,
+    leader_among,
 };
-use redoubt_types::{ClusterId, Offset, WallTime};
+use redoubt_types::{Offset, WallTime};
 use redoubt_verdict::{Level, Verdict};
 use serde::Serialize;
 use std::time::Duration;
 
 /// The value of [`NodeView::follows`] for a node that the leader does not list.
 const NO_MEMBER: &str = "no member";
-
-/// Like [`exclude_foreign_nodes`], but a recovered cluster wins over the old one, however many nodes that has. Also returns that recovery.
-pub(crate) fn choose_cluster(
-    survey: &mut Survey,
-    wanted: Option<ClusterId>,
-) -> (Option<Recovery>, Option<String>) {
-    let recovery = Recovery::in_survey(survey);
-    let recovered = recovery.as_ref().map(|recovery| recovery.cluster);
-    let foreign_nodes = exclude_foreign_nodes(&mut survey.responses, wanted.or(recovered));
-    let sentence = recovery.as_ref().map(Recovery::to_string).or(foreign_nodes);
-    (recovery, sentence)
-}
-
-/// Replaces each response that comes from another cluster with an error. The expected cluster is `wanted`. If `wanted` is `None`, it is the
-/// cluster with the most responses. If any response was replaced, returns a sentence for the user.
-fn exclude_foreign_nodes(responses: &mut [NodeResponse], wanted: Option<ClusterId>) -> Option<String> {
-    let cluster_of = |status: &NodeStatus| status.identity.cluster;
-    let statuses = responses.iter().filter_map(|(_, status)| status.as_ref().ok());
-    let nodes_of = |cluster: &ClusterId| {
-        let clusters = statuses.clone().filter_map(cluster_of);
-        clusters.filter(|other| other == cluster).count()
-    };
-    // On a tie, choose the cluster whose endpoint is listed first.
-    let largest = || statuses.clone().rev().filter_map(cluster_of).max_by_key(nodes_of);
-    let expected = wanted.or_else(largest)?;
-    let are_all_foreign = nodes_of(&expected) == 0;
-    let (mut names, mut clusters) = (Vec::new(), Vec::new());
-    for (endpoint, status) in responses {
-        let cluster = status.as_ref().ok().and_then(cluster_of);
-        let Some(other) = cluster.filter(|other| *other != expected) else {
-            continue;
-        };
-        names.push(endpoint.as_str());
-        clusters.push(other);
-        *status = Err(ClientError::Refused {
-            reason: Reason::WrongCluster,
-            message: format!("it belongs to cluster {other}, not to {expected}"),
-        });
-    }
-    let other = clusters.first()?;
-    if are_all_foreign && clusters.iter().all(|cluster| cluster == other) {
-        return Some(format!(
-            "the endpoints belong to cluster {other}, not to {expected}"
-        ));
-    }
-    let names = names.join(", ");
-    Some(format!(
-        "not all endpoints belong to cluster {expected}: leave out {names}"
-    ))
-}
 
 /// The state of the cluster. Offsets are in bytes. Fields with `_ms` in their name are in milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -292,15 +242,17 @@ impl View {
         let responses = &survey.responses;
         let statuses: Vec<_> = responses.iter().filter_map(|(_, s)| s.as_ref().ok()).collect();
         let cluster = statuses.iter().find_map(|s| s.identity.cluster);
+        let best = best_node(responses);
+        let region = best.and_then(|node| survey.vitals.get(&node.identity.node)?.region.as_ref());
         let mut view = View {
             nodes: responses.iter().map(node).collect(),
             cluster: cluster.map(|c| c.to_string()),
             leader: leader(responses, &statuses),
-            region: RegionView::of(survey),
+            region: region.map(RegionView::of),
             ..View::default()
         };
         add_members(&mut view.nodes, &statuses);
-        if let Some(description) = best_description(&statuses) {
+        if let Some(description) = best.and_then(|node| node.description.as_ref()) {
             view.describe(description, now);
         }
         view.replicas = replicas(&statuses, view.tail);
@@ -387,7 +339,7 @@ fn cells(statuses: &[&NodeStatus], vitals: &VitalsByNode, view: &View) -> Vec<Ce
 /// Returns the node that claims to lead. If no node does, returns the leader that the other nodes name, unless that leader was queried and
 /// did not answer.
 fn leader(responses: &[NodeResponse], statuses: &[&NodeStatus]) -> Option<String> {
-    if let Some(leader) = statuses.iter().find(|s| s.role == "leader") {
+    if let Some(leader) = leader_among(responses) {
         return Some(leader.identity.address.clone());
     }
     let is_silent = |address: &String| responses.iter().any(|(at, s)| at == address && s.is_err());
@@ -395,14 +347,16 @@ fn leader(responses: &[NodeResponse], statuses: &[&NodeStatus]) -> Option<String
     named.find(|leader| !is_silent(leader))
 }
 
-/// Chooses the description to show. It prefers a confirmed one, then the leader's, then the one with the highest tail.
-fn best_description<'a>(statuses: &[&'a NodeStatus]) -> Option<&'a Description> {
-    let described = statuses
+/// Chooses the node whose description is shown. It prefers a confirmed description, then the leader's, then the one with the highest tail.
+fn best_node(responses: &[NodeResponse]) -> Option<&NodeStatus> {
+    let leader = leader_among(responses);
+    responses
         .iter()
-        .filter_map(|s| Some((s.role == "leader", s.description.as_ref()?)));
-    described
-        .max_by_key(|(leads, d)| (d.confirmed, *leads, d.position.tail))
-        .map(|(_, d)| d)
+        .flat_map(|(_, status)| status)
+        .max_by_key(|node| {
+            let tail = node.description.as_ref().map(|journal| journal.position.tail);
+            (node.confirmed().is_some(), leader == Some(*node), tail)
+        })
 }
 
 /// Returns the newest base that any node knows of, and the nodes that hold it.
@@ -457,16 +411,16 @@ fn writer(description: &Description, now: WallTime) -> WriterView {
     }
 }
 
-/// Returns the session's state. A session counts as serving once the replid of its epoch is in the lineage. A resumed session adds no
-/// replid, so it counts as serving once it has written something. That takes at most ten seconds, because even an idle master writes a PING
-/// that often.
 fn session_state(writer: &Writer, description: &Description) -> &'static str {
-    let Some(session) = writer.session.as_ref().filter(|s| Some(s.epoch) == writer.epoch) else {
-        return "none";
-    };
-    if writer.released {
+    if writer
+        .session
+        .as_ref()
+        .is_none_or(|s| Some(s.epoch) != writer.epoch)
+    {
+        "none"
+    } else if writer.released {
         "released"
-    } else if description.lineage.last().epoch == writer.epoch || description.position.tail > session.at {
+    } else if redoubt_verdict::has_promoted(description) {
         "serving"
     } else {
         "starting"

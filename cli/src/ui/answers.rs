@@ -1,11 +1,13 @@
 //! Combines the nodes' latest answers, which may have different ages. This module is pure.
 //!
 //! Example: node A leads and then falls silent. Its answer from round 7 stays its latest for 2 s, until a request times out. In round 11
-//! node B answers as the leader. The verdict must come from B at once, so A then counts as silent.
+//! node B answers as the leader. The verdict must come from B at once, so A then counts as silent. But the leader of another cluster
+//! replaces nobody, because the verdict must see both clusters to choose between them.
 
 use crate::connect::NodeResponse;
-use redoubt_client::{ClientError, NodeStatus};
+use redoubt_client::ClientError;
 use redoubt_types::BootTime;
+use std::collections::BTreeMap;
 
 /// The result of asking one endpoint.
 pub(super) struct Answer {
@@ -17,14 +19,13 @@ pub(super) struct Answer {
 
 /// Whether a node answered as the leader, with a quorum.
 pub(super) fn leads((_, status): &NodeResponse) -> bool {
-    let is_confirmed = |status: &NodeStatus| status.description.as_ref().is_some_and(|d| d.confirmed);
     status
-        .as_ref()
-        .is_ok_and(|status| status.role == "leader" && is_confirmed(status))
+        .iter()
+        .any(|node| node.is_leader() && node.confirmed().is_some())
 }
 
-/// Returns one response for each endpoint, followed by the leader's if the leader is not among the endpoints. Also returns the time at
-/// which the leader was asked. Returns `None` while no leader has answered and a first answer is outstanding.
+/// Returns one response for each endpoint, followed by that of each leader that is not among the endpoints. Also returns the time at
+/// which a leader was last asked. Returns `None` while no leader has answered and a first answer is outstanding.
 pub(super) fn combine(
     endpoints: &[String],
     answers: &[Option<Answer>],
@@ -37,34 +38,39 @@ pub(super) fn combine(
             .iter()
             .map(|response| (answer.asked_at, response))
     });
-    let leader = all
-        .filter(|(_, response)| leads(response))
-        .max_by_key(|(at, _)| *at);
-    if leader.is_none() && answers.iter().any(Option::is_none) {
+    let mut claims = Vec::from_iter(all.filter(|(_, response)| leads(response)));
+    claims.sort_by_key(|(at, _)| *at);
+    if claims.is_empty() && answers.iter().any(Option::is_none) {
         return None;
     }
     let id = |(_, status): &NodeResponse| status.as_ref().ok().map(|status| status.identity.node);
-    let mut unplaced = leader.map(|(_, response)| response);
+    let cluster = |(_, status): &NodeResponse| status.as_ref().ok()?.identity.cluster;
+    // The newest claim in each cluster replaces the earlier ones.
+    let mut unplaced = BTreeMap::new();
+    unplaced.extend(claims.iter().map(|(_, claim)| (cluster(claim), Some(*claim))));
     let mut responses = Vec::new();
     for (endpoint, answer) in endpoints.iter().zip(answers) {
         let own = answer.as_ref().and_then(|answer| answer.responses.first());
         // A node may advertise another address than its endpoint.
         let is_this_node =
             |leader: &mut &NodeResponse| leader.0 == *endpoint || own.and_then(id) == id(leader);
-        let status = match unplaced.take_if(is_this_node).or(own.filter(|own| !leads(own))) {
+        let leader = unplaced
+            .values_mut()
+            .find_map(|leader| leader.take_if(is_this_node));
+        let status = match leader.or(own.filter(|own| !leads(own))) {
             Some((_, status)) => status.clone(),
             None => Err(ClientError::Unavailable("no answer yet".to_owned())),
         };
         responses.push((endpoint.clone(), status));
     }
-    responses.extend(unplaced.cloned());
-    Some((responses, leader.map(|(at, _)| at)))
+    responses.extend(unplaced.into_values().flatten().cloned());
+    Some((responses, claims.last().map(|(at, _)| *at)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use redoubt_client::NodeIdentity;
+    use redoubt_client::{NodeIdentity, NodeStatus};
     use std::time::Duration;
 
     /// Parses responses such as `a:follower b:leader`. The letter is both the address and the node's id.
@@ -117,6 +123,14 @@ mod tests {
         );
         assert_eq!(combined(None, answer(1, "b:leader")), "a:silent b:leader");
         assert_eq!(combined(None, answer(1, "b:candidate")), "");
+    }
+
+    #[test]
+    fn the_leader_of_another_cluster_replaces_nobody() {
+        let mut other = answer(11, "b:leader");
+        let status = other.as_mut().unwrap().responses[0].1.as_mut().unwrap();
+        status.identity.cluster = Some(redoubt_types::ClusterId::new([1; 16]));
+        assert_eq!(combined(answer(7, "a:leader"), other), "a:leader b:leader");
     }
 
     #[test]

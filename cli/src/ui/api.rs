@@ -7,28 +7,26 @@
 //! | `/api/history?journal=NAME` | The events and the bases |
 
 use super::poller::{Pollers, Results};
-use super::{answers, history, status};
+use super::{history, status};
 use crate::args::Health;
 use crate::declared::{Declared, DeclaredReader};
 use crate::duration::ms;
 use crate::health::Survey;
 use crate::shards::list::DatasetView;
-use crate::status::{View, choose_cluster};
+use crate::status::View;
 use futures_util::FutureExt;
 use hyper::StatusCode;
-use redoubt_client::{Client, ClosedCopies, ListedJournal};
+use redoubt_client::{Client, leader_among};
+use redoubt_dataset::Listing;
 use redoubt_env::Env;
 use redoubt_metrics::Page;
 use redoubt_types::JournalName;
-use redoubt_verdict::{DatasetFacts, Facts, Verdict, survey_pause};
+use redoubt_verdict::survey_pause;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// The status of a failed request, and a sentence for the user.
 pub(super) type Refusal = (StatusCode, String);
-
-/// The facts that all journals share.
-type Listing = (Vec<ListedJournal>, ClosedCopies, Declared, Vec<DatasetFacts>);
 
 /// The clients and the pollers that all requests share.
 pub(super) struct Api {
@@ -37,7 +35,7 @@ pub(super) struct Api {
     all_nodes: Client,
     each_node: Vec<Client>,
     survey: Pollers<(), Arc<Survey>>,
-    list: Pollers<(), Arc<Listing>>,
+    list: Pollers<(), Arc<(Listing, Declared)>>,
     statuses: Pollers<JournalName, status::Status>,
     histories: Pollers<JournalName, Value>,
 }
@@ -125,26 +123,25 @@ impl Api {
                 results,
             )
         };
-        let (mut survey, asked_at) = self.statuses.latest(journal, poll).await?;
-        let (recovery, _) = choose_cluster(&mut survey, None);
-        let (listed, closed, declared, datasets) = &*known;
-        let mut facts = Facts::of(journal, &survey, listed);
-        facts.recovery = recovery.as_ref();
-        facts.closed = closed;
-        facts.datasets = datasets;
-        facts.standbys_min = self.args.standbys;
-        declared.add_needs(&mut facts);
+        let (survey, asked_at) = self.statuses.latest(journal, poll).await?;
+        let (listing, declared) = &*known;
+        let judged = redoubt_dataset::judge(
+            journal,
+            survey,
+            listing,
+            declared.needs(journal, self.args.standbys),
+        );
+        let survey = judged.survey;
         let view = View {
-            verdict: Verdict::of(&facts),
-            datasets: DatasetView::of(datasets, journal),
+            verdict: judged.verdict,
+            datasets: DatasetView::of(&listing.datasets, journal),
             ..View::of(&survey, env.wall())
         };
-        let entry = listed.iter().find(|listed| listed.name == *journal);
+        let entry = listing.journals().iter().find(|listed| listed.name == *journal);
         let copies = entry.iter().flat_map(|entry| &entry.copies);
         let disks = copies.filter_map(|copy| Some(json!({ "node": copy.node, "bytes": copy.disk_bytes? })));
-        let leader = survey.responses.iter().find(|response| answers::leads(response));
-        let commits = leader.and_then(|(_, status)| {
-            let leader = &status.as_ref().ok()?.identity;
+        let leader = leader_among(&survey.responses).filter(|leader| leader.confirmed().is_some());
+        let commits = leader.map(|leader| &leader.identity).and_then(|leader| {
             let vitals = survey.vitals.get(&leader.node)?;
             let seconds = vitals.commit_time.as_secs_f64();
             Some(json!({ "node": leader.name, "count": vitals.commits, "seconds": seconds }))
@@ -166,26 +163,23 @@ fn row(view: &View) -> Value {
     json!({ "name": view.journal, "level": view.verdict.level, "serving": serving })
 }
 
-async fn poll_survey(env: Env, nodes: Client, args: Health, results: Results<Arc<Survey>>) {
-    let mut declared = DeclaredReader::new(&env, &nodes);
+async fn poll_survey(env: Env, mut nodes: Client, args: Health, results: Results<Arc<Survey>>) {
+    let mut declared = DeclaredReader::default();
     loop {
-        let survey = Survey::take(&env, &nodes, &args, &mut declared).await;
+        let survey = Survey::take(&env, &mut nodes, &args, &mut declared).await;
         let pause = survey_pause(survey.journals.len());
         results.send_replace(Some(survey.into()));
         env.sleep(pause).await;
     }
 }
 
-async fn poll_list(env: Env, nodes: Client, results: Results<Arc<Listing>>) {
-    let mut reader = DeclaredReader::new(&env, &nodes);
+async fn poll_list(env: Env, mut nodes: Client, results: Results<Arc<(Listing, Declared)>>) {
+    let mut reader = DeclaredReader::default();
     loop {
-        let (current, listed) = crate::connect::list_without_old_nodes(&nodes).await;
-        let listed = listed.map(|(list, closed)| (list.journals, closed));
-        let (journals, closed) = listed.unwrap_or_default();
-        let pause = survey_pause(journals.len());
-        let declared = reader.read(&journals).await.clone();
-        let datasets = redoubt_dataset::survey(&env, &current, &journals).await;
-        results.send_replace(Some((journals, closed, declared, datasets).into()));
+        let listing = Listing::read(&env, &mut nodes, None).await;
+        let pause = survey_pause(listing.journals().len());
+        let declared = reader.read(&env, &nodes, &listing).await.clone();
+        results.send_replace(Some((listing, declared).into()));
         env.sleep(pause).await;
     }
 }

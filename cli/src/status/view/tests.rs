@@ -1,6 +1,7 @@
 use super::*;
 use crate::status::table::render;
-use redoubt_client::{DiskStatus, Member, MemberStanding, NodeIdentity, Position, Session};
+use redoubt_client::{ClientError, DiskStatus, Member, MemberStanding, NodeIdentity, Position, Session};
+use redoubt_dataset::{Listing, Needs};
 use redoubt_types::{
     Base, BaseName, Chain, ClusterId, Db, Epoch, HolderId, Lineage, LineageStep, NodeId, ReplId, RunId,
 };
@@ -219,26 +220,37 @@ fn nodes_of_another_cluster_are_left_out_and_named() {
         status(endpoint, "leader", described)
     };
     let ours = ClusterId::new([7; 16]);
-    let mut both = [
+    let both = [
         status_with("127.0.0.1:7101", ours),
         status_with("127.0.0.1:7102", other),
     ];
-    assert_eq!(exclude_foreign_nodes(&mut both.clone()[..1], None), None);
-    assert_eq!(exclude_foreign_nodes(&mut both.clone()[..1], Some(ours)), None);
-    let foreign = exclude_foreign_nodes(&mut both, None).unwrap();
+    let judge = |responses: &[NodeResponse], wanted| {
+        let mut listing = Listing::default();
+        listing.cluster = wanted;
+        redoubt_dataset::judge(
+            &Default::default(),
+            survey(responses),
+            &listing,
+            Needs::Standbys(0),
+        )
+    };
+    assert_eq!(judge(&both[..1], None).foreign_nodes, None);
+    assert_eq!(judge(&both[..1], Some(ours)).foreign_nodes, None);
+    let judged = judge(&both, None);
+    let foreign = judged.foreign_nodes.unwrap();
     assert!(foreign.contains("leave out 127.0.0.1:7102"), "{foreign}");
-    let view = view_of(&both);
+    let view = view_of(&judged.survey.responses);
     assert_eq!(view.leader.as_deref(), Some("127.0.0.1:7101"));
     let error = view.nodes[1].error.as_ref().unwrap();
     assert!(error.contains("belongs to cluster"));
 
-    let mut all = [status_with("127.0.0.1:7102", other)];
-    let foreign = exclude_foreign_nodes(&mut all, Some(ours)).unwrap();
+    let judged = judge(&both[1..], Some(ours));
+    let foreign = judged.foreign_nodes.unwrap();
     assert_eq!(
         foreign,
         format!("the endpoints belong to cluster {other}, not to {ours}")
     );
-    assert_eq!(view_of(&all).cluster, None);
+    assert_eq!(view_of(&judged.survey.responses).cluster, None);
 }
 
 #[test]

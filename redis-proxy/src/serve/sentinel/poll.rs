@@ -142,7 +142,7 @@ impl Poller {
         }
         let mut responses = survey.responses.into_iter();
         let (responder, status) = responses.find_map(|(responder, status)| {
-            Some((responder, status.ok().filter(|status| status.role == "leader")?))
+            Some((responder, status.ok().filter(|status| status.is_leader())?))
         })?;
         let leader = match responder == endpoint {
             true => (endpoint, client),

@@ -8,6 +8,7 @@
 mod tests;
 
 use crate::catalog::{Catalog, member_to_wire};
+use crate::raft::consensus::RaftRole;
 use crate::storage::SeedMember;
 use redoubt_proto::v1::{JoinRequest, JournalCopy, ListedJournal, Member};
 use redoubt_types::{JournalName, NodeId};
@@ -168,7 +169,8 @@ impl Survey {
     /// Returns the copy with the most current view of the journal's members.
     fn best_copy(&self, number: u64) -> Option<&JournalCopy> {
         let copies = self.voters.iter().filter_map(|voter| voter.copy(number));
-        copies.max_by_key(|copy| (copy.term, copy.role == "leader", copy.leader.is_some()))
+        let leader = RaftRole::Leader.name();
+        copies.max_by_key(|copy| (copy.term, copy.role == leader, copy.leader.is_some()))
     }
 
     /// Returns the next step for the journal `number`.

@@ -105,8 +105,7 @@ impl Dataset {
     /// # Errors
     /// When a shard's journal has no quorum.
     pub async fn map(&self) -> Result<SlotMap, Error> {
-        let since = self.env.now();
-        loop {
+        self.poll(|| async {
             let mut map = self
                 .nodes
                 .slot_map(Freshness::AllConfirmed, self.patience)
@@ -123,15 +122,14 @@ impl Dataset {
                     .slot_map(Freshness::AllConfirmed, self.patience)
                     .await?;
             }
-            let Some(journal) = map.unavailable.first() else {
-                return Ok(map);
-            };
-            self.pause(
-                since,
-                format!("no quorum answers for journal {journal}: see `redoubt health`"),
-            )
-            .await?;
-        }
+            match map.unavailable.first() {
+                None => Ok(map),
+                Some(journal) => Err(Error::Unavailable(format!(
+                    "no quorum answers for journal {journal}: see `redoubt health`"
+                ))),
+            }
+        })
+        .await
     }
 
     /// Returns a map whose records were all current at one moment. Only such a map proves that a slot has two owners or none.
@@ -139,27 +137,19 @@ impl Dataset {
     /// # Errors
     /// When a shard's journal has no quorum, or the records keep changing.
     pub async fn snapshot(&self) -> Result<SlotMap, Error> {
-        let since = self.env.now();
         let revision = |shard: &Shard| (shard.cluster, shard.record.revision);
-        loop {
+        let revisions = |map: &SlotMap| Vec::from_iter(map.shards.iter().map(revision));
+        self.poll(|| async {
             let (first, second) = (self.map().await?, self.map().await?);
-            if first
-                .shards
-                .iter()
-                .map(revision)
-                .eq(second.shards.iter().map(revision))
-            {
-                return Ok(second);
-            }
-            self.pause(
-                since,
-                format!(
+            match revisions(&first) == revisions(&second) {
+                true => Ok(second),
+                false => Err(Error::Unavailable(format!(
                     "the shards of dataset {} keep changing while they are read: try again later",
                     self.name
-                ),
-            )
-            .await?;
-        }
+                ))),
+            }
+        })
+        .await
     }
 
     /// Whether a cell serves the shard.
@@ -195,6 +185,18 @@ impl Dataset {
         client
             .change_shard(None, shard.record.revision, change, self.patience)
             .await
+    }
+
+    /// Repeats `ask` while it fails with [`Error::Unavailable`], until the patience ends.
+    async fn poll<T, F: Future<Output = Result<T, Error>>>(&self, ask: impl Fn() -> F) -> Result<T, Error> {
+        let ask = || async {
+            match ask().await {
+                Err(error @ Error::Unavailable(_)) => Err(error),
+                answer => Ok(answer),
+            }
+        };
+        let until = self.env.now().plus(self.patience);
+        self.env.poll_until(until, ROUND_PAUSE_MAX, ask).await?
     }
 
     /// Waits before another try. Fails with `obstacle` if the patience that began at `since` has ended.

@@ -136,9 +136,9 @@ impl Dataset {
         needs_archive: bool,
         report: Report<'_>,
     ) -> Result<(), Error> {
-        let (tail, since) = (check::shard(&self.map().await?, journal)?.tail, self.env.now());
+        let tail = check::shard(&self.map().await?, journal)?.tail;
         let why = format!("the archive of {journal} lacks the last writes");
-        loop {
+        self.poll(|| async {
             let responses = self.nodes.status_of(journal).await;
             // Only the leader has the replays' reports.
             let has_leader = leader_among(&responses).is_some();
@@ -150,8 +150,9 @@ impl Dataset {
                 return Ok(());
             }
             report(Progress::Waiting(why.clone()));
-            self.pause(since, why.clone()).await?;
-        }
+            Err(Error::Unavailable(why.clone()))
+        })
+        .await
     }
 
     /// Retires a shard and deletes its journal, if that exists. The shard's cells stop serving. Archives are kept.
@@ -249,24 +250,21 @@ impl Dataset {
 
     async fn create_journal(&self, journal: &JournalName, quota: Quota) -> Result<Client, Error> {
         self.nodes.create_journal(journal, quota, self.patience).await?;
-        let (client, since) = (self.nodes.of_journal(journal), self.env.now());
-        loop {
+        let client = self.nodes.of_journal(journal);
+        self.poll(|| async {
             match client.describe(self.patience).await {
-                Ok(_) => return Ok(client),
                 // The nodes have not created their copies yet.
                 Err(ClientError::Refused {
                     reason: Reason::UnknownJournal,
                     ..
-                }) => {
-                    self.pause(
-                        since,
-                        format!("journal {journal} was created, but is not ready yet"),
-                    )
-                    .await?;
-                }
-                Err(error) => return Err(error.into()),
+                }) => Err(Error::Unavailable(format!(
+                    "journal {journal} was created, but is not ready yet"
+                ))),
+                described => Ok(described?),
             }
-        }
+        })
+        .await?;
+        Ok(client)
     }
 
     async fn create_shard(&self, client: &Client, slots: &Slots, is_loading: bool) -> Result<(), Error> {

@@ -84,7 +84,10 @@ pub(crate) async fn default_client(env: &Env, journal: Journal) -> Result<Client
 
 /// Returns a client of the nodes of `source`, through which a command finds the shards of a dataset.
 pub(crate) async fn dataset_client(env: &Env, source: &Source) -> Client {
-    let nodes = leave_out_old_nodes(env, source.journal()).await;
+    let nodes = match source.archive {
+        Some(_) => source.journal(),
+        None => leave_out_old_nodes(env, source.journal()).await,
+    };
     client(env, Journal::default_at(nodes.endpoints, nodes.cluster))
 }
 

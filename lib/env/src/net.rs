@@ -30,9 +30,7 @@ const LISTEN_BACKLOG: i32 = 65_535;
 
 /// Returns the host of `host:port`, without the brackets of an IPv6 address.
 pub fn host_of(address: &str) -> &str {
-    HostPort::parse(address)
-        .unwrap_or(HostPort::new(address, 0))
-        .host()
+    HostPort::host_of(address)
 }
 
 /// Whether `host` is `localhost` or a loopback address.

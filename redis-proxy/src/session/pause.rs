@@ -63,7 +63,11 @@ impl Pause {
         paused.map(|paused| paused.kind)
     }
 
+    /// Ignores the empty table of a server that has refused `COMMAND`. A write pause then holds all commands, and so lets no write pass.
     pub(super) fn learn_commands(&self, commands: &CommandTable) {
+        if commands.is_empty() {
+            return;
+        }
         self.writes
             .get_or_init(|| Arc::new(WriteCommands(commands.clone())));
         // Wake the waiting clients, so that they check again.
@@ -73,5 +77,18 @@ impl Pause {
     /// Returns the commands that may write, once they are known.
     pub fn writes(&self) -> Option<&Arc<WriteCommands>> {
         self.writes.get()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use redoubt_resp::reply::Value;
+
+    #[test]
+    fn a_refused_command_table_leaves_the_writes_unknown() {
+        let pause = Pause::default();
+        pause.learn_commands(&CommandTable::from_reply(&Value::Error("NOPERM".into())));
+        assert!(pause.writes().is_none());
     }
 }

@@ -269,7 +269,8 @@ async fn h09_another_process_at_the_address_ends_the_session() {
 async fn h09_an_outside_promotion_ends_the_session_and_drops_held_replies() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
-    client.send_unanswered("SET k v\r\n").await;
+    lab.write(&mut client, "SET k v\r\n").await;
+    client.expect_silence().await;
     // After REPLICAOF and REPLICAOF NO ONE, the process is the same, the replid is new, and the offset need not be lower.
     let mut control = lab.server.control(&lab.env).await;
     call(&mut control, "REPLICAOF 127.0.0.1 1").await;

@@ -4,7 +4,7 @@
 use super::Host;
 use super::survey::{Plan, Survey, Voter};
 use crate::admission::Command;
-use crate::catalog::CatalogChange;
+use crate::catalog::{CatalogChange, DEFAULT_NUMBER};
 use crate::copy::JournalCopy;
 use crate::host::listing;
 use crate::storage::{ClusterMembershipSeed, SeedMember};
@@ -65,6 +65,9 @@ impl Host {
         };
         // Ignore a response with another node id, because another node may listen at that address by now (H6).
         let response = response.filter(|a| a.node.as_ref().is_some_and(|n| n.node_id == member.node.get()));
+        // A recovered node keeps its node id, but belongs to a new cluster. Its journals must not get this cluster's voters (H26).
+        let cluster = copy.consensus.raft_status().cluster_id;
+        let response = response.filter(|a| cluster_of(a).is_none_or(|id| Some(id) == cluster.as_ref()));
         let journals = response.map(|a| a.journals.into_iter().map(|j| (j.number, j)).collect());
         Voter { member, journals }
     }
@@ -95,6 +98,12 @@ impl Host {
             }
         }
     }
+}
+
+/// Returns the cluster of the answering node's copy of `default`, if that copy is open and a member.
+fn cluster_of(response: &ListJournalsResponse) -> Option<&String> {
+    let default = response.journals.iter().find(|it| it.number == DEFAULT_NUMBER)?;
+    default.copy.as_ref()?.cluster_id.as_ref()
 }
 
 /// Makes surveys while there are named journals: often while some journal's voters must change, and otherwise rarely.

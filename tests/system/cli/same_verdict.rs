@@ -85,12 +85,11 @@ impl Watchers {
         Ok(kinds)
     }
 
-    /// Waits until all programs agree on each journal, and find exactly the problems `expected` and any of `possible`.
-    async fn wait_for(&self, expected: &[&str], possible: &[&str]) {
+    /// Waits until all programs agree on each journal, and find exactly the problems `expected`.
+    async fn wait_for(&self, expected: &[&str]) {
         for journal in JOURNALS {
             eventually("the same problems", SOON, || async {
                 let mut kinds = self.agreed_kinds(journal).await?;
-                kinds.retain(|kind| !possible.contains(&kind.as_str()));
                 // The instance has no cell. The operator's own journal lacks a writer only until the operator has the lease.
                 let is_writer_as_expected = kinds.remove("no_writer") || journal == "operator";
                 ensure(
@@ -124,10 +123,10 @@ async fn the_command_line_the_page_and_the_operator_find_the_same_problems() {
     nodes.create(&JOURNALS).await;
     eventually("a copy on each node", SOON, || nodes.all_copies_vote()).await;
     let watchers = Watchers::start(&nodes);
-    watchers.wait_for(&[], &[]).await;
+    watchers.wait_for(&[]).await;
 
     nodes.kill(2).await;
-    watchers.wait_for(&["member_missing"], &[]).await;
+    watchers.wait_for(&["member_missing"]).await;
 
     // The old cluster returns beside the recovered node. It has more nodes, and a quorum too.
     nodes.kill(1).await;
@@ -135,8 +134,5 @@ async fn the_command_line_the_page_and_the_operator_find_the_same_problems() {
     let dir = nodes.data_dir(0);
     succeeded(redoubt(&["recover", dir.to_str().unwrap(), "--force-new-cluster"]).await);
     (0..3).for_each(|node| nodes.start_node(node));
-    // The old cluster's leader may add its nodes to a recovered journal as learners, which never answer.
-    watchers
-        .wait_for(&["few_members", "old_cluster"], &["member_missing"])
-        .await;
+    watchers.wait_for(&["few_members", "old_cluster"]).await;
 }

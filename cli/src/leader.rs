@@ -6,7 +6,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use redoubt_client::{Cell, Client, Writer, leader_among};
 use redoubt_env::Env;
 use redoubt_types::warning::Topic;
-use redoubt_types::{BootTime, HolderId};
+use redoubt_types::{BootTime, HolderId, Vitals};
 use redoubt_verdict::is_silent;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ pub(crate) struct LeaderView {
     pub(crate) writer: Writer,
     /// The reports of the cells that are not silent.
     pub(crate) cells: Vec<Cell>,
+    vitals: Option<Vitals>,
     /// Whether the writer has reported since the [`Leader`] was created. A killed proxy's last report and its lease outlive it.
     has_new_report: bool,
 }
@@ -38,8 +39,9 @@ impl LeaderView {
     pub(crate) fn check_service(&self, known: &Cell) -> Result<(), String> {
         let report = self.report_of(Some(known.holder)).filter(|_| self.has_new_report);
         let report = report.ok_or(SILENT_PROXY)?;
-        if let Some(outage) = report.warning(Topic::Outage) {
-            return Err(outage.clone());
+        let details = report.details(self.vitals.as_ref());
+        if let Some(outage) = details.warning(Topic::Outage) {
+            return Err(outage.to_string());
         }
         // The session's record comes before the promotion, which may still fail.
         let is_master = match &report.upstream {
@@ -51,7 +53,7 @@ impl LeaderView {
             return Err(format!("it does not serve clients{}", reason_of(report)));
         }
         // A fault such as `maxmemory` is the same on every cell, and the takeover itself has worked.
-        if let Some(warning) = report.warning(Topic::WritesFail) {
+        if let Some(warning) = details.warning(Topic::WritesFail) {
             output::note(&format!("warning: {}: {warning}", known.name));
         }
         Ok(())
@@ -95,9 +97,9 @@ impl Leader {
     /// Returns `None` if no leader has a quorum.
     pub(crate) async fn ask(&self) -> Option<LeaderView> {
         let waited = self.env.now().since(self.created_at);
-        let mut pending = FuturesUnordered::from_iter(self.clients.iter().map(Client::status));
-        while let Some(responses) = pending.next().await {
-            if let Some(leader) = leader_among(&responses)
+        let mut pending = FuturesUnordered::from_iter(self.clients.iter().map(|it| it.survey(it.journal())));
+        while let Some(survey) = pending.next().await {
+            if let Some(leader) = leader_among(&survey.responses)
                 && let Some(journal) = leader.confirmed()
             {
                 let is_writer = |cell: &Cell| Some(cell.holder) == journal.writer.holder;
@@ -107,6 +109,7 @@ impl Leader {
                     address: journal.leader.clone(),
                     writer: journal.writer.clone(),
                     cells: live.map(|(cell, _)| cell.clone()).collect(),
+                    vitals: survey.vitals.get(&leader.identity.node).cloned(),
                     has_new_report: reports.any(|(cell, age)| is_writer(cell) && *age < waited),
                 });
             }

@@ -8,7 +8,7 @@ use crate::refusal::{NodeError, Refusal};
 use crate::types::Cell;
 use redoubt_proto::v1::{self, hand_over_response::Outcome};
 use redoubt_proto::{region, reports, service};
-use redoubt_types::warning::{Topic, fill_for_older_peer};
+use redoubt_types::warning::fill_for_older_peer;
 use redoubt_types::{CellDetails, Epoch, Offset, RegionRole, Vitals, WallTime, Zone};
 use std::time::Duration;
 
@@ -37,11 +37,6 @@ impl Cell {
         let mut details = sent.map_or_else(|| CellDetails::of_older_cell(&self.unfit), Clone::clone);
         fill_for_older_peer(&mut details.warnings, &self.warnings);
         details
-    }
-
-    /// Returns the cell's first warning about `topic`.
-    pub fn warning(&self, topic: Topic) -> Option<&String> {
-        self.warnings.iter().find(|text| Topic::of(text) == topic)
     }
 }
 

@@ -1,11 +1,20 @@
 //! Keeps the names that earlier releases exported. New code must not use them.
 #![allow(missing_docs, deprecated, reason = "each alias points to the documented item")]
 
+use redoubt_types::warning::{Topic, Warning};
+
 #[deprecated]
 pub use crate::{
     CompactionReport as FoldReport, CompactionStatus as FoldStatus, EventKind as Happened,
     ReplayResponse as ReplayAnswer,
 };
+
+impl crate::Cell {
+    #[deprecated = "use `details` and `CellDetails::warning`"]
+    pub fn warning(&self, topic: Topic) -> Option<&String> {
+        self.warnings.iter().find(|text| Topic::of(text) == topic)
+    }
+}
 
 impl crate::Appender {
     #[deprecated = "use `has_space`"]
@@ -15,6 +24,19 @@ impl crate::Appender {
 }
 
 impl crate::Client {
+    #[deprecated = "use `report_as_replay`"]
+    pub async fn report_replay(
+        &self,
+        replay: &str,
+        replicas: &[crate::ReplicaReport],
+        differing: &[String],
+        warnings: &[String],
+    ) -> crate::ReplayResponse {
+        let warnings = Vec::from_iter(warnings.iter().map(|text| Warning::of_older_peer(text)));
+        self.report_as_replay(replay, replicas, differing, &warnings)
+            .await
+    }
+
     #[deprecated = "use `offer_compaction`"]
     pub async fn offer_fold(
         &self,

@@ -45,19 +45,6 @@ impl Client {
         response.differing
     }
 
-    /// Calls [`Client::report_as_replay`] with the texts of warnings.
-    pub async fn report_replay(
-        &self,
-        replay: &str,
-        replicas: &[ReplicaReport],
-        differing: &[String],
-        warnings: &[String],
-    ) -> ReplayResponse {
-        let warnings = Vec::from_iter(warnings.iter().map(|text| Warning::of_older_peer(text)));
-        self.report_as_replay(replay, replicas, differing, &warnings)
-            .await
-    }
-
     /// Sends a replay's report to every node, and ignores failures. The report lists the progress of the replay's replicas, the replicas
     /// that differ from the journal, and warnings for the verdict.
     pub async fn report_as_replay(

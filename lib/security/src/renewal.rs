@@ -16,11 +16,6 @@ const WARNINGS_MAX: usize = 4;
 const PATH_CHARS_MAX: usize = 200;
 
 impl Reloads {
-    /// Returns the texts of [`Reloads::expiry_warnings`].
-    pub fn certificate_warnings(&self, env: &Env) -> Vec<String> {
-        redoubt_types::warning::texts(&self.expiry_warnings(env))
-    }
-
     /// Returns one warning for each registered certificate file that expires soon.
     pub fn expiry_warnings(&self, env: &Env) -> Vec<Warning> {
         let mut files = BTreeMap::<_, Vec<_>>::new();

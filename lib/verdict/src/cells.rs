@@ -5,7 +5,7 @@ use redoubt_client::{Cell, Description, NodeStatus, Writer};
 use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_resp::configuration::Difference;
 use redoubt_types::warning::{Topic, split_remedy};
-use redoubt_types::{Base, Offset, RegionRole, ServerCondition};
+use redoubt_types::{Base, CellDetails, Offset, RegionRole, ServerCondition, Vitals};
 use std::time::Duration;
 
 /// A cell reports twice a second. One report may wait 2 s for a silent node.
@@ -100,7 +100,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
         );
         let has_fault = details.fault(&cell.unfit).is_some();
         if is_writer(cell) {
-            problems.extend(refused_handover(facts, cell).or_else(|| unfit_writer(facts, cell)));
+            problems.extend(refused_handover(facts, cell).or_else(|| unfit_writer(facts, cell, &details)));
         } else if details.is_read_replica {
             read_replicas.push(cell.name.as_str());
             let state = "is a read replica, but can't serve reads";
@@ -114,9 +114,8 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             unfit += 1;
             problems.push(unfit_cell(facts, cell, "can't take over"));
         }
-        let warnings = cell.warnings.iter();
-        let warnings =
-            warnings.map(|text| Problem::from_warning(facts, &format!("Cell {}: ", cell.name), text));
+        let warnings = details.warnings.iter();
+        let warnings = warnings.map(|it| Problem::from_warning(facts, &format!("Cell {}: ", cell.name), it));
         // A former writer's report may be older than the takeover.
         problems.extend(warnings.filter(|problem| problem.level < Level::Down || is_writer(cell)));
         // A missing line may have ended the server, so it counts for an unfit cell too.
@@ -125,7 +124,13 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
         }
         // An unfit standby has not got the journal's settings yet.
         if let Some(serving) = serving.filter(|_| !has_fault) {
-            problems.extend(differing_settings(facts, cell, serving, details.is_read_replica));
+            problems.extend(differing_settings(
+                facts,
+                vitals,
+                cell,
+                serving,
+                details.is_read_replica,
+            ));
         }
     }
     if let Some(no_writer) = problems
@@ -213,8 +218,8 @@ fn refused_handover(facts: &Facts<'_>, cell: &Cell) -> Option<Problem> {
 }
 
 /// A writer reports a reason if it has no session, or can't inspect its server. A session that ends at once leaves no time for a probe.
-fn unfit_writer(facts: &Facts<'_>, cell: &Cell) -> Option<Problem> {
-    (!cell.unfit.is_empty() && cell.warning(Topic::Outage).is_none())
+fn unfit_writer(facts: &Facts<'_>, cell: &Cell, details: &CellDetails) -> Option<Problem> {
+    (!cell.unfit.is_empty() && details.warning(Topic::Outage).is_none())
         .then(|| unfit_cell(facts, cell, "is the writer, but can't serve"))
 }
 
@@ -268,12 +273,13 @@ fn writer_problem(
 
 /// Whether the writer's report shows no master, and names no cause for that. A cell records its session before it promotes its server.
 fn awaits_promotion(facts: &Facts<'_>, leader: &NodeStatus, cell: &Cell) -> bool {
+    let details = cell.details(facts.vitals_of(leader));
     let is_replica = match &cell.upstream {
         Some(server) => !server.is_master,
         // A cell leaves out a replica whose link is down. A cell that reports no version may leave out any server.
-        None => cell.details(facts.vitals_of(leader)).version.is_some(),
+        None => details.version.is_some(),
     };
-    is_replica && cell.unfit.is_empty() && cell.warning(Topic::Outage).is_none()
+    is_replica && cell.unfit.is_empty() && details.warning(Topic::Outage).is_none()
 }
 
 /// Returns the versions of two servers, if both are known and differ.
@@ -341,6 +347,7 @@ fn older_proxy(cell: &Cell) -> Problem {
 
 fn differing_settings(
     facts: &Facts<'_>,
+    vitals: Option<&Vitals>,
     cell: &Cell,
     serving: &Cell,
     is_read_replica: bool,
@@ -364,7 +371,7 @@ fn differing_settings(
                              After a change of the administrator's password, run `redoubt setup --install FOLDER --replace` on each host."
                 .to_owned(),
             // The serving cell's value may be the cause of its fault.
-            _ if serving.warning(Topic::WritesFail).is_some() => {
+            _ if serving.details(vitals).warning(Topic::WritesFail).is_some() => {
                 format!("Send `CONFIG SET {}` to a proxy.", setting.replacen('=', " ", 1))
             }
             (_, wanted) => format!("Send `CONFIG SET {name} {}` to a proxy.", wanted.unwrap_or("VALUE")),

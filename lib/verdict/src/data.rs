@@ -4,8 +4,8 @@ use crate::cells::sentence_end;
 use crate::{Facts, Kind, Problem};
 use redoubt_client::{CompactionStatus, NodeStatus, ReplicaReport, Writer};
 use redoubt_types::Offset;
-use redoubt_types::warning::{Topic, split_remedy};
-use std::collections::BTreeSet;
+use redoubt_types::warning::{Topic, Warning, split_remedy};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The share of the disk quota from which a journal counts as nearly full.
 const NEAR_QUOTA_PERCENT: u128 = 90;
@@ -31,14 +31,22 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             )
         }));
     }
-    // A replay reports to every node.
-    let warnings = BTreeSet::from_iter(facts.statuses().flat_map(|status| &status.replay_warnings));
-    problems.extend(
-        warnings
-            .into_iter()
-            .map(|text| Problem::from_warning(facts, "Replay ", text)),
-    );
+    for (replay, warning) in replay_warnings(facts) {
+        problems.push(Problem::from_warning(
+            facts,
+            &format!("Replay {replay}: "),
+            &warning,
+        ));
+    }
     problems
+}
+
+/// Returns each warning of a replay once, with the replay's name. A replay reports to every node.
+fn replay_warnings(facts: &Facts<'_>) -> impl Iterator<Item = (String, Warning)> {
+    let all = facts
+        .statuses()
+        .flat_map(|node| node.warnings_of_replays(facts.vitals_of(node)));
+    BTreeMap::from_iter(all.map(|it| (format!("{}: {}", it.0, it.1), it))).into_values()
 }
 
 fn compaction_problem(facts: &Facts<'_>, compaction: &CompactionStatus) -> Option<Problem> {
@@ -56,12 +64,14 @@ fn compaction_problem(facts: &Facts<'_>, compaction: &CompactionStatus) -> Optio
     };
     let has_failed = compaction.state == "failed";
     // The replays' trials say that none could compact, or the leader says that none offers to.
-    if Topic::of(message) == Topic::Compaction && (has_failed || replay.is_empty()) {
+    // Both arrive as a text, because the message of a compaction has no field for a warning.
+    let obstacle = Warning::of_older_peer(message);
+    if obstacle.topic == Topic::Compaction && (has_failed || replay.is_empty()) {
         let subject = match replay.is_empty() {
             true => "The journal keeps growing, because ".to_owned(),
             false => format!("No replay can compact, so {effect}. At replay {replay}, "),
         };
-        return Some(Problem::from_warning(facts, &subject, message));
+        return Some(Problem::from_warning(facts, &subject, &obstacle));
     }
     let compact = facts.command("compact");
     let remedy = match remedy.filter(|_| has_failed && compaction.failures > 0) {
@@ -125,10 +135,8 @@ fn archive_problems(facts: &Facts<'_>, writer: &Writer) -> Vec<Problem> {
     let failing = archive_reports(facts).filter(|(_, report)| report.state == "failing");
     let mut failing = BTreeSet::from_iter(failing.map(|(replay, report)| (replay, &report.address)));
     // After a few seconds the replay itself warns, and names the cause.
-    let warnings = facts.statuses().flat_map(|status| &status.replay_warnings);
-    for text in warnings.filter(|text| Topic::of(text) == Topic::Archive) {
-        failing
-            .retain(|(replay, _)| !text.starts_with(&format!("{}: ", replay.trim_end_matches("-archive"))));
+    for (warner, _) in replay_warnings(facts).filter(|(_, warning)| warning.topic == Topic::Archive) {
+        failing.retain(|(replay, _)| replay.trim_end_matches("-archive") != warner);
     }
     let problem = |(replay, url): (&str, &String)| {
         let message = format!("Replay {replay} can't write the archive {url}.");

@@ -18,7 +18,7 @@ pub use metrics::add_metrics;
 pub use shards::DatasetFacts;
 
 use redoubt_client::{ClientError, ClosedCopies, ListedJournal, NodeStatus, Recovery, Survey, VitalsByNode};
-use redoubt_types::warning::{RENEW_CERTIFICATE, Topic, split_remedy};
+use redoubt_types::warning::{RENEW_CERTIFICATE, Topic, Warning};
 use redoubt_types::{JournalName, RegionStatus, Unavailable, Vitals};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -195,9 +195,9 @@ impl Problem {
         }
     }
 
-    /// Creates the problem for the warning `text` of a program. The message begins with `subject`.
-    fn from_warning(facts: &Facts<'_>, subject: &str, text: &str) -> Self {
-        let kind = match Topic::of(text) {
+    /// Creates the problem for a program's warning. The message begins with `subject`.
+    fn from_warning(facts: &Facts<'_>, subject: &str, warning: &Warning) -> Self {
+        let kind = match warning.topic {
             Topic::Outage => Kind::NotServed,
             Topic::WritesFail => Kind::WritesFail,
             Topic::Refusals => Kind::CommandsRefused,
@@ -209,13 +209,13 @@ impl Problem {
             Topic::Certificate => Kind::Certificate,
             _ => Kind::Setting,
         };
-        let (cause, remedy) = split_remedy(text);
-        let remedy = match (remedy, kind) {
-            (Some(remedy), _) => facts.name_journal(remedy),
-            (None, Kind::Certificate) => RENEW_CERTIFICATE.to_owned(),
-            (None, _) => NO_REMEDY.to_owned(),
+        let remedy = match (&*warning.remedy, kind) {
+            ("", Kind::Certificate) => RENEW_CERTIFICATE.to_owned(),
+            ("", _) => NO_REMEDY.to_owned(),
+            (remedy, _) => facts.name_journal(remedy),
         };
-        Problem::new(kind, format!("{subject}{}", cells::sentence_end(cause)), remedy)
+        let cause = cells::sentence_end(&warning.summary());
+        Problem::new(kind, format!("{subject}{cause}"), remedy)
     }
 }
 

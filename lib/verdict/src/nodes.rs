@@ -4,7 +4,7 @@ use crate::{Facts, Kind, Problem};
 use redoubt_client::{
     ClientError, Description, Follows, Member, MemberStanding, NodeStatus, Recovery, leader_among,
 };
-use redoubt_types::warning::{rough_duration, split_remedy};
+use redoubt_types::warning::{Topic, rough_duration, split_remedy};
 use redoubt_types::{HostPort, Unavailable, Vitals};
 
 /// The fewest voters that survive the loss of a node.
@@ -343,12 +343,11 @@ pub(crate) fn own_problems(facts: &Facts<'_>) -> Vec<Problem> {
             problems.push(Problem::new(Kind::NodeCertificate, message, renew(status)));
         }
         let subject = format!("Node {name}: ");
-        problems.extend(
-            vitals
-                .warnings
-                .iter()
-                .map(|text| Problem::from_warning(facts, &subject, text)),
-        );
+        let others = vitals
+            .node_warnings
+            .iter()
+            .filter(|it| it.topic != Topic::Certificate);
+        problems.extend(others.map(|it| Problem::from_warning(facts, &subject, it)));
     }
     let open = facts.statuses().filter(|status| status.is_open_to_all);
     let open = Vec::from_iter(open.map(|status| status.identity.name.as_str()));

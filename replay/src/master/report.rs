@@ -27,7 +27,7 @@ pub(crate) async fn report(shared: Arc<Shared>, name: String) {
         let warnings = warnings(&shared.env, &shared.reloads, &exposures);
         let response = shared
             .client
-            .report_replay(&name, &replicas, &differing_replicas, &warnings)
+            .report_as_replay(&name, &replicas, &differing_replicas, &warnings)
             .await;
         for replica in &response.differing {
             shared.mark_differing(replica);
@@ -41,11 +41,11 @@ pub(crate) async fn report(shared: Arc<Shared>, name: String) {
 }
 
 /// Returns the warnings for a replay's report.
-pub(crate) fn warnings(env: &Env, reloads: &Reloads, exposures: &[String]) -> Vec<String> {
-    let mut warnings = Vec::from_iter(env.failing_loops().iter().map(Warning::to_string));
+pub(crate) fn warnings(env: &Env, reloads: &Reloads, exposures: &[String]) -> Vec<Warning> {
+    let mut warnings = env.failing_loops();
     warnings.truncate(redoubt_types::warning::LOOPS_REPORTED_MAX);
-    warnings.extend_from_slice(exposures);
-    warnings.extend(reloads.certificate_warnings(env));
+    warnings.extend(exposures.iter().map(|text| Warning::about_setting(text)));
+    warnings.extend(reloads.expiry_warnings(env));
     warnings.truncate(WARNINGS_REPORTED_MAX);
     warnings
 }

@@ -141,7 +141,7 @@ impl JournalReader {
         Ok(JournalView {
             fault: writer
                 .as_deref()
-                .and_then(|name| fault(latest_report(&status, name)?)),
+                .and_then(|name| fault(latest_report(&status, name)?, vitals)),
             restore: restore_state(&description),
             data_version: data_version(&description),
             versions: versions.collect(),
@@ -218,12 +218,13 @@ fn latest_report<'a>(status: &'a NodeStatus, name: &str) -> Option<&'a Cell> {
 }
 
 /// Returns the worst fault among a serving cell's warnings.
-fn fault(cell: &Cell) -> Option<ServiceFault> {
-    let outage = cell.warning(Topic::Outage);
+fn fault(cell: &Cell, vitals: Option<&Vitals>) -> Option<ServiceFault> {
+    let details = cell.details(vitals);
+    let outage = details.warning(Topic::Outage);
     Some(ServiceFault {
         cell: cell.name.clone(),
         is_outage: outage.is_some(),
-        text: outage.or(cell.warning(Topic::WritesFail))?.clone(),
+        text: outage.or(details.warning(Topic::WritesFail))?.to_string(),
     })
 }
 

@@ -170,7 +170,7 @@ async fn h25_a_script_that_forges_busy_waits_for_its_commit() {
     lab.commit_all().await;
     let mut forger = lab.client().await;
     let forged = format!("redis.call('SET', 'k', 'v') return redis.error_reply('{BUSY}')");
-    forger.send_raw(eval_command(&forged)).await;
+    lab.write(&mut forger, &eval_command(&forged)).await;
     forger.expect_silence().await;
     let mut script = keep_busy(&lab).await;
     let mut other = lab.client().await;

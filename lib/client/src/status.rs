@@ -68,9 +68,11 @@ impl Client {
         let ask = |node| async move { (node, self.ask_node(node, journal, wants_vitals).await) };
         let mut asked = join_all((0..nodes.len()).map(ask)).await;
         let answers = || asked.iter().flat_map(|(_, answer)| answer);
-        if !answers().any(|(status, _)| status.is_leader()) {
-            let named = answers().find_map(|(status, _)| nodes.find_or_learn(status.leader.as_deref()?));
-            if let Some(leader) = named.filter(|node| *node >= nodes.len()) {
+        // A deposed leader still names itself, so look for a leader that has not been asked.
+        if !answers().any(|(status, _)| status.is_leader() && status.confirmed().is_some()) {
+            let mut named =
+                answers().filter_map(|(status, _)| nodes.find_or_learn(status.leader.as_deref()?));
+            if let Some(leader) = named.find(|node| *node >= nodes.len()) {
                 asked.push(ask(leader).await);
             }
         }

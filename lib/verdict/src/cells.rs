@@ -244,9 +244,13 @@ fn writer_problem(
         Some(cell) => !writer.serves() || awaits_promotion(facts, leader, cell),
         // Without a report, a writer counts as a cell if it has given an address for clients. A writer of the API has data and no session.
         None => {
+            // Only an adoption makes a base that no transaction precedes.
+            let is_adopted = |base: &redoubt_types::Base| base.groups == 0;
             let is_starting = |journal: &Description| match writer.session {
                 Some(_) => !has_promoted(journal),
-                None => journal.position.tail == Offset::ZERO,
+                None => {
+                    journal.position.tail == Offset::ZERO || journal.base.as_ref().is_some_and(is_adopted)
+                }
             };
             writer.holder_address.is_some() && leader.description.as_ref().is_some_and(is_starting)
         }

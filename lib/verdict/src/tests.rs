@@ -385,6 +385,12 @@ fn without_the_writers_report_only_the_journal_proves_the_promotion() {
         c.journal().position.tail = Offset::new(1);
     });
     assert_eq!(has_written, Verdict::default());
+    assert_finds(&[Kind::NoWriter], "still taking over", |c| {
+        elect(c);
+        c.journal().writer.session = None;
+        c.journal().position.tail = Offset::new(1);
+        c.journal().base = Some(adopted_base());
+    });
     let has_new_replid = after(|c| {
         elect(c);
         let mut steps = Vec::from_iter(c.journal().lineage.steps().cloned());
@@ -396,6 +402,23 @@ fn without_the_writers_report_only_the_journal_proves_the_promotion() {
         c.journal().lineage = Lineage::from_steps(&steps).unwrap();
     });
     assert_eq!(has_new_replid, Verdict::default());
+}
+
+fn adopted_base() -> redoubt_types::Base {
+    let (at, checksum) = (Offset::new(1), 7);
+    redoubt_types::Base {
+        name: redoubt_types::BaseName { at, checksum },
+        replid: ReplId::from_random([1; 20]),
+        chain: redoubt_types::Chain::behind_adopted(checksum),
+        groups: 0,
+        db: Default::default(),
+        captured: redoubt_types::WallTime::default(),
+        bytes: 100,
+        rdb_version: 10,
+        server: String::new(),
+        keys: 1,
+        digest: 0,
+    }
 }
 
 #[test]

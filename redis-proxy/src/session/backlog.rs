@@ -38,7 +38,7 @@ const REDIS_DEFAULT_BYTES: u64 = MIB;
 const VALKEY_DEFAULT_BYTES: u64 = 10 * MIB;
 /// A server is small if its default backlog leaves less than this of its limit.
 const SMALL_SERVER_BYTES: u64 = 31 * MIB;
-/// The backlog of a small server. It still holds the batches of two threads, beyond the limit of the backpressure.
+/// The backlog of a small server. The backpressure keeps ordinary writes within it.
 const SMALL_BACKLOG_BYTES: u64 = 768 * KIB;
 /// The `repl-backlog-ttl` of a server that has its own size. All of Redoubt's values fit a 32-bit server.
 const TTL_BASE: u64 = 1_000_000_000;

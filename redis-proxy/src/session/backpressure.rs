@@ -18,7 +18,7 @@
 
 use redoubt_env::planted;
 use redoubt_types::Offset;
-use redoubt_types::limits::PASSED_BYTES_MAX;
+use redoubt_types::limits::{PASSED_BYTES_MAX, PIPELINE_BATCH_BYTES_MAX};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
@@ -95,6 +95,12 @@ impl Pressure {
         }
     }
 
+    /// Returns the size at which a pipeline batch is full. Each thread can send one batch beyond both limits, because a batch counts only
+    /// once it is filled. So a batch gets a thirty-second of the backlog at most.
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        (self.backlog_bytes.load(Ordering::Relaxed) / 32).min(PIPELINE_BATCH_BYTES_MAX as u64) as usize
+    }
+
     /// Records how far the server's stream is captured and committed. While the capture link is down, clients may not write, because their
     /// writes could not be confirmed as durable (H12).
     pub fn capture(&self, captured: Offset, committed: Offset, is_down: bool) {
@@ -140,7 +146,7 @@ impl Pressure {
     }
 
     fn count_until(&self, mark: Mark) {
-        self.passed_at_barrier.fetch_max(mark.0, Ordering::Relaxed);
+        self.passed_at_barrier.fetch_max(mark.0, Ordering::Release);
         self.barrier_replied.notify_waiters();
     }
 
@@ -172,7 +178,7 @@ impl Pressure {
     /// Whether requests may be forwarded before the next barrier.
     pub(crate) fn may_pass(&self) -> bool {
         // Load in this order, so that `passed` is never below the mark.
-        let passed_at_barrier = self.passed_at_barrier.load(Ordering::Relaxed);
+        let passed_at_barrier = self.passed_at_barrier.load(Ordering::Acquire);
         let since = self.mark().0.saturating_sub(passed_at_barrier);
         let limit = PASSED_BYTES_MAX.min(self.backlog_bytes.load(Ordering::Relaxed) / 8);
         since < limit || planted::on("passed_without_bound")
@@ -234,6 +240,23 @@ mod tests {
         assert!(is_active(&p) && !p.may_pass());
         p.fit_to_backlog(256 << 20);
         assert!(!is_active(&p) && p.may_pass());
+    }
+
+    #[test]
+    fn a_small_backlog_holds_a_batch_of_each_of_eight_threads_beyond_both_limits() {
+        let (p, backlog, command) = (Pressure::new(32 << 20, offset(0)), 768 << 10, 30_000);
+        assert_eq!(p.batch_bytes_max(), PIPELINE_BATCH_BYTES_MAX);
+        p.fit_to_backlog(backlog);
+        let mut written = 0;
+        while !is_active(&p) {
+            written += 1024;
+            p.on_barrier_offset(offset(written), p.mark());
+        }
+        while p.may_pass() {
+            written += 1024;
+            p.passed(1024);
+        }
+        assert!(written + 8 * (p.batch_bytes_max() as u64 + command) <= backlog);
     }
 
     #[test]

@@ -29,10 +29,14 @@ impl SendPermit {
 
     /// Returns `Ready` if requests may be forwarded. Otherwise returns `Pending`, and wakes the task when it should check again.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.backpressure.follow(cx) {
-            return Poll::Pending;
-        }
-        while !self.session.pressure.may_pass() {
+        loop {
+            // Read in this order, because another thread's barrier first turns backpressure on, and then lets more bytes pass.
+            let may_pass = self.session.pressure.may_pass();
+            if self.backpressure.follow(cx) {
+                return Poll::Pending;
+            } else if may_pass {
+                return Poll::Ready(());
+            }
             let session = Arc::clone(&self.session);
             let barrier_wait = self
                 .barrier_wait
@@ -40,7 +44,6 @@ impl SendPermit {
             ready!(barrier_wait.as_mut().poll(cx));
             self.barrier_wait = None;
         }
-        Poll::Ready(())
     }
 }
 

@@ -16,7 +16,7 @@ use crate::session::hold::{Busy, BusyState};
 use crate::session::watched::Watched;
 use bytes::Bytes;
 use redoubt_env::Timer;
-use redoubt_types::limits::{BATCHES_IN_FLIGHT_MAX, PIPELINE_BATCH_BYTES_MAX, SHARED_BARRIER_EVERY};
+use redoubt_types::limits::{BATCHES_IN_FLIGHT_MAX, SHARED_BARRIER_EVERY};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -114,7 +114,7 @@ impl BatchSender {
         // A late reply on another connection can make the session forget this connection's `BUSY`.
         let is_free = seems_free && !server.was_busy;
         let (mut script_bytes, mut waiting) = (0, Vec::new());
-        while server.outbound.len() + script_bytes < PIPELINE_BATCH_BYTES_MAX
+        while server.outbound.len() + script_bytes < self.session.pressure.batch_bytes_max()
             && let Some(slot) = clients.queue.pop()
         {
             let known = self.scripts.len();
@@ -184,7 +184,7 @@ impl BatchSender {
                 // The client is queued again when a reply arrives for it, or when replies are written to it.
                 return;
             }
-            if server.outbound.len() >= PIPELINE_BATCH_BYTES_MAX {
+            if server.outbound.len() >= self.session.pressure.batch_bytes_max() {
                 return clients.queue_for_reading(slot);
             }
             if let Some(waiting) = &mut scripts_wait

@@ -12,17 +12,11 @@ use crate::health::{NodeSearch, SearchTarget};
 use crate::reason::Reason;
 use crate::refusal::{NodeError, NodeFailures, Refusal};
 use crate::types::{Grant, Renewed};
-use redoubt_env::blocking::lock;
-use redoubt_env::net::BoxFuture;
 use redoubt_proto::v1::{self, acquire_writer_response::Outcome};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, Epoch, HolderId, LineageStep, Session, WallTime};
-use std::sync::Mutex;
 use std::time::Duration;
 use tonic::{Response, Status};
-
-/// Sends one request. The arguments are the node, the cluster's id and the timeout.
-type Attempt<'a> = dyn Fn(usize, String, Duration) -> BoxFuture<'a, Result<(), NodeError>> + Sync + 'a;
 
 impl Client {
     /// Raises the epoch, which fences every earlier writer, and takes a lease of length `lease`.
@@ -234,10 +228,10 @@ impl Client {
     }
 
     /// Finds the leader and repeats the request until it gets a final response or `deadline` passes.
-    pub(crate) async fn call_leader<T: Send, F>(
+    pub(crate) async fn call_leader<T, F>(
         &self,
         deadline: Duration,
-        send: impl Fn(usize, String, Duration) -> F + Sync,
+        send: impl Fn(usize, String, Duration) -> F,
     ) -> Result<T, WriterError>
     where
         F: Future<Output = Result<T, NodeError>> + Send,
@@ -246,57 +240,37 @@ impl Client {
     }
 
     /// Like `call_leader`, but tries the next node when a node has not responded within `node_timeout`.
-    pub(crate) async fn call_leader_within<T: Send, F>(
+    pub(crate) async fn call_leader_within<T, F>(
         &self,
         node_timeout: Duration,
         deadline: Duration,
-        send: impl Fn(usize, String, Duration) -> F + Sync,
+        send: impl Fn(usize, String, Duration) -> F,
     ) -> Result<T, WriterError>
     where
         F: Future<Output = Result<T, NodeError>> + Send,
     {
-        let result = &Mutex::new(None);
-        let attempt = |node, cluster_id, timeout| -> BoxFuture<'_, Result<(), NodeError>> {
-            let sending = send(node, cluster_id, timeout);
-            Box::pin(async move { sending.await.map(|done| *lock(result) = Some(done)) })
-        };
-        self.retry_at_leader(node_timeout, deadline, &attempt).await?;
-        #[expect(clippy::expect_used, reason = "the successful attempt has stored its result")]
-        Ok(lock(result).take().expect("an attempt succeeded"))
-    }
-
-    /// The loop of `call_leader_within`. It is not generic and its future is boxed, so only this crate compiles it, and only once.
-    #[inline(never)]
-    fn retry_at_leader<'a>(
-        &'a self,
-        node_timeout: Duration,
-        deadline: Duration,
-        send: &'a Attempt<'a>,
-    ) -> BoxFuture<'a, Result<(), WriterError>> {
-        Box::pin(async move {
-            let nodes = &self.inner.nodes;
-            let until = self.inner.env.now().plus(deadline);
-            let mut failures = NodeFailures::new(nodes.len());
-            let mut search = NodeSearch::new(SearchTarget::Leader);
-            while let Some((node, left)) = self.next_node(&mut search, until).await {
-                let timeout = left.min(node_timeout);
-                let attempt = async {
-                    self.ensure_cluster_known(node, timeout).await?;
-                    send(node, self.inner.cluster_id(), timeout).await
-                };
-                match attempt.await {
-                    Ok(()) => {
-                        nodes.record_leader(node);
-                        return Ok(());
-                    }
-                    Err(error) => failures.record(nodes, node, error),
+        let nodes = &self.inner.nodes;
+        let until = self.inner.env.now().plus(deadline);
+        let mut failures = NodeFailures::new(nodes.len());
+        let mut search = NodeSearch::new(SearchTarget::Leader);
+        while let Some((node, left)) = self.next_node(&mut search, until).await {
+            let timeout = left.min(node_timeout);
+            let attempt = async {
+                self.ensure_cluster_known(node, timeout).await?;
+                send(node, self.inner.cluster_id(), timeout).await
+            };
+            match attempt.await {
+                Ok(done) => {
+                    nodes.record_leader(node);
+                    return Ok(done);
                 }
-                if let Some(refused) = failures.permanent_refusal() {
-                    return Err(refused.into());
-                }
+                Err(error) => failures.record(nodes, node, error),
             }
-            Err(WriterError::Unavailable(failures.summary(nodes)))
-        })
+            if let Some(refused) = failures.permanent_refusal() {
+                return Err(refused.into());
+            }
+        }
+        Err(WriterError::Unavailable(failures.summary(nodes)))
     }
 
     /// Asks `node` for the cluster's id, unless the client already knows the id. Every request that writes or tails the journal must name

@@ -61,23 +61,27 @@ impl RequestHead {
     /// Parses all arguments of a command that arrived in one piece, without truncating any. Returns `None` if `bytes` is not a whole
     /// command.
     pub fn whole(bytes: &Bytes) -> Option<Self> {
-        let args = if bytes.first() == Some(&b'*') {
+        Self::first(bytes, usize::MAX)
+    }
+
+    /// Works like [`RequestHead::whole`], but reads only the first `args_max` arguments of an array.
+    pub fn first(bytes: &Bytes, args_max: usize) -> Option<Self> {
+        let (arg_count, args) = if bytes.first() == Some(&b'*') {
             let (count, mut at) = parse_complete_header(b'*', bytes)?;
-            let mut args = Vec::new();
-            for _ in 0..count {
+            let (count, mut args) = (usize::try_from(count).ok()?, Vec::new());
+            for _ in 0..count.min(args_max) {
                 let (len, header) = parse_complete_header(b'$', bytes.get(at..)?)?;
                 let start = at + header;
                 let end = start.checked_add(usize::try_from(len).ok()?)?;
                 args.push((end <= bytes.len()).then(|| bytes.slice(start..end))?);
                 at = end + 2;
             }
-            args
+            (count, args)
         } else {
             let line = bytes.strip_suffix(b"\n")?;
             let args = inline::split_args(line.strip_suffix(b"\r").unwrap_or(line))?;
-            args.into_iter().map(Bytes::from).collect()
+            (args.len(), args.into_iter().map(Bytes::from).collect())
         };
-        let arg_count = args.len();
         (arg_count > 0).then_some(RequestHead { args, arg_count })
     }
 

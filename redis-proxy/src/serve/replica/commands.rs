@@ -179,6 +179,19 @@ impl Commands {
         !self.find(head).is_ok_and(|(_, class)| class != Class::Write)
     }
 
+    /// Splits off the remaining arguments of a long command, unless it is a read.
+    pub(super) fn with_needed_arguments(&self, mut request: Request) -> Request {
+        if request.head.args.len() < request.head.arg_count
+            && self
+                .find(&request.head)
+                .is_ok_and(|(_, class)| class != Class::Read)
+            && let Some(head) = request.bytes.as_ref().and_then(RequestHead::whole)
+        {
+            request.head = head;
+        }
+        request
+    }
+
     fn container(&self, head: &RequestHead) -> Option<&CommandInfo> {
         self.table
             .get(head.name())
@@ -349,13 +362,11 @@ impl Commands {
         let has_cursor = name[name.len().saturating_sub(4)..].eq_ignore_ascii_case(b"scan");
         let names_all_keys =
             reads_only_named(command) || (command.keys.is_counted() && COUNTED.contains(&&*command.name));
+        let lacks_arguments = head.args.len() < head.arg_count;
+        let may_block = || lacks_arguments || (1..head.arg_count).any(|at| head.is(at, "block"));
         match key_count {
-            _ if command.is_blocking
-                && (!head.is(0, "xread") || (1..head.arg_count).any(|at| head.is(at, "block"))) =>
-            {
-                QueryKind::BlockingRead
-            }
-            _ if has_cursor || is_unreplicated || !names_all_keys => QueryKind::MasterRead,
+            _ if command.is_blocking && (!head.is(0, "xread") || may_block()) => QueryKind::BlockingRead,
+            _ if has_cursor || is_unreplicated || !names_all_keys || lacks_arguments => QueryKind::MasterRead,
             0 | PROBED_KEYS_END.. => QueryKind::MasterRead,
             1 => QueryKind::Read(Evidence::AnyData),
             _ if head.is(0, "mget") => QueryKind::Read(Evidence::NoNil),

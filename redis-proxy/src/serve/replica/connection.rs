@@ -169,7 +169,10 @@ impl<'a> Connection<'a> {
                 false => SMALL_REQUEST_BYTES_MAX,
             };
             match self.requests.next(&mut client.input, bytes_max) {
-                Ok(Some(request)) => self.run_command(request, &known).await?,
+                Ok(Some(request)) => {
+                    let request = known.commands.with_needed_arguments(request);
+                    self.run_command(request, &known).await?;
+                }
                 Ok(None) => break,
                 Err(error) => {
                     Box::pin(self.reply_after_queries(&format!("-ERR {error}"))).await?;

@@ -9,11 +9,13 @@ use redoubt_types::limits::REQUEST_HEAD_ARG_BYTES_MAX;
 pub(super) const REQUEST_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// A server's default `proto-max-bulk-len`.
 const ARGUMENT_BYTES_MAX: usize = 512 * 1024 * 1024;
+/// Splitting off millions of arguments would occupy the thread for longer than the cell's lease. A read needs only this many.
+pub(super) const SPLIT_ARGUMENTS_MAX: usize = 20_000;
 
 /// One command of a client.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
-    /// Has all arguments, unless the command was too large to keep.
+    /// Has the first [`SPLIT_ARGUMENTS_MAX`] arguments, unless the command was too large to keep.
     pub(super) head: RequestHead,
     /// The command as an array. `None` if it was too large to keep.
     pub(super) bytes: Option<Bytes>,
@@ -31,7 +33,7 @@ impl Request {
         let is_short = |arg: &Bytes| arg.len() < REQUEST_HEAD_ARG_BYTES_MAX;
         let head = match head.args.len() == head.arg_count && head.args.iter().all(is_short) {
             true => head,
-            false => RequestHead::whole(&bytes).unwrap_or(head),
+            false => RequestHead::first(&bytes, SPLIT_ARGUMENTS_MAX).unwrap_or(head),
         };
         // A server could split an inline command differently.
         let bytes = Some(if bytes.starts_with(b"*") {

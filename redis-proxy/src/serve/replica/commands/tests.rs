@@ -1,4 +1,5 @@
 use super::*;
+use crate::serve::replica::requests::{Requests, SPLIT_ARGUMENTS_MAX};
 use crate::test_support::described;
 
 /// Returns some commands of Redis 7.0, and of a module.
@@ -114,5 +115,33 @@ fn the_port_without_shards_takes_only_reads() {
             describe(&table, line, true).contains("is not a read command"),
             "{line}"
         );
+    }
+}
+
+#[test]
+fn only_the_first_arguments_of_a_long_read_are_split_off() {
+    let (table, count) = (table(false), SPLIT_ARGUMENTS_MAX + 100);
+    for (start, split, kind) in [
+        (["EXISTS", "a", "b"], SPLIT_ARGUMENTS_MAX, QueryKind::MasterRead),
+        (["ZUNION", "1", "a"], SPLIT_ARGUMENTS_MAX, QueryKind::MasterRead),
+        (
+            ["XREAD", "STREAMS", "a"],
+            SPLIT_ARGUMENTS_MAX,
+            QueryKind::BlockingRead,
+        ),
+        (["EVAL", "return 1", "0"], count, QueryKind::MasterRead),
+    ] {
+        let mut args = Vec::from_iter(start.into_iter().chain(std::iter::repeat("k")).take(count));
+        let (mut requests, mut input) = (Requests::default(), BytesMut::from(encode(&args)));
+        let request = requests.next(&mut input, |_| usize::MAX).unwrap().unwrap();
+        let request = table.with_needed_arguments(request);
+        assert_eq!(request.head.args.len(), split, "{start:?}");
+        let Route::Query(query) = table.route(&request, false) else {
+            panic!("no server gets {start:?}");
+        };
+        if args[0] == "EVAL" {
+            args[0] = "EVAL_RO";
+        }
+        assert!(query.kind == kind && query.bytes == encode(&args), "{start:?}");
     }
 }

@@ -7,7 +7,7 @@ pub(crate) use flags::AddressFlags;
 use crate::directory::exclude_agent;
 use redoubt_env::Env;
 use redoubt_types::JournalName;
-use redoubt_vip::{Authority, Keeper, Mark, MasterQuery, Metrics, Settings, VirtualIp};
+use redoubt_vip::{Authority, Keeper, Mark, MasterQuery, Settings, VirtualIp};
 use redoubt_workload::{Kind, ParsedWorkload, master_key};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 /// The virtual IPs of this host.
 pub(crate) struct Addresses {
-    keeper: Keeper,
+    pub(crate) keeper: Keeper,
     from_flags: Vec<VirtualIp>,
 }
 
@@ -47,15 +47,6 @@ impl Addresses {
             wanted.extend(workloads.iter().filter_map(virtual_ips).flatten());
             self.keeper.set(wanted);
         }
-    }
-
-    pub(crate) fn metrics(&self) -> Metrics {
-        self.keeper.metrics()
-    }
-
-    /// Stops the keeper. It removes the addresses from this host, unless `leave_addresses` is set for maintenance.
-    pub(crate) async fn stop(self) {
-        self.keeper.stop().await;
     }
 
     /// Removes the addresses that an earlier agent with the directory `dir` added to this host. Addresses which that agent deliberately

@@ -33,7 +33,7 @@ const LOCK_WAIT: Duration = Duration::from_secs(2);
 /// The agent's locked directory. Clones share the lock, so it is held until the last write has ended.
 #[derive(Clone)]
 pub(crate) struct Directory {
-    env: Env,
+    pub(crate) env: Env,
     root: PathBuf,
     _lock: Arc<dyn DirLock>,
 }

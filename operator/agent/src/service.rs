@@ -99,7 +99,7 @@ async fn run(flags: Flags, host: Host, service: Service) -> Result<(), Box<dyn E
                 ports: ports.clone(),
             };
             let (workloads, executor) = (Arc::clone(&workloads), executor.clone());
-            let address_metrics = addresses.metrics();
+            let address_metrics = addresses.keeper.metrics();
             let page = move || {
                 let mut page = metrics::page(&workloads, is_open_to_all);
                 executor.add_metrics(&mut page);
@@ -121,9 +121,9 @@ async fn run(flags: Flags, host: Host, service: Service) -> Result<(), Box<dyn E
         biased;
         signal = signals.wait() => tracing::info!("the agent stops on {signal}; its workloads keep running"),
         () = addresses.follow(workloads.watch_current()) => {}
-        served = port::serve(&env, listener, &flags.name, &workloads, addresses.metrics()) => served?,
+        served = port::serve(&env, listener, &flags.name, &workloads, addresses.keeper.metrics()) => served?,
     }
     env.notify_service_manager(ServiceState::Stopping);
-    addresses.stop().await;
+    addresses.keeper.stop().await;
     Ok(())
 }

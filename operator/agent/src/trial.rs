@@ -9,7 +9,6 @@ use crate::directory::{Directory, read_text, write_text};
 use crate::logs;
 use crate::render::{Host, Rendering, Role, SERVER_CONFIG, render, server_config};
 use crate::runner::launcher::spawn_trial;
-use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_types::BootTime;
 use redoubt_workload::{Options, ParsedWorkload, SettingsCheck};
@@ -24,24 +23,20 @@ use tokio::sync::Mutex;
 pub(crate) const TRIAL_MAX: Duration = Duration::from_secs(10);
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 
+#[derive(Default)]
 pub(crate) struct Trials {
-    env: Env,
-    directory: Directory,
     /// All trials use the same directory, so only one runs at a time.
     turn: Arc<Mutex<()>>,
 }
 
 impl Trials {
-    pub(crate) fn new(env: &Env, directory: &Directory) -> Trials {
-        Trials {
-            env: env.clone(),
-            directory: directory.clone(),
-            turn: Arc::default(),
-        }
-    }
-
     /// Tries a description that has passed [`crate::check::check`]. If the caller is cancelled, the trial still ends and cleans up.
-    pub(crate) async fn run(&self, host: &Host, workload: &ParsedWorkload) -> io::Result<SettingsCheck> {
+    pub(crate) async fn run(
+        &self,
+        directory: &Directory,
+        host: &Host,
+        workload: &ParsedWorkload,
+    ) -> io::Result<SettingsCheck> {
         let Some(server) = workload.server() else {
             return Ok(SettingsCheck::Skipped(
                 "the agent checks only the settings of instances, not of journal nodes or etcd members"
@@ -50,16 +45,14 @@ impl Trials {
         };
         let (config, rendering) = (server.directives(), render(host, workload));
         let (options, secrets_dir) = (workload.options().clone(), PathBuf::from(&host.secrets_dir));
-        let data = self.directory.workload(&workload.name).join("data");
-        let env = self.env.clone();
+        let data = directory.workload(&workload.name).join("data");
         let turn = Arc::clone(&self.turn).lock_owned().await;
-        let trying = self.directory.run(move |directory| {
+        let trying = directory.run(move |directory| {
             let _turn = turn;
             let trial = Trial {
-                deadline: env.now().plus(TRIAL_MAX),
+                deadline: directory.env.now().plus(TRIAL_MAX),
                 dir: directory.create_trial()?,
                 directory,
-                env,
                 options,
             };
             let result = match trial.missing_file(&rendering, &secrets_dir) {
@@ -74,7 +67,6 @@ impl Trials {
 
 /// One check of a description. Its methods block.
 struct Trial<'a> {
-    env: Env,
     directory: &'a Directory,
     dir: PathBuf,
     deadline: BootTime,
@@ -176,14 +168,14 @@ impl Trial<'_> {
 
     fn run(&self, command: &[String], log: &Path) -> io::Result<Outcome> {
         let mut process = TrialProcess(spawn_trial(command, &self.dir, log)?);
-        while self.env.now() < self.deadline {
+        while self.directory.env.now() < self.deadline {
             if let Some(status) = process.0.try_wait()? {
                 return Ok(Outcome::Exited(status));
             }
             if server::is_ready(&read_text(log)?) {
                 return Ok(Outcome::Ready);
             }
-            self.env.block(POLL_PAUSE);
+            self.directory.env.block(POLL_PAUSE);
         }
         Ok(Outcome::TimedOut)
     }

@@ -86,7 +86,7 @@ impl Workloads {
             entries.insert(name, supervisor.spawn());
         }
         Ok(Workloads {
-            trials: Trials::new(&shared.env, &shared.directory),
+            trials: Trials::default(),
             shared,
             entries: Mutex::new(entries),
         })
@@ -133,13 +133,13 @@ impl Workloads {
 
     /// Checks a description as `perform` does, and then tries it with the real programs. It changes no workload.
     pub(crate) async fn check_settings(&self, workload: &Workload) -> io::Result<SettingsCheck> {
-        let validation = self.check(workload);
+        let (shared, validation) = (&self.shared, self.check(workload));
         // A failover or a change of endpoints sends the same settings again. A trial must neither delay nor refuse those.
         let is_held = |held: &ParsedWorkload| settings_of(held) == settings_of(workload);
-        let is_unchanged = self.shared.current.borrow().iter().any(is_held);
+        let is_unchanged = shared.current.borrow().iter().any(is_held);
         match validation {
             Ok(_) if is_unchanged => Ok(SettingsCheck::Passed),
-            Ok(parsed) => self.trials.run(&self.shared.host, &parsed).await,
+            Ok(parsed) => self.trials.run(&shared.directory, &shared.host, &parsed).await,
             Err(why) => Ok(SettingsCheck::Refused(why)),
         }
     }

@@ -105,6 +105,12 @@ pub(crate) struct Instance {
     pub(crate) shards: Option<u32>,
 }
 
+impl Declaration {
+    pub(crate) fn access(&self, site: &str) -> Option<&SiteAccess> {
+        Some(&self.sites.get(site)?.access)
+    }
+}
+
 impl Instance {
     /// Returns the workload that one site is asked to run.
     pub(crate) fn workload(&self, counts: Counts, endpoints: &[String]) -> Workload {

@@ -17,7 +17,6 @@ use backoff::Backoff;
 use give_way::GiveWays;
 use redoubt_executor::Failure;
 use redoubt_types::BootTime;
-use start::Start;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +42,7 @@ struct Reconciler {
 struct RunningTask {
     heading: TaskHeading,
     task: Task,
-    start: Option<Start>,
+    starts_processes: bool,
     outcome: redoubt_env::Task<Result<TaskOutcome, Failure>>,
 }
 
@@ -51,7 +50,6 @@ struct RunningTask {
 struct StartingTask {
     heading: TaskHeading,
     task: Task,
-    start: Start,
     accepted_at: BootTime,
     /// The outcome that the event gets if the start succeeds.
     text: String,
@@ -216,7 +214,7 @@ impl Reconciler {
         };
         let outcome = self.context.env.spawn(job.perform(task.clone()));
         self.running.push(RunningTask {
-            start: Start::of(&task, &self.context.declaration(), observed),
+            starts_processes: start::starts_processes(&task, &self.context.declaration(), observed),
             heading,
             task,
             outcome,
@@ -230,7 +228,7 @@ impl Reconciler {
             let RunningTask {
                 heading,
                 task,
-                start,
+                starts_processes,
                 outcome,
             } = self.running.remove(index);
             let panicked = || Err(Failure::transient("internal error: the task has panicked"));
@@ -253,20 +251,19 @@ impl Reconciler {
             }
             let before = self.record.clone();
             self.record.finish_task(effect);
-            match (start, result) {
-                (Some(start), (TaskResult::Done, text)) => {
+            match result {
+                (TaskResult::Done, text) if starts_processes => {
                     if self.record != before {
                         self.store.commit(self.put_record()?).await?;
                     }
                     self.starting.push(StartingTask {
                         heading,
                         task,
-                        start,
                         accepted_at: self.acted_at,
                         text,
                     });
                 }
-                (_, result) => {
+                result => {
                     self.store
                         .finish_task(heading, result, self.put_record()?)
                         .await?
@@ -281,7 +278,7 @@ impl Reconciler {
         let now = self.context.env.now();
         for starting in std::mem::take(&mut self.starting) {
             let waited = now.since(starting.accepted_at);
-            match starting.start.result(observed, waited, &starting.text) {
+            match start::result(&starting.task, observed, waited, &starting.text) {
                 Some(result) => {
                     self.store
                         .finish_task(starting.heading, result, Vec::new())

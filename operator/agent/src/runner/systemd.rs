@@ -78,9 +78,9 @@ impl Systemd {
         let recording = directory.run(move |_| {
             // The unit runs even if the pid file can't be written, so such an error is only logged.
             Process::record(pid, &pid_file).or_else(|error| {
-tracing::warn!(%error, unit, "can't write the pid file, so this process will be restarted when the agent restarts");
-Process::open(pid)
-})
+                tracing::warn!(%error, unit, "can't write the pid file, so this process will be restarted when the agent restarts");
+                Process::open(pid)
+            })
         });
         recording.await
     }

@@ -57,12 +57,12 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Declaration, String> {
         let checked = checked.map_err(|why| format!("instance {name}: {why}"))?;
         instances.insert(name, checked);
     }
-    read_names::check(&sites, &instances)?;
-    Ok(Declaration {
+    let declaration = Declaration {
         delays,
         sites,
         instances,
-    })
+    };
+    read_names::check(&declaration).map(|()| declaration)
 }
 
 fn duration(key: &str, text: &str) -> Result<Duration, String> {

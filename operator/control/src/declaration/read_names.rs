@@ -1,17 +1,12 @@
 //! Checks that the names of read replicas in Kubernetes are free. Their cells and objects have the suffix `-reads`.
 
-use super::{DeclaredSite, Instance, SiteAccess, split_name};
+use super::{Declaration, Instance, SiteAccess, split_name};
 use std::collections::BTreeMap;
 
-pub(super) fn check(
-    sites: &BTreeMap<String, DeclaredSite>,
-    instances: &BTreeMap<String, Instance>,
-) -> Result<(), String> {
-    let is_kubernetes = |cluster: &str| {
-        sites
-            .get(cluster)
-            .is_some_and(|site| matches!(site.access, SiteAccess::Kubernetes(_)))
-    };
+pub(super) fn check(declaration: &Declaration) -> Result<(), String> {
+    let instances = &declaration.instances;
+    let is_kubernetes =
+        |cluster: &str| matches!(declaration.access(cluster), Some(SiteAccess::Kubernetes(_)));
     for (name, instance) in instances {
         for cluster in instance
             .containers

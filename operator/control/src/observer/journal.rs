@@ -127,8 +127,9 @@ impl JournalReader {
         let vitals = survey.vitals.get(&status.identity.node);
         let mut roles = roles(&status, vitals);
         let reporting_cells = roles.keys().cloned().collect();
+        let writer_report = writer.as_deref().and_then(|name| latest_report(&status, name));
         if let Some(name) = &writer {
-            roles.insert(name.clone(), role_of_writer(&status, vitals, name));
+            roles.insert(name.clone(), role_of_writer(writer_report, vitals));
         }
         let fresh = status.cells.iter().filter(|(_, age)| *age < REPORT_AGE_MAX);
         let read_replicas = fresh
@@ -139,9 +140,7 @@ impl JournalReader {
             Some((cell.name.clone(), ServerCapabilities::parse(&cell.server)?.name()))
         });
         Ok(JournalView {
-            fault: writer
-                .as_deref()
-                .and_then(|name| fault(latest_report(&status, name)?, vitals)),
+            fault: writer_report.and_then(|cell| fault(cell, vitals)),
             restore: restore_state(&description),
             data_version: data_version(&description),
             versions: versions.collect(),
@@ -203,8 +202,8 @@ pub(crate) fn serving_cell(writer: &Writer) -> Option<String> {
 
 /// Returns the role of the cell that holds the lease. When a server hangs, its proxy keeps the lease for a while, but the proxy's reports
 /// arrive late. So this function uses the latest report, even if that report is old.
-fn role_of_writer(status: &NodeStatus, vitals: Option<&Vitals>, name: &str) -> Role {
-    match latest_report(status, name) {
+fn role_of_writer(latest_report: Option<&Cell>, vitals: Option<&Vitals>) -> Role {
+    match latest_report {
         Some(cell) if cell.details(vitals).server == ServerCondition::Silent => {
             Role::Silent(cell.unfit.clone())
         }

@@ -42,8 +42,7 @@ pub(super) async fn promote(
     from: Option<Target>,
     to: Target,
 ) -> Result<TaskOutcome, Failure> {
-    // Try only once: if this server fails too, the planner must choose again.
-    let command = command(Weight::Critical, &to, "promote the server").once();
+    let command = command(Weight::Critical, &to, "promote the server");
     job.run(command, || replicate(job, &to, ("NO", "ONE"))).await?;
     let text = match from {
         Some(from) if from.container == to.container => {
@@ -64,7 +63,7 @@ pub(super) async fn follow(
     master: &Target,
 ) -> Result<TaskOutcome, Failure> {
     let (host, port) = host_and_port(master)?;
-    let command = command(Weight::High, replica, "make the server a replica").once();
+    let command = command(Weight::High, replica, "make the server a replica");
     job.run(command, || replicate(job, replica, (host, &port)))
         .await?;
     done(format!("it follows {}", master.container), RecordChange::None)
@@ -111,9 +110,7 @@ pub(super) async fn hand_over(job: &TaskContext, from: &Target, to: Target) -> R
         }
         old.call(DISCONNECT_CLIENTS).await.map_err(to_failure)
     };
-    let command = command(Weight::High, from, "hand over")
-        .lasting(CATCH_UP_MAX)
-        .once();
+    let command = command(Weight::High, from, "hand over").lasting(CATCH_UP_MAX);
     job.run(command, hand_over).await?;
     let text = format!("{} serves, and has every write", to.container);
     done(text, RecordChange::Promoted(to))
@@ -125,16 +122,11 @@ pub(super) async fn export(job: &TaskContext, master: &Target) -> Result<TaskOut
     let export = || async {
         let (mut server, _) = connect(job, master).await?;
         for (key, value) in WRITES_BLOCKED {
-            server
-                .call(&["CONFIG", "SET", key, value])
-                .await
-                .map_err(to_failure)?;
+            config_set(&mut server, key, value).await?;
         }
         download(job, server.connection, &path).await
     };
-    let command = command(Weight::Normal, master, "export a last base")
-        .lasting(EXPORT_MAX)
-        .once();
+    let command = command(Weight::Normal, master, "export a last base").lasting(EXPORT_MAX);
     job.run(command, export).await?;
     job.export_outcome(&path, None)
 }
@@ -181,17 +173,19 @@ pub(super) async fn allow_writes(job: &TaskContext, target: &Target) -> Result<T
         let (mut server, _) = connect(job, target).await?;
         for (names, default) in WRITES_ALLOWED {
             let value = declared_number(&job.instance.server.directives, names).unwrap_or(default);
-            server
-                .call(&["CONFIG", "SET", names[0], value])
-                .await
-                .map_err(to_failure)?;
+            config_set(&mut server, names[0], value).await?;
         }
         Ok(())
     };
-    let command = command(Weight::High, target, "allow writes").once();
+    let command = command(Weight::High, target, "allow writes");
     job.run(command, allow_writes).await?;
     let effect = RecordChange::WritesAllowed(target.container.clone());
     done("the server accepts writes again", effect)
+}
+
+async fn config_set(server: &mut Server, key: &str, value: &str) -> Result<(), Failure> {
+    let reply = server.call(&["CONFIG", "SET", key, value]).await;
+    reply.map(drop).map_err(to_failure)
 }
 
 /// Returns the number that the last line with one of `names` sets. The server ignores the case of a name, and accepts quotes.
@@ -234,9 +228,10 @@ fn host_and_port(target: &Target) -> Result<(&str, String), Failure> {
     split.ok_or_else(|| Failure::Refused(format!("the address of {} is not known", target.container)))
 }
 
+/// Returns a command that is tried only once. If the server fails, the planner must choose again.
 fn command(weight: Weight, target: &Target, action: &str) -> Command {
     let name = target.address.as_ref().unwrap_or(&target.container);
-    Command::new(weight, name, action)
+    Command::new(weight, name, action).once()
 }
 
 #[cfg(test)]

@@ -29,6 +29,12 @@ impl Plan {
         self.tasks.iter().any(|(listed, _)| listed == task)
     }
 
+    /// Whether the plan has a deployment whose site and workload satisfy `is_match`.
+    pub(super) fn deploys(&self, is_match: impl Fn(&str, &Workload) -> bool) -> bool {
+        let mut tasks = self.tasks.iter();
+        tasks.any(|(task, _)| matches!(task, Task::Deploy { site, workload } if is_match(site, workload)))
+    }
+
     pub(super) fn add(&mut self, task: Task, why: impl Into<String>) {
         if !self.contains(&task) {
             self.tasks.push((task, why.into()));
@@ -64,6 +70,10 @@ impl<'a> PlanInputs<'a> {
         all.filter(|container| container.is_read_replica)
     }
 
+    pub(super) fn workload(&self, counts: Counts) -> Workload {
+        self.record.instance.workload(counts, &self.observed.endpoints)
+    }
+
     /// Whether the site is in the cluster where the master belongs.
     pub(super) fn is_home(&self, site: &str) -> bool {
         let site = self.declaration.sites.get(site);
@@ -89,8 +99,7 @@ impl<'a> PlanInputs<'a> {
     /// Whether `site` is a host that should change between a read replica and a cell that can take over. Its present cell is removed
     /// first. So a running cell always has the role that its host reports.
     pub(super) fn changes_role(&self, site: &str) -> bool {
-        let declared = self.declaration.sites.get(site);
-        let is_host = declared.is_some_and(|declared| matches!(declared.access, SiteAccess::Agent(_)));
+        let is_host = matches!(self.declaration.access(site), Some(SiteAccess::Agent(_)));
         let has_read_replica = self.record.read_replica_sites.contains(site);
         let wanted = self.wanted_counts.get(site);
         is_host

@@ -40,10 +40,7 @@ fn roll_out(inputs: &PlanInputs<'_>, plan: &mut Plan) {
         let name = container.name();
         plan.add_wait_reason(format!("{name} is not ready: its Pod fails the readiness probe"));
     }
-    let is_deploying = plan
-        .tasks
-        .iter()
-        .any(|(task, _)| matches!(task, Task::Deploy { workload, .. } if workload.read_replicas() > 0));
+    let is_deploying = plan.deploys(|_, workload| workload.read_replicas() > 0);
     let has_other_version = report_other_versions(inputs, inputs.read_replicas(), plan);
     let declared_count = inputs.record.instance.read_replicas.values().sum::<u32>() as usize;
     if is_deploying || has_other_version || staying.len() != declared_count {
@@ -85,11 +82,7 @@ fn remove_surplus(inputs: &PlanInputs<'_>, plan: &mut Plan) {
                     read_replicas: wanted.read_replicas,
                     ..held
                 };
-                let workload = inputs
-                    .record
-                    .instance
-                    .workload(counts, &inputs.observed.endpoints);
-                let site = name.clone();
+                let (site, workload) = (name.clone(), inputs.workload(counts));
                 plan.add(Task::Shrink { site, workload }, SURPLUS_REASON);
             }
             _ => {}

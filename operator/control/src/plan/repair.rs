@@ -69,12 +69,6 @@ fn point_at_master(inputs: &PlanInputs<'_>, master: &Target, plan: &mut Plan) {
 }
 
 fn deploy(inputs: &PlanInputs<'_>, site: &str, counts: Counts, plan: &mut Plan) {
-    let workload = |counts| {
-        inputs
-            .record
-            .instance
-            .workload(counts, &inputs.observed.endpoints)
-    };
     let task = |workload| Task::Deploy {
         site: site.to_owned(),
         workload,
@@ -92,18 +86,19 @@ fn deploy(inputs: &PlanInputs<'_>, site: &str, counts: Counts, plan: &mut Plan) 
             plan.add_wait_reason(format!("{site} gets {counts} once its present cell is removed"))
         }
         Some(SiteState::Empty) if is_early || lacks_journal => {
-            plan.later_deployments.push((site.to_owned(), workload(counts)));
-            plan.add_wait_reason(format!("later: {}", task(workload(counts))))
+            plan.later_deployments
+                .push((site.to_owned(), inputs.workload(counts)));
+            plan.add_wait_reason(format!("later: {}", task(inputs.workload(counts))))
         }
         Some(SiteState::Empty) => plan.add(
-            task(workload(counts)),
+            task(inputs.workload(counts)),
             "the site's cluster has fewer containers than the instance's rule asks for",
         ),
         Some(SiteState::Deployed(deployed)) if deployed.removing => {
             plan.add_wait_reason(format!("{site} is still removing the old containers"))
         }
         Some(SiteState::Deployed(deployed)) => {
-            let wanted = workload(counts.at_least(Counts::of(&deployed.workload)));
+            let wanted = inputs.workload(counts.at_least(Counts::of(&deployed.workload)));
             if wanted != deployed.workload {
                 let why = "the declaration or the journal's members have changed";
                 plan.add(task(wanted), why);

@@ -37,10 +37,7 @@ pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
     };
     let is_staying = |container: &&ObservedContainer| inputs.is_wanted(container) && is_working(container);
     let staying: Vec<_> = inputs.containers().filter(is_staying).collect();
-    let is_deploying = plan
-        .tasks
-        .iter()
-        .any(|(task, _)| matches!(task, Task::Deploy { workload, .. } if workload.containers > 0));
+    let is_deploying = plan.deploys(|_, workload| workload.containers > 0);
     let declared_count = inputs.record.instance.container_count();
     let has_other_version = report_other_versions(inputs, inputs.containers(), plan);
     let are_all_working = !is_deploying && !has_other_version && staying.len() == declared_count;
@@ -94,10 +91,9 @@ pub(super) fn report_other_versions<'a>(
     };
     let mut has_any = false;
     for container in containers {
-        let deploys_it =
-            |(task, _): &(Task, String)| matches!(task, Task::Deploy { site, .. } if *site == container.site);
-        let is_deployed =
-            container.is_running() && !container.report.outdated && !plan.tasks.iter().any(deploys_it);
+        let is_deployed = container.is_running()
+            && !container.report.outdated
+            && !plan.deploys(|site, _| site == container.site);
         if is_deployed
             && let Some(version) = &container.version
             && *version != declared.to_string()
@@ -186,8 +182,7 @@ fn remove_surplus(inputs: &PlanInputs<'_>, plan: &mut Plan) {
                     containers: wanted.containers,
                     ..Counts::of(&deployed.workload)
                 };
-                let (site, instance) = (name.clone(), &inputs.record.instance);
-                let workload = instance.workload(counts, &inputs.observed.endpoints);
+                let (site, workload) = (name.clone(), inputs.workload(counts));
                 let why = "the site has more containers than the instance's rule asks for";
                 plan.add(Task::Shrink { site, workload }, why);
             }

@@ -119,7 +119,8 @@ impl Executor {
                 }
                 Ok(Err(Failure::Transient(error))) => error,
                 Err(_) => {
-                    self.record_timeout(&command);
+                    self.0.timeouts.fetch_add(1, Relaxed);
+                    lock(&self.0.history).record_timeout(env.now(), &command);
                     format!("no answer within {timeout:.1?}")
                 }
             };
@@ -195,11 +196,6 @@ impl Executor {
             let (target, action) = (sanitize(&command.target), sanitize(&command.what));
             tracing::info!("{target}: can {action} again");
         }
-    }
-
-    fn record_timeout(&self, command: &Command) {
-        self.0.timeouts.fetch_add(1, Relaxed);
-        lock(&self.0.history).record_timeout(self.0.env.now(), command);
     }
 
     fn give_up(&self, command: &Command, error: &str, tries: u32) {

@@ -59,26 +59,23 @@ impl Socket {
 /// Resets every connection whose local address is `ip`, and returns their number.
 pub(crate) fn reset(ip: IpAddr) -> io::Result<usize> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let mut diag = DiagSocket {
-        netlink: socket(
-            AddressFamily::Netlink,
-            SockType::Raw,
-            flags,
-            SockProtocol::NetlinkSockDiag,
-        )?,
-        buffer: vec![0; DATAGRAM_BYTES_MAX],
-    };
+    let netlink = socket(
+        AddressFamily::Netlink,
+        SockType::Raw,
+        flags,
+        SockProtocol::NetlinkSockDiag,
+    )?;
     let mut sockets = Vec::new();
     for family in [AF_INET, AF_INET6] {
         let any = Socket {
             family: family as u8,
             id: [0; ID_BYTES],
         };
-        sockets.extend(diag.call(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, &any)?);
+        sockets.extend(call(&netlink, SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, &any)?);
     }
     let mut count = 0;
     for socket in sockets.iter().filter(|socket| socket.local_ip() == Some(ip)) {
-        match diag.call(SOCK_DESTROY, NLM_F_ACK, socket) {
+        match call(&netlink, SOCK_DESTROY, NLM_F_ACK, socket) {
             Ok(_) => count += 1,
             // The connection has ended meanwhile. If a newer socket has the same addresses, the kernel does not destroy it, because its id
             // has a different cookie.
@@ -89,39 +86,32 @@ pub(crate) fn reset(ip: IpAddr) -> io::Result<usize> {
     Ok(count)
 }
 
-struct DiagSocket {
-    netlink: OwnedFd,
-    buffer: Vec<u8>,
-}
-
-impl DiagSocket {
-    /// Sends one request, and returns the sockets that the response lists.
-    fn call(&mut self, kind: u16, flags: i32, socket: &Socket) -> Result<Vec<Socket>, Errno> {
-        let fields: &[&[u8]] = &[
-            &((HEADER_BYTES + 8 + ID_BYTES) as u32).to_ne_bytes(),
-            &kind.to_ne_bytes(),
-            &((NLM_F_REQUEST | flags) as u16).to_ne_bytes(),
-            &[0; 8],                                   // sequence number and sender
-            &[socket.family, IPPROTO_TCP as u8, 0, 0], // no extensions
-            &CONNECTED_STATES.to_ne_bytes(),
-            &socket.id,
-        ];
-        send(self.netlink.as_raw_fd(), &fields.concat(), MsgFlags::empty())?;
-        let mut sockets = Vec::new();
-        loop {
-            let length = recv(self.netlink.as_raw_fd(), &mut self.buffer, MsgFlags::empty())?;
-            let mut rest = &self.buffer[..length];
-            while !rest.is_empty() {
-                let (kind, payload) = next_message(&mut rest).ok_or(Errno::EBADMSG)?;
-                if !matches!(i32::from(kind), NLMSG_DONE | NLMSG_ERROR) {
-                    sockets.extend(Socket::parse(payload));
-                    continue;
-                }
-                return match payload.first_chunk().map(|code| i32::from_ne_bytes(*code)) {
-                    Some(code) if code < 0 => Err(Errno::from_raw(-code)),
-                    _ => Ok(sockets),
-                };
+/// Sends one request, and returns the sockets that the response lists.
+fn call(netlink: &OwnedFd, kind: u16, flags: i32, socket: &Socket) -> Result<Vec<Socket>, Errno> {
+    let fields: &[&[u8]] = &[
+        &((HEADER_BYTES + 8 + ID_BYTES) as u32).to_ne_bytes(),
+        &kind.to_ne_bytes(),
+        &((NLM_F_REQUEST | flags) as u16).to_ne_bytes(),
+        &[0; 8],                                   // sequence number and sender
+        &[socket.family, IPPROTO_TCP as u8, 0, 0], // no extensions
+        &CONNECTED_STATES.to_ne_bytes(),
+        &socket.id,
+    ];
+    send(netlink.as_raw_fd(), &fields.concat(), MsgFlags::empty())?;
+    let (mut sockets, mut buffer) = (Vec::new(), [0; DATAGRAM_BYTES_MAX]);
+    loop {
+        let length = recv(netlink.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
+        let mut rest = &buffer[..length];
+        while !rest.is_empty() {
+            let (kind, payload) = next_message(&mut rest).ok_or(Errno::EBADMSG)?;
+            if !matches!(i32::from(kind), NLMSG_DONE | NLMSG_ERROR) {
+                sockets.extend(Socket::parse(payload));
+                continue;
             }
+            return match payload.first_chunk().map(|code| i32::from_ne_bytes(*code)) {
+                Some(code) if code < 0 => Err(Errno::from_raw(-code)),
+                _ => Ok(sockets),
+            };
         }
     }
 }

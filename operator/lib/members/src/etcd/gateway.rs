@@ -68,10 +68,8 @@ pub(super) struct ListedMember {
     pub(super) is_learner: bool,
 }
 
-enum Reply {
-    Accepted(Value),
-    Rejected(String),
-}
+/// The response of etcd, or its reason for a rejection.
+type Reply = Result<Value, String>;
 
 impl Gateway {
     pub(super) fn new(env: &Env, executor: &Executor) -> Self {
@@ -107,11 +105,8 @@ impl Gateway {
         method: &str,
         body: Value,
     ) -> Result<T, Failure> {
-        let response = match self.call(Weight::Low, url, method, body).await? {
-            Reply::Accepted(response) => response,
-            Reply::Rejected(why) => return Err(Failure::Transient(why)),
-        };
-        serde_json::from_value(response).map_err(|error| {
+        let reply = self.call(Weight::Low, url, method, body).await?;
+        serde_json::from_value(reply.map_err(Failure::Transient)?).map_err(|error| {
             Failure::Transient(format!("{url} does not answer like etcd 3.4 or later: {error}"))
         })
     }
@@ -120,8 +115,8 @@ impl Gateway {
     /// rejections are normal: etcd rejects changes for five seconds after a member has connected.
     pub(super) async fn write(&self, url: &str, method: &str, body: Value) -> Result<String, Failure> {
         Ok(match self.call(Weight::High, url, method, body).await? {
-            Reply::Accepted(_) => format!("etcd has accepted {method}"),
-            Reply::Rejected(why) => why,
+            Ok(_) => format!("etcd has accepted {method}"),
+            Err(why) => why,
         })
     }
 
@@ -144,9 +139,9 @@ impl Gateway {
             }
             let json: Value = serde_json::from_slice(&bytes).unwrap_or_default();
             Ok(match (response.status(), json["message"].as_str()) {
-                (status, _) if status.is_success() => Reply::Accepted(json),
-                (_, Some(message)) => Reply::Rejected(message.to_owned()),
-                (status, None) => Reply::Rejected(status.to_string()),
+                (status, _) if status.is_success() => Ok(json),
+                (_, Some(message)) => Err(message.to_owned()),
+                (status, None) => Err(status.to_string()),
             })
         };
         let command = Command::new(weight, url, format!("call {method}")).once();

@@ -137,12 +137,7 @@ async fn cell_with_quota(maxmemory: &str) -> (NodeSet, Cell) {
     let nodes = NodeSet::start("--editlog-bytes 4MiB --reserve-bytes 8MiB").await;
     nodes.create(&["full"]).await;
     nodes.set_quota("full", Some(Quota::DISK_BYTES_MIN), None).await;
-    let flags = [
-        "--release-deadline-ms=60000",
-        "--threads=4",
-        "--clients-per-thread=1",
-    ];
-    let cell = Cell::start_with(&nodes, "full", "full", &flags).await;
+    let cell = Cell::start_with(&nodes, "full", "full", &["--release-deadline-ms=60000"]).await;
     cell.wait_until_serving().await;
     exec(
         &mut connect(cell.port).await,

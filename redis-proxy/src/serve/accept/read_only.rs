@@ -6,6 +6,7 @@
 use super::incoming::IncomingClient;
 use super::thread_state::{ThreadContext, drain_requested};
 use crate::cell::shard::ShardCell;
+use crate::protocol::login::{Step, steps};
 use crate::protocol::reply::{Reply, bulk};
 use crate::protocol::resp_version::Protocol;
 use crate::session::watched::wait_until;
@@ -34,8 +35,11 @@ fn confirmations(head: &RequestHead) -> Option<Vec<Reply>> {
     )
 }
 
-/// Returns a replica's reply to a command of a handshake.
-fn handshake_reply(head: &RequestHead) -> Option<&'static str> {
+/// Returns a replica's reply to a command of a handshake. A `HELLO` may change the connection's `protocol`.
+fn handshake_reply(head: &RequestHead, protocol: &mut Protocol) -> Option<&'static str> {
+    if let [Step::Version(Some(version)), ..] = steps(head)[..] {
+        *protocol = version;
+    }
     Some(match &head.name().to_ascii_uppercase()[..] {
         b"AUTH" | b"SELECT" => "+OK\r\n",
         b"CLIENT"
@@ -46,7 +50,9 @@ fn handshake_reply(head: &RequestHead) -> Option<&'static str> {
             "+OK\r\n"
         }
         b"CLIENT" => "-ERR unknown subcommand at a mirror\r\n",
-        b"HELLO" if head.is(1, "3") => "%3\r\n+proto\r\n:3\r\n+mode\r\n+standalone\r\n+role\r\n+replica\r\n",
+        b"HELLO" if *protocol == Protocol::Resp3 => {
+            "%3\r\n+proto\r\n:3\r\n+mode\r\n+standalone\r\n+role\r\n+replica\r\n"
+        }
         b"HELLO" => "*6\r\n+proto\r\n:2\r\n+mode\r\n+standalone\r\n+role\r\n+replica\r\n",
         b"INFO" => "$27\r\n# Replication\r\nrole:slave\r\n\r\n",
         _ => return None,
@@ -72,12 +78,9 @@ pub(super) async fn serve(
         loop {
             match scanner.next(&mut client.input).ok()? {
                 Some(RequestEvent::Head(head)) => {
-                    if head.is(0, "HELLO") && head.is(1, "3") {
-                        protocol = Protocol::Resp3;
-                    }
                     let confirmed = || confirmations(&scanner.whole_head()?).filter(|_| is_named);
                     let mut output = BytesMut::new();
-                    if let Some(reply) = handshake_reply(&head) {
+                    if let Some(reply) = handshake_reply(&head, &mut protocol) {
                         output.extend(reply.as_bytes());
                     } else if let Some(replies) = confirmed() {
                         replies
@@ -125,6 +128,23 @@ pub(super) async fn serve(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::head;
+
+    #[test]
+    fn hello_is_answered_in_the_last_version_that_the_client_chose() {
+        let mut protocol = Protocol::Resp2;
+        for (line, expected, start) in [
+            ("HELLO", Protocol::Resp2, "*6"),
+            ("hello 3 AUTH app secret", Protocol::Resp3, "%3"),
+            ("HELLO", Protocol::Resp3, "%3"),
+            ("SELECT 2", Protocol::Resp3, "+OK"),
+            ("HELLO 2", Protocol::Resp2, "*6"),
+        ] {
+            let reply = handshake_reply(&head(line), &mut protocol).unwrap();
+            assert!(reply.starts_with(start), "{line}: {reply}");
+            assert_eq!(protocol, expected, "{line}");
+        }
+    }
 
     #[test]
     fn each_channel_gets_its_confirmation() {

@@ -5,9 +5,10 @@ use crate::cell::settings::server;
 use crate::session::Session;
 use crate::session::upstream::protected_connections::{UserLimit, UserSpace};
 use crate::session::upstream::prove;
+use redoubt_client::SettingsState;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning};
-use redoubt_types::{SettingName, SettingsEdit, SettingsTable};
+use redoubt_types::{SettingName, SettingsEdit, SettingsTable, SettingsUpdate};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -64,15 +65,40 @@ impl Recorder {
         let _ordered = self.unkept.lock().await;
         let revision = self.journal().revision;
         let update = self.client.settings_since(revision, RPC_DEADLINE).await.ok()?;
-        // Only an administrator's change replaces all entries.
-        if update.is_whole {
-            let mut table = SettingsTable::default();
-            table.update(update);
-            // An older leader always sends all entries. Its smaller limit is part of the known size, and must not be lost.
-            if table.revision() != revision {
-                *self.journal() = super::state_of(&table);
-            }
+        if let Some(state) = replaced_state(revision, update) {
+            *self.journal() = state;
         }
         Some(())
+    }
+}
+
+/// Returns the journal's state, if an administrator has changed the settings since `revision`.
+fn replaced_state(revision: u64, update: SettingsUpdate) -> Option<SettingsState> {
+    // Only an administrator's change replaces all entries.
+    // An older leader always sends all entries. Its smaller limit is part of the known size, and must not be lost.
+    (update.is_whole && update.revision != revision).then(|| {
+        let mut table = SettingsTable::default();
+        table.update(update);
+        super::state_of(&table)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use redoubt_types::Settings;
+
+    #[test]
+    fn the_known_size_stays_until_an_administrator_changes_the_settings() {
+        let mut settings = Settings::default();
+        (settings.revision, settings.is_on) = (7, true);
+        let mut update = SettingsUpdate::from(settings);
+        assert_eq!(replaced_state(7, update.clone()), None);
+
+        let state = replaced_state(6, update.clone()).unwrap();
+        assert_eq!((state.revision, state.is_on), (7, true));
+
+        update.is_whole = false;
+        assert_eq!(replaced_state(6, update), None);
     }
 }

@@ -214,7 +214,7 @@ impl Observer {
             false => match checks.stream.run(&self.context.client, state, is_due).await {
                 None => self.why_unfit(state, writer),
                 // The replay is not the cause if somebody, such as a Sentinel, has given the server another master.
-                foreign if state.master_address().as_ref() != Some(&self.context.config.replay) => {
+                foreign if !state.follows(&self.context.config.replay) => {
                     self.why_unfit(state, writer).or(foreign)
                 }
                 foreign => foreign,

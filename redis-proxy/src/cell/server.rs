@@ -292,7 +292,7 @@ impl Server {
     pub(crate) async fn demote(&mut self, run_id: RunId) -> Result<(), ServerError> {
         let state = self.inspect_same_process(run_id).await?;
         let (host, port) = self.replay.clone();
-        if !state.is_master() && state.master_address() == Some(format!("{host}:{port}")) {
+        if state.follows(&format!("{host}:{port}")) {
             return Ok(());
         }
         self.call_expecting_ok("REPLICAOF", &[host.as_str(), port.as_str()])
@@ -369,4 +369,15 @@ fn advice(error: &str) -> &'static str {
 /// Returns the number of scripts in a server's cache, from its reply to `INFO`.
 pub(crate) fn cached_scripts(info: &[u8]) -> Option<u64> {
     parse_info(info).number("number_of_cached_scripts")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicaof_names_an_ipv6_replay_without_its_brackets() {
+        let server = Server::new(Env::real(), String::new().into(), "[::1]:7301");
+        assert_eq!(server.replay, ("::1".to_owned(), "7301".to_owned()));
+    }
 }

@@ -9,7 +9,7 @@ use redoubt_env::planted;
 use redoubt_resp::info::{ReplicationInfo, Role, ServerInfo};
 use redoubt_types::limits::{OVERLAP_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use redoubt_types::warning::with_remedy;
-use redoubt_types::{Lineage, Offset, ReplId, RunId};
+use redoubt_types::{HostPort, Lineage, Offset, ReplId, RunId};
 use std::fmt;
 
 /// The oldest major version of the server that the proxy supports (H23). Older versions replicate relative TTLs, so a key would live longer
@@ -96,6 +96,12 @@ impl ServerState {
     pub fn master_address(&self) -> Option<String> {
         let host = self.replication.master_host.as_ref()?;
         Some(format!("{host}:{}", self.replication.master_port?))
+    }
+
+    /// Whether the server is a replica of `address`. A server prints an IPv6 address without its brackets.
+    pub(crate) fn follows(&self, address: &str) -> bool {
+        let is_same = |master: String| HostPort::parse(&master) == HostPort::parse(address);
+        !self.is_master() && self.master_address().is_some_and(is_same)
     }
 
     /// Returns why the proxy does not support this server, or `None` if it does. The server's data plays no part in this check.

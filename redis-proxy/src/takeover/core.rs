@@ -332,7 +332,7 @@ impl Takeover {
             return self.refuse(why.clone());
         }
         let has_doubts = self.feed_failure.is_some() || self.adoption == Some(AwaitedAdoption::Pending);
-        if !self.follows_replay(&state) || (state.replication.link_up && has_doubts) {
+        if !state.follows(&self.replay) || (state.replication.link_up && has_doubts) {
             self.phase = Phase::Describing(state);
             return Action::Describe;
         }
@@ -346,13 +346,6 @@ impl Takeover {
             return self.wait(INSPECT_EVERY, why);
         }
         self.acquire(None)
-    }
-
-    fn follows_replay(&self, state: &ServerState) -> bool {
-        !state.is_master()
-            && state
-                .master_address()
-                .is_some_and(|master| is_same_address(&master, &self.replay))
     }
 
     fn acquire(&mut self, before_grant: Option<LastWriter>) -> Action {
@@ -373,7 +366,7 @@ impl Takeover {
         if let Some(why) = self.why_adoption_is_awaited(&state, &last_writer) {
             return self.wait_for_adoption(why);
         }
-        if self.follows_replay(&state) {
+        if state.follows(&self.replay) {
             return self.check_replay(&state, &last_writer);
         }
         if self.can_resume(&state, &last_writer) {
@@ -487,21 +480,17 @@ impl Takeover {
              the replay would erase it. It was left as it is"
         );
         // A server in cluster mode can't start with `replicaof`.
+        let replay = HostPort::parse(&self.replay).map(|at| format!("{} {}", at.host(), at.port()));
         let remedy = match self.is_shard {
             true => format!("Save its data if you need it. {START_AGAIN}"),
             false => format!(
                 "To use the server here without its data, start it empty with `--replicaof {}`. To keep its data, point this proxy at \
                  another server, or run `redoubt adopt` for a new journal.",
-                self.replay.replace(':', " ")
+                replay.as_ref().unwrap_or(&self.replay)
             ),
         };
         with_remedy(&cause, &remedy)
     }
-}
-
-/// A server prints an IPv6 address without its brackets.
-fn is_same_address(one: &str, other: &str) -> bool {
-    HostPort::parse(one).map_or(one == other, |one| Some(one) == HostPort::parse(other))
 }
 
 fn unserved_adoption_reason(state: &ServerState) -> String {

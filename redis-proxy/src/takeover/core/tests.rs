@@ -471,3 +471,24 @@ fn repeated_failures_lengthen_the_pause() {
     }
     assert_eq!(pauses, [0, 100, 200, 400, 800, 1600, 3200, 5000, 5000]);
 }
+
+#[test]
+fn a_server_follows_a_replay_at_an_ipv6_address() {
+    let mut state = replica(50, 1, 0);
+    state.replication.master_host = Some("::1".to_owned());
+    for (replay, expected) in [("[::1]:7301", Action::Acquire), ("[::1]:7302", Action::Describe)] {
+        let mut core = Takeover::new(replay.to_owned());
+        core.step(Event::Started, second(0));
+        assert_eq!(
+            core.step(inspected(state.clone()), second(0)),
+            expected,
+            "{replay}"
+        );
+    }
+}
+
+#[test]
+fn a_foreign_server_is_told_the_host_and_port_of_an_ipv6_replay() {
+    let why = Takeover::new("[::1]:7301".to_owned()).foreign_server_reason(&master(50, 9, None, 100));
+    assert!(why.contains("`--replicaof ::1 7301`"), "{why}");
+}

@@ -118,9 +118,9 @@ async fn run_until(
         session,
         Arc::default(),
     )
-    .with_shard(shard.clone())
-    .with_read_replica(arguments.takeover == TakeoverPolicy::Never)
-    .with_adoption_awaited(arguments.wait_for_adoption);
+    .with_shard(shard.clone());
+    cell.is_read_replica = arguments.takeover == TakeoverPolicy::Never;
+    cell.waits_for_adoption = arguments.wait_for_adoption;
 
     let mut serving = Serving::start(ports, &mut cell, shard, arguments.has_virtual_ip).await?;
     env.notify_service_manager(ServiceState::Ready);

@@ -52,9 +52,9 @@ pub struct Cell {
     pub(crate) context: Arc<CellContext>,
     signals: Signals,
     /// Whether the cell never asks for the lease.
-    is_read_replica: bool,
+    pub(crate) is_read_replica: bool,
     /// Whether only an adoption may begin the journal.
-    waits_for_adoption: bool,
+    pub(crate) waits_for_adoption: bool,
     give_way_limit: GiveWayLimit,
     /// Whether a handover has paused the server's writes since the last session began.
     has_paused_writes: AtomicBool,
@@ -109,18 +109,6 @@ impl Cell {
         self
     }
 
-    /// Makes the cell a read replica, which never takes over.
-    pub(crate) fn with_read_replica(mut self, is_read_replica: bool) -> Self {
-        self.is_read_replica = is_read_replica;
-        self
-    }
-
-    /// Keeps the cell from beginning an unused journal.
-    pub(crate) fn with_adoption_awaited(mut self, waits_for_adoption: bool) -> Self {
-        self.waits_for_adoption = waits_for_adoption;
-        self
-    }
-
     /// Takes over, serves, and starts again when a session ends. When `stop` completes, the function commits the captured bytes and
     /// releases the lease, so that the next writer need not wait.
     pub async fn run(mut self, stop: impl Future<Output = ()>) {
@@ -154,7 +142,7 @@ impl Cell {
             let (now, wall) = (self.context.env.now(), self.context.env.wall());
             if let Event::Looked(state) = &event {
                 let refusal = self.performer.applier.refusal(state.server.run_id);
-                core.set_refusal(refusal.or_else(|| self.signals.awaited_compaction.borrow().clone()));
+                core.refusal = refusal.or_else(|| self.signals.awaited_compaction.borrow().clone());
             }
             let action = core.step(event, Moment { now, wall });
             publish_reason(&action, &self.signals.standby_reason);

@@ -213,12 +213,7 @@ impl Server {
 
     /// Returns the error with which the server refuses `CLIENT UNBLOCK`, if it does. No connection has the id 0.
     pub(crate) async fn refusal_to_unblock(&mut self) -> Option<String> {
-        let mut control = self.take_control().ok()?;
-        let reply = control
-            .call(&[b"CLIENT", b"UNBLOCK", b"0"], CALL_DEADLINE)
-            .await
-            .ok()?;
-        self.control = Some(control);
+        let reply = self.ask("CLIENT UNBLOCK", &["0"]).await.ok()?;
         reply
             .as_error()
             .filter(|error| unblock::is_refusal(error))
@@ -320,12 +315,17 @@ impl Server {
     /// Sends the command `asked` with `args`, on the connection that the last inspection used. So the command reaches the same server
     /// process that was inspected.
     async fn call(&mut self, asked: &'static str, args: &[&str]) -> Result<Value, ServerError> {
+        reject_error_reply(asked, self.ask(asked, args).await?)
+    }
+
+    /// Like [`Server::call`], but the reply may be an error.
+    async fn ask(&mut self, asked: &str, args: &[&str]) -> Result<Value, ServerError> {
         let mut control = self.take_control()?;
         let mut command = Vec::from_iter(asked.split(' ').map(str::as_bytes));
         command.extend(args.iter().map(|arg| arg.as_bytes()));
         let reply = control.call(&command, CALL_DEADLINE).await?;
         self.control = Some(control);
-        reject_error_reply(asked, reply)
+        Ok(reply)
     }
 
     fn take_control(&mut self) -> Result<Control, ServerError> {

@@ -6,6 +6,7 @@
 use crate::cell::CellStatus;
 use crate::cell::observe::ServerObservation;
 use crate::session::Session;
+use crate::session::backlog::parse_memory;
 use crate::session::context::CellContext;
 use redoubt_metrics::JsonResponse;
 use redoubt_types::BootTime;
@@ -28,23 +29,6 @@ pub(crate) struct Health {
     pub(crate) cell_status: CellStatus,
     /// When the proxy started.
     pub(crate) started: BootTime,
-}
-
-/// Parses a size such as `10`, `10kb` or `1MB`, with the units of a Redis configuration.
-fn parse_size(text: &str) -> Option<u64> {
-    let text = text.to_ascii_lowercase();
-    let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
-    let unit = match &text[digits.len()..] {
-        "" | "b" => 1,
-        "k" => 1000,
-        "kb" => 1 << 10,
-        "m" => 1_000_000,
-        "mb" => 1 << 20,
-        "g" => 1_000_000_000,
-        "gb" => 1 << 30,
-        _ => return None,
-    };
-    digits.parse::<u64>().ok()?.checked_mul(unit)
 }
 
 /// Returns the value of the parameter `name` in `query`. A parameter without `=` has an empty value.
@@ -93,7 +77,7 @@ impl Health {
                 let lag = query
                     .split('&')
                     .find_map(|pair| pair.strip_prefix("lag="))
-                    .map_or(Some(DEFAULT_LAG_BYTES), parse_size);
+                    .map_or(Some(DEFAULT_LAG_BYTES), |size| parse_memory(size.as_bytes()));
                 match lag {
                     Some(lag) => self.replica(lag).await,
                     None => return bad_request("?lag= must be a size, such as 100kb or 1MB"),
@@ -290,7 +274,7 @@ mod tests {
             ("mb", None),
             ("10 mb", None),
         ] {
-            assert_eq!(parse_size(text), expected, "{text:?}");
+            assert_eq!(parse_memory(text.as_bytes()), expected, "{text:?}");
         }
     }
 }

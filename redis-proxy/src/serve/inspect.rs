@@ -29,7 +29,6 @@ use pause::PauseRequest;
 use redoubt_env::planted;
 use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::REQUEST_HEAD_ARG_BYTES_MAX;
-use std::ops::Range;
 use wait::Wait;
 
 /// The proxy's action on a command.
@@ -445,12 +444,6 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
         Check::CodeOf(word) if !head.is(1, word) => CheckOutcome::Passes,
         Check::Script | Check::CodeOf(_) => code::check(head, shown_max),
     }
-}
-
-/// Returns the arguments at `positions`, except those that are missing from the head.
-fn shown_args<'a>(head: &'a RequestHead, positions: &Range<usize>) -> &'a [Bytes] {
-    let end = positions.end.min(head.args.len());
-    head.args.get(positions.start..end).unwrap_or_default()
 }
 
 /// Checks every parameter of a `CONFIG SET`.

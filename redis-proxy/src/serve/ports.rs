@@ -35,35 +35,16 @@ impl Ports {
             .map_err(|e| Error::Config(format!("--peer-listen: {e}")))?;
         let clients = open_ports(config, tls, peer.as_ref(), env).await;
         let clients = clients.map_err(|(address, source)| Error::Listen { address, source })?;
-        let mut sentinel = Vec::new();
-        for (address, tls, ports) in [
-            (&config.sentinel, None, PortKind::Plain),
-            (&config.sentinel_tls_listen, tls, PortKind::Tls),
-        ] {
-            if let Some(address) = address {
-                let listener = listen(env, config, address, tls).await?;
-                let (address, tls) = (listener.local_addr(), tls.is_some());
-                tracing::info!(address, tls, "listening for Sentinel clients");
-                sentinel.push((listener, ports));
-            }
-        }
-        let mut stale_reads = Vec::new();
-        for (address, tls) in [(&config.stale_reads, None), (&config.stale_reads_tls_listen, tls)] {
-            if let Some(address) = address {
-                let listener = listen(env, config, address, tls).await?;
-                let (address, tls) = (listener.local_addr(), tls.is_some());
-                tracing::info!(
-                    address,
-                    tls,
-                    "listening for stale reads, which this cell answers while it is a standby"
-                );
-                stale_reads.push(listener);
-            }
-        }
+        let addresses = [&config.sentinel, &config.sentinel_tls_listen];
+        let sentinel = listen_for_readers(env, config, addresses, tls, "Sentinel clients").await?;
+        let addresses = [&config.stale_reads, &config.stale_reads_tls_listen];
+        let purpose = "stale reads, which this cell answers while it is a standby";
+        let stale_reads = listen_for_readers(env, config, addresses, tls, purpose).await?;
         let stale_reads = (!stale_reads.is_empty()).then(|| {
             let readers = config.take_stale_readers();
             config.own_max -= readers * (config.links_per_reader() - 1);
-            (Box::new(Listeners::new(stale_reads)) as _, readers)
+            let listeners = stale_reads.into_iter().map(|(listener, _)| listener);
+            (Box::new(Listeners::new(listeners.collect())) as _, readers)
         });
         if let Some(PeerPort { server, net, .. }) = peer.clone() {
             reloads.add("the certificates of --peer-listen", move || {
@@ -106,13 +87,23 @@ impl Ports {
     }
 }
 
-async fn listen(
+/// Opens a plain port and a TLS port, if each has an address.
+async fn listen_for_readers(
     env: &Env,
     config: &Config,
-    address: &str,
+    [plain, secure]: [&Option<String>; 2],
     tls: Option<&TlsServer>,
-) -> Result<Box<dyn Listener>, Error> {
-    let failed = |source| Error::listen(address, source);
-    let listener = env.net().listen(address).await.map_err(failed)?;
-    prepared(env, config, listener, false, tls, Role::Reader).map_err(failed)
+    purpose: &str,
+) -> Result<Vec<ClientPort>, Error> {
+    let mut ports = Vec::new();
+    for (address, tls, kind) in [(plain, None, PortKind::Plain), (secure, tls, PortKind::Tls)] {
+        let Some(address) = address else { continue };
+        let failed = |source| Error::listen(address, source);
+        let listener = env.net().listen(address).await.map_err(failed)?;
+        let listener = prepared(env, config, listener, false, tls, Role::Reader).map_err(failed)?;
+        let (address, tls) = (listener.local_addr(), tls.is_some());
+        tracing::info!(address, tls, "listening for {purpose}");
+        ports.push((listener, kind));
+    }
+    Ok(ports)
 }

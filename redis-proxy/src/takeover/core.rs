@@ -102,7 +102,7 @@ pub struct Takeover {
     /// replay works. Otherwise it would keep winning the lease against cells that can serve (H18).
     feed_failure: Option<FeedFailure>,
     /// Why the cell asks for no epoch: its server refuses the journal's users or parameters (H32), or it waits for a compaction.
-    refusal: Option<String>,
+    pub(super) refusal: Option<String>,
     /// The number of failed attempts in a row.
     failures: u32,
 }
@@ -271,10 +271,6 @@ impl Takeover {
         matches!(self.phase, Phase::ServingReads)
     }
 
-    pub(super) fn set_refusal(&mut self, refusal: Option<String>) {
-        self.refusal = refusal;
-    }
-
     fn inspect_server(&mut self) -> Action {
         self.phase = Phase::Inspecting;
         Action::Look
@@ -296,9 +292,13 @@ impl Takeover {
 
     /// Waits for an administrator, and changes nothing on the server meanwhile.
     fn refuse(&mut self, why: String) -> Action {
+        self.refuse_for(REFUSED_EVERY, why)
+    }
+
+    fn refuse_for(&mut self, pause: Duration, why: String) -> Action {
         self.phase = Phase::Idle;
         Action::Wait {
-            pause: REFUSED_EVERY,
+            pause,
             why,
             refused: true,
         }
@@ -364,7 +364,7 @@ impl Takeover {
     /// Resumes, demotes or refuses a server that is not a replica of this cell's replay.
     fn on_described(&mut self, state: Box<ServerState>, last_writer: LastWriter) -> Action {
         if let Some(why) = self.why_adoption_is_awaited(&state, &last_writer) {
-            return self.wait_for_adoption(why);
+            return self.refuse_for(adoption::DESCRIBE_EVERY, why);
         }
         if state.follows(&self.replay) {
             return self.check_replay(&state, &last_writer);

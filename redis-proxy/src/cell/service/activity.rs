@@ -30,7 +30,7 @@ impl ConnectionCounts {
 }
 
 /// The server's replies during one step.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Activity {
     counts: ConnectionCounts,
     turns: u32,
@@ -45,10 +45,7 @@ impl Activity {
     pub(super) fn new(counts: ConnectionCounts) -> Self {
         Activity {
             counts,
-            turns: 0,
-            turns_without_connections: 0,
-            has_long_commands: false,
-            has_rejected: false,
+            ..Activity::default()
         }
     }
 

@@ -45,17 +45,6 @@ impl Refusal {
         }
     }
 
-    pub(super) fn cause(self) -> Cause {
-        match self {
-            Refusal::Misconf => Cause::Misconf,
-            Refusal::Oom => Cause::Oom,
-            Refusal::NoReplicas => Cause::NoReplicas,
-            Refusal::ReadOnly => Cause::ReadOnly,
-            Refusal::ClusterDown => Cause::ClusterDown,
-            Refusal::Loading => Cause::Loading,
-        }
-    }
-
     pub(super) fn of(error: &str) -> Option<Refusal> {
         let code = error.split(' ').next()?;
         Refusal::ALL.into_iter().find(|refusal| refusal.code() == code)

@@ -5,6 +5,7 @@
 
 use super::fault::{PATIENCE, Refusal};
 use crate::session::upstream::Upstream;
+use crate::session::upstream::cause::Cause;
 use crate::session::upstream::remedy;
 use redoubt_resp::info::parse_info;
 use redoubt_types::BootTime;
@@ -76,8 +77,9 @@ impl RefusalCounter {
     /// Returns a warning if `server` keeps refusing commands.
     pub(super) fn warning(&self, server: &Upstream) -> Option<Warning> {
         let (refusal, first, last) = self.series?;
+        // The text begins like the server's own error, so it has the same cause.
         let error = format!("{} errors", refusal.code());
-        let remedy = remedy::for_cause(&refusal.cause(), server);
+        let remedy = remedy::for_cause(&Cause::of(&error), server);
         (last.since(first) >= PATIENCE)
             .then(|| Warning::new(Topic::Refusals, format!("clients keep getting {error}"), remedy))
     }

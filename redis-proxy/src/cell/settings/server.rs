@@ -48,13 +48,7 @@ impl HasCause for CallError {
 async fn call<A: AsRef<[u8]>>(control: &mut Control, commands: &[Vec<A>]) -> Result<Vec<Value>, CallError> {
     let mut all = Vec::new();
     for batch in commands.chunks(BATCH_MAX) {
-        let batch = Vec::from_iter(
-            batch
-                .iter()
-                .map(|args| Vec::from_iter(args.iter().map(A::as_ref))),
-        );
-        let batch = Vec::from_iter(batch.iter().map(Vec::as_slice));
-        let replies = control.call_all(&batch, BARRIER_REPLY_WAIT_MAX).await?;
+        let replies = control.call_each(batch, BARRIER_REPLY_WAIT_MAX).await?;
         let mut errors = replies.iter().filter_map(Value::as_error);
         if let Some(busy) = errors.find(|error| error.starts_with("BUSY ")) {
             return Err(CallError::Busy(busy.to_owned()));

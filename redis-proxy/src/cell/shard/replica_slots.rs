@@ -27,14 +27,8 @@ impl ShardCell {
         };
         if revision(&self.routes.borrow()) < tail.shard_revision {
             let mut routes = self.routes.subscribe();
-            let known = async {
-                drop(
-                    routes
-                        .wait_for(|routes| revision(routes) >= tail.shard_revision)
-                        .await,
-                )
-            };
-            self.env.timeout(wait, known).await.ok()?;
+            let known = routes.wait_for(|routes| revision(routes) >= tail.shard_revision);
+            drop(self.env.timeout(wait, known).await.ok()?);
         }
         let routes = self.routes.borrow();
         let record = routes.map().record(self.journal())?;

@@ -53,15 +53,9 @@ pub(crate) struct ClusterServer {
 impl ClusterServer {
     /// Sends a pipeline. Sends all of it again while a script keeps the server busy. An error reply is a refusal.
     pub(crate) async fn call_all(&mut self, commands: &[Command]) -> Result<Vec<Value>, Failure> {
-        let args = Vec::from_iter(
-            commands
-                .iter()
-                .map(|command| Vec::from_iter(command.iter().map(|arg| &arg[..]))),
-        );
-        let args = Vec::from_iter(args.iter().map(Vec::as_slice));
         let until = self.env.now().plus(self.deadline);
         loop {
-            let replies = self.control.call_all(&args, self.deadline).await?;
+            let replies = self.control.call_each(commands, self.deadline).await?;
             let Some((at, error)) = replies
                 .iter()
                 .enumerate()

@@ -7,8 +7,8 @@ use crate::serve::forward::shared::{Anchor, ClientNames};
 use bytes::BytesMut;
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
-use redoubt_types::limits::CLIENT_LINGER;
-use tokio::io::AsyncWriteExt;
+use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The error for a client that exceeds the maximum number of clients. Redis uses the same text.
 pub(crate) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
@@ -47,6 +47,19 @@ impl IncomingClient {
             anchor: None,
         }
     }
+
+    /// Reads more bytes into `input`. Returns `None` if the connection has ended.
+    pub(crate) async fn read(&mut self) -> Option<()> {
+        self.input.reserve(CLIENT_READ_BYTES_MIN);
+        (self.conn.read_buf(&mut self.input).await.ok()? > 0).then_some(())
+    }
+}
+
+pub(crate) fn log_no_serving_cell(peer: &str) {
+    tracing::debug!(
+        peer,
+        "closing a client: no serving cell was found within --release-deadline-ms"
+    );
 }
 
 /// Sends a client the error that says why the proxy does not serve it. None of the client's commands was forwarded.

@@ -38,20 +38,16 @@ pub(crate) async fn open_ports(
     peer_port: Option<&PeerPort>,
     env: &Env,
 ) -> Result<Vec<ClientPort>, (String, io::Error)> {
-    let plain = config.listens_plainly().then_some((&config.listen, None));
+    let plain = (&config.listen, None, PortKind::Plain);
+    let plain = config.listens_plainly().then_some(plain);
     let secure = config.tls_listen.as_ref().zip(tls);
-    let secure = secure.map(|(at, tls)| (at, Some(tls)));
+    let secure = secure.map(|(at, tls)| (at, Some(tls), PortKind::Tls));
     let mut listeners: Vec<ClientPort> = Vec::new();
-    for (at, tls) in plain.into_iter().chain(secure) {
+    for (at, tls, kind) in plain.into_iter().chain(secure) {
         let listener = env.net().listen(at).await.map_err(|e| (at.clone(), e))?;
         tracing::info!(address = listener.local_addr(), tls = tls.is_some(), "listening");
         // A client of this port can write, so the role that it needs is `Writer`.
         let listener = prepared(env, config, listener, config.proxy_protocol, tls, Role::Writer);
-        let kind = if tls.is_some() {
-            PortKind::Tls
-        } else {
-            PortKind::Plain
-        };
         listeners.push((listener.map_err(|e| (at.clone(), e))?, kind));
     }
     if let Some(port) = peer_port {

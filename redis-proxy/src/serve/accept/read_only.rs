@@ -13,9 +13,8 @@ use crate::session::watched::wait_until;
 use bytes::BytesMut;
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
 use redoubt_security::limits::close_with;
-use redoubt_types::limits::CLIENT_READ_BYTES_MIN;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
 /// For this long after a switch has begun, a Sentinel may still name this cell.
 const NAMED_FOR: Duration = Duration::from_secs(3);
@@ -97,14 +96,8 @@ pub(super) async fn serve(
                 }
                 Some(RequestEvent::Body { .. }) => {}
                 None => {
-                    client.input.reserve(CLIENT_READ_BYTES_MIN);
                     client.conn.flush().await.ok()?;
-                    client
-                        .conn
-                        .read_buf(&mut client.input)
-                        .await
-                        .ok()
-                        .filter(|bytes| *bytes > 0)?;
+                    client.read().await?;
                 }
             }
         }

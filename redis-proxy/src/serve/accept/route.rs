@@ -1,6 +1,6 @@
 //! Routes an accepted client to this thread's worker, to a dedicated connection, to this cell's replica, or to the cell that serves.
 
-use super::incoming::IncomingClient;
+use super::incoming::{IncomingClient, log_no_serving_cell};
 use super::thread_state::{ThreadContext, drain_requested, other_serving_cell, wait_for_session};
 use super::{read_only, virtual_ip};
 use crate::cell::serving_cell::ServingCell;
@@ -97,10 +97,7 @@ pub(crate) async fn serve_client(
         let Some(returned) = returned else { return };
         arrival = returned;
     }
-    tracing::debug!(
-        arrival.peer,
-        "closing a client: no serving cell was found within --release-deadline-ms"
-    );
+    log_no_serving_cell(&arrival.peer);
 }
 
 /// Serves a shard's client as the master, or else as a replica.
@@ -181,13 +178,7 @@ async fn serve_here(common: &ThreadContext, arrival: IncomingClient) -> Option<I
     let peer = arrival.peer.clone();
     let sending = send_to_worker(common, arrival);
     let sent = common.env.timeout(common.options.release_deadline, sending).await;
-    sent.unwrap_or_else(|_| {
-        tracing::debug!(
-            peer,
-            "closing a client: no serving cell was found within --release-deadline-ms"
-        );
-        None
-    })
+    sent.inspect_err(|_| log_no_serving_cell(&peer)).ok()?
 }
 
 /// Passes a client to the current session's worker. If that session ends first, the worker of a later session may take the client. That is

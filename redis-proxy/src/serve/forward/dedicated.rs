@@ -21,7 +21,7 @@ use super::reply_budget::warn_of_eviction;
 use super::shared::{ClientNames, GroupSearch, Groups};
 use crate::protocol::identity::Identity;
 use crate::protocol::resp_version::{Protocol, version_of};
-use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
+use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, log_no_serving_cell, reject_client};
 use crate::serve::accept::thread_state::{
     ThreadContext, leave_requested, other_serving_cell, session_before_drain,
 };
@@ -84,10 +84,7 @@ pub(crate) async fn serve_dedicated_only(
             return None;
         }
     }
-    tracing::debug!(
-        moving.arrival.peer,
-        "closing a client: no serving cell was found within --release-deadline-ms"
-    );
+    log_no_serving_cell(&moving.arrival.peer);
     None
 }
 
@@ -143,8 +140,7 @@ async fn restore_names_and_protocol(
     if commands.is_empty() {
         return Ok(());
     }
-    let commands: Vec<&[&[u8]]> = commands.iter().map(Vec::as_slice).collect();
-    let replies = proven.control.call_all(&commands, deadline).await?;
+    let replies = proven.control.call_each(&commands, deadline).await?;
     // Only the reply to `HELLO` matters. Errors in setting the names are ignored.
     if protocol == Protocol::Resp3 && replies.first().and_then(version_of) != Some(protocol) {
         return Err(io::Error::other(

@@ -1,6 +1,6 @@
 //! Checks the `ACL` commands that change users.
 
-use super::{CheckOutcome, shown_args};
+use super::CheckOutcome;
 use crate::session::upstream::protected_connections::{Peers, UserLimit};
 use redoubt_resp::request::RequestHead;
 
@@ -16,8 +16,8 @@ pub(super) fn check_names(head: &RequestHead, peers: &Peers) -> CheckOutcome {
         () if head.is(1, "deluser") => 2..head.arg_count,
         () => return CheckOutcome::Passes,
     };
-    let shown = shown_args(head, &names);
-    if shown.iter().any(|name| peers.guards(name)) {
+    let shown = head.args.iter().take(names.end).skip(names.start);
+    if shown.clone().any(|name| peers.guards(name)) {
         CheckOutcome::Refused
     } else if shown.len() < names.len() {
         CheckOutcome::Unseen
@@ -45,7 +45,7 @@ pub(super) fn check_limit(
             CheckOutcome::Unseen
         }
         (UserLimit::Full, Some(UserLimit::Full | UserLimit::NoGrowth)) => {
-            (is_set && !peers.has_user(head.arg(2))).into()
+            (is_set && !peers.user_space().is_some_and(|it| it.has_user(head.arg(2)))).into()
         }
         (UserLimit::NoGrowth, Some(UserLimit::NoGrowth)) => {
             (is_set && !head.args.iter().skip(3).all(|rule| gives_no_right(rule))).into()

@@ -31,10 +31,7 @@ impl Address {
 /// Formats the address as `host:port`, which Sentinel uses as the name of a replica.
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
-        }
+        write!(f, "{}", HostPort::new(&self.host, self.port))
     }
 }
 

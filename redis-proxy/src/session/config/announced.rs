@@ -69,17 +69,15 @@ impl Config {
     /// Returns `listen`, with a wildcard host replaced by the host from `--advertise`. Returns an empty string if there is no address to
     /// announce.
     fn announced(&self, listen: Option<&str>) -> String {
-        let announced =
-            listen
-                .and_then(HostPort::parse)
-                .and_then(|listen| match is_wildcard(listen.host()) {
-                    true => Some(HostPort::new(
-                        HostPort::parse(self.advertise.as_ref()?)?.host(),
-                        listen.port(),
-                    )),
-                    false => Some(listen),
-                });
-        announced.map(|address| address.to_string()).unwrap_or_default()
+        let announced = || {
+            let listen = HostPort::parse(listen?)?;
+            let host = match is_wildcard(listen.host()) {
+                true => HostPort::parse(self.advertise.as_ref()?)?.host(),
+                false => listen.host(),
+            };
+            Some(HostPort::new(host, listen.port()).to_string())
+        };
+        announced().unwrap_or_default()
     }
 }
 

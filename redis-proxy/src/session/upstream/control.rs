@@ -98,6 +98,18 @@ impl Control {
         result
     }
 
+    /// Works like [`Control::call_all`], for commands that are built at run time.
+    pub(crate) async fn call_each(
+        &mut self,
+        commands: &[Vec<impl AsRef<[u8]>>],
+        deadline: Duration,
+    ) -> io::Result<Vec<Value>> {
+        let words = commands.iter().map(|command| command.iter().map(AsRef::as_ref));
+        let commands = Vec::from_iter(words.map(Vec::from_iter));
+        let commands = Vec::from_iter(commands.iter().map(Vec::as_slice));
+        self.call_all(&commands, deadline).await
+    }
+
     /// Logs the connection out with RESET. The connection then behaves like a new one, so its client must log in if the server requires
     /// that. The connection still reaches the same server process.
     ///

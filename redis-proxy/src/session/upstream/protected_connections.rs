@@ -168,21 +168,12 @@ impl Peers {
         lock(&self.shared).user_space = Some(space);
     }
 
+    pub(crate) fn user_space(&self) -> Option<Arc<dyn UserSpace>> {
+        lock(&self.shared).user_space.clone()
+    }
+
     pub(crate) fn user_limit(&self) -> Option<UserLimit> {
-        let space = lock(&self.shared).user_space.clone();
-        space?.limit()
-    }
-
-    pub(crate) fn has_user(&self, name: &[u8]) -> bool {
-        let space = lock(&self.shared).user_space.clone();
-        space.is_some_and(|space| space.has_user(name))
-    }
-
-    pub(crate) fn removable_passwords(&self, name: &[u8]) -> BTreeSet<Vec<u8>> {
-        let space = lock(&self.shared).user_space.clone();
-        space
-            .map(|space| space.removable_passwords(name))
-            .unwrap_or_default()
+        self.user_space()?.limit()
     }
 
     pub(crate) fn set_shard(&self, shard: Arc<dyn DatasetView>) {

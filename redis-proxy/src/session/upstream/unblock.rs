@@ -50,21 +50,10 @@ async fn send(session: &Session, env: &Env, open: &mut Option<Control>) -> io::R
             Err(error) => return Err(io::Error::other(error)),
         },
     };
-    let ids = Vec::from_iter(
-        session
-            .services
-            .unblocker
-            .ids()
-            .borrow()
-            .iter()
-            .map(u64::to_string),
-    );
-    let commands = Vec::from_iter(
-        ids.iter()
-            .map(|id| [b"CLIENT", &b"UNBLOCK"[..], id.as_bytes(), b"ERROR"]),
-    );
-    let commands = Vec::from_iter(commands.iter().map(|command| &command[..]));
-    let replies = control.call_all(&commands, PROVE_DEADLINE).await?;
+    let unblock = |id: &u64| ["CLIENT", "UNBLOCK", &id.to_string(), "ERROR"].map(String::from);
+    let ids = session.services.unblocker.ids();
+    let commands = Vec::from_iter(ids.borrow().iter().map(unblock).map(Vec::from));
+    let replies = control.call_each(&commands, PROVE_DEADLINE).await?;
     *open = Some(control);
     match replies
         .iter()

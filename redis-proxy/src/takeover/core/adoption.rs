@@ -4,14 +4,12 @@
 //! a server. So the cell asks for no epoch until the journal has a session record. Only the adopted server's own cell goes ahead.
 
 use super::Takeover;
-use super::phase::Phase;
 use crate::cell::server_state::{LastWriter, ServerState};
-use crate::takeover::actions::Action;
 use redoubt_types::warning::with_remedy;
 use std::time::Duration;
 
 /// How often a waiting cell asks the journal. The adopted server has no standby for up to this long after its proxy has begun to serve.
-const DESCRIBE_EVERY: Duration = Duration::from_millis(500);
+pub(super) const DESCRIBE_EVERY: Duration = Duration::from_millis(500);
 
 /// The last known state of the adoption that the cell awaits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,14 +52,5 @@ impl Takeover {
             "Run `redoubt adopt HOST:PORT` with the running master's address, or let that command finish. For a mirror, run \
              `redoubt mirror add`. To begin with an empty dataset, restart the proxies without `wait-for-adoption`.",
         ))
-    }
-
-    pub(super) fn wait_for_adoption(&mut self, why: String) -> Action {
-        self.phase = Phase::Idle;
-        Action::Wait {
-            pause: DESCRIBE_EVERY,
-            why,
-            refused: true,
-        }
     }
 }

@@ -27,11 +27,7 @@ impl Takeover {
             let why = stall_reason(&self.replay, at.0);
             // The cell reports itself unfit, so that no handover chooses this cell. The pause is short all the same, because the replay may
             // resume at any moment.
-            return Action::Wait {
-                pause: NO_REPLY_PAUSE,
-                why,
-                refused: true,
-            };
+            return self.refuse_for(NO_REPLY_PAUSE, why);
         }
         self.feed_failure = None;
         self.acquire(None)

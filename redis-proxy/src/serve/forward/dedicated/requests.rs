@@ -36,7 +36,7 @@ use crate::session::backlog::Backlog;
 use crate::session::hold::{BusyState, RequestKind, ServerCommands};
 use crate::session::upstream::protected_connections::Peers;
 use bytes::BytesMut;
-use command_kind::{ReplyPattern, begins_to_cache, changes_functions, reply_pattern, subscribes};
+use command_kind::{begins_to_cache, changes_functions, has_uncountable_replies, may_block, subscribes};
 use error_trigger::append_error_trigger;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use setting_changes::SettingChanges;
@@ -334,18 +334,15 @@ impl Requests {
         passed.caches |= begins_to_cache(head);
         self.has_subscribed |= subscribes(head);
         self.changes_functions |= changes_functions(head);
-        match reply_pattern(head) {
-            ReplyPattern::AtOnce => {}
-            // The proxy answers a WAIT itself.
-            ReplyPattern::MayBlock if head.is(0, "wait") || head.is(0, "waitaof") => {}
-            ReplyPattern::MayBlock => self.counts.last_blocking_command = self.counts.commands,
-            ReplyPattern::NoneOrMany => {
-                // From now on, only a blocking command that is still unanswered counts as one.
-                if !self.counts.uncountable && !self.is_blocked(self.counts.replies) {
-                    self.counts.last_blocking_command = 0;
-                }
-                (self.counts.uncountable, self.unanswered) = (true, None);
+        // The proxy answers a WAIT itself.
+        if may_block(head) && !head.is(0, "wait") && !head.is(0, "waitaof") {
+            self.counts.last_blocking_command = self.counts.commands;
+        } else if has_uncountable_replies(head) {
+            // From now on, only a blocking command that is still unanswered counts as one.
+            if !self.counts.uncountable && !self.is_blocked(self.counts.replies) {
+                self.counts.last_blocking_command = 0;
             }
+            (self.counts.uncountable, self.unanswered) = (true, None);
         }
         if let Some(unanswered) = &mut self.unanswered {
             unanswered.on_command(self.counts.commands, head, || self.scanner.whole_head());

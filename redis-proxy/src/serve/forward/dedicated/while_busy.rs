@@ -30,13 +30,11 @@ use crate::session::watched::wait_until;
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::request::{RequestEvent, RequestHead};
 use redoubt_resp::stream::encoded;
-use redoubt_types::limits::{
-    CLIENT_READ_BYTES_MIN, PROVE_DEADLINE, REQUEST_HOLD_BYTES_MAX, UPSTREAM_RETRY_PAUSE,
-};
+use redoubt_types::limits::{PROVE_DEADLINE, REQUEST_HOLD_BYTES_MAX, UPSTREAM_RETRY_PAUSE};
 use redoubt_types::warning::Topic;
 use std::io;
 use std::pin::pin;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
 /// The bytes that the proxy sends for a client's command, while the server may be busy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,7 +167,7 @@ impl Client<'_> {
                     debug_assert!(false, "a command was answered before its last byte was read");
                     return None;
                 }
-                Ok(None) => self.read().await?,
+                Ok(None) => self.arrival.read().await?,
                 Err(error) => {
                     self.write(format!("-ERR {error}\r\n").as_bytes()).await;
                     return None;
@@ -204,16 +202,10 @@ impl Client<'_> {
         loop {
             match self.moved.scanner.next(&mut self.arrival.input) {
                 Ok(Some(RequestEvent::Body { bytes, last })) => return Some((bytes, last)),
-                Ok(None) => self.read().await?,
+                Ok(None) => self.arrival.read().await?,
                 Ok(Some(RequestEvent::Head(_))) | Err(_) => return None,
             }
         }
-    }
-
-    async fn read(&mut self) -> Option<()> {
-        self.arrival.input.reserve(CLIENT_READ_BYTES_MIN);
-        let read = self.arrival.conn.read_buf(&mut self.arrival.input).await;
-        read.ok().filter(|n| *n > 0).map(drop)
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Option<()> {

@@ -161,18 +161,10 @@ impl Connection {
         if self.drain.has_begun() {
             return self.end_drain(cx);
         }
-        if self.input.len() < CLIENT_READ_BYTES_MAX {
-            self.input.reserve(CLIENT_READ_BYTES_MIN);
-            match self.read_input(cx) {
-                Poll::Ready(Ok(1..)) => return Step::Progress,
-                Poll::Ready(Ok(0)) if self.drain.is_forwarded => {
-                    self.begin_drain();
-                    return Step::Progress;
-                }
-                Poll::Ready(Ok(0)) => {}
-                Poll::Ready(Err(_)) => return Step::Close(ConnectionEnd::Dropped("the client is gone")),
-                Poll::Pending => return Step::Idle,
-            }
+        if self.input.len() < CLIENT_READ_BYTES_MAX
+            && let Some(step) = self.read_more(cx)
+        {
+            return step;
         }
         // The server must now keep the waiting commands, or see the end of the input behind them.
         self.requests.pass_blocked_command();
@@ -183,21 +175,27 @@ impl Connection {
     /// closed, as it is for a held reply (see `poll_deadline`). Closing is safe, because the request has not been executed. Closing may not
     /// even affect anyone, because the client may have disconnected long before the deadline.
     pub(super) fn read_ahead(&mut self, cx: &mut Context<'_>) -> Step {
-        if self.input.len() < CLIENT_READ_BYTES_MIN && !self.drain.has_begun() {
-            self.input.reserve(CLIENT_READ_BYTES_MIN);
-            match self.read_input(cx) {
-                Poll::Ready(Ok(n)) if n > 0 => return Step::Progress,
-                Poll::Ready(Ok(_)) if self.drain.is_forwarded => {
-                    self.begin_drain();
-                    return Step::Progress;
-                }
-                // If the client has closed the connection, ignore that for now. A later read reports the close again, after the earlier
-                // bytes were forwarded.
-                Poll::Ready(Ok(_)) | Poll::Pending => {}
-                Poll::Ready(Err(_)) => return Step::Close(ConnectionEnd::Dropped("the client is gone")),
-            }
+        if self.input.len() >= CLIENT_READ_BYTES_MIN || self.drain.has_begun() {
+            return Step::Idle;
         }
-        Step::Idle
+        // If the client has closed the connection, ignore that for now. A later read reports the close again, after the earlier bytes were
+        // forwarded.
+        self.read_more(cx).unwrap_or(Step::Idle)
+    }
+
+    /// Reads without forwarding. Returns `None` at the end of the client's input, unless that end begins a drain.
+    fn read_more(&mut self, cx: &mut Context<'_>) -> Option<Step> {
+        self.input.reserve(CLIENT_READ_BYTES_MIN);
+        match self.read_input(cx) {
+            Poll::Ready(Ok(1..)) => Some(Step::Progress),
+            Poll::Ready(Ok(0)) if self.drain.is_forwarded => {
+                self.begin_drain();
+                Some(Step::Progress)
+            }
+            Poll::Ready(Ok(0)) => None,
+            Poll::Ready(Err(_)) => Some(Step::Close(ConnectionEnd::Dropped("the client is gone"))),
+            Poll::Pending => Some(Step::Idle),
+        }
     }
 
     /// Moves the requests that may be forwarded now from `input` to `outbound`. Returns whether it made progress.

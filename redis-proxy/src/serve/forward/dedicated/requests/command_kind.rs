@@ -47,22 +47,10 @@ pub(super) fn begins_to_cache(head: &RequestHead) -> bool {
     (head.is(0, "client") && head.is(1, "tracking")) || (head.is(0, "subscribe") && to_channel())
 }
 
-/// How a command is answered.
-pub(super) enum ReplyPattern {
-    /// Once, when the server executes it.
-    AtOnce,
-    /// Once, possibly after blocking.
-    MayBlock,
-    /// Never, or several times.
-    NoneOrMany,
-}
-
-pub(super) fn reply_pattern(head: &RequestHead) -> ReplyPattern {
-    let unsubscribes = || is_any(head, 0, &["unsubscribe", "punsubscribe", "sunsubscribe"]);
-    match () {
-        () if may_block(head) => ReplyPattern::MayBlock,
-        () if subscribes(head) || unsubscribes() || debugs_scripts(head) => ReplyPattern::NoneOrMany,
-        () if head.is(0, "client") && head.is(1, "reply") => ReplyPattern::NoneOrMany,
-        () => ReplyPattern::AtOnce,
-    }
+/// Whether the server answers the command never, or several times.
+pub(super) fn has_uncountable_replies(head: &RequestHead) -> bool {
+    subscribes(head)
+        || is_any(head, 0, &["unsubscribe", "punsubscribe", "sunsubscribe"])
+        || debugs_scripts(head)
+        || (head.is(0, "client") && head.is(1, "reply"))
 }

@@ -1,6 +1,7 @@
 //! Decides when a command must wait: behind a blocking command, during a write pause, while the server may be busy, or until changed settings are committed.
 
-use super::command_kind::{ReplyPattern, reply_pattern};
+use super::command_kind::has_uncountable_replies;
+use super::setting_changes::SETTINGS_PER_BARRIER;
 use super::{NotForwarded, Requests};
 use crate::serve::inspect::pause::WriteCommands;
 use crate::session::hold::{BusyState, RequestKind};
@@ -60,7 +61,7 @@ impl Requests {
             BusyState::Unasked => NotForwarded::Unasked,
         };
         let asked = self.server.as_ref().map(|server| server.kind_of(head));
-        let loses_count = matches!(reply_pattern(head), ReplyPattern::NoneOrMany);
+        let loses_count = has_uncountable_replies(head);
         let must_wait = !self.counts.uncountable
             && !self.transaction.is_open()
             && (asked == Some(RequestKind::Anything) || (loses_count && asked.is_some()));
@@ -76,11 +77,11 @@ impl Requests {
     /// Whether the client has sent so many changes of settings that its next command must wait for a barrier. Each barrier reads and commits
     /// all of them, and the replies of other clients wait for it too. A transaction can't be divided.
     pub(crate) fn awaits_commit(&self) -> bool {
-        self.settings.needs_barrier() && !self.transaction.is_open()
+        self.settings.uncommitted >= SETTINGS_PER_BARRIER && !self.transaction.is_open()
     }
 
     /// Ends [`Requests::awaits_commit`].
     pub(crate) fn on_settings_committed(&mut self) {
-        self.settings.on_committed();
+        self.settings.uncommitted = 0;
     }
 }

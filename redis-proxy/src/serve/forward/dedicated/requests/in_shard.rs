@@ -50,7 +50,8 @@ impl Requests {
                 return None;
             }
             let args = self.scanner.whole_head()?.args;
-            return with_repeatable_removals(&args, |user| self.peers.removable_passwords(user));
+            let removable = |user: &[u8]| Some(self.peers.user_space()?.removable_passwords(user));
+            return with_repeatable_removals(&args, |user| removable(user).unwrap_or_default());
         }
         let position = cursor_position(head)?;
         let mut args = self.scanner.whole_head()?.args;

@@ -6,7 +6,7 @@ use crate::serve::inspect::RefusalCode;
 use redoubt_resp::request::{RequestHead, RequestScanner};
 
 /// The most changes of users or parameters that one client sends between two barriers.
-const SETTINGS_PER_BARRIER: usize = 32;
+pub(super) const SETTINGS_PER_BARRIER: usize = 32;
 
 /// The most such changes in one transaction. One barrier must read and commit them all.
 const SETTINGS_PER_TRANSACTION: usize = 1000;
@@ -31,18 +31,10 @@ pub(super) struct SettingChanges {
     queued: usize,
     multi: MultiReply,
     /// The number of changes since the client last waited for a barrier.
-    uncommitted: usize,
+    pub(super) uncommitted: usize,
 }
 
 impl SettingChanges {
-    pub(super) fn needs_barrier(&self) -> bool {
-        self.uncommitted >= SETTINGS_PER_BARRIER
-    }
-
-    pub(super) fn on_committed(&mut self) {
-        self.uncommitted = 0;
-    }
-
     pub(super) fn on_reply(&mut self, number: u64, is_error: bool) {
         if self.multi == MultiReply::Awaited(number) {
             self.multi = match is_error {

@@ -5,7 +5,7 @@ mod open;
 mod variables;
 
 pub(crate) use list::list;
-pub(crate) use open::{at, at_with, client_in, describe_all, read_variables, reader, to_failure};
+pub(crate) use open::{at, at_with, client, client_in, describe_all, read_variables, reader, to_failure};
 
 use crate::args::Archived;
 use crate::failure::Failure;

@@ -82,13 +82,17 @@ pub(crate) async fn default_client(env: &Env, journal: Journal) -> Result<Client
     Ok(client(env, default))
 }
 
-/// Returns a client of the nodes of `source`, through which a command finds the shards of a dataset.
-pub(crate) async fn dataset_client(env: &Env, source: &Source) -> Client {
-    let nodes = match source.archive {
-        Some(_) => source.journal(),
-        None => leave_out_old_nodes(env, source.journal()).await,
-    };
-    client(env, Journal::default_at(nodes.endpoints, nodes.cluster))
+/// Removes the nodes from before a recovery from `source`. A command calls this once, because it prints a warning.
+pub(crate) async fn current_source(env: &Env, mut source: Source) -> Source {
+    if source.archive.is_none() {
+        source.endpoints = leave_out_old_nodes(env, source.journal()).await.endpoints.list;
+    }
+    source
+}
+
+/// Returns a client of the nodes of a [`current_source`], through which a command finds the shards of a dataset.
+pub(crate) fn dataset_client(env: &Env, source: Source) -> Client {
+    client(env, Journal::default_at(source.endpoints.into(), source.cluster))
 }
 
 pub(crate) fn cluster_of(journal: &ListedJournal) -> Option<ClusterId> {

@@ -22,7 +22,7 @@ use std::process::ExitCode;
 ///
 /// # Errors
 /// When no quorum confirms the tail, the span starts outside the journal, or the journal can't be read.
-pub(crate) async fn run(env: &Env, args: Tail) -> Result<(), Failure> {
+pub(crate) async fn run(env: &Env, mut args: Tail) -> Result<(), Failure> {
     let window = Window {
         from: args.from,
         since: args.since,
@@ -34,12 +34,13 @@ pub(crate) async fn run(env: &Env, args: Tail) -> Result<(), Failure> {
     {
         return Err(Failure::failed("--until is earlier than --since"));
     }
+    args.source = crate::connect::current_source(env, args.source).await;
     if let Some(name) = &args.dataset {
-        let shards = Shards::new(env, &args.source, name).await?;
+        let shards = Shards::new(env, &args.source, name)?;
         return History::new(env, &args, window).of_dataset(&shards).await;
     }
     let opened = async {
-        let client = crate::archive::reader(env, args.source.clone()).await?;
+        let client = crate::archive::client(env, args.source.clone()).await?;
         let (journal, from) = read::start(&client, window).await?;
         Ok::<_, Failure>((client, journal, from))
     };
@@ -66,7 +67,7 @@ async fn dataset_instead(env: &Env, args: &Tail, failure: Failure) -> Result<Sha
     if name.is_default() || failure.exit_code() != ExitCode::FAILURE {
         return Err(failure);
     }
-    let Ok(shards) = Shards::new(env, &args.source, name).await else {
+    let Ok(shards) = Shards::new(env, &args.source, name) else {
         return Err(failure);
     };
     let listed = shards.list().await.unwrap_or_default();

@@ -3,7 +3,7 @@
 use super::variables;
 use crate::args::{Journal, Source};
 use crate::failure::Failure;
-use crate::output;
+use crate::{connect, output};
 use redoubt_archive::{Archive, ArchiveError, ENDPOINT, Overview, serve};
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -86,16 +86,24 @@ pub(crate) fn read_variables(env: &Env, file: &Path) -> Result<Vec<(String, Stri
     variables::parse(&text).map_err(|e| Failure::failed(format!("{}, {e}", file.display())))
 }
 
-/// Returns a client that reads the journal from the archive at `url`.
-pub(crate) async fn client(env: &Env, url: &str, journal: Journal) -> Result<Client, Failure> {
-    let (archive, cluster) = (at(env, url)?, journal.cluster);
-    match client_in(env, &archive, cluster, journal.journal).await {
+/// Returns a client that reads from the nodes or from an archive. It avoids the nodes from before a recovery.
+pub(crate) async fn reader(env: &Env, source: Source) -> Result<Client, Failure> {
+    client(env, connect::current_source(env, source).await).await
+}
+
+/// Works like [`reader`], for a [`connect::current_source`].
+pub(crate) async fn client(env: &Env, source: Source) -> Result<Client, Failure> {
+    let Some(url) = &source.archive else {
+        return Ok(connect::client(env, source.journal()));
+    };
+    let (archive, cluster) = (at(env, url)?, source.cluster);
+    match client_in(env, &archive, cluster, source.journal).await {
         Ok(client) => Ok(client),
         Err(error) => Err(with_choices(&archive, cluster, error).await),
     }
 }
 
-/// Works like [`client`], in a place that is open already.
+/// Returns a client of one journal in a place that is open already.
 pub(crate) async fn client_in(
     env: &Env,
     archive: &Archive,
@@ -104,7 +112,7 @@ pub(crate) async fn client_in(
 ) -> Result<Client, ArchiveError> {
     let served = serve(env, archive.find(cluster, &journal).await?).await?;
     let endpoints = vec![ENDPOINT.to_owned()].into();
-    Ok(crate::connect::client(
+    Ok(connect::client(
         &served,
         Journal {
             endpoints,
@@ -112,15 +120,6 @@ pub(crate) async fn client_in(
             cluster,
         },
     ))
-}
-
-/// Returns a client that reads from the nodes or from an archive.
-pub(crate) async fn reader(env: &Env, source: Source) -> Result<Client, Failure> {
-    let journal = source.journal();
-    match source.archive {
-        None => Ok(crate::connect::current_client(env, journal).await),
-        Some(url) => client(env, &url, journal).await,
-    }
 }
 
 /// Classifies an error. An error of the object store is temporary, because the store may answer later. All other errors are final.

@@ -4,7 +4,7 @@ use super::choose::{Own, Wish};
 use super::scratch::{config, failure, moment_failure};
 use super::{dataset, notes, source};
 use crate::args::{DatasetSource, Restore};
-use crate::connect::{REQUEST_TIMEOUT, dataset_client};
+use crate::connect::{REQUEST_TIMEOUT, current_source, dataset_client};
 use crate::failure::Failure;
 use crate::output;
 use redoubt_client::Client;
@@ -210,7 +210,7 @@ async fn find_past(
         archives: args.archives.clone(),
         scratch: args.scratch.clone(),
     };
-    let nodes = dataset_client(env, &args.source).await;
+    let nodes = dataset_client(env, current_source(env, args.source.clone()).await);
     let found = dataset::find(env, &nodes, &source, own, &scratch.dir).await?;
     Ok((Past::of_dataset(&found.moment), found.shards, found.time))
 }

@@ -23,7 +23,7 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    pub(super) async fn new(env: &Env, source: &Source, name: &JournalName) -> Result<Self, Failure> {
+    pub(super) fn new(env: &Env, source: &Source, name: &JournalName) -> Result<Self, Failure> {
         let place = match &source.archive {
             Some(_) if source.cluster.is_some() => {
                 return Err(Failure::failed(
@@ -31,7 +31,7 @@ impl Shards {
                 ));
             }
             Some(url) => Place::Archive(archive::at(env, url)?),
-            None => Place::Nodes(dataset_client(env, source).await),
+            None => Place::Nodes(dataset_client(env, source.clone())),
         };
         Ok(Shards {
             env: env.clone(),

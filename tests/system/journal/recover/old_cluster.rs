@@ -153,6 +153,9 @@ async fn h26_cells_and_commands_leave_the_old_cluster_for_the_recovered_one() {
     assert_contains(&err, &[&old_nodes]);
     let (_, out, err) = redoubt(&["tail", "--endpoints", &endpoints]).await;
     assert_contains(&(out + &err), &["key-4", &old_nodes]);
+    // The command looks for a journal of this name, and then for a dataset.
+    let (_, _, err) = redoubt(&["tail", "--endpoints", &endpoints, "--journal", "orders"]).await;
+    assert_eq!(err.matches(&old_nodes).count(), 1, "{err}");
 
     // A cell that can't reach the recovered node joins the old cluster. It stops once it sees that node, and its write is saved.
     nodes.kill(0).await;

@@ -5,7 +5,7 @@ mod open;
 mod variables;
 
 pub(crate) use list::list;
-pub(crate) use open::{at, at_with, client, client_in, describe_all, read_variables, reader, to_failure};
+pub(crate) use open::{at, client, client_in, describe_all, read_variables, reader};
 
 use crate::args::Archived;
 use crate::failure::Failure;
@@ -39,7 +39,7 @@ pub(crate) async fn verify(env: &Env, args: Archived) -> Result<(), Failure> {
     let unchecked = |e: Failure| Failure::unchecked(e.to_string());
     let place = at(env, &args.url).map_err(unchecked)?;
     let archive = place.find(args.cluster, &args.journal).await;
-    let archive = archive.map_err(to_failure).map_err(unchecked)?;
+    let archive = archive.map_err(|e| unchecked(e.into()))?;
     let bar = output::progress_bar(&args.url);
     let read = redoubt_archive::verify(env, &archive, None, |bytes| {
         output::set_progress(&bar, bytes, bytes)

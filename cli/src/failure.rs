@@ -1,5 +1,6 @@
 //! The failure of a command: a sentence for people, and an exit code for scripts.
 
+use redoubt_archive::ArchiveError;
 use redoubt_client::{ClientError, Reason, WriterError};
 use std::io;
 use std::path::Path;
@@ -31,6 +32,16 @@ impl From<redoubt_dataset::Error> for Failure {
         match error {
             redoubt_dataset::Error::Unavailable(why) => Failure::unavailable(why),
             error => Failure::failed(error.to_string()),
+        }
+    }
+}
+
+/// An error of the object store is temporary, because the store may answer later. All other errors are final.
+impl From<ArchiveError> for Failure {
+    fn from(error: ArchiveError) -> Self {
+        match error {
+            ArchiveError::Store { .. } => Failure::unavailable(error.to_string()),
+            _ => Failure::failed(error.to_string()),
         }
     }
 }

@@ -17,7 +17,7 @@ use notes::{describe_dataset, warn_if_shard};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_replay::{Moment, RestoreReport, restore};
-use scratch::{config, failure};
+use scratch::config;
 use std::path::{Path, PathBuf};
 
 /// Restores a past moment into the file or server that `args` names.
@@ -150,7 +150,7 @@ async fn build_rdb(
     let progress = &output::progress_printer(env);
     let report = tokio::select! {
         biased;
-        result = restore(env, client, moment, &config, path, progress) => result.map_err(failure)?,
+        result = restore(env, client, moment, &config, path, progress) => result?,
         // Dropping the future cleans up the partial work.
         _ = tokio::signal::ctrl_c() => return Err(Failure::killed("interrupted; no file was written".to_owned())),
     };

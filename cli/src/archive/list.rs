@@ -1,6 +1,6 @@
 //! `redoubt archive list`: shows what one archive can restore, or which archives share a location.
 
-use super::open::{at, describe_all, to_failure, with_choices};
+use super::open::{at, describe_all, with_choices};
 use crate::args::Archived;
 use crate::failure::Failure;
 use crate::output::{self, Output};
@@ -120,7 +120,7 @@ pub(crate) async fn list(env: &Env, args: Archived) -> Result<(), Failure> {
     let place = at(env, &args.url)?;
     let (mut cluster, mut others) = (args.cluster, BTreeSet::<String>::new());
     if cluster.is_none() {
-        let mut journals = place.journals().await.map_err(to_failure)?;
+        let mut journals = place.journals().await?;
         others.extend(journals.iter().map(|(_, name)| name.to_string()));
         others.remove(args.journal.as_str());
         let named = journals.iter().filter(|(_, name)| *name == args.journal);
@@ -129,7 +129,7 @@ pub(crate) async fn list(env: &Env, args: Archived) -> Result<(), Failure> {
             cluster = Some(only);
         } else {
             journals.retain(|(_, name)| is_shown_for(&args.journal, name));
-            let found = place.overview_of(journals).await.map_err(to_failure)?;
+            let found = place.overview_of(journals).await?;
             match Vec::from_iter(found.iter().filter(|it| it.last.journal == args.journal))[..] {
                 // The other clusters have archived nothing yet.
                 [only] => cluster = Some(only.last.cluster),

@@ -26,9 +26,10 @@ pub(crate) fn at(env: &Env, url: &str) -> Result<Archive, Failure> {
     let set = std::env::vars_os().filter(|(_, value)| !value.is_empty());
     let names = Vec::from_iter(set.filter_map(|(name, _)| name.into_string().ok()));
     let archive = match host_variables(env, url, &names, Path::new(HOST_VARIABLES))? {
-        Some(variables) => at_with(url, &variables)
+        Some(variables) => Archive::at_with(url, &variables)
+            .map_err(Failure::from)
             .map_err(|e| e.with_message(format!("{e} (with the variables of {HOST_VARIABLES})")))?,
-        None => Archive::at(url).map_err(to_failure)?,
+        None => Archive::at(url)?,
     };
     if let Some(directory) = archive.directory()
         && let Err(e) = env.files().list(directory)
@@ -71,11 +72,6 @@ fn host_variables(
             Ok(None)
         }
     }
-}
-
-/// Returns the archives at `url`, configured by `variables` alone. It does no I/O.
-pub(crate) fn at_with(url: &str, variables: &[(String, String)]) -> Result<Archive, Failure> {
-    Archive::at_with(url, variables).map_err(to_failure)
 }
 
 /// Reads a file of environment variables. An error names the file and the line, and quotes nothing.
@@ -122,15 +118,7 @@ pub(crate) async fn client_in(
     ))
 }
 
-/// Classifies an error. An error of the object store is temporary, because the store may answer later. All other errors are final.
-pub(crate) fn to_failure(error: ArchiveError) -> Failure {
-    match error {
-        ArchiveError::Store { .. } => Failure::unavailable(error.to_string()),
-        _ => Failure::failed(error.to_string()),
-    }
-}
-
-/// Works like [`to_failure`]. If the chosen `cluster` has no such archive, the message shows the archives that exist.
+/// Converts `error`. If the chosen `cluster` has no such archive, the message shows the archives that exist.
 pub(super) async fn with_choices(
     archive: &Archive,
     cluster: Option<ClusterId>,
@@ -146,7 +134,7 @@ pub(super) async fn with_choices(
             "{error}; choose one with --cluster and --journal:\n{list}"
         ));
     }
-    to_failure(error)
+    error.into()
 }
 
 /// Returns one indented line for each archive.

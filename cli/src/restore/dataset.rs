@@ -75,12 +75,9 @@ async fn choose_archives(
     source: &DatasetSource,
     own: Own,
 ) -> Result<Choice, Failure> {
-    let mut journals = store
-        .shards_of(source.name.as_str())
-        .await
-        .map_err(archive::to_failure)?;
+    let mut journals = store.shards_of(source.name.as_str()).await?;
     journals.retain(|(cluster, _)| !source.archives.skip.contains(cluster));
-    let all = store.overview_of(journals).await.map_err(archive::to_failure)?;
+    let all = store.overview_of(journals).await?;
     let wish = source.to_time.map_or(Wish::Latest(own), Wish::At);
     replaced::choose(env, store, all, &wish, SKIP).await
 }
@@ -159,7 +156,7 @@ fn with_advice(error: ShardedError, archived: &[Overview]) -> Failure {
 pub(crate) fn failure(error: ShardedError) -> Failure {
     let message = error.to_string();
     match error {
-        ShardedError::Shard(_, error) => scratch::failure(*error).with_message(message),
+        ShardedError::Shard(_, error) => Failure::from(*error).with_message(message),
         ShardedError::Journal(error) => Error::from(error).into(),
         ShardedError::Request(error) => Error::from(error).into(),
         ShardedError::Upload(_) => Failure::unavailable(message),

@@ -1,7 +1,7 @@
 //! `redoubt restore --into redis://…`: writes into a server or a sharded dataset that is in use, with ordinary client commands.
 
 use super::choose::{Own, Wish};
-use super::scratch::{config, failure, moment_failure};
+use super::scratch::config;
 use super::{dataset, notes, source};
 use crate::args::{DatasetSource, Restore};
 use crate::connect::{REQUEST_TIMEOUT, current_source, dataset_client};
@@ -12,10 +12,8 @@ use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_env::net::tls::{ClientFiles, Identity};
 use redoubt_replay::client_mode::{Endpoint, Filter};
-use redoubt_replay::restore::into_live::{
-    Existing, GiveError, LiveRestore, Options, Outcome, Past, Recipient,
-};
-use redoubt_replay::{Moment, ScratchConfig};
+use redoubt_replay::restore::into_live::{Existing, LiveRestore, Options, Outcome, Past, Recipient};
+use redoubt_replay::{Moment, RestoreError, ScratchConfig};
 use redoubt_types::{Db, WallTime};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
@@ -75,7 +73,7 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
     let mut own = Own::default();
     let is_newest = args.to.latest || args.saved.is_some();
     if is_newest && args.source.archive.is_some() {
-        own.replids = live.replids().await.map_err(target_failure)?;
+        own.replids = live.replids().await.map_err(RestoreError::from)?;
     }
     let scratch = config(
         args.scratch.clone(),
@@ -87,8 +85,7 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
             .await?
             .client;
         let fork = Some(args.to.moment()).filter(|moment| *moment != Moment::Tail);
-        let merged = live.merge(saved, (&journal, fork), &scratch, &progress).await;
-        let outcome = merged.map_err(failure)?;
+        let outcome = live.merge(saved, (&journal, fork), &scratch, &progress).await?;
         let fork = String::from_iter(outcome.datasets.iter().map(|report| report.at.to_string()));
         let (changes, file) = (describe_changes(&outcome, is_dry_run), saved.display());
         let text = format!("{address}: {changes}, from the writes in {file} after offset {fork}");
@@ -98,10 +95,10 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
     let (mut past, journals, time) = find_past(env, args, own, &scratch).await?;
     match (&args.dataset, live.is_sharded()) {
         (Some(_), _) => {}
-        (None, true) => live.keep_owned_slots(&mut past).await.map_err(failure)?,
+        (None, true) => live.keep_owned_slots(&mut past).await?,
         (None, false) => notes::warn_if_shard(&journals[0]).await,
     }
-    let mut outcome = live.restore(&past, &scratch, &progress).await.map_err(failure)?;
+    let mut outcome = live.restore(&past, &scratch, &progress).await?;
     let keys = match is_dry_run {
         true => describe_changes(&outcome, true),
         false => describe_restored_keys(&outcome),
@@ -183,11 +180,7 @@ async fn connect(env: &Env, mut into: Endpoint, args: &Restore) -> Result<LiveRe
     }
     let list = Box::new(|line: String| output::line(&line));
     let connected = LiveRestore::connect(env, net, &to, options, list).await;
-    connected.map_err(target_failure)
-}
-
-fn target_failure(error: GiveError) -> Failure {
-    failure(error.into())
+    Ok(connected.map_err(RestoreError::from)?)
 }
 
 /// Returns the moment, its journals, and its time if only an archive knows that.
@@ -199,8 +192,7 @@ async fn find_past(
 ) -> Result<(Past, Vec<Client>, Option<WallTime>), Failure> {
     let Some(name) = &args.dataset else {
         let opened = source::open(env, args.source.clone(), &Wish::of(args.to, own.replids), scratch).await?;
-        let past = Past::of_journal(env, &opened.client, args.to.moment()).await;
-        let past = past.map_err(|error| moment_failure(&error))?;
+        let past = Past::of_journal(env, &opened.client, args.to.moment()).await?;
         return Ok((past, vec![opened.client], opened.end.filter(|_| args.to.latest)));
     };
     let source = DatasetSource {

@@ -4,7 +4,6 @@
 //! process exits.
 
 use super::notes::{COPY_SETTINGS, note_left_out_settings, warn_if_shard};
-use super::scratch::moment_failure;
 use crate::connect::call_server;
 use crate::failure::Failure;
 use crate::{output, timestamp};
@@ -60,7 +59,7 @@ async fn fill(env: &Env, client: Client, into: String, moment: Moment, hint: &st
                 note_left_out_settings(std::slice::from_ref(&client), COPY_SETTINGS).await;
                 Ok(())
             }
-            Err(RebuildError::Moment(e)) => Err(moment_failure(&e)),
+            Err(RebuildError::Moment(e)) => Err(e.into()),
             Err(e @ (RebuildError::Unfit { .. } | RebuildError::Unreachable { .. })) => {
                 Err(Failure::failed(format!("{e}{hint}")))
             }

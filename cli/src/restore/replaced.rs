@@ -1,13 +1,12 @@
 //! Keeps a restore from taking a replacement that never got the lost deployment's data, in place of that deployment.
 
 use super::choose::{self, Choice, Wish};
-use super::scratch::failure;
 use crate::archive::{self, describe_all};
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::output;
-use redoubt_archive::{Archive, Overview, Span};
-use redoubt_client::{Client, TailEvent};
+use redoubt_archive::{Archive, Overview};
+use redoubt_client::TailEvent;
 use redoubt_env::Env;
 use redoubt_replay::restore::into_live::{MARKER_KEY, Past};
 use redoubt_replay::{Moment, MomentError, ScratchConfig};
@@ -61,17 +60,11 @@ pub(super) async fn choose(
     Ok(choice)
 }
 
-async fn open(env: &Env, store: &Archive, last: &Span) -> Result<Client, Failure> {
-    archive::client_in(env, store, Some(last.cluster), last.journal.clone())
-        .await
-        .map_err(archive::to_failure)
-}
-
 /// Whether a deployment got data from elsewhere: by a recovery, as its first base, or by a restore early in its stream. A deployment that
 /// has outlived the start of its archive counts too.
 async fn was_filled(env: &Env, store: &Archive, archives: &[Overview]) -> Result<bool, Failure> {
     for Overview { last, .. } in archives {
-        let client = open(env, store, last).await?;
+        let client = archive::client_in(env, store, Some(last.cluster), last.journal.clone()).await?;
         let journal = client.describe(REQUEST_TIMEOUT).await;
         let journal = journal.map_err(|e| Failure::from_client_error("can't read the archive", &e))?;
         if journal.beginning > Offset::ZERO || last.lineage.recovered_in(last.cluster).is_some() {
@@ -97,7 +90,7 @@ async fn was_filled(env: &Env, store: &Archive, archives: &[Overview]) -> Result
 /// Returns `true` also if that is unknown. The restore itself reports a damaged archive.
 async fn has_a_write(env: &Env, store: &Archive, archives: &[Overview]) -> Result<bool, Failure> {
     for Overview { last, .. } in archives {
-        let client = open(env, store, last).await?;
+        let client = archive::client_in(env, store, Some(last.cluster), last.journal.clone()).await?;
         // The search for the first moment reads the least, and refuses a journal without a write.
         let start = Past::of_journal(env, &client, Moment::Offset(Offset::ZERO)).await;
         if !matches!(start, Err(MomentError::NothingWritten)) {
@@ -117,11 +110,7 @@ pub(super) async fn refuse_incomplete(
 ) -> Result<(), Failure> {
     output::note("checking that the chosen deployment is complete, because it follows another");
     let progress = output::progress_printer(env);
-    match past
-        .why_incomplete(env, scratch, &progress)
-        .await
-        .map_err(failure)?
-    {
+    match past.why_incomplete(env, scratch, &progress).await? {
         None => Ok(()),
         Some(why) => Err(refusal(choice, why, remedy)),
     }

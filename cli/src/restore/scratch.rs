@@ -17,26 +17,30 @@ pub(crate) fn config(scratch: Scratch, dir: &Path) -> ScratchConfig {
 }
 
 /// Converts the error for a moment that can't be found, and adds the relevant time.
-pub(crate) fn moment_failure(error: &MomentError) -> Failure {
-    match error {
-        MomentError::Journal(e @ ClientError::Refused { .. }) => {
-            Failure::from_client_error("the journal can't be read", e)
+impl From<MomentError> for Failure {
+    fn from(error: MomentError) -> Failure {
+        match &error {
+            MomentError::Journal(e @ ClientError::Refused { .. }) => {
+                Failure::from_client_error("the journal can't be read", e)
+            }
+            MomentError::Journal(_) => Failure::unavailable(error.to_string()),
+            MomentError::BeforeAdoption { captured, .. } | MomentError::BeforeFirstWrite { captured, .. } => {
+                Failure::failed(format!("{error} ({})", timestamp::format(*captured)))
+            }
+            _ => Failure::failed(error.to_string()),
         }
-        MomentError::Journal(_) => Failure::unavailable(error.to_string()),
-        MomentError::BeforeAdoption { captured, .. } | MomentError::BeforeFirstWrite { captured, .. } => {
-            Failure::failed(format!("{error} ({})", timestamp::format(*captured)))
-        }
-        _ => Failure::failed(error.to_string()),
     }
 }
 
-pub(crate) fn failure(error: RestoreError) -> Failure {
-    match error {
-        RestoreError::Moment(error) => moment_failure(&error),
-        RestoreError::Give(error @ GiveError::Lost { .. }) => Failure::unavailable(error.to_string()),
-        RestoreError::Scratch(_) => Failure::failed(format!(
-            "{error}. The scratch server is the program of --redis-server, and runs in --dir or beside the new file"
-        )),
-        error => Failure::failed(error.to_string()),
+impl From<RestoreError> for Failure {
+    fn from(error: RestoreError) -> Failure {
+        match error {
+            RestoreError::Moment(error) => error.into(),
+            RestoreError::Give(error @ GiveError::Lost { .. }) => Failure::unavailable(error.to_string()),
+            RestoreError::Scratch(_) => Failure::failed(format!(
+                "{error}. The scratch server is the program of --redis-server, and runs in --dir or beside the new file"
+            )),
+            error => Failure::failed(error.to_string()),
+        }
     }
 }

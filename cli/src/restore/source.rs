@@ -1,7 +1,6 @@
 //! Opens the journal that a restore or an export reads, on the nodes or in an archive.
 
 use super::choose::{Choice, Wish};
-use super::scratch::moment_failure;
 use super::{notes, replaced};
 use crate::args::Source;
 use crate::connect::REQUEST_TIMEOUT;
@@ -52,8 +51,7 @@ pub(super) async fn open(
         moment = Moment::Time(*time);
     }
     if let Some(choice) = choice.filter(|choice| choice.follows_another) {
-        let past = Past::of_journal(env, &client, moment).await;
-        let past = past.map_err(|error| moment_failure(&error))?;
+        let past = Past::of_journal(env, &client, moment).await?;
         replaced::refuse_incomplete(env, &choice, &past, scratch, NAME_ONE).await?;
     }
     let end = Some(last.captured);
@@ -67,9 +65,9 @@ async fn choose_cluster(
     journal: &JournalName,
     wish: &Wish,
 ) -> Result<Choice, Failure> {
-    let mut journals = store.journals().await.map_err(archive::to_failure)?;
+    let mut journals = store.journals().await?;
     journals.retain(|(_, name)| name == journal);
-    let all = store.overview_of(journals).await.map_err(archive::to_failure)?;
+    let all = store.overview_of(journals).await?;
     let choice = replaced::choose(env, store, all, wish, NAME_ONE).await?;
     match &choice.chosen[..] {
         [_] => Ok(choice),
@@ -86,13 +84,10 @@ async fn choose_cluster(
             Err(dataset_failure(journal))
         }
         // The search explains what the place holds instead.
-        [] => Err(match store.find(None, journal).await {
-            Err(error) => archive::to_failure(error),
-            Ok(_) => archive::to_failure(ArchiveError::Nothing(format!(
-                "{} for journal {journal}",
-                store.url()
-            ))),
-        }),
+        [] => {
+            store.find(None, journal).await?;
+            Err(ArchiveError::Nothing(format!("{} for journal {journal}", store.url())).into())
+        }
         several => Err(Failure::failed(format!(
             "there are archives of several clusters; choose one with --cluster:\n{}",
             archive::describe_all(several)
@@ -114,18 +109,17 @@ pub(super) async fn open_archived(
             let advice = "`redoubt archive list` shows the archived clusters";
             return Err(Failure::failed(format!("{error}: {advice}")));
         }
-        Err(error) => return Err(archive::to_failure(error)),
+        Err(error) => return Err(error.into()),
     };
-    let base = contents.base_after_end(&archived).await;
-    if let Some(base) = base.map_err(archive::to_failure)? {
+    if let Some(base) = contents.base_after_end(&archived).await? {
         output::note(&format!(
             "warning: the archived stream of journal {journal} ends at offset {}, before its newest base at {base}. So newer writes \
              existed, and can't be restored: see `redoubt archive verify`",
             contents.last.end.at
         ));
     }
-    let client = archive::client_in(env, store, Some(cluster), journal.clone()).await;
-    Ok((client.map_err(archive::to_failure)?, contents.last))
+    let client = archive::client_in(env, store, Some(cluster), journal.clone()).await?;
+    Ok((client, contents.last))
 }
 
 /// Refuses the name of a dataset in place of a journal's. The caller's own request reports any other problem.

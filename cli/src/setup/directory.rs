@@ -322,7 +322,7 @@ impl Directory<'_> {
         // A variable may name a file that only the hosts have.
         let mut without_files = variables.clone();
         without_files.retain(|(_, value)| !value.starts_with('/'));
-        archive::at_with(url, &without_files)?;
+        Archive::at_with(url, &without_files)?;
         if let Some((file, prefix)) = args.archive_env.as_ref().zip(Archive::variable_prefix(url))
             && !variables.iter().any(|(name, _)| name.starts_with(prefix))
         {

@@ -92,7 +92,7 @@ impl Folder {
             )))
         })?;
         let store = match choices.archive.as_ref().filter(|_| choices.has_object_store()) {
-            Some(url) => Some(archive::at_with(
+            Some(url) => Some(Archive::at_with(
                 url,
                 &archive::read_variables(env, &path.join(ARCHIVE_ENV))?,
             )?),

@@ -49,7 +49,7 @@ impl Shards {
                 let shards = dataset.map().await?.shards.into_iter();
                 Ok(shards.map(|shard| (shard.cluster, shard.journal)).collect())
             }
-            Place::Archive(archive) => archive.shards_of(name).await.map_err(archive::to_failure),
+            Place::Archive(archive) => Ok(archive.shards_of(name).await?),
         }
     }
 
@@ -66,7 +66,7 @@ impl Shards {
         match archive::client_in(&self.env, archive, Some(cluster), journal).await {
             Ok(client) => Ok(Some(client)),
             Err(ArchiveError::Nothing(_)) => Ok(None),
-            Err(error) => Err(archive::to_failure(error)),
+            Err(error) => Err(error.into()),
         }
     }
 }

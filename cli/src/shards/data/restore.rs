@@ -24,7 +24,7 @@ pub(super) async fn export(
     let dir = restore::directory_of(path);
     let found = find(env, nodes, source, Own::default(), dir).await?;
     for rdb in merge(env, &found.moment, source, &[Slots::all()], dir).await? {
-        rdb.keep_as(path).map_err(scratch::failure)?;
+        rdb.keep_as(path)?;
         output::line(&format!("{}: {}", path.display(), describe(&rdb)));
     }
     notes::say_age(env, found.time, false);

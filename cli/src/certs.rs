@@ -214,32 +214,14 @@ pub(crate) fn files_in(dir: &Path) -> ClusterTls {
     }
 }
 
-/// The certificates of a cluster on one machine. `dev up` issues new ones at each start.
-pub(crate) struct DevCertificates {
-    /// For the journal nodes.
-    pub(crate) node: ClusterTls,
-    /// For proxies and replays.
-    pub(crate) cell: ClusterTls,
-    /// For the command line.
-    pub(crate) admin: ClusterTls,
-}
-
-/// Issues certificates for the loopback address in `dir`.
-pub(crate) fn for_loopback(env: &Env, dir: &Path) -> Result<DevCertificates, Failure> {
-    let (authority, _) = authority(env, dir)?;
-    let files = |role: Role, name: &str| {
-        let subject = Subject {
-            name: name.to_owned(),
-            role,
-            hosts: vec!["127.0.0.1".to_owned(), "localhost".to_owned()],
-            days: 3650,
-        };
-        sign(env, dir, &authority, &subject, &[], false)?;
-        Ok::<_, Failure>(files_in(&dir.join(name)))
+/// Issues a certificate for the loopback address in `dir`. `dev up` issues new ones at each start.
+pub(crate) fn for_loopback(env: &Env, dir: &Path, role: Role, name: &str) -> Result<ClusterTls, Failure> {
+    let subject = Subject {
+        name: name.to_owned(),
+        role,
+        hosts: vec!["127.0.0.1".to_owned(), "localhost".to_owned()],
+        days: 3650,
     };
-    Ok(DevCertificates {
-        node: files(Role::Node, "node")?,
-        cell: files(Role::Writer, "cell")?,
-        admin: files(Role::Admin, "admin")?,
-    })
+    sign(env, dir, &authority(env, dir)?.0, &subject, &[], false)?;
+    Ok(files_in(&dir.join(name)))
 }

@@ -101,7 +101,7 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
         Command::Ui(args) => ui::run(env, args).await,
         Command::Tail(args) => tail::run(env, args).await,
         Command::Rebuild { source, into } => {
-            restore::rebuild::run(env, reader(env, source).await?, into, Moment::Tail).await
+            restore::rebuild::run(env, reader(env, source).await?, into, Moment::Tail, "").await
         }
         Command::Restore(args) => restore::run(env, *args).await,
         Command::Export(args) => restore::export(env, args).await,

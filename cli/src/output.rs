@@ -106,11 +106,7 @@ pub(crate) fn set_progress(progress_bar: &ProgressBar, bytes: u64, total: u64) {
 
 /// Returns the width of stdout, if it is a terminal.
 pub(crate) fn columns() -> Option<u16> {
-    let stdout = Term::stdout();
-    stdout
-        .size_checked()
-        .filter(|_| stdout.is_term())
-        .map(|(_, columns)| columns)
+    Term::stdout().size_checked().map(|(_, columns)| columns)
 }
 
 /// Renders a table to fit stdout.
@@ -147,6 +143,15 @@ pub(crate) fn print_json(view: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string(view);
     line(&text.map_err(|e| Failure::unchecked(format!("can't print the result: {e}")))?);
     Ok(())
+}
+
+/// Asks a question, and fails with `remedy` unless the user answers yes.
+pub(crate) async fn confirm(env: &Env, question: &str, remedy: &str) -> Result<(), Failure> {
+    let answer = prompt(env, &format!("{question} [y/N] ")).await?;
+    match answer.to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::failed(format!("nothing was changed: {remedy}"))),
+    }
 }
 
 /// Prints `question` and reads one line. A separate thread waits for the input, so that the connections to the nodes stay alive.

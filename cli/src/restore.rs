@@ -55,8 +55,9 @@ pub(crate) async fn run(env: &Env, args: Restore) -> Result<(), Failure> {
     let scratch = config(args.scratch.clone(), directory_of(&file));
     let opened = source::open(env, args.source, &Wish::of(args.to, Vec::new()), &scratch).await?;
     let moment = args.to.moment();
+    let hint = ". To restore into a server that is in use or has a password, pass --into redis://HOST:PORT";
     match server {
-        Some(into) => rebuild::restore(env, opened.client, into, moment).await?,
+        Some(into) => rebuild::run(env, opened.client, into, moment, hint).await?,
         None => to_file(env, &opened.client, moment, &file, args.scratch).await?,
     }
     // The result's line has the time of any other moment.
@@ -76,7 +77,7 @@ pub(crate) async fn to_file(
     scratch: Scratch,
 ) -> Result<(), Failure> {
     check_absent(path)?;
-    let report = build_rdb(env, client, moment, path, directory_of(path), scratch).await?;
+    let report = build_rdb(env, client, moment, path, scratch).await?;
     let text = format!("{}: {}", path.display(), describe_dataset(&report));
     output::line_about(client.journal(), &text);
     Ok(())
@@ -102,7 +103,7 @@ async fn to_directory(env: &Env, client: &Client, path: PathBuf, scratch: Scratc
         .map_err(Failure::at("make", &path))?;
     // The file names and manifest that Redis 7.0 and later use with the default `appendfilename`.
     let (base, incr_file) = ("appendonly.aof.1.base.rdb", "appendonly.aof.1.incr.aof");
-    let result = build_rdb(env, client, Moment::Tail, &path.join(base), &path, scratch).await;
+    let result = build_rdb(env, client, Moment::Tail, &path.join(base), scratch).await;
     // The directory was created above, and is empty after a failure.
     let report = result.inspect_err(|_| drop(std::fs::remove_dir(&path)))?;
     let manifest = format!("file {base} seq 1 type b\nfile {incr_file} seq 1 type i\n");
@@ -142,11 +143,10 @@ async fn build_rdb(
     client: &Client,
     moment: Moment,
     path: &Path,
-    dir: &Path,
     scratch: Scratch,
 ) -> Result<RestoreReport, Failure> {
     warn_if_shard(client).await;
-    let config = config(scratch, dir);
+    let config = config(scratch, directory_of(path));
     let progress = &output::progress_printer(env);
     let report = tokio::select! {
         biased;

@@ -102,16 +102,10 @@ async fn open(env: &Env, name: &str, args: DatasetNodes) -> Result<Dataset, Fail
 
 /// Returns whether the printed plan may run. A dry run returns `false`, and a user's "no" is a failure.
 async fn agrees(env: &Env, consent: Consent) -> Result<bool, Failure> {
-    if consent.dry_run || consent.yes {
-        return Ok(!consent.dry_run);
+    if !consent.dry_run && !consent.yes {
+        output::confirm(env, "Run this plan?", "to run the plan, answer yes or add --yes").await?;
     }
-    let answer = prompt(env, "Run this plan? [y/N] ").await?;
-    match answer.to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(true),
-        _ => Err(Failure::failed(
-            "nothing was changed: to run the plan, answer yes or add --yes",
-        )),
-    }
+    Ok(!consent.dry_run)
 }
 
 fn explain_cells(shard: &JournalName) {

@@ -2,8 +2,8 @@
 //!
 //! The calls block, like all methods of [`Files`]. The CLI needs no storage thread, because a few microseconds don't matter here.
 
-use redoubt_env::files::{Files, Mode, remove_if_present};
-use std::io::{self, ErrorKind, IoSlice};
+use redoubt_env::files::{Files, Mode, read_small, remove_if_present};
+use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
 /// The maximum size of a file that is read. The expected files have a few KB, and an unexpected one must not fill the memory.
@@ -12,23 +12,9 @@ const FILE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Reads all of `path` without relying on its length, which is 0 for files in /proc.
 ///
 /// # Errors
-/// When the file can't be read, such as `NotFound`, or `InvalidData` when it exceeds 16 MiB.
+/// When the file can't be read, such as `NotFound`, or when it exceeds 16 MiB.
 pub(crate) fn read(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
-    let file = files.open(path, Mode::Read)?;
-    let mut content = Vec::new();
-    let mut chunk = vec![0; 16 * 1024];
-    loop {
-        match file.read_at(&mut chunk, content.len() as u64)? {
-            0 => return Ok(content),
-            n if content.len() + n > FILE_BYTES_MAX => {
-                return Err(io::Error::new(
-                    ErrorKind::InvalidData,
-                    "the file is larger than 16 MiB",
-                ));
-            }
-            n => content.extend_from_slice(&chunk[..n]),
-        }
-    }
+    read_small(files, path, FILE_BYTES_MAX)
 }
 
 /// Works like [`read`], and replaces invalid UTF-8.

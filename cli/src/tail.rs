@@ -6,12 +6,11 @@ pub(crate) mod printer;
 pub(crate) mod read;
 mod shards;
 
-use crate::args::Tail;
+use crate::args::{Tail, Window};
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use history::History;
 use printer::Printer;
-use read::Window;
 use redoubt_client::{Client, TailEvent};
 use redoubt_env::Env;
 use redoubt_types::{LineageStep, Offset};
@@ -23,13 +22,8 @@ use std::process::ExitCode;
 /// # Errors
 /// When no quorum confirms the tail, the span starts outside the journal, or the journal can't be read.
 pub(crate) async fn run(env: &Env, mut args: Tail) -> Result<(), Failure> {
-    let window = Window {
-        from: args.from,
-        since: args.since,
-        until: args.until,
-        follow: args.follow,
-    };
-    if let (Some(since), Some(until)) = (args.since, args.until)
+    let window = args.window;
+    if let (Some(since), Some(until)) = (window.since, window.until)
         && until < since
     {
         return Err(Failure::failed("--until is earlier than --since"));
@@ -37,7 +31,7 @@ pub(crate) async fn run(env: &Env, mut args: Tail) -> Result<(), Failure> {
     args.source = crate::connect::current_source(env, args.source).await;
     if let Some(name) = &args.dataset {
         let shards = Shards::new(env, &args.source, name)?;
-        return History::new(env, &args, window).of_dataset(&shards).await;
+        return History::new(env, &args).of_dataset(&shards).await;
     }
     let opened = async {
         let client = crate::archive::client(env, args.source.clone()).await?;
@@ -48,14 +42,10 @@ pub(crate) async fn run(env: &Env, mut args: Tail) -> Result<(), Failure> {
         Ok((client, journal, from)) if args.keys.is_empty() => {
             print_all(env, &client, (journal.beginning, from), window, args.output).await
         }
-        Ok((client, journal, from)) => {
-            History::new(env, &args, window)
-                .of_journal(client, &journal, from)
-                .await
-        }
+        Ok((client, journal, from)) => History::new(env, &args).of_journal(client, &journal, from).await,
         Err(failure) => {
             let shards = dataset_instead(env, &args, failure).await?;
-            History::new(env, &args, window).of_dataset(&shards).await
+            History::new(env, &args).of_dataset(&shards).await
         }
     }
 }
@@ -73,9 +63,11 @@ async fn dataset_instead(env: &Env, args: &Tail, failure: Failure) -> Result<Sha
     let listed = shards.list().await.unwrap_or_default();
     match listed.first() {
         None => Err(failure),
-        Some((_, first)) if args.keys.is_empty() || args.from.is_some() => Err(Failure::failed(format!(
-            "{name} is a sharded dataset: read one shard, as in --journal {first}, or follow a key through all with --dataset {name} --key KEY"
-        ))),
+        Some((_, first)) if args.keys.is_empty() || args.window.from.is_some() => {
+            Err(Failure::failed(format!(
+                "{name} is a sharded dataset: read one shard, as in --journal {first}, or follow a key through all with --dataset {name} --key KEY"
+            )))
+        }
         Some(_) => Ok(shards),
     }
 }

@@ -1,7 +1,7 @@
 //! Asks for consent before an adoption that may cost a server keys or writes.
 
 use crate::failure::Failure;
-use crate::output::{self, prompt};
+use crate::output;
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_proxy::adopt::memory_warning;
@@ -31,11 +31,6 @@ pub(crate) async fn ask_for_consent(env: &Env, yes: bool) -> Result<(), Failure>
     if yes {
         return Ok(());
     }
-    let answer = prompt(env, "Adopt anyway? [y/N] ").await?;
-    match answer.to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::failed(
-            "nothing was changed: raise maxmemory, or accept the warning with --yes",
-        )),
-    }
+    let remedy = "raise maxmemory, or accept the warning with --yes";
+    output::confirm(env, "Adopt anyway?", remedy).await
 }

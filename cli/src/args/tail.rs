@@ -18,6 +18,17 @@ pub(crate) struct Tail {
     /// Follow the keys through all shards of this dataset, in time order. Only an archive has the history of removed shards.
     #[arg(long, value_name = "NAME", value_parser = JournalName::parse, requires = "keys", conflicts_with_all = ["journal", "from"])]
     pub(crate) dataset: Option<JournalName>,
+    #[command(flatten)]
+    pub(crate) window: Window,
+    /// The output format.
+    #[arg(long, value_enum, default_value = "table")]
+    pub(crate) output: Output,
+}
+
+/// The part of a journal that the user asks for.
+#[derive(Clone, Copy, Debug, clap::Args)]
+#[group(skip)]
+pub(crate) struct Window {
     /// Print from this offset on [default: the journal's beginning; with --follow its tail].
     #[arg(long, value_name = "OFFSET", value_parser = offset, conflicts_with = "since")]
     pub(crate) from: Option<Offset>,
@@ -30,7 +41,4 @@ pub(crate) struct Tail {
     /// Keep printing new commands as they are written.
     #[arg(long)]
     pub(crate) follow: bool,
-    /// The output format.
-    #[arg(long, value_enum, default_value = "table")]
-    pub(crate) output: Output,
 }

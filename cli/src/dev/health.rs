@@ -79,17 +79,12 @@ impl HealthChecker {
 
     /// Returns the health of every component, in order.
     pub(crate) async fn check_all(&self) -> Vec<Health> {
-        let described = join_all(
-            self.journals
-                .values()
-                .map(|c| c.describe_with_region(DESCRIBE_WAIT)),
-        )
-        .await;
-        let described = described.into_iter().map(|d| {
-            let (journal, region) = d.map_err(|e| e.to_string())?;
-            Ok((journal, region.unwrap_or_default().own.role))
+        let described = self.journals.iter().map(|(key, client)| async move {
+            let answer = client.describe_with_region(DESCRIBE_WAIT).await;
+            let answer = answer.map(|(journal, region)| (journal, region.unwrap_or_default().own.role));
+            (key, answer.map_err(|e| e.to_string()))
         });
-        let journals: BTreeMap<_, _> = self.journals.keys().zip(described).collect();
+        let journals = BTreeMap::from_iter(join_all(described).await);
         let parts = self.parts.iter();
         join_all(
             parts.map(|part| self.check_component(part, &journals[&(part.region, part.journal.clone())])),

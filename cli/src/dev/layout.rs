@@ -107,17 +107,18 @@ pub(crate) struct Shape {
 /// The size and the ports of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
-    port_base: u16,
-    journals: u16,
+    pub(super) port_base: u16,
+    /// The number of journal nodes.
+    pub(super) journals: u16,
     replicas: u16,
     /// The cells of each master that may take over.
     cells: u16,
     /// The other cells of each master.
-    read_replicas: u16,
+    pub(super) read_replicas: u16,
     masters: u16,
     /// Whether the masters are the shards of one dataset.
     is_sharded: bool,
-    regions: u16,
+    pub(super) regions: u16,
 }
 
 impl Layout {
@@ -230,10 +231,6 @@ impl Layout {
         }
     }
 
-    pub(crate) fn regions(&self) -> u16 {
-        self.regions
-    }
-
     /// Returns the numbers of masters, cells and replicas, if there are two regions.
     pub(crate) fn mirrored(&self) -> Option<[u16; 3]> {
         (self.regions > 1).then_some([self.masters, self.cells, self.replicas])
@@ -256,10 +253,6 @@ impl Layout {
         })
     }
 
-    pub(crate) fn port_base(&self) -> u16 {
-        self.port_base
-    }
-
     /// Returns the address of the web page.
     pub(crate) fn ui_address(&self) -> String {
         format!("127.0.0.1:{}", self.port_base + 8)
@@ -270,18 +263,8 @@ impl Layout {
         usize::from(self.cells - 1)
     }
 
-    /// Returns the number of read replicas of each master.
-    pub(crate) fn read_replicas(&self) -> u16 {
-        self.read_replicas
-    }
-
     fn cells_per_master(&self) -> u16 {
         self.cells + self.read_replicas
-    }
-
-    /// Returns the number of journal nodes.
-    pub(crate) fn journals(&self) -> u16 {
-        self.journals
     }
 
     /// Returns all components in display order.

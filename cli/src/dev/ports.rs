@@ -6,7 +6,6 @@ use crate::failure::Failure;
 use crate::small_files;
 use redoubt_env::Env;
 use redoubt_env::files::Files;
-use rustix::fs::{Dir, Mode, OFlags};
 use std::io;
 use std::path::Path;
 
@@ -66,20 +65,10 @@ fn holder(files: &dyn Files, port: u16) -> Option<String> {
         listening_inode(&content, port)
     })?;
     let link = format!("socket:[{socket}]");
-    let pid = proc::pids(files).into_iter().find(|pid| has_open(*pid, &link))?;
+    let mut pids = proc::pids(files).into_iter();
+    let pid = pids.find(|pid| proc::has_open(files, *pid, &link))?;
     let command: String = proc::arguments(files, pid).join(" ").chars().take(120).collect();
     Some(format!("process {pid} ({command})"))
-}
-
-fn has_open(pid: u32, link: &str) -> bool {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let Ok(dir) = rustix::fs::open(format!("/proc/{pid}/fd"), flags, Mode::empty()) else {
-        return false;
-    };
-    Dir::read_from(&dir).into_iter().flatten().flatten().any(|entry| {
-        let target = rustix::fs::readlinkat(&dir, entry.file_name(), Vec::new());
-        target.is_ok_and(|t| t.as_bytes() == link.as_bytes())
-    })
 }
 
 /// Finds the inode of the socket that listens on `port` in the text of /proc/net/tcp. Field 2 is the local address as hexadecimal

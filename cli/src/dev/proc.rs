@@ -89,6 +89,15 @@ pub(crate) fn working_directory(pid: u32) -> Option<PathBuf> {
     std::fs::read_link(proc_file(pid, "cwd")).ok()
 }
 
+/// Whether one of a process's file descriptors is a link to `target`.
+pub(crate) fn has_open(files: &dyn Files, pid: u32, target: &str) -> bool {
+    let dir = proc_file(pid, "fd");
+    let is_target = |name| std::fs::read_link(dir.join(name)).is_ok_and(|link| link == Path::new(target));
+    files
+        .list(&dir)
+        .is_ok_and(|names| names.into_iter().any(is_target))
+}
+
 /// Returns the pids of all processes.
 pub(crate) fn pids(files: &dyn Files) -> Vec<u32> {
     let names = files.list(Path::new("/proc")).unwrap_or_default();

@@ -23,6 +23,7 @@ use crate::small_files;
 use crate::ui;
 use redoubt_env::files::{DirLock, Files, Mode, if_found, remove_if_present};
 use redoubt_env::{Env, Task};
+use redoubt_security::Role;
 use serde::{Deserialize, Serialize};
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -65,8 +66,9 @@ pub(crate) async fn up(env: &Env, options: Up) -> Result<(), Failure> {
 
 /// Enables TLS for the journal nodes and their clients. It adds flags to `programs`, and changes `env` for this process.
 fn enable_tls(env: &mut Env, paths: &Paths, programs: &mut Programs) -> Result<(), Failure> {
-    let certificates = certs::for_loopback(env, &paths.tls())?;
-    let admin = &certificates.admin;
+    let issue = |role, name| certs::for_loopback(env, &paths.tls(), role, name);
+    let (node, cell) = (issue(Role::Node, "node")?, issue(Role::Writer, "cell")?);
+    let admin = issue(Role::Admin, "admin")?;
     *env = admin.towards_nodes(env).map_err(|e| Failure::io("use TLS", &e))?;
     let variables = admin.variables().into_iter();
     let variables: Vec<_> = variables.map(|(name, file)| format!("{name}={file}")).collect();
@@ -74,9 +76,9 @@ fn enable_tls(env: &mut Env, paths: &Paths, programs: &mut Programs) -> Result<(
         "The journal nodes use TLS. Before you run other `redoubt` commands, set:\n  export {}",
         variables.join(" ")
     ));
-    programs.add_args(ComponentKind::Journal, certificates.node.arguments());
-    programs.add_args(ComponentKind::Proxy, certificates.cell.arguments());
-    programs.add_args(ComponentKind::Replay, certificates.cell.arguments());
+    programs.add_args(ComponentKind::Journal, node.arguments());
+    programs.add_args(ComponentKind::Proxy, cell.arguments());
+    programs.add_args(ComponentKind::Replay, cell.arguments());
     Ok(())
 }
 
@@ -98,7 +100,7 @@ async fn run_with_lock(
         output::note(&format!("note: {warning}"));
     }
     let mut ui_servers = Vec::new();
-    for region in (0..layout.regions()).map(|region| layout.region(region)) {
+    for region in (0..layout.regions).map(|region| layout.region(region)) {
         ui_servers.extend(
             serve_ui(env, region)
                 .await
@@ -191,10 +193,10 @@ fn load_or_store_layout(files: &dyn Files, paths: &Paths, options: &Up) -> Resul
     let layout =
         decide_layout(stored, options, &paths.dir().display().to_string()).map_err(Failure::failed)?;
     let current = StoredLayout {
-        port_base: layout.port_base(),
-        journals: layout.journals(),
+        port_base: layout.port_base,
+        journals: layout.journals,
         dataset: layout.shape().max(stored.and_then(|stored| stored.dataset)),
-        read_replicas: layout.read_replicas(),
+        read_replicas: layout.read_replicas,
         mirrored: layout.mirrored(),
     };
     if stored != Some(current) {
@@ -229,12 +231,12 @@ fn decide_layout(stored: Option<StoredLayout>, options: &Up, dir: &str) -> Resul
             mirrored: Some([masters, cells, replicas]),
             read_replicas,
             ..
-        }) if (mirrored, read_replicas) != (requested.mirrored(), requested.read_replicas()) => Err(format!(
+        }) if (mirrored, read_replicas) != (requested.mirrored(), requested.read_replicas) => Err(format!(
             "the cluster in {dir} has --regions 2 --masters {masters} --cells {cells} --replicas {replicas} --read-replicas \
                  {read_replicas}, which can't be changed with a mirror: keep those settings, or choose another --dir"
         )),
         // Cells are numbered across all shards. So another number would give a server's files to another shard.
-        Some(stored) if stored.dataset.is_some() && stored.read_replicas != requested.read_replicas() => {
+        Some(stored) if stored.dataset.is_some() && stored.read_replicas != requested.read_replicas => {
             Err(format!(
                 "the cluster in {dir} was made with --read-replicas {}, which can't be changed with shards: keep that setting, or \
                  choose another --dir",
@@ -243,7 +245,7 @@ fn decide_layout(stored: Option<StoredLayout>, options: &Up, dir: &str) -> Resul
         }
         Some(StoredLayout {
             port_base, journals, ..
-        }) if (requested.port_base(), requested.journals()) != (port_base, journals) => Err(format!(
+        }) if (requested.port_base, requested.journals) != (port_base, journals) => Err(format!(
             "the cluster in {dir} was made with --port-base {port_base} --journals {journals}, and its nodes know \
                  each other by these addresses: leave both options out, or choose another --dir"
         )),
@@ -316,7 +318,7 @@ mod tests {
                 read_replicas,
                 ..options(None, None)
             };
-            decide_layout(Some(stored.unwrap()), &options, "d").map(|layout| layout.read_replicas())
+            decide_layout(Some(stored.unwrap()), &options, "d").map(|layout| layout.read_replicas)
         };
         assert_eq!(decide("", None), Ok(0));
         assert_eq!(decide(r#","read_replicas":2"#, None), Ok(2));
@@ -333,7 +335,7 @@ mod tests {
     #[test]
     fn a_cluster_keeps_the_ports_it_was_made_with() {
         let new = decide_layout(None, &options(None, None), "d").unwrap();
-        assert_eq!((new.port_base(), new.journals()), (7000, 3));
+        assert_eq!((new.port_base, new.journals), (7000, 3));
         let stored = Some(StoredLayout {
             mirrored: None,
             port_base: 8000,
@@ -342,7 +344,7 @@ mod tests {
             read_replicas: 0,
         });
         let again = decide_layout(stored, &options(None, None), "d").unwrap();
-        assert_eq!((again.port_base(), again.journals()), (8000, 5));
+        assert_eq!((again.port_base, again.journals), (8000, 5));
         assert!(decide_layout(stored, &options(Some(8000), Some(5)), "d").is_ok());
         let refused = decide_layout(stored, &options(Some(9000), None), "d").unwrap_err();
         assert!(refused.contains("--port-base 8000 --journals 5"), "{refused}");

@@ -110,10 +110,9 @@ fn review_parts(
             part.at
         );
         output::line_about(shards[part.shard].journal(), &text);
-        let lag_ms = wanted
+        let lag = wanted
             .zip(captured)
-            .map_or(0, |(wanted, captured)| wanted.ms().saturating_sub(captured.ms()));
-        let lag = Duration::from_millis(lag_ms);
+            .map_or(Duration::ZERO, |(wanted, captured)| wanted.since(captured));
         if (part.is_given || last.is_some()) && lag > source.archives.lag_max {
             let why = format!(
                 "the archive of the slots {:.200} ends {} before the requested time. Their shard was down or did not archive \

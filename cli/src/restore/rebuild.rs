@@ -11,40 +11,26 @@ use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_replay::{Moment, Progress, RebuildError, rebuild};
 use redoubt_resp::info::{Role, parse_replication};
-use redoubt_types::BootTime;
 use std::time::Duration;
 
-/// The interval between progress messages.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for a reply from the server.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Rebuilds the dataset as of `moment` in the server at `into`.
+/// Rebuilds the dataset as of `moment` in the server at `into`. `hint` ends the message if that server is unsuitable.
 ///
 /// # Errors
 /// When the server is unsuitable, or the rebuild does not finish. The error says in which state the server was left.
-pub(crate) async fn run(env: &Env, client: Client, into: String, moment: Moment) -> Result<(), Failure> {
-    fill(env, client, into, moment, "").await
-}
-
-/// Works like [`run`], for `redoubt restore`. That command can also write to a server that is in use, so a refusal says how.
-pub(super) async fn restore(env: &Env, client: Client, into: String, moment: Moment) -> Result<(), Failure> {
-    let hint = ". To restore into a server that is in use or has a password, pass --into redis://HOST:PORT";
-    fill(env, client, into, moment, hint).await
-}
-
-async fn fill(env: &Env, client: Client, into: String, moment: Moment, hint: &str) -> Result<(), Failure> {
+pub(crate) async fn run(
+    env: &Env,
+    client: Client,
+    into: String,
+    moment: Moment,
+    hint: &str,
+) -> Result<(), Failure> {
     warn_if_shard(&client).await;
     let was_master = role(env, &into).await == Some(Role::Master);
-    let mut reported_at: Option<BootTime> = None;
-    let clock = env.clone();
-    let progress = |at: Progress| {
-        let now = clock.now();
-        if reported_at.is_none_or(|last_report| now.since(last_report) >= PROGRESS_INTERVAL) {
-            reported_at = Some(now);
-            output::note(&format!("  {} of {} bytes", at.fed, at.goal));
-        }
-    };
+    let print = output::progress_printer(env);
+    let progress = |at: Progress| print(format!("{} of {} bytes", at.fed, at.goal));
     tokio::select! {
         biased;
         done = rebuild(env.clone(), client.clone(), &into, moment, progress) => match done {

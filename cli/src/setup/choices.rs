@@ -14,7 +14,7 @@ const HOSTS_MAX: usize = 9;
 const HIDDEN_DIRECTORIES: [&str; 5] = ["/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/"];
 
 /// The description of a deployment. It is stored as JSON, so a new field needs a default.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Choices {
     pub(super) hosts: Vec<Host>,
     /// How many of the first hosts run a cell. `None` means all.
@@ -70,18 +70,11 @@ impl Choices {
             ..source.clone()
         });
         let mut choices = last.cloned().or(inherited).unwrap_or_else(|| Choices {
-            hosts: Vec::new(),
-            cells: None,
-            archive: None,
             server: "redis-server".to_owned(),
             sentinel_master: "mymaster".to_owned(),
-            plain: false,
             user,
-            adopt: None,
             began_with_adoption: adopt.is_some(),
-            other_region: None,
-            has_server_lines: false,
-            has_former_passwords: false,
+            ..Choices::default()
         });
         choices.other_region.take_if(|_| args.mirror_of.is_some());
         if !args.hosts.is_empty() {

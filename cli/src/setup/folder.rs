@@ -4,9 +4,11 @@ use super::choices::Choices;
 use super::host::Host;
 use super::passwords::FormerPasswords;
 use super::plan::{self, ARCHIVE_ENV, CA, FORMER_PASSWORDS, PASSWORD, Secrets, TOKEN, Texts, Unit};
+use crate::args::Journal;
 use crate::failure::Failure;
-use crate::{archive, certs};
+use crate::{archive, certs, connect};
 use redoubt_archive::Archive;
+use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_env::net::Net;
@@ -113,13 +115,17 @@ impl Folder {
 
     /// Returns `env` with the certificate in `folder`, for connections to the nodes.
     pub(super) fn towards_nodes(&self, env: &Env, folder: &str) -> Result<Env, Failure> {
-        let Identity { cert, key } = self.identity(folder);
         let tls = ClusterTls {
             cluster_ca: Some(self.path.join(CA)),
-            cluster_cert: Some(cert),
-            cluster_key: Some(key),
+            ..certs::files_in(&self.path.join(folder))
         };
         tls.towards_nodes(env).map_err(|e| Failure::io("use TLS", &e))
+    }
+
+    /// Returns a client of the deployment's nodes, with the certificate in `folder`.
+    pub(super) fn client(&self, env: &Env, folder: &str) -> Result<Client, Failure> {
+        let nodes = Journal::default_at(plan::endpoints(&self.manifest.choices).into(), None);
+        Ok(connect::client(&self.towards_nodes(env, folder)?, nodes))
     }
 
     /// Checks that a peer would accept the certificate in `folder` as this host's, with `role`.

@@ -10,8 +10,7 @@ use super::plan::{self, CA, NODE_PORT, SERVER_CONFIG, TARGET, Texts, Unit};
 use super::rotation::Rotation;
 use super::steps;
 use super::wait::Watch;
-use crate::args::Journal;
-use crate::connect::{self, REQUEST_TIMEOUT};
+use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::{bootstrap, duration, output};
 use redoubt_archive::Archive;
@@ -153,9 +152,7 @@ async fn join(
     match membership {
         Membership::NeedsBootstrap => {
             folder.check_certificate(env, BOOTSTRAP, Role::Admin).await?;
-            let nodes = Journal::default_at(plan::endpoints(choices).into(), None);
-            let admin = connect::client(&folder.towards_nodes(env, BOOTSTRAP)?, nodes);
-            bootstrap::run(&admin, REQUEST_TIMEOUT).await?;
+            bootstrap::run(&folder.client(env, BOOTSTRAP)?, REQUEST_TIMEOUT).await?;
             before = None;
         }
         Membership::Awaits(silent) => {

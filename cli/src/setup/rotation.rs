@@ -9,8 +9,7 @@ use super::choices::DEFAULT_USER;
 use super::folder::{BOOTSTRAP, Folder, WRITER};
 use super::passwords::{FormerPasswords, hash_of};
 use super::plan::{self, PASSWORD, Texts};
-use crate::args::Journal;
-use crate::connect::{self, REQUEST_TIMEOUT};
+use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use redoubt_env::Env;
 use redoubt_resp::reply::Value;
@@ -99,13 +98,6 @@ impl<'a> Rotation<'a> {
 
     /// Replaces the passwords of the users that the journal keeps. The archive and a mirror copy that change.
     pub(super) async fn settle_in_journal(&self, folder: &Folder) -> Result<(), Failure> {
-        let client = |certificate: &str| {
-            let nodes = Journal::default_at(plan::endpoints(&folder.manifest.choices).into(), None);
-            Ok::<_, Failure>(connect::client(
-                &folder.towards_nodes(self.env, certificate)?,
-                nodes,
-            ))
-        };
         let failure = |error: &dyn Display| {
             Failure::unavailable(format!(
                 "this host is installed, but the journal may still keep a former password: {error}\nMend the problems that `redoubt \
@@ -113,7 +105,7 @@ impl<'a> Rotation<'a> {
             ))
         };
         // Most journals need no change, and the folder's `admin` certificate soon expires.
-        let nodes = client(WRITER)?;
+        let nodes = folder.client(self.env, WRITER)?;
         if !self.replace_kept(&mut nodes.settings(REQUEST_TIMEOUT).await.map_err(|e| failure(&e))?) {
             return Ok(());
         }
@@ -124,7 +116,8 @@ impl<'a> Rotation<'a> {
             return Ok(());
         }
         folder.check_certificate(self.env, BOOTSTRAP, Role::Admin).await?;
-        let (admin, replace) = (client(BOOTSTRAP)?, |kept: &mut Settings| self.replace_kept(kept));
+        let admin = folder.client(self.env, BOOTSTRAP)?;
+        let replace = |kept: &mut Settings| self.replace_kept(kept);
         let changed = admin.change_settings(None, REQUEST_TIMEOUT, replace).await;
         changed.map(drop).map_err(|e| failure(&e))
     }

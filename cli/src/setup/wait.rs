@@ -56,16 +56,11 @@ impl<'a> Watch<'a> {
     pub(super) async fn membership(&self) -> Result<(Membership, String), Failure> {
         let ask = async || {
             let responses = self.responses().await;
+            let leader = leader_among(&responses);
             let answer = |host: &Host| {
-                let response = responses
-                    .iter()
-                    .find(|(endpoint, _)| *endpoint == host.at(NODE_PORT));
-                (
-                    host.clone(),
-                    response
-                        .and_then(|(_, status)| status.as_ref().ok())
-                        .map(|status| Answer::new(status, leader_among(&responses))),
-                )
+                let response = responses.iter().find(|(at, _)| *at == host.at(NODE_PORT));
+                let status = response.and_then(|(_, status)| status.as_ref().ok());
+                (host.clone(), status.map(|status| Answer::new(status, leader)))
             };
             let errors = responses
                 .iter()

@@ -468,22 +468,19 @@ fn add_members(nodes: &mut Vec<NodeView>, statuses: &[&NodeStatus]) {
     }
     for member_state in member_states {
         let (member, id) = (&member_state.member, member_state.member.node.to_string());
-        let is_this_member = |n: &&mut NodeView| match &n.node {
+        let is_this_member = |n: &NodeView| match &n.node {
             Some(node) => *node == id,
             None => n.endpoint == member.address,
         };
-        let follows = Some(follows_word(member_state));
-        if let Some(node) = nodes.iter_mut().find(is_this_member) {
-            node.follows = follows;
-            node.name.get_or_insert_with(|| member.name.clone());
-            continue;
-        }
         // A node that has lost its data has a new id. It answers in the place of its former self, so it gets no second row.
-        let is_wiped = |n: &&mut NodeView| {
+        let is_wiped = |n: &NodeView| {
             n.name.as_ref() == Some(&member.name) && n.role.as_deref() == Some("not bootstrapped")
         };
-        if let Some(node) = nodes.iter_mut().find(is_wiped) {
-            node.follows = follows;
+        let follows = Some(follows_word(member_state));
+        let row = nodes.iter().position(is_this_member);
+        if let Some(row) = row.or(nodes.iter().position(is_wiped)) {
+            nodes[row].follows = follows;
+            nodes[row].name.get_or_insert_with(|| member.name.clone());
             continue;
         }
         nodes.push(NodeView {

@@ -9,9 +9,9 @@ mod reader;
 mod scanner;
 mod summary;
 
-use super::read::{self, Window};
+use super::read;
 use super::shards::Shards;
-use crate::args::Tail;
+use crate::args::{Tail, Window};
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use futures_util::stream::{self, LocalBoxStream, SelectAll, StreamExt};
@@ -37,7 +37,6 @@ const NEW_SHARDS_EVERY: Duration = Duration::from_secs(10);
 pub(super) struct History<'a> {
     env: &'a Env,
     args: &'a Tail,
-    window: Window,
     /// The wanted keys, each once.
     keys: Vec<Vec<u8>>,
     summary: Summary,
@@ -46,12 +45,11 @@ pub(super) struct History<'a> {
 }
 
 impl<'a> History<'a> {
-    pub(super) fn new(env: &'a Env, args: &'a Tail, window: Window) -> Self {
+    pub(super) fn new(env: &'a Env, args: &'a Tail) -> Self {
         let keys = BTreeSet::from_iter(args.keys.iter().map(|key| key.as_bytes().to_vec()));
         History {
             env,
             args,
-            window,
             keys: Vec::from_iter(keys),
             summary: Summary::default(),
             opened: BTreeSet::new(),
@@ -65,7 +63,8 @@ impl<'a> History<'a> {
         journal: &Description,
         from: Offset,
     ) -> Result<(), Failure> {
-        let reader = Reader::open(self.env, client, (journal, from), self.window, self.scanner()).await?;
+        let window = self.args.window;
+        let reader = Reader::open(self.env, client, (journal, from), window, self.scanner()).await?;
         let name = &reader.origin.journal;
         if let Some((dataset, _)) = split_shard_name(name).filter(|_| reader.origin.is_shard) {
             output::note(&format!(
@@ -78,7 +77,8 @@ impl<'a> History<'a> {
     /// Prints the history in all shards.
     pub(super) async fn of_dataset(mut self, shards: &Shards) -> Result<(), Failure> {
         let mut readers = Vec::new();
-        self.open_new_shards(shards, self.window, &mut readers).await?;
+        self.open_new_shards(shards, self.args.window, &mut readers)
+            .await?;
         if readers.is_empty() {
             let place = match self.args.source.archive {
                 Some(_) => "in this archive: see `redoubt archive list`",
@@ -89,7 +89,7 @@ impl<'a> History<'a> {
                 shards.name
             )));
         }
-        readers.retain(|reader| self.window.follow || reader.may_have_owned(&self.keys));
+        readers.retain(|reader| self.args.window.follow || reader.may_have_owned(&self.keys));
         self.print(readers, Some(shards)).await
     }
 
@@ -135,7 +135,7 @@ impl<'a> History<'a> {
             }
             heads.extend(readers[index].next(false).await?.map(|line| (index, line)));
         }
-        if self.window.follow {
+        if self.args.window.follow {
             return self.follow(readers, shards).await;
         }
         // The history is complete only since the latest beginning of a trimmed journal.
@@ -180,7 +180,7 @@ impl<'a> History<'a> {
                 // A new shard is read from its beginning, because a key may have moved there already.
                 let window = Window {
                     follow: false,
-                    ..self.window
+                    ..self.args.window
                 };
                 if let Err(failure) = self.open_new_shards(shards, window, &mut readers).await {
                     output::note(&format!("# can't look for new shards now: {failure}"));

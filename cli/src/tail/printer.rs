@@ -135,7 +135,7 @@ impl Printer {
     pub(crate) fn format_where(
         &mut self,
         entry: &TailedEntry,
-        is_wanted: impl FnMut(Txid, Offset, &Command<'_>) -> bool,
+        mut is_wanted: impl FnMut(Txid, Offset, &Command<'_>) -> bool,
     ) -> Result<String, Malformed> {
         if self.state == StreamState::CutOff {
             // Skip every fragment of the truncated transaction. An entry that completes a transaction (`groups > 0`) is the last fragment.
@@ -152,26 +152,6 @@ impl Printer {
             self.begin(entry, cursor);
         }
         self.joined.extend_from_slice(&entry.bytes);
-        self.take_commands(entry, is_wanted)
-    }
-
-    fn begin(&mut self, entry: &TailedEntry, cursor: Cursor) {
-        self.state = StreamState::Aligned;
-        self.joined_at = entry.start;
-        self.cursor = cursor;
-        if entry.start > self.from && !self.has_printed {
-            self.note = Some(format!(
-                "# offset {} lies within a large transaction; the next transaction begins at {}",
-                self.from, entry.start
-            ));
-        }
-    }
-
-    fn take_commands(
-        &mut self,
-        entry: &TailedEntry,
-        mut is_wanted: impl FnMut(Txid, Offset, &Command<'_>) -> bool,
-    ) -> Result<String, Malformed> {
         let mut lines = String::new();
         let joined = std::mem::take(&mut self.joined);
         let mut whole = commands(&joined);
@@ -194,6 +174,18 @@ impl Printer {
             self.cut_off(entry, &mut lines);
         }
         Ok(lines)
+    }
+
+    fn begin(&mut self, entry: &TailedEntry, cursor: Cursor) {
+        self.state = StreamState::Aligned;
+        self.joined_at = entry.start;
+        self.cursor = cursor;
+        if entry.start > self.from && !self.has_printed {
+            self.note = Some(format!(
+                "# offset {} lies within a large transaction; the next transaction begins at {}",
+                self.from, entry.start
+            ));
+        }
     }
 
     /// Appends the line of the command at `at`. Each of `args` has the bytes to show, and its full length.

@@ -1,5 +1,6 @@
 //! Finds where `redoubt tail` starts in a journal, waits for the journal's events, and writes the output.
 
+use crate::args::Window;
 use crate::failure::Failure;
 use redoubt_client::{Client, Description, TailError, TailEvent, Tailer};
 use redoubt_env::Env;
@@ -10,15 +11,6 @@ use std::time::Duration;
 
 /// The time limit for the journal to report its position.
 const DESCRIBE_WAIT: Duration = Duration::from_secs(10);
-
-/// The part of a journal that the user asks for.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Window {
-    pub(super) from: Option<Offset>,
-    pub(super) since: Option<WallTime>,
-    pub(super) until: Option<WallTime>,
-    pub(super) follow: bool,
-}
 
 /// Returns the journal's description, and the offset from which commands are printed. If `window` names no start, that is the journal's
 /// tail with `follow`, and its beginning without.

@@ -23,7 +23,6 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: &ClusterAdoption) -> Re
     let masters = stock_cluster::masters(env, &args.server).await;
     let masters = masters.map_err(|e| e.with_message(format!("the cluster can't be adopted: {e}")))?;
     let (dataset, mut adoptions) = (Dataset::new(env, nodes, args.name.as_str()), Vec::new());
-    let mut lines = Vec::new();
     for (number, master) in (1..).zip(&masters) {
         let journal = dataset.shard_name(number)?;
         output::line_about(
@@ -39,11 +38,11 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: &ClusterAdoption) -> Re
             nodes.of_journal(&journal).as_shard_writer(),
             args.server_config.as_deref(),
         );
-        lines.push(adopt::configuration::check(env, &client, &adoption.upstream, file).await?);
-        adoptions.push((client, adoption));
+        let lines = adopt::configuration::check(env, &client, &adoption.upstream, file).await?;
+        adoptions.push((client, adoption, lines));
     }
     let mut lacks_memory = false;
-    for (client, adoption) in &adoptions {
+    for (client, adoption, _) in &adoptions {
         lacks_memory |= adopt::memory::warn(env, client, &adoption.upstream).await;
     }
     if args.dry_run {
@@ -58,16 +57,11 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: &ClusterAdoption) -> Re
         "  start a replay and a proxy for each master, with --journal SHARD (the proxy also needs --shard-bus); \
          start no new cell yet",
     );
-    try_join_all(
-        adoptions
-            .iter()
-            .zip(lines)
-            .map(|((client, adoption), lines)| async move {
-                let adopted = adopt::until_served(env, client, adoption, lines, adopt::Scope::Cluster).await;
-                adopted.map_err(|e| e.with_message(format!("{}: {e}", client.journal())))
-            }),
-    )
-    .await?;
+    let adopting = adoptions.into_iter().map(|(client, adoption, lines)| async move {
+        let adopted = adopt::until_served(env, &client, &adoption, lines, adopt::Scope::Cluster).await;
+        adopted.map_err(|e| e.with_message(format!("{}: {e}", client.journal())))
+    });
+    try_join_all(adopting).await?;
     let change = match stock_cluster::masters(env, &args.server).await {
         Ok(masters) if masters.iter().map(|master| &master.slots).eq(&layout) => None,
         Ok(_) => Some("slots have moved".to_owned()),

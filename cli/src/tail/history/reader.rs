@@ -5,10 +5,11 @@
 
 use super::line::Line;
 use super::scanner::Scanner;
+use crate::args::Window;
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::output;
-use crate::tail::read::{self, Window};
+use crate::tail::read;
 use redoubt_client::{Client, Description, TailEvent, Tailer};
 use redoubt_env::Env;
 use redoubt_shards::{Shard, SlotRecord, slot_of};

@@ -43,9 +43,13 @@ impl Summary {
         let time = |word: &str, at: Option<WallTime>| {
             at.map_or(String::new(), |at| format!(" {word} {}", timestamp::format(at)))
         };
-        let (since, until) = (time("since", first.max(args.since)), time("until", args.until));
+        let window = args.window;
+        let (since, until) = (
+            time("since", first.max(window.since)),
+            time("until", window.until),
+        );
         let advice = match &args.source.archive {
-            _ if args.from.is_some() || args.since > first => "Start earlier to see older writes",
+            _ if window.from.is_some() || window.since > first => "Start earlier to see older writes",
             Some(_) => "The archive has no older writes",
             None => "The nodes have no older writes: if there is an archive, add --archive URL",
         };

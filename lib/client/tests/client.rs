@@ -198,6 +198,20 @@ async fn each_node_reports_its_own_status_and_identity() {
 }
 
 #[tokio::test]
+async fn a_survey_asks_the_successor_of_a_deposed_leader() {
+    let fake = FakeCluster::cluster(3).await;
+    fake.nodes[0].faults().deposed = true;
+    fake.shared().leader = Some(2);
+    let mut config = fake.config();
+    let successor = config.endpoints.pop().unwrap();
+    let client = redoubt_client::Client::new(fake.env.clone(), config);
+    let responses = client.survey(client.journal()).await.responses;
+    assert!(responses[0].1.as_ref().unwrap().is_leader());
+    let leader = redoubt_client::leader_among(&responses).unwrap();
+    assert_eq!((responses.len(), &leader.identity.address), (3, &successor));
+}
+
+#[tokio::test]
 async fn reports_reach_every_live_node_and_a_restarted_node() {
     let mut fake = FakeCluster::cluster(3).await;
     fake.nodes[1].kill().await;

@@ -138,6 +138,8 @@ pub(crate) struct Faults {
     pub(crate) fork: bool,
     /// Never finds a quorum.
     pub(crate) unconfirmed: bool,
+    /// Claims to lead, although another node leads.
+    pub(crate) deposed: bool,
     /// Claims to belong to this cluster.
     pub(crate) foreign: Option<ClusterId>,
     /// Gives no leader hint in its refusals.

@@ -60,11 +60,15 @@ impl Cluster for Service {
     async fn status(&self, r: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         self.hang_if_silent().await;
         let identity = self.identify(Request::new(v1::IdentifyRequest {})).await?;
-        let leads = self.shared().leader == Some(self.index);
+        let is_deposed = self.faults.lock().unwrap().deposed;
+        let leader = is_deposed.then_some(self.index).or(self.shared().leader);
+        let leads = leader == Some(self.index);
+        let leader = leader.map(|node| self.shared().addresses[node].clone());
         let mut response = Response::new(v1::StatusResponse {
             identity: Some(identity.into_inner()),
             role: if leads { "leader" } else { "follower" }.to_owned(),
-            description: Some(self.description(true)),
+            leader,
+            description: Some(self.description(!is_deposed)),
             ..Default::default()
         });
         if vitals::are_requested(r.metadata()) {

@@ -2,15 +2,14 @@
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::fault::NodeFault;
 use crate::printable::printable;
-use crate::refusal::Refusal;
+use crate::refusal::{NodeError, Refusal};
 use futures_util::future::join_all;
 use redoubt_proto::v1;
-use redoubt_types::WallTime;
 use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{Unavailable, WallTime};
 use std::collections::BTreeMap;
-use tonic::{Code, Response};
+use tonic::Code;
 
 /// A request of an administrator. Control characters in the text fields are escaped.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,24 +95,18 @@ impl AuditReader {
         };
         let listing = async {
             let mut audit = inner.nodes.audit(node)?;
-            let call = async {
-                match audit.list_actions(request).await {
-                    Err(status) if status.code() == Code::PermissionDenied => Ok(Response::new(Ok(None))),
-                    Err(status) if status.code() == Code::Unimplemented => {
-                        let fault = NodeFault::new("the node's version does not record admin actions");
-                        Ok(Response::new(Err(fault)))
-                    }
-                    response => response.map(|response| response.map(|list| Ok(Some(list)))),
-                }
-            };
-            inner.nodes.call(RPC_DEADLINE, call).await?
+            let rpc = audit.list_actions(request);
+            let list = inner
+                .nodes
+                .call_unless(&[Code::Unimplemented], RPC_DEADLINE, rpc)
+                .await?;
+            let list =
+                list.ok_or_else(|| NodeError::fault("the node's version does not record admin actions"))?;
+            Refusal::check(&list.refused).map(|()| list)
         };
         let response = match listing.await {
-            Ok(Some(v1::ListActionsResponse {
-                refused: Some(refused),
-                ..
-            })) => Err(Refusal::from_wire(&refused).into()),
-            response => response.map_err(ClientError::from),
+            Err(NodeError::Fault(fault)) if fault.code == Unavailable::Forbidden => Ok(None),
+            listed => listed.map(Some).map_err(ClientError::from),
         };
         (node, response)
     }

@@ -18,6 +18,7 @@ use redoubt_proto::v1::settings_client::SettingsClient;
 use redoubt_proto::v1::settings_edits_client::SettingsEditsClient;
 use redoubt_proto::v1::shard_masters_client::ShardMastersClient;
 use redoubt_proto::v1::shards_client::ShardsClient;
+use redoubt_types::Unavailable;
 use redoubt_types::limits::{
     CONNECT_DEADLINE, GRPC_CONNECTION_WINDOW_BYTES, GRPC_FRAME_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX,
     GRPC_STREAM_WINDOW_BYTES, KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT,
@@ -252,7 +253,10 @@ impl Nodes {
         self.call_unless(UNKNOWN_METHOD, timeout, rpc).await
     }
 
-    /// Like [`Nodes::call`], for a method of `Reports`. Awaits `older_rpc` instead if the node lacks that service.
+    /// Like [`Nodes::call_if_known`], for a method of `Reports`. Awaits `older_rpc` instead if the node lacks that service.
+    ///
+    /// Only this method may skip a call to an older node. It still sends `older_rpc`, which reconnects after an upgrade and so clears the
+    /// mark. A caller that sent nothing would never notice the upgrade.
     pub(crate) async fn call_or_older<T>(
         &self,
         node: usize,
@@ -261,22 +265,18 @@ impl Nodes {
         older_rpc: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, NodeFault> {
         let is_older = &self.is_older[node];
-        let is_unknown = |status: &Status| UNKNOWN_METHOD.contains(&status.code());
-        let response = async {
-            if !is_older.load(Ordering::Relaxed) {
-                match rpc.await {
-                    Err(status) if is_unknown(&status) => is_older.store(true, Ordering::Relaxed),
-                    response => return response,
-                }
+        if !is_older.load(Ordering::Relaxed) {
+            match self.call_if_known(timeout, rpc).await? {
+                Some(response) => return Ok(response),
+                None => is_older.store(true, Ordering::Relaxed),
             }
-            let response = older_rpc.await;
-            // A node that denies both methods denies this caller, whatever its version.
-            if response.as_ref().is_err_and(is_unknown) {
-                is_older.store(false, Ordering::Relaxed);
-            }
-            response
-        };
-        self.call(timeout, response).await
+        }
+        let response = self.call(timeout, older_rpc).await;
+        // A node that denies both methods denies this caller, whatever its version.
+        if matches!(&response, Err(fault) if fault.code == Unavailable::Forbidden) {
+            is_older.store(false, Ordering::Relaxed);
+        }
+        response
     }
 
     /// Like [`Nodes::call`], but returns `None` if the call fails with one of `codes`.

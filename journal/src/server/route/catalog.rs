@@ -1,11 +1,11 @@
 //! Implements the gRPC service `redoubt.v1.Catalog`, which creates, deletes and lists journals, and sets their quotas.
 
+use super::support::failed_check;
 use super::{Router, RpcResult};
 use crate::admission::{AdmissionOutcome, Command};
 use crate::catalog::{CatalogChange, DEFAULT_NUMBER};
 use crate::copy::JournalCopy;
 use crate::host::listing;
-use crate::raft::describe_status;
 use crate::server::authorize::Access;
 use crate::server::request::{check, check_leader, meant};
 use crate::server::responses::{invalid_field, proposal_refusal, refusal};
@@ -16,7 +16,7 @@ use redoubt_proto::v1::{self, Reason, Refusal};
 use redoubt_types::limits::JOURNALS_MAX;
 use redoubt_types::{JournalName, Quota};
 use std::time::Duration;
-use tonic::{Code, Request, Response};
+use tonic::{Request, Response};
 
 /// A disk quota must be large enough for at least this number of editlogs.
 const QUOTA_EDITLOGS_MIN: u64 = 8;
@@ -45,21 +45,9 @@ impl Router {
     /// Checks that the node at `address` can read catalog entries in the Raft log. Returns a refusal if the node is too old or does not
     /// answer.
     pub(super) async fn check_catalog_support(&self, name: &str, address: &str) -> Result<(), Refusal> {
-        match self.host.list_journals_at(address).await {
-            Ok(_) => Ok(()),
-            Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-                let why =
-                    format!("{name} runs a version without named journals and quotas: upgrade it first");
-                Err(refusal(Reason::Invalid, why))
-            }
-            Err(status) => {
-                let cause = describe_status(&status);
-                let why = format!(
-                    "{name} does not answer, so the leader can't check that it supports named journals: {cause}"
-                );
-                Err(refusal(Reason::NotReady, why))
-            }
-        }
+        let (lack, ability) = ("without named journals and quotas", "supports named journals");
+        let listed = self.host.list_journals_at(address).await.map(drop);
+        listed.map_err(|status| failed_check(name, &status, lack, ability))
     }
 
     fn validate_quota(&self, journal: &JournalName, quota: Option<v1::Quota>) -> Result<Quota, Refusal> {

@@ -37,6 +37,17 @@ impl Feature {
     }
 }
 
+/// Returns the refusal for the node `name`, which has answered a feature's method with `status`.
+pub(super) fn failed_check(name: &str, status: &Status, lack: &str, ability: &str) -> Refusal {
+    if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) {
+        let why = format!("{name} runs a version {lack}: upgrade it first");
+        return refusal(Reason::Invalid, why);
+    }
+    let cause = describe_status(status);
+    let why = format!("{name} does not answer, so the leader can't check that it {ability}: {cause}");
+    refusal(Reason::NotReady, why)
+}
+
 impl Router {
     /// Whether the log of any journal has entries of the feature. All nodes can then read them. A closed copy counts as `if_closed`,
     /// and so does a copy on a stalled thread. So `if_closed` must be the answer that makes the caller check the other nodes.
@@ -88,20 +99,12 @@ impl Router {
             Feature::Regions => "the entries of a mirror",
         };
         let response = self.host.env.timeout(SUPPORT_TIMEOUT, call).await;
-        match response.unwrap_or_else(|e| Err(Status::unavailable(e.to_string()))) {
-            Ok(()) => Ok(()),
-            Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-                let why = format!("{name} runs a version that can't store {content}: upgrade it first");
-                Err(refusal(Reason::Invalid, why))
-            }
-            Err(status) => {
-                let cause = describe_status(&status);
-                let why = format!(
-                    "{name} does not answer, so the leader can't check that it is able to store {content}: {cause}"
-                );
-                Err(refusal(Reason::NotReady, why))
-            }
-        }
+        let response = response.unwrap_or_else(|e| Err(Status::unavailable(e.to_string())));
+        let (lack, ability) = (
+            format!("that can't store {content}"),
+            format!("is able to store {content}"),
+        );
+        response.map_err(|status| failed_check(name, &status, &lack, &ability))
     }
 
     /// Checks all other members, unless the feature is in use. `copy` belongs to the journal that wants to use it.

@@ -35,6 +35,8 @@ def print_status(response: Any) -> None:
             print_warning(cell, warning)
     for each in vitals.replay_warnings:
         print_warning(f"replay {each.replay}", each.warning)
+    if vitals.HasField("compaction_obstacle"):
+        print_warning("compaction", vitals.compaction_obstacle)
 
 
 def main() -> None:
@@ -44,9 +46,14 @@ def main() -> None:
     for endpoint in endpoints.split(","):
         try:
             with connect(endpoint) as channel:
-                print_status(services.ReportsStub(channel).GetStatus(messages.GetStatusRequest(journal=journal), timeout=5))
+                response = services.ReportsStub(channel).GetStatus(messages.GetStatusRequest(journal=journal), timeout=5)
         except grpc.RpcError as error:
             print(f"{endpoint}: {error.details()}", file=sys.stderr)
+            continue
+        if response.HasField("closed"):
+            print(f"{endpoint}: {response.closed_reason}", file=sys.stderr)
+        else:
+            print_status(response)
 
 
 if __name__ == "__main__":

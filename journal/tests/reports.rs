@@ -1,10 +1,13 @@
 //! A node shows each report through both `Reports` and the older methods, whichever of them brought it.
 
 use crate::cluster::{Trio, message};
+use redoubt_client::{Client, ClientConfig, CompactionReport};
+use redoubt_env::Env;
 use redoubt_proto::v1::reports_client::ReportsClient;
 use redoubt_proto::{reports, service, v1, vitals};
-use redoubt_types::CellDetails;
 use redoubt_types::warning::{Topic, Warning};
+use redoubt_types::{CellDetails, HolderId, JournalName};
+use std::time::Duration;
 
 fn cell_report(trio: &Trio, holder: u64, text: &str, warnings: &[Warning]) -> v1::ReportRequest {
     let mut details = CellDetails::default();
@@ -70,6 +73,52 @@ async fn new_and_older_programs_see_each_others_warnings() {
     assert_eq!(Vec::from_iter(cells.flat_map(|cell| cell.version)), ["7", "7"]);
     let expected = ["a: any words".to_owned(), format!("b: {text}")];
     assert_eq!(response.get_ref().replay_warnings, expected);
+}
+
+#[tokio::test]
+async fn the_leader_shows_an_obstacle_only_while_no_replay_can_compact() {
+    let trio = Trio::start().await;
+    let leader = &trio.nodes[trio.acquire(1).await.0];
+    let config = ClientConfig {
+        endpoints: vec![leader.address.clone()],
+        journal: JournalName::default(),
+        cluster: None,
+    };
+    let client = Client::new(Env::real(), config);
+    let report = async |holder, text: &str, obstacle: Option<&Warning>| {
+        let (holder, report) = (
+            HolderId::new(holder).unwrap(),
+            CompactionReport::Failed(text.to_owned()),
+        );
+        let deadline = Duration::from_secs(30);
+        let sending = client.report_compaction("a", holder, (0, false), (&report, obstacle), &[], deadline);
+        assert!(!sending.await.unwrap());
+    };
+    let offer_as_older_replay = async |holder, state: v1::FoldState, text: String| {
+        let offer = v1::OfferFoldRequest {
+            cluster_id: trio.cluster_id.clone(),
+            holder,
+            state: state.into(),
+            message: text,
+            ..Default::default()
+        };
+        message(leader.journal().await.offer_fold(offer)).await;
+    };
+    let shown = async || {
+        let vitals = client.survey(client.journal()).await.vitals;
+        Vec::from_iter(vitals.into_values().filter_map(|it| it.compaction_obstacle))
+    };
+    let obstacles = [Warning::new(Topic::Compaction, "the disk is full", "Free space.")];
+
+    // The text names no topic here, so only the field can give one.
+    report(1, "any words", obstacles.first()).await;
+    assert_eq!(shown().await, obstacles);
+    report(1, "a compaction has failed", None).await;
+    assert_eq!(shown().await, []);
+    offer_as_older_replay(1, v1::FoldState::Failed, obstacles[0].to_string()).await;
+    assert_eq!(shown().await, obstacles);
+    offer_as_older_replay(2, v1::FoldState::Folding, String::new()).await;
+    assert_eq!(shown().await, []);
 }
 
 #[tokio::test]

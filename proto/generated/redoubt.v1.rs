@@ -1085,8 +1085,8 @@ pub mod journal_client {
     /// A refusal is a normal response, not a gRPC error: every response holds the result or a `Refusal`. gRPC errors are reserved for the
     /// transport, for messages that can't be decoded, and for `REASON_FORBIDDEN`.
     ///
-    /// A node whose copy of the journal is closed fails any method of any service with UNAVAILABLE. The error's metadata `redoubt-closed-bin`
-    /// is one byte: 0 if the copy has failed, 1 if it is opening, 2 if it waits for space, and 3 if it is being repaired.
+    /// A node whose copy of the journal is closed fails the methods of every service with UNAVAILABLE. The error's metadata
+    /// `redoubt-closed-bin` is a ClosedCopy in one byte. Only Reports.GetStatus succeeds, and returns that value as a field.
     #[derive(Debug, Clone)]
     pub struct JournalClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1168,7 +1168,8 @@ pub mod journal_client {
             self
         }
         /// Returns the journal's state. `confirmed` says whether a quorum confirmed it. Any node.
-        /// For a paired journal, the metadata `redoubt-region-bin` is a RegionStatus. Reports.GetStatus returns that message as a field.
+        /// For a journal that was ever paired, the metadata `redoubt-region-bin` is a RegionStatus. Regions.GetRegion returns that message as a
+        /// field, and so does Reports.GetStatus while the pair lasts.
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeRequest>,
@@ -1194,8 +1195,7 @@ pub mod journal_client {
             self.inner.unary(req, path, codec).await
         }
         /// Raises the epoch, which fences every earlier writer for ever, and grants a lease. Leader only.
-        /// A shard refuses this method and RecordSession without the metadata `redoubt-shard: 1`, with which the writer promises to keep to the
-        /// shard's slots.
+        /// A shard refuses this method without the metadata `redoubt-shard: 1`, with which the writer promises to keep to the shard's slots.
         pub async fn acquire_writer(
             &mut self,
             request: impl tonic::IntoRequest<super::AcquireWriterRequest>,
@@ -1271,6 +1271,7 @@ pub mod journal_client {
             self.inner.unary(req, path, codec).await
         }
         /// Records which server process the writer is about to promote, and at which offset. Call it before REPLICAOF NO ONE. Leader only.
+        /// A shard's writer sends the metadata `redoubt-shard: 1`, as for AcquireWriter.
         pub async fn record_session(
             &mut self,
             request: impl tonic::IntoRequest<super::RecordSessionRequest>,
@@ -1496,7 +1497,7 @@ pub mod journal_client {
             self.inner.unary(req, path, codec).await
         }
         /// Offers to compact the journal, or reports a compaction's progress. A replay calls it every second or two. Leader only.
-        /// With the metadata `redoubt-resting: 1`, the replay asks for urgent compactions only.
+        /// Reports.ReportCompaction replaces this method, and its metadata `redoubt-resting: 1`, which means `is_resting`.
         pub async fn offer_fold(
             &mut self,
             request: impl tonic::IntoRequest<super::OfferFoldRequest>,
@@ -1598,7 +1599,8 @@ pub mod journal_client {
         }
         /// Reports a cell's state. The response says whether the cell must hand over. A cell calls it every half second, and the report is not
         /// replicated. Leader only.
-        /// Reports.Report replaces this method, and its metadata `redoubt-cell-bin`, `redoubt-zone` and `redoubt-service-bin`.
+        /// Reports.Report replaces this method and its metadata. In the request, `redoubt-cell-bin` is a CellDetails, and `redoubt-zone` is the
+        /// cell's zone. In the response, `redoubt-service-bin` has the further facts of ReportResponse.
         pub async fn report_cell(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportCellRequest>,
@@ -1664,7 +1666,8 @@ pub mod journal_server {
     #[async_trait]
     pub trait Journal: std::marker::Send + std::marker::Sync + 'static {
         /// Returns the journal's state. `confirmed` says whether a quorum confirmed it. Any node.
-        /// For a paired journal, the metadata `redoubt-region-bin` is a RegionStatus. Reports.GetStatus returns that message as a field.
+        /// For a journal that was ever paired, the metadata `redoubt-region-bin` is a RegionStatus. Regions.GetRegion returns that message as a
+        /// field, and so does Reports.GetStatus while the pair lasts.
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeRequest>,
@@ -1673,8 +1676,7 @@ pub mod journal_server {
             tonic::Status,
         >;
         /// Raises the epoch, which fences every earlier writer for ever, and grants a lease. Leader only.
-        /// A shard refuses this method and RecordSession without the metadata `redoubt-shard: 1`, with which the writer promises to keep to the
-        /// shard's slots.
+        /// A shard refuses this method without the metadata `redoubt-shard: 1`, with which the writer promises to keep to the shard's slots.
         async fn acquire_writer(
             &self,
             request: tonic::Request<super::AcquireWriterRequest>,
@@ -1699,6 +1701,7 @@ pub mod journal_server {
             tonic::Status,
         >;
         /// Records which server process the writer is about to promote, and at which offset. Call it before REPLICAOF NO ONE. Leader only.
+        /// A shard's writer sends the metadata `redoubt-shard: 1`, as for AcquireWriter.
         async fn record_session(
             &self,
             request: tonic::Request<super::RecordSessionRequest>,
@@ -1787,7 +1790,7 @@ pub mod journal_server {
             tonic::Status,
         >;
         /// Offers to compact the journal, or reports a compaction's progress. A replay calls it every second or two. Leader only.
-        /// With the metadata `redoubt-resting: 1`, the replay asks for urgent compactions only.
+        /// Reports.ReportCompaction replaces this method, and its metadata `redoubt-resting: 1`, which means `is_resting`.
         async fn offer_fold(
             &self,
             request: tonic::Request<super::OfferFoldRequest>,
@@ -1830,7 +1833,8 @@ pub mod journal_server {
         >;
         /// Reports a cell's state. The response says whether the cell must hand over. A cell calls it every half second, and the report is not
         /// replicated. Leader only.
-        /// Reports.Report replaces this method, and its metadata `redoubt-cell-bin`, `redoubt-zone` and `redoubt-service-bin`.
+        /// Reports.Report replaces this method and its metadata. In the request, `redoubt-cell-bin` is a CellDetails, and `redoubt-zone` is the
+        /// cell's zone. In the response, `redoubt-service-bin` has the further facts of ReportResponse.
         async fn report_cell(
             &self,
             request: tonic::Request<super::ReportCellRequest>,
@@ -1859,8 +1863,8 @@ pub mod journal_server {
     /// A refusal is a normal response, not a gRPC error: every response holds the result or a `Refusal`. gRPC errors are reserved for the
     /// transport, for messages that can't be decoded, and for `REASON_FORBIDDEN`.
     ///
-    /// A node whose copy of the journal is closed fails any method of any service with UNAVAILABLE. The error's metadata `redoubt-closed-bin`
-    /// is one byte: 0 if the copy has failed, 1 if it is opening, 2 if it waits for space, and 3 if it is being repaired.
+    /// A node whose copy of the journal is closed fails the methods of every service with UNAVAILABLE. The error's metadata
+    /// `redoubt-closed-bin` is a ClosedCopy in one byte. Only Reports.GetStatus succeeds, and returns that value as a field.
     #[derive(Debug)]
     pub struct JournalServer<T> {
         inner: Arc<T>,
@@ -3347,8 +3351,8 @@ pub mod cluster_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns the state of the node, and of the cluster as far as the node knows it.
-        /// Reports.GetStatus returns more. It replaces this method's metadata `redoubt-wants-vitals`, `redoubt-vitals-bin` and
-        /// `redoubt-region-bin`.
+        /// Reports.GetStatus returns more. It replaces this method's metadata: a request with `redoubt-wants-vitals` gets the Vitals in
+        /// `redoubt-vitals-bin`, and the RegionStatus in `redoubt-region-bin`.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
@@ -3446,8 +3450,8 @@ pub mod cluster_server {
             tonic::Status,
         >;
         /// Returns the state of the node, and of the cluster as far as the node knows it.
-        /// Reports.GetStatus returns more. It replaces this method's metadata `redoubt-wants-vitals`, `redoubt-vitals-bin` and
-        /// `redoubt-region-bin`.
+        /// Reports.GetStatus returns more. It replaces this method's metadata: a request with `redoubt-wants-vitals` gets the Vitals in
+        /// `redoubt-vitals-bin`, and the RegionStatus in `redoubt-region-bin`.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
@@ -5675,8 +5679,8 @@ pub mod catalog_client {
             self.inner.unary(req, path, codec).await
         }
         /// Lists the journals that the caller may read, with the state of this node's copies. Any node.
-        /// The metadata `redoubt-closed-bin` has one byte for each closed copy, with the codes of journal.proto. If any journal is paired,
-        /// `redoubt-roles-bin` has one byte for each journal: its RegionRole, or 255. Reports.GetStatus gives both facts for one journal.
+        /// The metadata `redoubt-closed-bin` has one byte for each closed copy: its ClosedCopy. If any journal is paired,
+        /// `redoubt-roles-bin` has one byte for each journal: its RegionRole, or 255. Reports.GetStatus has both facts as fields.
         /// A node sends `redoubt-for-node`, and then gets the cluster ids of the Raft groups, which a rejoin does not change.
         pub async fn list_journals(
             &mut self,
@@ -5742,8 +5746,8 @@ pub mod catalog_server {
             tonic::Status,
         >;
         /// Lists the journals that the caller may read, with the state of this node's copies. Any node.
-        /// The metadata `redoubt-closed-bin` has one byte for each closed copy, with the codes of journal.proto. If any journal is paired,
-        /// `redoubt-roles-bin` has one byte for each journal: its RegionRole, or 255. Reports.GetStatus gives both facts for one journal.
+        /// The metadata `redoubt-closed-bin` has one byte for each closed copy: its ClosedCopy. If any journal is paired,
+        /// `redoubt-roles-bin` has one byte for each journal: its RegionRole, or 255. Reports.GetStatus has both facts as fields.
         /// A node sends `redoubt-for-node`, and then gets the cluster ids of the Raft groups, which a rejoin does not change.
         async fn list_journals(
             &self,
@@ -6144,7 +6148,8 @@ pub mod groups_client {
             self
         }
         /// One heartbeat for all named journals that the caller leads.
-        /// The response's metadata `redoubt-catalog-version` is the node's version of the catalog.
+        /// The response's metadata `redoubt-catalog-version` is the node's version of the catalog, as a decimal number. Two nodes with the same
+        /// version list the same journals.
         pub async fn beat(
             &mut self,
             request: impl tonic::IntoRequest<super::BeatRequest>,
@@ -6229,7 +6234,8 @@ pub mod groups_server {
     #[async_trait]
     pub trait Groups: std::marker::Send + std::marker::Sync + 'static {
         /// One heartbeat for all named journals that the caller leads.
-        /// The response's metadata `redoubt-catalog-version` is the node's version of the catalog.
+        /// The response's metadata `redoubt-catalog-version` is the node's version of the catalog, as a decimal number. Two nodes with the same
+        /// version list the same journals.
         async fn beat(
             &self,
             request: tonic::Request<super::BeatRequest>,
@@ -10331,6 +10337,12 @@ pub struct GetStatusResponse {
     /// The node's zone. Empty if it has none, or does not place leaders by zone.
     #[prost(string, tag = "4")]
     pub zone: ::prost::alloc::string::String,
+    /// Present if the node's copy of the journal is closed. The response then has only this field and `closed_reason`.
+    #[prost(enumeration = "ClosedCopy", optional, tag = "5")]
+    pub closed: ::core::option::Option<i32>,
+    /// A human-readable clause that says why the copy is closed.
+    #[prost(string, tag = "6")]
+    pub closed_reason: ::prost::alloc::string::String,
 }
 /// A node's measurements, and the warnings that it knows.
 #[non_exhaustive]
@@ -10368,6 +10380,9 @@ pub struct Vitals {
     /// The journal's pair, if it has a mirror or is one.
     #[prost(message, optional, tag = "11")]
     pub region: ::core::option::Option<RegionStatus>,
+    /// Why no replay can compact. Only the leader sets it. `StatusResponse.fold` has its text, and names the replay if one has offered.
+    #[prost(message, optional, tag = "12")]
+    pub compaction_obstacle: ::core::option::Option<Warning>,
 }
 /// A problem that a program has found.
 #[non_exhaustive]
@@ -10474,6 +10489,60 @@ pub struct ReportReplayRequest {
 pub struct ReportReplayResponse {
     #[prost(message, optional, tag = "1")]
     pub response: ::core::option::Option<ReportReplicasResponse>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportCompactionRequest {
+    #[prost(message, optional, tag = "1")]
+    pub offer: ::core::option::Option<OfferFoldRequest>,
+    /// The replay rests after a compaction, and asks for urgent compactions only.
+    #[prost(bool, tag = "2")]
+    pub is_resting: bool,
+    /// Why the replay would not be able to compact. The offer then has the state FAILED, and the warning's text as its message.
+    #[prost(message, optional, tag = "3")]
+    pub obstacle: ::core::option::Option<Warning>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportCompactionResponse {
+    #[prost(message, optional, tag = "1")]
+    pub response: ::core::option::Option<OfferFoldResponse>,
+}
+/// Why a node's copy of a journal is closed. Treat an unknown value as a failed copy.
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ClosedCopy {
+    /// The copy stays closed until the node restarts. In every other state, the copy opens without a restart.
+    Failed = 0,
+    Opening = 1,
+    /// The copy waits for space on the disk.
+    WaitsForSpace = 2,
+    Repairing = 3,
+}
+impl ClosedCopy {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Failed => "CLOSED_COPY_FAILED",
+            Self::Opening => "CLOSED_COPY_OPENING",
+            Self::WaitsForSpace => "CLOSED_COPY_WAITS_FOR_SPACE",
+            Self::Repairing => "CLOSED_COPY_REPAIRING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CLOSED_COPY_FAILED" => Some(Self::Failed),
+            "CLOSED_COPY_OPENING" => Some(Self::Opening),
+            "CLOSED_COPY_WAITS_FOR_SPACE" => Some(Self::WaitsForSpace),
+            "CLOSED_COPY_REPAIRING" => Some(Self::Repairing),
+            _ => None,
+        }
+    }
 }
 /// A node's role in the Raft group of one journal.
 #[non_exhaustive]
@@ -10636,8 +10705,8 @@ pub mod reports_client {
     /// Collects the state of cells and replays, and returns it with the state of a node. No report is replicated.
     ///
     /// Nodes up to version 0.1.1 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED. Then use Cluster.Status,
-    /// Journal.ReportCell and Journal.ReportReplicas. Programs of those versions know only the text of a warning, so each warning also travels
-    /// as a text. Never parse that text.
+    /// Journal.ReportCell, Journal.ReportReplicas and Journal.OfferFold. Programs of those versions know only the text of a warning, so each
+    /// warning also travels as a text. Never parse that text.
     #[derive(Debug, Clone)]
     pub struct ReportsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -10789,6 +10858,32 @@ pub mod reports_client {
                 .insert(GrpcMethod::new("redoubt.v1.Reports", "ReportReplay"));
             self.inner.unary(req, path, codec).await
         }
+        /// Offers to compact the journal, or reports a compaction's progress. A replay calls it every second or two. Leader only. A caller needs
+        /// the writer's role.
+        pub async fn report_compaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportCompactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportCompactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PreallocatingCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.Reports/ReportCompaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.Reports", "ReportCompaction"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -10825,12 +10920,21 @@ pub mod reports_server {
             tonic::Response<super::ReportReplayResponse>,
             tonic::Status,
         >;
+        /// Offers to compact the journal, or reports a compaction's progress. A replay calls it every second or two. Leader only. A caller needs
+        /// the writer's role.
+        async fn report_compaction(
+            &self,
+            request: tonic::Request<super::ReportCompactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportCompactionResponse>,
+            tonic::Status,
+        >;
     }
     /// Collects the state of cells and replays, and returns it with the state of a node. No report is replicated.
     ///
     /// Nodes up to version 0.1.1 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED. Then use Cluster.Status,
-    /// Journal.ReportCell and Journal.ReportReplicas. Programs of those versions know only the text of a warning, so each warning also travels
-    /// as a text. Never parse that text.
+    /// Journal.ReportCell, Journal.ReportReplicas and Journal.OfferFold. Programs of those versions know only the text of a warning, so each
+    /// warning also travels as a text. Never parse that text.
     #[derive(Debug)]
     pub struct ReportsServer<T> {
         inner: Arc<T>,
@@ -11023,6 +11127,51 @@ pub mod reports_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportReplaySvc(inner);
+                        let codec = crate::PreallocatingCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redoubt.v1.Reports/ReportCompaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportCompactionSvc<T: Reports>(pub Arc<T>);
+                    impl<
+                        T: Reports,
+                    > tonic::server::UnaryService<super::ReportCompactionRequest>
+                    for ReportCompactionSvc<T> {
+                        type Response = super::ReportCompactionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportCompactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Reports>::report_compaction(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportCompactionSvc(inner);
                         let codec = crate::PreallocatingCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,5 +1,7 @@
 //! Carries the codes of closed copies in the metadata of a refusal, or of a list of journals. Version 0.1.0 ignores the metadata.
+//! `GetStatus` carries the code as a field.
 
+use crate::v1::GetStatusResponse;
 use redoubt_types::Unavailable;
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -7,7 +9,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 const KEY: &str = "redoubt-closed-bin";
 const CODES_MAX: usize = 4096;
 
-/// A code is its index, in one byte. Add new codes at the end.
+/// A code's index is its number in the schema's enum `ClosedCopy`. Add new codes at the end.
 const CODES: [Unavailable; 4] = [
     Unavailable::CopyFailed,
     Unavailable::CopyOpening,
@@ -22,18 +24,44 @@ pub fn refusal(code: Unavailable, reason: &str) -> Status {
     status
 }
 
+/// Converts a [`refusal`] to the response of `GetStatus`.
+///
+/// # Errors
+/// Returns any other error unchanged.
+pub fn to_response(error: Status) -> Result<GetStatusResponse, Status> {
+    match read(error.metadata()).first() {
+        Some(code) => Ok(GetStatusResponse {
+            closed: Some(number_of(*code).into()),
+            closed_reason: error.message().to_owned(),
+            ..Default::default()
+        }),
+        None => Err(error),
+    }
+}
+
+/// Returns the [`refusal`] that a response of `GetStatus` stands for, if the copy is closed.
+pub fn from_response(response: &GetStatusResponse) -> Option<Status> {
+    Some(refusal(code_of(response.closed?), &response.closed_reason))
+}
+
 /// Adds one code for each closed copy, up to the size that metadata may have.
 pub fn write(metadata: &mut MetadataMap, codes: impl IntoIterator<Item = Unavailable>) {
-    let byte = |code| CODES.iter().position(|known| *known == code).unwrap_or_default() as u8;
-    let bytes = Vec::from_iter(codes.into_iter().take(CODES_MAX).map(byte));
+    let bytes = Vec::from_iter(codes.into_iter().take(CODES_MAX).map(number_of));
     metadata.insert_bin(KEY, MetadataValue::from_bytes(&bytes));
 }
 
 /// Returns the codes of [`write`]. An unknown code counts as a failed copy.
 pub fn read(metadata: &MetadataMap) -> Vec<Unavailable> {
     let bytes = metadata.get_bin(KEY).and_then(|value| value.to_bytes().ok());
-    let code = |byte: u8| *CODES.get(usize::from(byte)).unwrap_or(&Unavailable::CopyFailed);
-    bytes.into_iter().flatten().map(code).collect()
+    bytes.into_iter().flatten().map(i32::from).map(code_of).collect()
+}
+
+fn number_of(code: Unavailable) -> u8 {
+    CODES.iter().position(|known| *known == code).unwrap_or_default() as u8
+}
+
+fn code_of(number: i32) -> Unavailable {
+    *CODES.get(number as usize).unwrap_or(&Unavailable::CopyFailed)
 }
 
 #[cfg(test)]
@@ -58,5 +86,26 @@ mod tests {
             read(refusal(CopyRepairing, "any words").metadata()),
             [CopyRepairing]
         );
+    }
+
+    #[test]
+    fn a_status_has_the_schemas_code_of_a_closed_copy() {
+        use crate::v1::ClosedCopy;
+        for (code, in_schema) in [
+            (CopyFailed, ClosedCopy::Failed),
+            (CopyOpening, ClosedCopy::Opening),
+            (CopyWaitsForSpace, ClosedCopy::WaitsForSpace),
+            (CopyRepairing, ClosedCopy::Repairing),
+        ] {
+            let response = to_response(refusal(code, "any words")).unwrap();
+            assert_eq!(response.closed, Some(in_schema.into()));
+            let error = from_response(&response).unwrap();
+            assert_eq!(
+                (read(error.metadata()), error.message()),
+                (vec![code], "any words")
+            );
+        }
+        assert!(to_response(Status::permission_denied("another journal")).is_err());
+        assert!(from_response(&GetStatusResponse::default()).is_none());
     }
 }

@@ -1,5 +1,5 @@
-//! Carries a mark in the gRPC metadata of `OfferFold`: the replay rests after a compaction, and wants only urgent ones. Earlier releases
-//! ignore the metadata.
+//! Carries a mark in the gRPC metadata of the older method `OfferFold`: the replay rests after a compaction, and wants only urgent ones.
+//! Version 0.1.0 ignores the metadata.
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 

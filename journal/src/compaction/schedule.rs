@@ -7,6 +7,7 @@
 
 use redoubt_env::backoff;
 use redoubt_types::limits::COMPACTION_OFFER_EVERY;
+use redoubt_types::warning::Warning;
 use redoubt_types::{BootTime, HolderId, Offset};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -98,6 +99,8 @@ struct Assignment {
 #[derive(Clone, Debug, Default)]
 pub struct CompactionSchedule {
     offers: BTreeMap<HolderId, (Offer, BootTime)>,
+    /// The warning that came with each offer of a replay that can't compact.
+    obstacles: BTreeMap<HolderId, Warning>,
     collecting_since: Option<BootTime>,
     wanted: bool,
     /// The time since which a due compaction has been waiting for a replay.
@@ -159,6 +162,19 @@ impl CompactionSchedule {
             last.since(first) >= SILENCE_MAX && now.since(last) < COLLECT_OFFERS_FOR
         };
         self.reports_without_offer.is_some_and(lasts)
+    }
+
+    /// Records whether a replay's next offer comes with an obstacle.
+    pub(crate) fn hear_obstacle(&mut self, holder: HolderId, obstacle: Option<Warning>) {
+        self.obstacles
+            .retain(|other, _| *other != holder && self.offers.contains_key(other));
+        self.obstacles.extend(Some(holder).zip(obstacle));
+    }
+
+    /// Returns the obstacle of the replay that [`CompactionSchedule::last`] names, if no replay can compact.
+    pub(crate) fn obstacle(&self) -> Option<&Warning> {
+        let first = self.obstacles.get(self.offers.keys().next()?);
+        first.filter(|_| self.assignment.is_none() && self.reason_none_can_compact().is_some())
     }
 
     /// Requests a compaction now, regardless of thresholds and backoff.

@@ -13,6 +13,7 @@ use crate::open_copy::OpenCopy;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_proto::{epoch, holder, v1};
 use redoubt_types::limits::BASE_CHUNK_BYTES;
+use redoubt_types::warning::Warning;
 use redoubt_types::{Base, BaseName, payload_crc};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -253,6 +254,7 @@ pub(crate) async fn offer(
     open: &OpenCopy,
     r: v1::OfferFoldRequest,
     is_resting: bool,
+    obstacle: Option<Warning>,
 ) -> Result<bool, v1::Refusal> {
     let copy = &open.copy;
     check(copy, &r.cluster_id, &r.journal)?;
@@ -302,6 +304,7 @@ pub(crate) async fn offer(
         folding: compaction_state,
         differing: r.differing,
     };
+    copy.compaction_schedule().hear_obstacle(offer.holder, obstacle);
     copy.compaction
         .answer_offer(offer, routine)
         .await

@@ -53,17 +53,28 @@ impl OpenCopy {
         }
     }
 
-    fn compaction_status(&self) -> v1::FoldStatus {
-        let (bytes_since_base, _) = self.copy.since_base();
+    /// Returns the warning that replays run, but none offers to compact.
+    fn lack_of_offers(&self) -> Option<Warning> {
         let now = self.copy.env().now();
         // The writer of a journal without cells makes its own bases.
-        let has_cells = !self.cells.all(now).is_empty();
-        let schedule = self.copy.compaction_schedule();
+        let is_lacking = !self.cells.all(now).is_empty() && self.copy.compaction_schedule().lacks_offers(now);
         let remedy = "Set `compact = \"on\"` for one redoubt-replay of this journal, and restart it.";
-        let no_offer = Warning::new(Topic::Compaction, "no replay offers to compact", remedy).to_string();
-        let (replay, message) = match has_cells && schedule.lacks_offers(now) {
-            true => ("", no_offer.as_str()),
-            false => schedule.last(),
+        is_lacking.then(|| Warning::new(Topic::Compaction, "no replay offers to compact", remedy))
+    }
+
+    /// Returns the reason why no replay can compact. Only the leader knows it.
+    pub(super) fn compaction_obstacle(&self) -> Option<Warning> {
+        self.lack_of_offers()
+            .or_else(|| self.copy.compaction_schedule().obstacle().cloned())
+    }
+
+    fn compaction_status(&self) -> v1::FoldStatus {
+        let (bytes_since_base, _) = self.copy.since_base();
+        let no_offer = self.lack_of_offers().map(|warning| warning.to_string());
+        let schedule = self.copy.compaction_schedule();
+        let (replay, message) = match &no_offer {
+            Some(text) => ("", text.as_str()),
+            None => schedule.last(),
         };
         v1::FoldStatus {
             state: schedule.state().to_owned(),

@@ -10,9 +10,10 @@ use crate::health::{NodeSearch, SearchTarget};
 use crate::refusal::{NodeError, NodeFailures, Refusal, RefusalScope};
 use crate::types::CompactionReport;
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{TryFutureExt, join_all};
 use redoubt_proto::v1::{self, get_base_response, offer_fold_response, put_base_request, put_base_response};
 use redoubt_types::limits::{BASE_SILENCE_MAX, RPC_DEADLINE};
+use redoubt_types::warning::Warning;
 use redoubt_types::{Base, BaseChecksum, BaseName, Epoch, HolderId, Offset, payload_crc};
 use std::collections::BTreeMap;
 use std::io;
@@ -167,10 +168,7 @@ impl Client {
             let response = nodes.call(RPC_DEADLINE, journal.list_bases(request)).await?;
             let bases: Result<Vec<_>, _> = response.bases.iter().map(redoubt_proto::base_from).collect();
             let bases = bases.map_err(|e| NodeFault::new(e.to_string()))?;
-            match response.refused {
-                None => Ok((bases, Offset::new(response.beginning))),
-                Some(refused) => Err(ClientError::from(Refusal::from_wire(&refused))),
-            }
+            Refusal::check(&response.refused).map(|()| (bases, Offset::new(response.beginning)))
         }))
         .await;
         let (mut all, mut beginnings) = (BTreeMap::new(), Vec::new());
@@ -181,7 +179,7 @@ impl Client {
                     all.extend(bases.into_iter().map(|base| (base.name, base)));
                     beginnings.push(beginning);
                 }
-                Err(error) => failure = error,
+                Err(error) => failure = error.into(),
             }
         }
         let beginning = beginnings.into_iter().min().ok_or(failure)?;
@@ -322,33 +320,17 @@ impl Client {
     /// replay by a second.
     ///
     /// `load` is the number of replicas that this replay feeds. `differing` lists replicas that other replays feed, and whose data this
-    /// replay found to differ from the journal. Report each such replica only once.
+    /// replay found to differ from the journal. Report each such replica only once. If `is_resting`, a busy journal assigns only a
+    /// compaction that can't wait. `obstacle` says why this replay can't compact. `report` must then be a failure with the obstacle's text.
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
-    pub async fn offer_compaction(
-        &self,
-        replay: &str,
-        holder: HolderId,
-        load: u32,
-        report: &CompactionReport,
-        differing: &[String],
-        deadline: Duration,
-    ) -> Result<bool, WriterError> {
-        self.offer_compaction_at_rest(replay, holder, (load, false), report, differing, deadline)
-            .await
-    }
-
-    /// Works like [`Client::offer_compaction`]. If `is_resting`, a busy journal assigns only a compaction that can't wait.
-    ///
-    /// # Errors
-    /// When the leader refuses, or does not respond within `deadline`.
-    pub async fn offer_compaction_at_rest(
+    pub async fn report_compaction(
         &self,
         replay: &str,
         holder: HolderId,
         (load, is_resting): (u32, bool),
-        report: &CompactionReport,
+        (report, obstacle): (&CompactionReport, Option<&Warning>),
         differing: &[String],
         deadline: Duration,
     ) -> Result<bool, WriterError> {
@@ -358,9 +340,10 @@ impl Client {
             CompactionReport::Done => (v1::FoldState::Done, ""),
             CompactionReport::Failed(why) => (v1::FoldState::Failed, why.as_str()),
         };
+        let nodes = &self.inner.nodes;
         let send_request = |node, cluster_id, timeout| async move {
-            let mut journal = self.inner.nodes.journal(node)?;
-            let mut request = tonic::Request::new(v1::OfferFoldRequest {
+            let (mut service, mut journal) = (nodes.reports(node)?, nodes.journal(node)?);
+            let mut offer = tonic::Request::new(v1::OfferFoldRequest {
                 cluster_id,
                 journal: self.inner.journal.clone(),
                 replay: replay.to_owned(),
@@ -370,9 +353,14 @@ impl Client {
                 message: message.to_owned(),
                 differing: differing.to_vec(),
             });
-            redoubt_proto::resting::write(request.metadata_mut(), is_resting);
-            let offer = journal.offer_fold(request);
-            match self.inner.nodes.call(timeout, offer).await?.outcome {
+            redoubt_proto::resting::write(offer.metadata_mut(), is_resting);
+            let mut request = v1::ReportCompactionRequest::default();
+            (request.offer, request.is_resting) = (Some(offer.get_ref().clone()), is_resting);
+            request.obstacle = obstacle.map(redoubt_proto::reports::warning_to);
+            let rpc = service.report_compaction(request);
+            let rpc = rpc.map_ok(|response| response.map(|it| it.response.unwrap_or_default()));
+            let response = nodes.call_or_older(node, timeout, rpc, journal.offer_fold(offer));
+            match response.await?.outcome {
                 Some(offer_fold_response::Outcome::Yours(may_compact)) => Ok(may_compact),
                 Some(offer_fold_response::Outcome::Refused(r)) => Err(NodeError::refused(&r)),
                 None => Err(NodeError::fault(

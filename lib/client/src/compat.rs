@@ -1,7 +1,10 @@
 //! Keeps the names that earlier releases exported. New code must not use them.
 #![allow(missing_docs, deprecated, reason = "each alias points to the documented item")]
 
+use crate::{CompactionReport, WriterError};
+use redoubt_types::HolderId;
 use redoubt_types::warning::{Topic, Warning};
+use std::time::Duration;
 
 #[deprecated]
 pub use crate::{
@@ -37,16 +40,44 @@ impl crate::Client {
             .await
     }
 
-    #[deprecated = "use `offer_compaction`"]
+    #[deprecated = "use `report_compaction`"]
+    pub async fn offer_compaction_at_rest(
+        &self,
+        replay: &str,
+        holder: HolderId,
+        load: (u32, bool),
+        report: &CompactionReport,
+        differing: &[String],
+        deadline: Duration,
+    ) -> Result<bool, WriterError> {
+        self.report_compaction(replay, holder, load, (report, None), differing, deadline)
+            .await
+    }
+
+    #[deprecated = "use `report_compaction`"]
+    pub async fn offer_compaction(
+        &self,
+        replay: &str,
+        holder: HolderId,
+        load: u32,
+        report: &CompactionReport,
+        differing: &[String],
+        deadline: Duration,
+    ) -> Result<bool, WriterError> {
+        self.offer_compaction_at_rest(replay, holder, (load, false), report, differing, deadline)
+            .await
+    }
+
+    #[deprecated = "use `report_compaction`"]
     pub async fn offer_fold(
         &self,
         replay: &str,
-        holder: redoubt_types::HolderId,
+        holder: HolderId,
         load: u32,
-        report: &crate::CompactionReport,
+        report: &CompactionReport,
         differing: &[String],
-        deadline: std::time::Duration,
-    ) -> Result<bool, crate::WriterError> {
+        deadline: Duration,
+    ) -> Result<bool, WriterError> {
         self.offer_compaction(replay, holder, load, report, differing, deadline)
             .await
     }

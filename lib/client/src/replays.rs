@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::convert;
 use crate::types::{ReplicaReport, Upstream};
-use futures_util::future::join_all;
+use futures_util::future::{TryFutureExt, join_all};
 use redoubt_env::Env;
 use redoubt_env::files::read_small;
 use redoubt_proto::{reports, v1};
@@ -72,12 +72,8 @@ impl Client {
                 let (mut service, mut journal) = (nodes.reports(node)?, nodes.journal(node)?);
                 let mut request = v1::ReportReplayRequest::default();
                 (request.report, request.warnings) = (Some(report.clone()), reports::warnings_to(warnings));
-                let rpc = async {
-                    Ok(service
-                        .report_replay(request)
-                        .await?
-                        .map(|it| it.response.unwrap_or_default()))
-                };
+                let rpc = service.report_replay(request);
+                let rpc = rpc.map_ok(|response| response.map(|it| it.response.unwrap_or_default()));
                 let older_rpc = journal.report_replicas(report.clone());
                 nodes.call_or_older(node, RPC_DEADLINE, rpc, older_rpc).await
             };

@@ -6,7 +6,7 @@ use crate::error::ClientError;
 use crate::fault::NodeFault;
 use crate::types::NodeStatus;
 use futures_util::future::join_all;
-use redoubt_proto::{reports, required, v1, vitals};
+use redoubt_proto::{closed, reports, required, v1, vitals};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::Warning;
 use redoubt_types::{JournalName, NodeId, Unavailable, Vitals};
@@ -107,6 +107,7 @@ impl Client {
         }
         let rpc = async {
             let response = service.get_status(request).await?;
+            closed::from_response(response.get_ref()).map_or(Ok(()), Err)?;
             Ok(response.map(|it| (it.status, it.vitals.and_then(|it| reports::vitals_from(it).ok()))))
         };
         let older_rpc = async {

@@ -31,4 +31,6 @@ pub struct Vitals {
     pub node_warnings: Vec<Warning>,
     /// The recent warnings of replays, each with its replay's name. A node of version 0.1.1 sends only their texts, in its status.
     pub replay_warnings: Vec<(String, Warning)>,
+    /// The leader's reason why no replay can compact. A node of version 0.1.1 sends only its text, in its status.
+    pub compaction_obstacle: Option<Warning>,
 }

@@ -22,7 +22,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
     let mut problems = Vec::from_iter(quota_problem(facts));
     problems.extend(archive_problems(facts, writer));
     if let Some(compaction) = &leader.fold {
-        problems.extend(compaction_problem(facts, compaction));
+        problems.extend(compaction_problem(facts, leader, compaction));
         problems.extend(compaction.differing.iter().map(|replica| {
             Problem::new(
                 Kind::ReplicaDiffers,
@@ -49,7 +49,11 @@ fn replay_warnings(facts: &Facts<'_>) -> impl Iterator<Item = (String, Warning)>
     BTreeMap::from_iter(all.map(|it| (format!("{}: {}", it.0, it.1), it))).into_values()
 }
 
-fn compaction_problem(facts: &Facts<'_>, compaction: &CompactionStatus) -> Option<Problem> {
+fn compaction_problem(
+    facts: &Facts<'_>,
+    leader: &NodeStatus,
+    compaction: &CompactionStatus,
+) -> Option<Problem> {
     let CompactionStatus { replay, message, .. } = compaction;
     let (cause, remedy) = split_remedy(message);
     // A mirror gets the source's bases.
@@ -64,8 +68,10 @@ fn compaction_problem(facts: &Facts<'_>, compaction: &CompactionStatus) -> Optio
     };
     let has_failed = compaction.state == "failed";
     // The replays' trials say that none could compact, or the leader says that none offers to.
-    // Both arrive as a text, because the message of a compaction has no field for a warning.
-    let obstacle = Warning::of_older_peer(message);
+    let obstacle = facts
+        .vitals_of(leader)
+        .and_then(|it| it.compaction_obstacle.clone());
+    let obstacle = obstacle.unwrap_or_else(|| Warning::of_older_peer(message));
     if obstacle.topic == Topic::Compaction && (has_failed || replay.is_empty()) {
         let subject = match replay.is_empty() {
             true => "The journal keeps growing, because ".to_owned(),

@@ -588,6 +588,11 @@ fn a_compaction_is_a_problem_if_it_can_not_work_but_not_if_it_was_interrupted() 
     );
     assert_finds(&fails, "NOAUTH. Set it.", status("failed", "r", trial, 0));
     assert_finds(&fails, "NOAUTH. Set it.", status("idle", "", trial, 0));
+    assert_finds(&fails, "At replay r, a compaction would fail: OOM. Wait.", |c| {
+        use redoubt_types::warning::{Topic, Warning};
+        status("failed", "r", "any words", 0)(c);
+        c.vitals(1).compaction_obstacle = Some(Warning::new(Topic::Compaction, "OOM", "Wait."));
+    });
     assert_finds(
         &fails,
         "no quorum. Run `redoubt compact`",

@@ -70,21 +70,20 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
             }
             last_result = Some(done);
         }
-        let report = match (&running, &last_result) {
-            (Some(running), _) => CompactionReport::Folding(running.progress.borrow().clone()),
-            (None, Some(last_result)) => last_result.clone(),
-            (None, None) => match &*obstacle.borrow() {
-                Some(warning) => CompactionReport::Failed(warning.to_string()),
-                None => CompactionReport::Idle,
-            },
+        let (report, obstacle) = match (&running, &last_result, obstacle.borrow().clone()) {
+            (Some(running), ..) => (CompactionReport::Folding(running.progress.borrow().clone()), None),
+            (None, Some(last_result), _) => (last_result.clone(), None),
+            (None, None, Some(warning)) => (CompactionReport::Failed(warning.to_string()), Some(warning)),
+            (None, None, None) => (CompactionReport::Idle, None),
         };
         let load = (servers(&shared).load(), env.now() < rests_until);
         // The leader holds an idle offer for this period, so one is always waiting there.
         next_offer = env.now().plus(COMPACTION_OFFER_EVERY);
         let differing = shared.registry().unreported_differing();
+        let state = (&report, obstacle.as_ref());
         let offered = shared
             .client
-            .offer_compaction_at_rest(&name, holder, load, &report, &differing, RPC_DEADLINE)
+            .report_compaction(&name, holder, load, state, &differing, RPC_DEADLINE)
             .await;
         if offered.is_ok() {
             shared.registry().mark_reported(&differing);

@@ -10,7 +10,8 @@ use futures_util::stream::{self, StreamExt};
 use redoubt_frames::Messages;
 use redoubt_proto::v1::journal_server::Journal;
 use redoubt_proto::v1::reports_server::Reports;
-use redoubt_proto::{service, v1};
+use redoubt_proto::{reports, resting, service, v1};
+use redoubt_types::warning::{Topic, Warning};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::Instrument;
 
@@ -243,13 +244,16 @@ impl Journal for Router {
     }
 
     async fn offer_fold(&self, request: Request<v1::OfferFoldRequest>) -> RpcResult<v1::OfferFoldResponse> {
-        use v1::offer_fold_response::Outcome;
-        let open = self.copy_for(&request, |r| &r.journal).await?;
-        let is_resting = redoubt_proto::resting::read(request.metadata());
-        let is_chosen = base::offer(&open, request.into_inner(), is_resting);
-        let is_chosen = is_chosen.instrument(open.span.clone()).await;
-        let outcome = Some(is_chosen.map_or_else(Outcome::Refused, Outcome::Yours));
-        Ok(Response::new(v1::OfferFoldResponse { outcome }))
+        let mut report = v1::ReportCompactionRequest::default();
+        report.is_resting = resting::read(request.metadata());
+        let warning = Warning::of_older_peer(&request.get_ref().message);
+        report.obstacle = (warning.topic == Topic::Compaction).then(|| reports::warning_to(&warning));
+        let request = request.map(|offer| {
+            report.offer = Some(offer);
+            report
+        });
+        let response = self.report_compaction(request).await?;
+        Ok(response.map(|it| it.response.unwrap_or_default()))
     }
 
     async fn list_bases(&self, request: Request<v1::ListBasesRequest>) -> RpcResult<v1::ListBasesResponse> {

@@ -3,11 +3,12 @@
 use super::{Router, RpcResult};
 use crate::open_copy::OpenCopy;
 use crate::raft::consensus::RaftRole;
+use crate::server::base;
 use crate::server::request::meant;
 use crate::server::responses::invalid;
 use crate::warnings;
 use redoubt_proto::v1::{self, NodeRole, reports_server::Reports};
-use redoubt_proto::{reports, required};
+use redoubt_proto::{closed, reports, required};
 use redoubt_types::warning::texts;
 use redoubt_types::{Vitals, Zone};
 use std::time::Duration;
@@ -41,6 +42,7 @@ impl Router {
         vitals.is_new_leader = open.is_new_leader() || was_new_leader;
         vitals.cells = open.cells.details();
         vitals.region = crate::mirror::status::if_paired(open);
+        vitals.compaction_obstacle = status.fold.as_ref().and_then(|_| open.compaction_obstacle());
         (status, Some(vitals))
     }
 }
@@ -48,7 +50,10 @@ impl Router {
 #[tonic::async_trait]
 impl Reports for Router {
     async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> RpcResult<v1::GetStatusResponse> {
-        let open = self.copy_for(&request, |r| &r.journal).await?;
+        let open = match self.copy_for(&request, |r| &r.journal).await {
+            Ok(open) => open,
+            Err(error) => return closed::to_response(error).map(Response::new),
+        };
         let journal = request.into_inner().journal;
         let (status, vitals) = self
             .status_with_vitals(&open, &v1::StatusRequest { journal }, true)
@@ -102,6 +107,24 @@ impl Reports for Router {
             }
             Err(missing) => response.response.get_or_insert_default().refused = Some(invalid(missing)),
         }
+        Ok(Response::new(response))
+    }
+
+    async fn report_compaction(
+        &self,
+        request: Request<v1::ReportCompactionRequest>,
+    ) -> RpcResult<v1::ReportCompactionResponse> {
+        use v1::offer_fold_response::Outcome;
+        let (metadata, extensions, r) = request.into_parts();
+        // A missing offer is refused, because it names no holder.
+        let offer = Request::from_parts(metadata, extensions, r.offer.unwrap_or_default());
+        let open = self.copy_for(&offer, |r| &r.journal).await?;
+        let obstacle = r.obstacle.map(reports::warning_from);
+        let is_chosen = base::offer(&open, offer.into_inner(), r.is_resting, obstacle);
+        let is_chosen = is_chosen.instrument(open.span.clone()).await;
+        let mut response = v1::ReportCompactionResponse::default();
+        let outcome = Some(is_chosen.map_or_else(Outcome::Refused, Outcome::Yours));
+        response.response = Some(v1::OfferFoldResponse { outcome });
         Ok(Response::new(response))
     }
 }

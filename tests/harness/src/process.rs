@@ -85,6 +85,11 @@ impl Process {
         assert!(status.success(), "{} ended with {status}", self.executable);
     }
 
+    /// Waits until the process exits by itself.
+    pub async fn wait_for_exit(&mut self, timeout: std::time::Duration) -> std::process::ExitStatus {
+        self.take().wait_for_exit(timeout).await
+    }
+
     /// Kills the process and starts it again.
     pub async fn restart(&mut self) {
         self.kill().await;

@@ -2,6 +2,7 @@
 //! every write that was acknowledged while the node took part in the old cluster. If the lost nodes return, they do not affect the new
 //! cluster.
 
+mod cells;
 mod lost_writes;
 mod old_cluster;
 

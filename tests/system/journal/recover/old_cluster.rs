@@ -2,84 +2,27 @@
 //!
 //! The test may take more than 10 s: it waits for several takeovers.
 
+use super::cells::{SOON, direct, kill_programs, prepare, write};
 use redoubt_tests::{
-    NodeSet, Program, REDIS_SERVER, Server, assert_contains, ensure, eventually, free_port, redoubt,
-    succeeded, try_connect_as, try_exec, try_query, words_of,
+    CellPlan, CellProcesses, NodeSet, assert_contains, ensure, eventually, redoubt, succeeded, try_query,
 };
 use serde_json::Value;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-const SOON: Duration = Duration::from_secs(60);
-const PASSWORD: &str = "secret";
-
-/// A cell that knows all nodes and no cluster id.
-struct Cell {
-    port: u16,
-    /// The name and the arguments of the replay and of the proxy.
-    commands: [(&'static str, String); 2],
-    programs: Vec<Program>,
-    server: Server,
-    dir: PathBuf,
+async fn start_cell(nodes: &NodeSet, name: &str, journal: &str) -> CellProcesses {
+    let mut cell = prepare(CellPlan::new(name, &nodes.endpoints()).journal(journal));
+    cell.start().await;
+    cell
 }
 
-impl Cell {
-    async fn start(nodes: &NodeSet, name: &str) -> Cell {
-        let (port, replay, dir) = (free_port(), free_port(), nodes.dir().join(name));
-        std::fs::create_dir(&dir).unwrap();
-        std::fs::write(dir.join("password"), PASSWORD).unwrap();
-        let args =
-            format!("--replicaof 127.0.0.1 {replay} --masterauth {PASSWORD} --repl-diskless-sync-delay 0");
-        let server = Server::start_with_password(Path::new(REDIS_SERVER), &words_of(&args), PASSWORD).await;
-        let (endpoints, upstream, at) = (nodes.endpoints(), server.address(), dir.display());
-        let both = format!("--name {name} --endpoints {endpoints} --aside-dir {at} --listen 127.0.0.1");
-        let of_replay = format!("{both}:{replay} --compact off --replica-password-file {at}/password");
-        let of_proxy = format!(
-            "{both}:{port} --upstream {upstream} --replay 127.0.0.1:{replay} --upstream-password-file {at}/password"
-        );
-        let mut cell = Cell {
-            port,
-            commands: [("redoubt-replay", of_replay), ("redoubt-proxy", of_proxy)],
-            programs: Vec::new(),
-            server,
-            dir,
-        };
-        cell.start_programs();
-        cell
-    }
-
-    fn start_programs(&mut self) {
-        for (name, args) in &self.commands {
-            let log = self.dir.join(format!("{name}.log"));
-            self.programs.push(Program::start(name, &words_of(args), &log));
-        }
-    }
-
-    async fn kill_programs(&mut self) {
-        while let Some(program) = self.programs.pop() {
-            program.kill().await;
-        }
-    }
-
-    /// Repeats a write until the proxy acknowledges it.
-    async fn write(&self, key: &str) {
-        eventually(key, SOON, || async {
-            let mut conn = try_connect_as(self.port, "", PASSWORD).await?;
-            try_exec(&mut conn, ("SET", key, 1)).await
-        })
-        .await;
-    }
-
-    /// Waits until the cell's own server has exactly the keys `expected`.
-    async fn wait_for_keys(&self, expected: &[&str]) {
-        eventually("the keys", SOON, || async {
-            let mut conn = try_connect_as(self.server.port, "", PASSWORD).await.unwrap();
-            let mut keys: Vec<String> = try_query(&mut conn, ("KEYS", "key-*")).await.unwrap_or_default();
-            keys.sort();
-            ensure(keys == expected, format!("{keys:?}"))
-        })
-        .await;
-    }
+/// Waits until the cell's own server has exactly the keys `expected`.
+async fn wait_for_keys(cell: &CellProcesses, expected: &[&str]) {
+    eventually("the keys", SOON, || async {
+        let mut conn = direct(cell).await;
+        let mut keys: Vec<String> = try_query(&mut conn, ("KEYS", "key-*")).await.unwrap_or_default();
+        keys.sort();
+        ensure(keys == expected, format!("{keys:?}"))
+    })
+    .await;
 }
 
 /// Waits until the kinds of the problems lack `absent` and include `present`. Returns the journal's view.
@@ -98,16 +41,16 @@ async fn wait_for_verdict(endpoints: &str, present: &[&str], absent: &[&str]) ->
 async fn h26_cells_and_commands_leave_the_old_cluster_for_the_recovered_one() {
     let mut nodes = NodeSet::start("").await;
     let endpoints = nodes.endpoints();
-    let mut b = Cell::start(&nodes, "b").await;
-    b.write("key-1").await;
-    let mut a = Cell::start(&nodes, "a").await;
-    a.wait_for_keys(&["key-1"]).await;
+    let mut b = start_cell(&nodes, "b", "default").await;
+    write(&b, "SET key-1 1").await;
+    let mut a = start_cell(&nodes, "a", "default").await;
+    wait_for_keys(&a, &["key-1"]).await;
     let survivor = nodes.client_at(0, "default");
     let old = eventually("the survivor has the tail", SOON, || survivor.describe(SOON))
         .await
         .cluster;
-    a.kill_programs().await;
-    b.kill_programs().await;
+    kill_programs(&mut a).await;
+    kill_programs(&mut b).await;
     nodes.kill_all().await;
     let dir = nodes.data_dir(0);
     succeeded(redoubt(&["recover", dir.to_str().unwrap(), "--force-new-cluster"]).await);
@@ -118,8 +61,8 @@ async fn h26_cells_and_commands_leave_the_old_cluster_for_the_recovered_one() {
         .await
         .unwrap()
         .cluster;
-    a.start_programs();
-    a.write("key-2").await;
+    a.start_processes();
+    write(&a, "SET key-2 1").await;
 
     // The old majority returns with the former master. Its cell passes writes on to the recovered cluster.
     nodes.start_node(1);
@@ -127,15 +70,15 @@ async fn h26_cells_and_commands_leave_the_old_cluster_for_the_recovered_one() {
     let returned = nodes.client_at(1, "default");
     let before = returned.describe(SOON).await.unwrap();
     assert_eq!(before.cluster, old);
-    b.start_programs();
-    b.write("key-3").await;
-    b.wait_for_keys(&["key-1", "key-2", "key-3"]).await;
-    assert!(!a.programs.iter_mut().any(Program::has_ended));
-    a.kill_programs().await;
-    a.start_programs();
-    a.write("key-4").await;
+    b.start_processes();
+    write(&b, "SET key-3 1").await;
+    wait_for_keys(&b, &["key-1", "key-2", "key-3"]).await;
+    assert!(!a.proxy.has_ended() && !a.replay.has_ended());
+    kill_programs(&mut a).await;
+    a.start_processes();
+    write(&a, "SET key-4 1").await;
     let all = ["key-1", "key-2", "key-3", "key-4"];
-    a.wait_for_keys(&all).await;
+    wait_for_keys(&a, &all).await;
     let after = returned.describe(SOON).await.unwrap();
     assert_eq!(
         (after.position, after.writer.epoch),
@@ -159,15 +102,15 @@ async fn h26_cells_and_commands_leave_the_old_cluster_for_the_recovered_one() {
 
     // A cell that can't reach the recovered node joins the old cluster. It stops once it sees that node, and its write is saved.
     nodes.kill(0).await;
-    let mut c = Cell::start(&nodes, "c").await;
-    c.write("key-astray").await;
+    let mut c = start_cell(&nodes, "c", "default").await;
+    write(&c, "SET key-astray 1").await;
     nodes.start_node(0);
-    for program in std::mem::take(&mut c.programs) {
+    for program in [&mut c.proxy, &mut c.replay] {
         assert_eq!(program.wait_for_exit(SOON).await.code(), Some(1));
     }
-    c.start_programs();
-    c.wait_for_keys(&all).await;
-    assert_contains(&c.programs[1].log(), &[&old_nodes, "redoubt restore --saved"]);
+    c.start_processes();
+    wait_for_keys(&c, &all).await;
+    assert_contains(&c.proxy.log(), &[&old_nodes, "redoubt restore --saved"]);
 
     // Follow the remedy, one node at a time.
     for node in [1, 2] {
@@ -185,5 +128,5 @@ async fn h26_cells_and_commands_leave_the_old_cluster_for_the_recovered_one() {
     )
     .await;
     assert_eq!(view["cluster"], recovered.to_string());
-    c.write("key-4").await;
+    write(&c, "SET key-4 1").await;
 }

@@ -61,7 +61,7 @@ async fn run(mut arguments: Arguments, service: Service) -> Result<(), Box<dyn s
             () = stop_signal => {}
             Some(recovery) = async { Some(watch.as_ref()?.wait_for_successor().await) } => {
                 tracing::warn!("{recovery}: the proxy shuts down");
-                let _ = fail.send("the proxy has stopped: start it again, and it joins the new cluster");
+                let _ = fail.send("the proxy has stopped: start it again, so that it chooses its cluster");
             }
         }
     };

@@ -169,7 +169,7 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
     tokio::select! {
         biased;
         Some(recovery) = async { Some(watch.as_ref()?.wait_for_successor().await) } => {
-            Err(format!("{recovery}: start the replay again, and it joins the recovered cluster").into())
+            Err(format!("{recovery}: start the replay again, so that it chooses its cluster").into())
         }
         ended = start(config, env, options) => Ok(ended?),
     }

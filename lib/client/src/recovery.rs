@@ -2,9 +2,13 @@
 //!
 //! Both clusters may then have a quorum, so a quorum can't decide between them. But a recovered cluster's id marks the replid that was
 //! last at the recovery, and every node tells its id and its lineage without a quorum.
+//!
+//! A named journal that was created again after the recovery has no such mark. The recovery of `default` then tells which nodes are old.
 
+mod quorum;
 mod watch;
 
+pub use quorum::OldQuorum;
 pub use watch::RecoveryWatch;
 
 use crate::client::{Client, ClientConfig};
@@ -54,11 +58,28 @@ pub struct Recovery {
 impl Recovery {
     /// Finds the recovery in the answers of a survey. Returns `None` unless exactly one cluster is the newest.
     pub fn in_survey(survey: &Survey) -> Option<Recovery> {
-        let answers = survey.responses.iter().filter_map(|(endpoint, status)| {
-            let found = status.as_ref().ok()?.description.as_ref()?;
-            Some((endpoint.as_str(), (found.cluster, &found.lineage)))
-        });
-        Recovery::among(&Vec::from_iter(answers))
+        let nodes = described(survey).map(|(at, found)| (at, (found.cluster, &found.lineage)));
+        Recovery::among(&Vec::from_iter(nodes))
+    }
+
+    /// Applies this recovery of `default` to the `survey` of a named journal. Returns `None` unless the old nodes and the others each have a
+    /// journal of that name.
+    pub fn of_named_journal(&self, survey: &Survey) -> Option<Recovery> {
+        self.among_copies(&Vec::from_iter(
+            described(survey).map(|(at, found)| (at, found.cluster)),
+        ))
+    }
+
+    fn among_copies(&self, copies: &[(&str, ClusterId)]) -> Option<Recovery> {
+        let (old, new): (Vec<_>, Vec<_>) = copies.iter().copied().partition(|(at, _)| self.is_old(at));
+        let (_, cluster) = *new.first()?;
+        let old_nodes = Vec::from_iter(old.iter().map(|(at, _)| (*at).to_owned()));
+        let is_clear = !old.is_empty() && new.iter().all(|(_, other)| *other == cluster);
+        is_clear.then_some(Recovery { cluster, old_nodes })
+    }
+
+    fn is_old(&self, endpoint: &str) -> bool {
+        self.old_nodes.iter().any(|old| old == endpoint)
     }
 
     fn among(nodes: &[(&str, (ClusterId, &Lineage))]) -> Option<Recovery> {
@@ -88,6 +109,12 @@ impl Recovery {
     }
 }
 
+/// Returns each endpoint of `survey` that describes the journal.
+fn described(survey: &Survey) -> impl Iterator<Item = (&str, &Description)> {
+    let responses = survey.responses.iter();
+    responses.filter_map(|(at, status)| Some((at.as_str(), status.as_ref().ok()?.description.as_ref()?)))
+}
+
 impl fmt::Display for Recovery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (cluster, nodes) = (self.cluster, self.old_nodes.join(", "));
@@ -112,7 +139,7 @@ impl Client {
         let nodes = &self.inner.nodes;
         let endpoints = (0..nodes.len()).map(|node| nodes.endpoint(node).to_owned());
         let config = ClientConfig {
-            endpoints: endpoints.filter(|at| !recovery.old_nodes.contains(at)).collect(),
+            endpoints: endpoints.filter(|at| !recovery.is_old(at)).collect(),
             journal: self.inner.name.clone(),
             cluster: None,
         };
@@ -164,7 +191,7 @@ mod tests {
     use super::*;
     use redoubt_types::{Epoch, LineageStep, Offset, ReplId};
 
-    fn lineage(replids: &[u8]) -> Lineage {
+    pub(super) fn lineage(replids: &[u8]) -> Lineage {
         let step = |n: &u8| LineageStep {
             replid: ReplId::from_random([*n; 20]),
             from: Offset::ZERO,
@@ -174,7 +201,7 @@ mod tests {
     }
 
     /// Returns the id of a cluster that was recovered under the replid `mark`. No lineage has the replid 99.
-    fn id(random: u8, mark: u8) -> ClusterId {
+    pub(super) fn id(random: u8, mark: u8) -> ClusterId {
         ClusterId::new([random; 16]).recovered_from(&lineage(&[mark]))
     }
 
@@ -224,5 +251,19 @@ mod tests {
             None
         );
         assert_eq!(Recovery::among(&[first, first, foreign]), None);
+    }
+
+    #[test]
+    fn h26_a_named_journal_follows_the_recovery_of_default() {
+        let of_default = Recovery {
+            cluster: id(1, 2),
+            old_nodes: vec!["b".to_owned(), "c".to_owned()],
+        };
+        let (new, old) = (("a", id(2, 99)), ("b", id(3, 99)));
+        let found = of_default.among_copies(&[old, new]).unwrap();
+        assert_eq!((found.cluster, found.old_nodes), (new.1, vec!["b".to_owned()]));
+        for copies in [&[old][..], &[new], &[old, new, ("d", id(4, 99))]] {
+            assert_eq!(of_default.among_copies(copies), None, "{copies:?}");
+        }
     }
 }

@@ -114,15 +114,18 @@ pub async fn judge_all(
     stream::iter(queries).buffered(QUERIES_MAX).collect().await
 }
 
-/// Judges a journal from the answers in `survey`. A recovered cluster wins over the old one, however many nodes that has. This function is
-/// pure.
+/// Judges a journal from the answers in `survey`. It judges a recovered cluster, however many nodes the old one has. This function
+/// is pure.
 pub fn judge(journal: &JournalName, mut survey: Survey, listing: &Listing, needs: Needs<'_>) -> Judged {
-    let recovery = Recovery::in_survey(&survey);
+    let of_default = listing.recovery.as_ref();
+    let recovery = Recovery::in_survey(&survey).or_else(|| of_default?.of_named_journal(&survey));
+    // Either cluster may lack a named journal.
+    let of_nodes = recovery.as_ref().or(of_default);
+    let old_quorum = of_nodes.and_then(|recovery| recovery.old_quorum(&survey));
     let recovered = recovery.as_ref().map(|recovery| recovery.cluster);
     let foreign_nodes = exclude_foreign_nodes(&mut survey, listing.cluster.or(recovered));
     let mut facts = Facts::of(journal, &survey, listing.journals());
-    // The old cluster lacks a journal that was created after the recovery.
-    facts.recovery = recovery.as_ref().or(listing.recovery.as_ref());
+    (facts.recovery, facts.old_quorum) = (of_nodes, old_quorum.as_ref());
     facts.closed = &listing.closed;
     facts.datasets = &listing.datasets;
     match needs {

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 impl Verdict {
     /// Judges a journal.
     pub fn of(facts: &Facts<'_>) -> Verdict {
-        let mut problems = Vec::from_iter(facts.recovery.map(nodes::old_cluster));
+        let mut problems = Vec::from_iter(nodes::old_cluster(facts));
         // Only the leader knows the members' progress, the lease and the cells.
         match nodes::confirmed_leader(facts) {
             Some((leader, journal)) => {

@@ -17,7 +17,9 @@ pub use lines::ADD_LINES;
 pub use metrics::add_metrics;
 pub use shards::DatasetFacts;
 
-use redoubt_client::{ClientError, ClosedCopies, ListedJournal, NodeStatus, Recovery, Survey, VitalsByNode};
+use redoubt_client::{
+    ClientError, ClosedCopies, ListedJournal, NodeStatus, OldQuorum, Recovery, Survey, VitalsByNode,
+};
 use redoubt_types::warning::{RENEW_CERTIFICATE, Topic, Warning};
 use redoubt_types::{JournalName, RegionStatus, Unavailable, Vitals};
 use serde::Serialize;
@@ -243,6 +245,8 @@ pub struct Facts<'a> {
     pub datasets: &'a [DatasetFacts],
     /// The recovery whose old cluster still runs. The caller replaces the old nodes' `responses` with errors.
     pub recovery: Option<&'a Recovery>,
+    /// The state of that old cluster, if it has a quorum.
+    pub old_quorum: Option<&'a OldQuorum>,
 }
 
 impl<'a> Facts<'a> {
@@ -266,6 +270,7 @@ impl<'a> Facts<'a> {
             vitals: &NO_VITALS,
             datasets: &[],
             recovery: None,
+            old_quorum: None,
         }
     }
 

@@ -165,8 +165,10 @@ async fn link(
         request => request?,
     };
     let address = address(peer, request.ip.as_deref(), request.port);
-    // A stock replica announces its port. Another peer's failures are no problem of this replay.
-    let is_replica = request.port.is_some_and(|port| port > 0) && shared.span.is_none();
+    // A stock replica announces its port. Another peer's failures are no problem of this replay. A server that listens only on a Unix
+    // socket announces 0, like a program that only wants an RDB. But that program holds no byte of the stream.
+    let holds_bytes = matches!(request.ask, PsyncAsk::Partial { held, .. } if held > Offset::ZERO);
+    let is_replica = request.port.is_some_and(|port| port > 0 || holds_bytes) && shared.span.is_none();
     let record = |error: &LinkError, is_loading| {
         if let Some(remedy) = error.remedy(is_loading).filter(|_| is_replica) {
             shared

@@ -22,7 +22,7 @@ use redoubt_resp::info::parse_info;
 use redoubt_resp::psync::{HandshakeOutcome, MasterHandshake, PsyncAnswer, ReplicaIdentity};
 use redoubt_resp::reply::Value;
 use redoubt_resp_client::{Connection, Server, ServerError};
-use redoubt_types::{BootTime, Offset, ReplId};
+use redoubt_types::{BootTime, HostPort, Offset, ReplId};
 use std::fmt::Display;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -139,6 +139,11 @@ impl Saver {
         address: &str,
         handshake: &MasterHandshake,
     ) -> Result<(Connection, Value), NotSaved> {
+        if HostPort::parse(address).is_some_and(|address| address.port() == 0) {
+            return Err(unreadable(
+                "it announces no TCP port, and the replay does not know its Unix socket",
+            ));
+        }
         let tls = self.options.replica_tls.as_ref();
         let towards = self.with_tls.get(env, tls).map_err(unreadable)?;
         let server = Server::connect(&towards, address, Duration::MAX).await;

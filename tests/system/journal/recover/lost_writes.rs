@@ -176,7 +176,7 @@ async fn h35_late_servers_keep_their_data_until_each_is_saved() {
 
 #[tokio::test]
 async fn h35_no_replay_saves_a_server_in_an_ordinary_failover() {
-    let (nodes, mut master, standby) = two_cells(&on_path(REDIS_SERVER)).await;
+    let (_nodes, mut master, standby) = two_cells(&on_path(REDIS_SERVER)).await;
     master.proxy.kill().await;
     exec(&mut direct(&master).await, ("SET", "unacknowledged", 1)).await;
     write(&standby, "SET new 1").await;
@@ -185,4 +185,41 @@ async fn h35_no_replay_saves_a_server_in_an_ordinary_failover() {
     for cell in [&master, &standby] {
         assert_eq!(saved_by(cell, "replay"), Vec::<PathBuf>::new());
     }
+}
+
+#[tokio::test]
+async fn h35_a_standby_without_a_tcp_port_keeps_its_data_until_it_is_saved_by_hand() {
+    let program = on_path(REDIS_SERVER);
+    let (nodes, master, mut standby) = recovered(&program).await;
+    drop(master);
+    // The server now announces the port 0, as one that was started with only a Unix socket.
+    let mut server = direct(&standby).await;
+    exec(&mut server, ("CONFIG", "SET", "port", 0)).await;
+    standby.replay.start();
+    let endpoints = nodes.endpoints();
+    eventually("the cause and its remedy", SOON, || async {
+        let (_, verdict, _) = redoubt(&["health", "--endpoints", &endpoints]).await;
+        let texts = ["announces no TCP port", "Send `SAVE` to that replica"];
+        ensure(texts.iter().all(|text| verdict.contains(text)), verdict)
+    })
+    .await;
+
+    exec(&mut server, "SAVE").await;
+    let file = nodes.dir().join("saved.rdb");
+    std::fs::rename(standby.dir().join("dump.rdb"), &file).unwrap();
+    standby.server.kill().await;
+    standby.start().await;
+    write(&standby, "SET new 1").await;
+    let line = format!(
+        "restore --saved {} --into redis://:{PASSWORD}@{} --dir {} --redis-server {} --endpoints {endpoints}",
+        file.display(),
+        standby.address(),
+        nodes.dir().display(),
+        program.display()
+    );
+    succeeded(redoubt(&words_of(&line)).await);
+    assert_eq!(
+        query::<u64>(&mut direct(&standby).await, "DBSIZE").await,
+        2 + LOST_KEYS
+    );
 }

@@ -101,6 +101,16 @@ impl DirectoryView {
             damage: s.damage.clone(),
         }
     }
+
+    /// Returns a reason to refuse if a part of this log can't be read. The comparison of the logs saw only the records before that part.
+    fn unknown_end(&self) -> Option<String> {
+        Some(format!(
+            "{} may have more writes than the first directory, but a part of its log can't be read: {}. Start all remaining nodes, \
+             which repair each other even without a majority",
+            self.path,
+            self.damage.first()?
+        ))
+    }
 }
 
 /// Prints what the directories hold. With `--force-new-cluster`, also makes a new cluster from the first directory.
@@ -162,7 +172,9 @@ async fn force_new_cluster(
     if !is_done {
         // A node that was removed from the journal `default` may still be a member of a named journal.
         let named = view.journals.iter().filter_map(NamedJournal::pending);
-        let copies = Vec::from_iter([survivor].into_iter().chain(named.map(|(_, copy)| copy)));
+        // The most complete directory may list members that joined later.
+        let copies = [survivor, &survivors[best]].into_iter();
+        let copies = Vec::from_iter(copies.chain(named.map(|(_, copy)| copy)));
         let unverified_members = refuse_if_member_answers(env, &copies).await?;
         refuse_damaged(dir, survivor)?;
         view.journals.iter().try_for_each(NamedJournal::refuse_damaged)?;
@@ -366,6 +378,11 @@ fn refuse_loss(
             further.path
         ));
     }
+    why.extend(
+        view.directories[1..]
+            .iter()
+            .filter_map(DirectoryView::unknown_end),
+    );
     if let Some(base) = &first.lacks_base {
         why.push(format!(
             "{} lacks the journal's base {base}, without which no node can join: copy the base's two files from the \

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
 use redoubt_journal::recover::Survivor;
-use redoubt_types::{ClusterId, NodeId};
+use redoubt_types::NodeId;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -31,25 +31,20 @@ enum Found {
     Unknown(String),
 }
 
-/// Fails if any member of the logs `copies` answers, because that member is not lost and may have more data. Otherwise returns a sentence
-/// for each member that may still be running.
+/// Fails if a node of the old cluster answers at the address of any member of the logs `copies`, because that node is not lost and may have
+/// more data. Otherwise returns a sentence for each member that may still be running. The first log is the survivor's log of `default`.
 pub(super) async fn refuse_if_member_answers(
     env: &Env,
     copies: &[&Survivor],
 ) -> Result<Vec<String>, Failure> {
-    let mut members: Vec<((NodeId, ClusterId), &str, String)> = Vec::new();
-    let listed = copies.iter().flat_map(|copy| {
-        copy.members
-            .iter()
-            .map(|(id, peer, _)| ((*id, copy.cluster), peer))
-    });
-    for (id, peer) in listed {
+    let mut members: Vec<(NodeId, &str, String)> = Vec::new();
+    for (id, peer, _) in copies.iter().flat_map(|copy| &copy.members) {
         if members
             .iter()
             .all(|(_, address, _)| *address != peer.address.as_str())
         {
             members.push((
-                id,
+                *id,
                 peer.address.as_str(),
                 format!("{} at {}", peer.name, peer.address),
             ));
@@ -60,7 +55,7 @@ pub(super) async fn refuse_if_member_answers(
     let envs = Vec::from_iter([Some(env.clone()), with_host_tls].into_iter().flatten());
     let probes = members
         .iter()
-        .map(|(id, address, at)| probe(env, &envs, *id, address, at));
+        .map(|(id, address, at)| probe(env, &envs, copies[0], *id, address, at));
     let (mut answering, mut with_tls, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
     for (found, (.., at)) in join_all(probes).await.into_iter().zip(&members) {
         match found {
@@ -88,13 +83,7 @@ pub(super) async fn refuse_if_member_answers(
     Ok(unknown)
 }
 
-async fn probe(
-    env: &Env,
-    envs: &[Env],
-    (id, cluster): (NodeId, ClusterId),
-    address: &str,
-    at: &str,
-) -> Found {
+async fn probe(env: &Env, envs: &[Env], survivor: &Survivor, id: NodeId, address: &str, at: &str) -> Found {
     let conn = match env.timeout(CONNECT_TIMEOUT, env.net().connect(address)).await {
         // With TLS, `connect` includes the handshake, which a frozen process leaves unanswered.
         Err(_) => match env
@@ -113,7 +102,12 @@ async fn probe(
     for env in envs {
         let node = crate::connect::plain_client(env, &[address.to_owned()]);
         match node.identify(address).await {
-            Ok(found) if found.node == id && found.cluster.is_some_and(|other| other != cluster) => {
+            // The old cluster may have replaced the member while the survivor was down.
+            Ok(found) if found.cluster == Some(survivor.cluster) => return Found::Member,
+            // After an interrupted run, the survivor has the new id already. So compare the id with which its log began.
+            Ok(found)
+                if found.node == id && found.cluster.is_some() && found.cluster != survivor.began_as =>
+            {
                 return Found::Unknown(format!(
                     "node {at} has been recovered already, and runs another cluster"
                 ));

@@ -160,7 +160,17 @@ impl NamedJournal {
                 format!("journal {name} lacks its base {base}: copy the base's two files from another node")
             }),
         ];
-        losses.into_iter().flatten().chain(self.unreadable.clone())
+        let others = self
+            .directories
+            .iter()
+            .skip(1)
+            .filter(|_| self.pending().is_some());
+        let unknown = others.filter_map(DirectoryView::unknown_end);
+        losses
+            .into_iter()
+            .flatten()
+            .chain(unknown)
+            .chain(self.unreadable.clone())
     }
 
     /// Makes the copy a cluster of its own, unless it is one already.

@@ -293,7 +293,7 @@ pub(crate) async fn assert_holds(endpoint: &String, acked: &[u64]) {
     }
 }
 
-fn text(n: u64) -> String {
+pub(crate) fn text(n: u64) -> String {
     format!("[{n:08}]")
 }
 

@@ -6,10 +6,12 @@ mod cells;
 mod lost_writes;
 mod old_cluster;
 
-use crate::journal::membership::{Nodes, SOON, Writer, assert_holds, client_of};
+use crate::journal::membership::{Nodes, SOON, Writer, assert_holds, client_of, text};
 use redoubt_client::{Client, ClientConfig, ClientError, Reason};
 use redoubt_env::Env;
-use redoubt_tests::{Program, certificate, eventually, redoubt, succeeded, wait_for_log, words_of};
+use redoubt_tests::{
+    Program, certificate, eventually, find_in_dir, flip_bit, redoubt, succeeded, wait_for_log, words_of,
+};
 use redoubt_types::JournalName;
 
 /// Runs `redoubt recover`. Returns the exit code and all output.
@@ -167,4 +169,42 @@ async fn a_tls_listener_stops_the_recovery_and_root_leaves_no_files_of_its_own()
     assert_eq!(code, 0, "{output}");
     let of_root = run("find", &[dir, "-uid", "0"]).stdout;
     assert_eq!(String::from_utf8_lossy(&of_root), "");
+}
+
+#[tokio::test]
+async fn a_recovery_is_refused_for_a_member_or_a_log_that_the_survivor_does_not_know() {
+    let mut nodes = Nodes::cluster(&["n1", "n2", "n3"]).await;
+    let writer = Writer::start(&nodes.endpoints()).await;
+    writer.progress().await;
+    nodes.wait_for_voters(&["n1", "n2", "n3"]).await;
+    nodes.kill("n3").await;
+    let added = nodes.start_new("n4").await;
+    nodes.member(&["replace", "n3", &added]).await;
+    let first = nodes.kill("n1").await;
+    // A quorum now needs n2, so its log lists n4 and has the early writes.
+    writer.progress().await;
+    writer.abort();
+    nodes.kill("n2").await;
+
+    let anyway = ["--force-new-cluster", "--accept-loss"];
+    let (code, output) = recover(&nodes, &["n3", "n2"], &anyway).await;
+    assert!(
+        code == 1 && output.contains(&format!("n4 at {added} still answers")),
+        "{code}: {output}"
+    );
+    // A node of the old cluster has taken over a known member's address.
+    nodes.kill("n4").await;
+    nodes.start("n4", &first, &[]);
+    let client = client_of(std::slice::from_ref(&first));
+    eventually("n4", SOON, || client.identify(&first)).await;
+    let (code, output) = recover(&nodes, &["n3"], &anyway).await;
+    assert!(code == 1 && output.contains("still answers"), "{code}: {output}");
+    nodes.kill("n4").await;
+
+    // The damage makes the longer log look shorter.
+    let (path, at) = find_in_dir(&nodes.data("n2"), text(3).as_bytes());
+    flip_bit(&path, at + 4);
+    let (code, output) = recover(&nodes, &["n3", "n2"], &FORCE).await;
+    let unknown = format!("{} may have more writes", nodes.data("n2").display());
+    assert!(code == 1 && output.contains(&unknown), "{code}: {output}");
 }

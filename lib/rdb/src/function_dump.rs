@@ -3,7 +3,7 @@
 //! The payload has an opcode and a string for each library, as an RDB has. The string is usually compressed. A footer follows.
 
 use crate::error::{Fault, RdbError};
-use crate::lexer::{Input, Lexer, Parsed, Sink};
+use crate::lexer::{Input, Lexer, Parsed};
 use crate::reader::parse::opcode;
 use std::fmt;
 
@@ -69,8 +69,7 @@ impl FunctionDump {
                 }
             }
             let index = self.libraries;
-            self.lexer
-                .string(input, &mut Pieces(|piece: &[u8]| code(index, piece)))?;
+            self.lexer.string(input, &mut |piece: &[u8]| code(index, piece))?;
             (self.libraries, self.is_in_library) = (index + 1, false);
         }
     }
@@ -81,19 +80,6 @@ impl fmt::Debug for FunctionDump {
         f.debug_struct("FunctionDump")
             .field("at", &self.at)
             .finish_non_exhaustive()
-    }
-}
-
-/// Passes each piece of a string to a function.
-struct Pieces<F>(F);
-
-impl<F: FnMut(&[u8])> Sink for Pieces<F> {
-    fn begin(&mut self, _: u64) -> Result<(), Fault> {
-        Ok(())
-    }
-
-    fn piece(&mut self, bytes: &[u8]) {
-        (self.0)(bytes);
     }
 }
 

@@ -94,6 +94,12 @@ pub fn empty_dump(version: u32) -> Vec<u8> {
     dump(b"", 0xff, b"", version)
 }
 
+/// Splits a reply to `DUMP` or `FUNCTION DUMP` into its content and the RDB version in its footer. It does not check the footer's checksum.
+pub fn split_dump(dump: &[u8]) -> Option<(&[u8], u32)> {
+    let (content, &[low, high, ..]) = dump.split_last_chunk::<10>()?;
+    Some((content, u16::from_le_bytes([low, high]).into()))
+}
+
 /// Receives the items of the file as the reader reads them. By default, it ignores everything except keys.
 pub(crate) trait ItemObserver {
     /// Receives raw bytes of a value or a function library.

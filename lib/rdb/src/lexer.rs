@@ -9,7 +9,6 @@ mod lzf;
 
 use crate::digest::FieldHasher;
 use crate::error::Fault;
-use crate::number::Decimal;
 use lzf::Lzf;
 
 /// The maximum size of a string that is buffered whole. Servers limit a listpack to 1 GiB, and a key to 512 MB by default.
@@ -78,15 +77,15 @@ impl Sink for FieldHasher {
     }
 }
 
-/// A sink that discards the string.
-pub(crate) struct DiscardSink;
-
-impl Sink for DiscardSink {
+/// A function receives each piece of the string.
+impl<F: FnMut(&[u8])> Sink for F {
     fn begin(&mut self, _: u64) -> Result<(), Fault> {
         Ok(())
     }
 
-    fn piece(&mut self, _: &[u8]) {}
+    fn piece(&mut self, bytes: &[u8]) {
+        self(bytes);
+    }
 }
 
 impl Sink for Vec<u8> {
@@ -224,8 +223,9 @@ impl Lexer {
                         2 => i64::from(i16::from_le_bytes([all[0], all[1]])),
                         _ => i64::from(i32::from_le_bytes([all[0], all[1], all[2], all[3]])),
                     };
-                    let text = Decimal::new(n);
-                    sink.begin(text.as_bytes().len() as u64)?;
+                    let mut digits = itoa::Buffer::new();
+                    let text = digits.format(n);
+                    sink.begin(text.len() as u64)?;
                     sink.piece(text.as_bytes());
                     break;
                 }

@@ -49,7 +49,7 @@ pub use compat::*;
 pub use digest::{DIGEST_VERSION, Digest};
 pub use error::RdbError;
 pub use function_dump::FunctionDump;
-pub use item::{Item, KeyItem, empty_dump};
+pub use item::{Item, KeyItem, empty_dump, split_dump};
 pub use name::KeyName;
 pub use reader::{RdbReader, reads_files_of};
 pub use sketch::{Difference, Differing, Sketch};

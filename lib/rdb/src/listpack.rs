@@ -15,7 +15,7 @@
 
 use crate::digest::FieldHasher;
 use crate::error::Fault;
-use crate::number::{Decimal, score};
+use crate::number::score;
 
 /// An element of a packed encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,12 +25,17 @@ pub(crate) enum Item<'a> {
 }
 
 impl Item<'_> {
+    /// Passes the element to `to` as a string. The decimal text of a number is the string that the server has encoded.
+    pub(crate) fn with_bytes<T>(self, to: impl FnOnce(&[u8]) -> T) -> T {
+        match self {
+            Item::Bytes(bytes) => to(bytes),
+            Item::Number(n) => to(itoa::Buffer::new().format(n).as_bytes()),
+        }
+    }
+
     /// Hashes the element as a string.
     pub(crate) fn write_to(self, hasher: &mut FieldHasher) {
-        match self {
-            Item::Bytes(bytes) => hasher.str(bytes),
-            Item::Number(n) => hasher.str(Decimal::new(n).as_bytes()),
-        }
+        self.with_bytes(|bytes| hasher.str(bytes));
     }
 
     /// Returns the element as an integer, for fields that must be integers.

@@ -7,7 +7,7 @@ pub(crate) mod parse;
 
 use crate::digest::{Digest, FieldHasher};
 use crate::error::{Fault, RdbError};
-use crate::item::{Item, ItemObserver, ItemReporter, KeyReporter};
+use crate::item::{Item, ItemObserver, ItemReporter, KeyReporter, split_dump};
 use crate::lexer::{Input, Lexer};
 use crate::name::KeyName;
 use crate::summary::{KeySeen, Kind, Magic, Summary, Unread, VALKEY_SINCE, newest};
@@ -22,8 +22,7 @@ use std::collections::BTreeMap;
 /// # Errors
 /// [`RdbError::UnknownVersion`] when the version is not supported. Another error when the reply is not a dump.
 pub fn reads_files_of(dump: &[u8]) -> Result<(), RdbError> {
-    let version = dump.len().checked_sub(10).and_then(|at| dump[at..].first_chunk());
-    let Some(version) = version.copied().map(u16::from_le_bytes).map(u32::from) else {
+    let Some((_, version)) = split_dump(dump) else {
         let found = dump.escape_ascii().to_string();
         return Err(RdbError::NotAnRdb { found });
     };

@@ -3,8 +3,7 @@
 use crate::Magic;
 use crate::error::Fault;
 use crate::lexer::{Input, Lexer};
-use crate::listpack::{Item, Listpack};
-use crate::number::Decimal;
+use crate::listpack::Listpack;
 
 pub(crate) const HASH_CUT_OFF: &str = "a hash's data is cut off";
 const TRUNCATED: Fault = Fault::Broken(HASH_CUT_OFF);
@@ -77,19 +76,8 @@ fn read_listpack_fields(bytes: &[u8], each: FieldCallback<'_>) -> Result<(), Fau
         let name = name?;
         let value = items.next().ok_or(TRUNCATED)??;
         let time_ms = items.next().ok_or(TRUNCATED)??.number().ok_or(TRUNCATED)?;
-        with_bytes(name, &mut |name| {
-            with_bytes(value, &mut |value| {
-                each(name, value, (time_ms != 0).then_some(time_ms))
-            });
-        });
+        let time_ms = (time_ms != 0).then_some(time_ms);
+        name.with_bytes(|name| value.with_bytes(|value| each(name, value, time_ms)));
     }
     Ok(())
-}
-
-/// Passes an element to `to` as a string.
-fn with_bytes(item: Item<'_>, to: &mut dyn FnMut(&[u8])) {
-    match item {
-        Item::Bytes(bytes) => to(bytes),
-        Item::Number(n) => to(Decimal::new(n).as_bytes()),
-    }
 }

@@ -31,7 +31,7 @@ use super::digests::ValueDigests;
 use super::tag;
 use crate::digest::{Digest, FieldHasher, UnorderedSum};
 use crate::error::Fault;
-use crate::lexer::{DiscardSink, Input, Lexer, Parsed};
+use crate::lexer::{Input, Lexer, Parsed};
 use crate::listpack::{Item, Listpack};
 
 /// Milliseconds and sequence number.
@@ -115,6 +115,9 @@ impl ConsumerGroup {
         }
     }
 }
+
+/// A sink for a string that no digest covers.
+fn discard(_: &[u8]) {}
 
 fn id_digest(raw: [u8; 16]) -> Digest {
     let mut hasher = FieldHasher::new(tag::OWNED);
@@ -249,10 +252,8 @@ impl Stream {
                 self.released_left -= 1;
                 Stage::ReleasedId
             }
-            Stage::ProducerName => lexer.string(input, &mut DiscardSink).map(|()| Stage::Messages)?,
-            Stage::MessageName => lexer
-                .string(input, &mut DiscardSink)
-                .map(|()| Stage::MessageId(0))?,
+            Stage::ProducerName => lexer.string(input, &mut discard).map(|()| Stage::Messages)?,
+            Stage::MessageName => lexer.string(input, &mut discard).map(|()| Stage::MessageId(0))?,
             Stage::PendingTime => {
                 self.consumer.number(lexer.millis(input)?.cast_unsigned());
                 Stage::PendingCount

@@ -6,11 +6,8 @@
 //! an RDB. This module does no I/O.
 
 use crate::client_mode::expiry::HASHES_WITH_TIMES;
-use redoubt_rdb::single_key_rdb;
+use redoubt_rdb::{single_key_rdb, split_dump};
 use redoubt_types::Db;
-
-/// The size of a serialized value's footer: the format's version and a checksum.
-const FOOTER_BYTES: usize = 10;
 
 /// Returns an RDB that holds only the hash that `args` restores in `db`. Returns `None` for any other command or value, and for a relative
 /// expiry time.
@@ -27,7 +24,6 @@ pub(crate) fn restored_hash_rdb(args: &[&[u8]], db: Db) -> Option<Vec<u8>> {
     if expires_at_ms != 0 && !options.iter().any(|o| o.eq_ignore_ascii_case(b"ABSTTL")) {
         return None;
     }
-    let (value, footer) = dump.split_at_checked(dump.len().checked_sub(FOOTER_BYTES)?)?;
-    let version = u16::from_le_bytes([footer[0], footer[1]]);
-    Some(single_key_rdb(version.into(), db, key, expires_at_ms, value))
+    let (value, version) = split_dump(dump)?;
+    Some(single_key_rdb(version, db, key, expires_at_ms, value))
 }

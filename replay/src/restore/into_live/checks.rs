@@ -1,7 +1,6 @@
 //! Tries the target before a dataset is built: its address, its login, the user's rights, and whether its keys allow the restore. No
 //! check changes the target.
 
-use super::compare::rdb_version_of;
 use super::error::GiveError;
 use super::options::{Existing, FIRST_DB, MARKER_KEY, Options, Recipient, Selection};
 use super::outcome::{Outcome, Tally};
@@ -14,7 +13,7 @@ use crate::restore::dataset::RestoreError;
 use crate::scratch::{Scratch, ScratchError};
 use redoubt_env::Env;
 use redoubt_env::net::{BoxFuture, Net};
-use redoubt_rdb::{KeyName, Summary, empty_dump};
+use redoubt_rdb::{KeyName, Summary, empty_dump, split_dump};
 use redoubt_resp::info::{parse_info, parse_replication};
 use redoubt_types::{Db, ReplId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -137,9 +136,7 @@ impl LiveRestore {
         }
         let mut keys = 0;
         for (_, answer) in self.router.ask_masters(&[b"INFO", b"keyspace"]).await? {
-            if let Some(error) = answer.error() {
-                return Err(self.router.refusal("INFO".to_owned(), error));
-            }
+            self.router.check(&answer, "INFO")?;
             let info = parse_info(answer.replies[0].as_bytes().unwrap_or_default());
             keys += keys_by_db(info).map(|(_, keys)| keys).sum::<u64>();
         }
@@ -199,7 +196,7 @@ impl LiveRestore {
     pub(super) async fn check_scratch(&mut self, config: &ScratchConfig) -> Result<(), RestoreError> {
         let mut scratch = Scratch::load(&self.env, config, None).await?;
         let dump = scratch.server.function_dump().await.map_err(ScratchError::from)?;
-        let version = rdb_version_of(&dump).unwrap_or_default();
+        let (_, version) = split_dump(&dump).unwrap_or_default();
         if !self.reads_rdb_version(version).await? {
             let why = format!(
                 "it can't read what {} writes (RDB version {version}): pass a --redis-server of the same product and version as the target",

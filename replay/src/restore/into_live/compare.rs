@@ -1,12 +1,9 @@
 //! Compares the states of a key or function library, and decides what happens to it. This module is pure. An absent state is `None`.
 
 use super::options::{Existing, FIRST_DB};
-use redoubt_rdb::{Digest, RdbReader, single_key_rdb, strings_rdb};
+use redoubt_rdb::{Digest, RdbReader, single_key_rdb, split_dump, strings_rdb};
 use redoubt_resp::reply::Value;
 use redoubt_types::WallTime;
-
-/// The bytes at the end of a `DUMP`: the RDB version and a checksum.
-const FOOTER_BYTES: usize = 10;
 
 /// The effect of a restore on a key or function library. If several masters differ about a library, the greatest verdict counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,15 +72,8 @@ pub(super) fn has_expired(expires_at_ms: Option<i64>, now: WallTime) -> bool {
     expires_at_ms.is_some_and(|at| u64::try_from(at).unwrap_or(0) <= now.ms())
 }
 
-/// Returns the RDB version in the footer of a `DUMP` or `FUNCTION DUMP`.
-pub(super) fn rdb_version_of(dump: &[u8]) -> Option<u32> {
-    let footer = dump.last_chunk::<FOOTER_BYTES>()?;
-    Some(u32::from(u16::from_le_bytes([footer[0], footer[1]])))
-}
-
 fn as_rdb(dump: &[u8]) -> Option<Vec<u8>> {
-    let version = rdb_version_of(dump)?;
-    let value = &dump[..dump.len() - FOOTER_BYTES];
+    let (value, version) = split_dump(dump)?;
     (!value.is_empty()).then(|| single_key_rdb(version, FIRST_DB, b"", 0, value))
 }
 

@@ -128,9 +128,7 @@ impl LiveRestore {
             .ask_masters(&[b"FUNCTION", b"LIST", b"WITHCODE"])
             .await?
         {
-            if let Some(error) = answer.error() {
-                return Err(self.router.refusal("FUNCTION LIST".to_owned(), error));
-            }
+            self.router.check(&answer, "FUNCTION LIST")?;
             let listed = answer.replies[0].as_array().unwrap_or_default().iter();
             let codes = listed.filter_map(|library| library.field("library_code")?.as_bytes());
             masters.push((

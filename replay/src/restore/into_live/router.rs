@@ -164,9 +164,14 @@ impl Router {
     /// Sends one request. An error reply is the refusal of `what`.
     pub(super) async fn call(&mut self, db: Db, request: Request, what: &str) -> Result<Answer, GiveError> {
         let answer = self.send(db, &[request]).await?.remove(0);
+        self.check(&answer, what).map(|()| answer)
+    }
+
+    /// Turns an error reply in `answer` into a refusal of `what`.
+    pub(super) fn check(&self, answer: &Answer, what: &str) -> Result<(), GiveError> {
         match answer.error() {
             Some(error) => Err(self.refusal(what.to_owned(), error)),
-            None => Ok(answer),
+            None => Ok(()),
         }
     }
 

@@ -154,11 +154,8 @@ impl LiveRestore {
         let requests = Vec::from_iter(batch.iter().map(|entry| inspect(Request::to(slots), &entry.name)));
         let mut missing = Vec::new();
         for (entry, answer) in batch.iter().zip(self.router.send(FIRST_DB, &requests).await?) {
-            if let Some(error) = answer.error() {
-                return Err(self
-                    .router
-                    .refusal(format!("a read of the {}", entry.name), error));
-            }
+            self.router
+                .check(&answer, &format!("a read of the {}", entry.name))?;
             match answer.replies[0].as_array().unwrap_or_default() {
                 [] => missing.push(entry.clone()),
                 [_, value] if value.as_bytes() == entry.value.as_deref() => {}

@@ -12,7 +12,7 @@ pub use checks::Unfit;
 use crate::error::Error;
 use crate::feed::{Feed, Progress};
 use crate::restore::point::{MomentError, resolve};
-use crate::server::{ServerConnection, ServerError, ServerState};
+use crate::server::{ServerConnection, ServerError};
 use crate::source::Moment;
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -93,8 +93,12 @@ pub async fn rebuild(
         target: into.to_owned(),
         why: e.to_string(),
     };
+    let unfit = |why| RebuildError::Unfit {
+        target: into.to_owned(),
+        why,
+    };
     let mut target = ServerConnection::connect(&env, into).await.map_err(unreachable)?;
-    check_target(target.state().await.map_err(unreachable)?, into)?;
+    checks::check_target(&target.state().await.map_err(unreachable)?).map_err(unfit)?;
     // Resolve the moment first, so that the server stays untouched if the journal has no quorum.
     let mut place = resolve(&env, &client, moment).await?;
     if moment != Moment::Tail {
@@ -117,8 +121,7 @@ pub async fn rebuild(
     let feed = Feed::listen(&env, client, &local_host, password.clone(), place.base, goal).await?;
     // Check again. A client may have written to the server while we waited for the quorum, and the rebuild would erase that data.
     let before = target.state().await.map_err(unreachable)?;
-    let failed_before = before.server.unexpected_error_replies;
-    check_target(before, into)?;
+    checks::check_target(&before).map_err(unfit)?;
 
     let fed = async {
         if let Some(password) = &password {
@@ -128,7 +131,7 @@ pub async fn rebuild(
         target.detach(original_password.as_deref()).await?;
         let state = target.state().await?;
         // A replica skips a command that fails, and still reaches the goal.
-        if state.server.unexpected_error_replies > failed_before {
+        if state.server.unexpected_error_replies > before.server.unexpected_error_replies {
             return Err(ServerError::Unexpected(
                 "commands of the journal have failed on it. Start it empty, with the master's version and with the lines that `redoubt \
                  settings lines` prints"
@@ -169,15 +172,5 @@ pub async fn rebuild(
         target: into.to_owned(),
         why: why.to_string(),
         left,
-    })
-}
-
-/// Checks that the server is a valid target.
-fn check_target(state: ServerState, into: &str) -> Result<(), RebuildError> {
-    checks::check_target(&state.server, &state.replication, state.keys, state.functions).map_err(|why| {
-        RebuildError::Unfit {
-            target: into.to_owned(),
-            why,
-        }
     })
 }

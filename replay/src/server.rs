@@ -4,6 +4,7 @@ use crate::config::{SERVER_DEADLINE, SERVER_REPLY_BYTES_MAX};
 use crate::keyspace::keys_by_db;
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, TlsNet};
+use redoubt_resp::command_table::CommandTable;
 use redoubt_resp::info::{
     InfoError, ReplicationInfo, ServerInfo, parse_info, parse_replication, parse_server,
 };
@@ -137,8 +138,8 @@ impl ServerConnection {
     /// Whether the server knows `command` as a write.
     pub(crate) async fn is_write(&mut self, command: &str) -> Result<bool, ServerError> {
         let reply = self.0.call(&["COMMAND", "INFO", command]).await?;
-        let flags = || reply.as_array()?.first()?.as_array()?.get(2)?.as_array();
-        Ok(flags().is_some_and(|flags| flags.iter().any(|flag| flag.as_str() == Some("write"))))
+        let table = CommandTable::from_reply(&reply);
+        Ok(table.get(command.as_bytes()).is_some_and(|info| info.is_write))
     }
 
     /// Makes the server a master again, and restores its `master_password` if one is given.

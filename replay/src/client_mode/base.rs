@@ -16,7 +16,7 @@ use super::expiry::deferred;
 use super::position::{Loading, Place};
 use super::translate::{Effect, POSITION_DB, TranslateError, Translator, effect};
 use redoubt_rdb::{Item, KeyItem, RdbError, RdbReader};
-use redoubt_types::{Base, Db, Offset};
+use redoubt_types::{Base, Chain, Db, Offset};
 use std::collections::VecDeque;
 
 /// The maximum number of hash fields in one command.
@@ -66,7 +66,11 @@ impl BaseEffects {
             base: base.clone(),
             rdb: RdbReader::new(),
             ready: VecDeque::new(),
-            loaded: Loading::at_start(base.name),
+            loaded: Loading {
+                base: base.name,
+                effects: 0,
+                chain: Chain::EMPTY,
+            },
         }
     }
 

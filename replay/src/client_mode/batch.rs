@@ -34,7 +34,7 @@ const TEMPORARY_ERRORS: [&str; 8] = [
 ];
 
 /// A batch that is being built.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Batch {
     bytes: BytesMut,
     /// For each command, its name and the end of its transaction.
@@ -52,13 +52,9 @@ impl Batch {
     /// Creates an empty batch at `place`.
     pub(crate) fn new(place: Place) -> Self {
         Batch {
-            bytes: BytesMut::new(),
-            queued: Vec::new(),
             db: POSITION_DB,
-            selected: BTreeSet::new(),
             end: place,
-            captured: WallTime::default(),
-            transactions: 0,
+            ..Batch::default()
         }
     }
 

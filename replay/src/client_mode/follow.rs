@@ -49,9 +49,9 @@ pub(crate) enum DisconnectReason {
     Done(Offset),
 }
 
-impl From<SinkError> for DisconnectReason {
-    fn from(error: SinkError) -> Self {
-        DisconnectReason::Fatal(error)
+impl<E: Into<SinkError>> From<E> for DisconnectReason {
+    fn from(error: E) -> Self {
+        DisconnectReason::Fatal(error.into())
     }
 }
 
@@ -356,7 +356,7 @@ impl Follower {
                     Ok(effects) => effects,
                     // Apply the earlier transactions first. The next call hits this error again.
                     Err(_) if !batch.is_empty() => return Ok(batch),
-                    Err(error) => return Err(SinkError::from(error).into()),
+                    Err(error) => return Err(error.into()),
                 };
                 if !batch.has_space_for(&effects, commands_max) {
                     return Ok(batch);
@@ -377,15 +377,11 @@ impl Follower {
             };
             match event {
                 Ok(TailEvent::Entry(e)) => {
-                    let pushed = source
+                    source
                         .transactions
-                        .push(e.start, &e.bytes, e.chain_end, e.captured);
-                    pushed.map_err(SinkError::from)?;
+                        .push(e.start, &e.bytes, e.chain_end, e.captured)?;
                 }
-                Ok(TailEvent::Mark { tail, chain }) => source
-                    .transactions
-                    .check_mark(tail, chain)
-                    .map_err(SinkError::from)?,
+                Ok(TailEvent::Mark { tail, chain }) => source.transactions.check_mark(tail, chain)?,
                 Ok(TailEvent::Lineage(_)) => {}
                 Ok(TailEvent::End) => source.ended = true,
                 Err(_) if !batch.is_empty() => return Ok(batch),

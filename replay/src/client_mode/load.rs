@@ -34,7 +34,7 @@ impl BaseSource {
     async fn fill(&mut self) -> Result<bool, DisconnectReason> {
         while self.effects.next().is_none() {
             match self.reader.next().await.map_err(base_read_error)? {
-                Some(bytes) => self.effects.push(&bytes).map_err(SinkError::from)?,
+                Some(bytes) => self.effects.push(&bytes)?,
                 None => return Ok(false),
             }
         }
@@ -132,7 +132,7 @@ impl Follower {
         }
         // `end` checks that the RDB is complete and has the expected digest. This check must pass before the base's offset is stored as the
         // target's position.
-        let place = source.effects.end().map_err(SinkError::from)?;
+        let place = source.effects.end()?;
         self.commit(target, batch, &before, &TargetState::At(place.clone()))
             .await?;
         Ok(place)

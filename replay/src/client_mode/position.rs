@@ -75,17 +75,6 @@ pub(crate) struct Loading {
     pub(crate) chain: Chain,
 }
 
-impl Loading {
-    /// Returns the state before the first effect of `base`.
-    pub(crate) fn at_start(base: BaseName) -> Self {
-        Loading {
-            base,
-            effects: 0,
-            chain: Chain::EMPTY,
-        }
-    }
-}
-
 /// A place in one journal. The default is the journal's start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Place {

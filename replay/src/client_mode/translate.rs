@@ -123,6 +123,11 @@ impl TranslateError {
             why: why.to_string(),
         }
     }
+
+    fn unreadable(command: &str, at: Offset) -> Self {
+        let command = command.to_owned();
+        TranslateError::Unreadable { command, at }
+    }
 }
 
 /// Turns the stream's transactions and a base's items into commands for the target.
@@ -154,10 +159,7 @@ impl Translator {
         for command in commands(&transaction.bytes) {
             let at = transaction.end.offset;
             // The splitter has already checked these commands, so an error here is a bug. Return it anyway.
-            let command = command.map_err(|_| TranslateError::Unreadable {
-                command: "a command".to_owned(),
-                at,
-            })?;
+            let command = command.map_err(|_| TranslateError::unreadable("a command", at))?;
             if command.is("SELECT") {
                 db = parse_db(&command, 1, at)?;
                 continue;
@@ -244,10 +246,7 @@ impl Translator {
     /// Adds the commands that create the hash in `rdb` field by field. The RESTORE itself can't be sent, because the fields' expiry times
     /// must be deferred. Those times are inside the serialized value, which the replay does not edit.
     fn split_hash(&self, rdb: &[u8], at: Offset, out: &mut Vec<Effect>) -> Result<(), TranslateError> {
-        let unreadable = || TranslateError::Unreadable {
-            command: "RESTORE".to_owned(),
-            at,
-        };
+        let unreadable = || TranslateError::unreadable("RESTORE", at);
         let (mut reader, mut result) = (RdbReader::new(), Err(BaseError::Translate(unreadable())));
         let read = reader.feed_items(rdb, |item| {
             if let Item::Key(key) = item {
@@ -295,10 +294,7 @@ pub(crate) fn effect(args: &[&[u8]], db: Db) -> Effect {
 fn parse_db(command: &Command<'_>, index: usize, at: Offset) -> Result<Db, TranslateError> {
     let text = command.args.get(index).and_then(|a| std::str::from_utf8(a).ok());
     text.and_then(|t| t.parse().ok().map(Db::new))
-        .ok_or_else(|| TranslateError::Unreadable {
-            command: display_name(command.name()),
-            at,
-        })
+        .ok_or_else(|| TranslateError::unreadable(&display_name(command.name()), at))
 }
 
 /// Returns the destination database of `MOVE key db` or `COPY source destination … DB db …`.

@@ -5,6 +5,7 @@ use redoubt_archive::{
     Archive, ArchiveConfig, ArchiveError, ENDPOINT, SPAN_AGE_MAX, SPAN_BYTES, serve, write,
 };
 use redoubt_client::{Client, ClientConfig};
+use redoubt_config::duration;
 use redoubt_env::{Env, Task};
 use redoubt_replay::Config;
 use std::convert::Infallible;
@@ -19,31 +20,17 @@ pub(crate) struct ArchiveFlags {
     #[arg(long, value_name = "URL", env = "REDOUBT_ARCHIVE")]
     archive: Option<String>,
     /// Maximum time until a write is archived. This much can be lost if all journal nodes are lost at once.
-    #[arg(long, value_name = "DURATION", value_parser = duration, default_value_t = DurationArg(SPAN_AGE_MAX))]
-    archive_every: DurationArg,
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = format!("{}s", SPAN_AGE_MAX.as_secs()))]
+    archive_every: Duration,
     /// How far back a restore from the archive can go, such as 30d. Everything is kept by default.
     #[arg(long, value_name = "DURATION", value_parser = duration, requires = "archive")]
-    archive_keep: Option<DurationArg>,
+    archive_keep: Option<Duration>,
     /// Time between checks of the whole archive. 0s turns them off.
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1d")]
-    archive_verify_every: DurationArg,
+    archive_verify_every: Duration,
     /// Read the journal from this archive instead of from the nodes.
     #[arg(long, value_name = "URL", conflicts_with = "archive")]
     from_archive: Option<String>,
-}
-
-/// A duration as it is written on the command line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct DurationArg(Duration);
-
-impl std::fmt::Display for DurationArg {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}s", self.0.as_secs())
-    }
-}
-
-fn duration(text: &str) -> Result<DurationArg, String> {
-    redoubt_config::duration(text).map(DurationArg)
 }
 
 impl ArchiveFlags {
@@ -81,9 +68,9 @@ impl ArchiveFlags {
             journal: config.journal.clone(),
             name: format!("{}-archive", config.name),
             bytes_max: SPAN_BYTES,
-            age_max: self.archive_every.0,
-            keep: self.archive_keep.map(|keep| keep.0),
-            verify_every: Some(self.archive_verify_every.0).filter(|every| !every.is_zero()),
+            age_max: self.archive_every,
+            keep: self.archive_keep,
+            verify_every: Some(self.archive_verify_every).filter(|every| !every.is_zero()),
         };
         let client = Client::new(env.clone(), client);
         Ok(Some(env.spawn(write(env.clone(), client, archive, archiving))))
@@ -96,11 +83,8 @@ mod tests {
 
     #[test]
     fn durations_are_written_with_their_unit() {
-        assert_eq!(duration("30d"), Ok(DurationArg(Duration::from_secs(30 * 86_400))));
-        assert_eq!(
-            duration(&DurationArg(SPAN_AGE_MAX).to_string()),
-            Ok(DurationArg(SPAN_AGE_MAX))
-        );
+        assert_eq!(duration("30d"), Ok(Duration::from_secs(30 * 86_400)));
+        assert_eq!(duration("60s"), Ok(SPAN_AGE_MAX));
         for bad in ["", "30", "d", "99999999999999999999d", "9999999999999999999d"] {
             assert!(duration(bad).is_err(), "{bad}");
         }

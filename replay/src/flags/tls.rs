@@ -29,25 +29,22 @@ pub(crate) struct TlsFlags {
 }
 
 impl TlsFlags {
+    fn identity(&self) -> Option<Identity> {
+        let (cert, key) = self.tls_cert.clone().zip(self.tls_key.clone())?;
+        Some(Identity { cert, key })
+    }
+
     /// Returns the TLS files for connections from this replay to replicas.
     pub(crate) fn client_files(&self) -> Option<ClientFiles> {
-        let identity = Identity {
-            cert: self.tls_cert.clone()?,
-            key: self.tls_key.clone()?,
-        };
         Some(ClientFiles {
             ca: self.tls_client_ca.clone()?,
-            identity: Some(identity),
+            identity: Some(self.identity()?),
         })
     }
 
     /// Returns the address and certificate files of the TLS port, or `None` if there is no TLS port.
     pub(crate) fn server_files(self) -> Option<(String, ServerFiles)> {
-        let identity = Identity {
-            cert: self.tls_cert?,
-            key: self.tls_key?,
-        };
-        let client_ca = self.tls_client_ca;
+        let (identity, client_ca) = (self.identity()?, self.tls_client_ca);
         Some((self.tls_listen?, ServerFiles { identity, client_ca }))
     }
 }

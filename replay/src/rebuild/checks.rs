@@ -3,7 +3,8 @@
 //! A server that holds any data is never rebuilt. At the end of a rebuild, the server is detached: it stops replicating and becomes a
 //! master. The rebuild is complete only if the server then reports that its previous replid ends at the goal offset.
 
-use redoubt_resp::info::{ReplicationInfo, Role, ServerInfo};
+use crate::server::ServerState;
+use redoubt_resp::info::{ReplicationInfo, Role};
 use redoubt_types::{HostPort, Offset, ReplId};
 
 /// Why a server is not a valid target for a rebuild.
@@ -35,23 +36,19 @@ pub enum Unfit {
 ///
 /// # Errors
 /// When it is not. The error is the first reason found.
-pub(super) fn check_target(
-    server: &ServerInfo,
-    replication: &ReplicationInfo,
-    keys: u64,
-    functions: usize,
-) -> Result<(), Unfit> {
+pub(super) fn check_target(state: &ServerState) -> Result<(), Unfit> {
+    let (server, replication) = (&state.server, &state.replication);
     if server.version < (7, 0, 0) {
         return Err(Unfit::TooOld(server.version));
     }
     if server.loading {
         return Err(Unfit::Loading);
     }
-    if keys > 0 {
-        return Err(Unfit::HasKeys(keys));
+    if state.keys > 0 {
+        return Err(Unfit::HasKeys(state.keys));
     }
-    if functions > 0 {
-        return Err(Unfit::HasFunctions(functions));
+    if state.functions > 0 {
+        return Err(Unfit::HasFunctions(state.functions));
     }
     if replication.role == Role::Replica {
         let host = replication.master_host.as_deref().unwrap_or("?");
@@ -85,25 +82,28 @@ mod tests {
         parse_replication(text.as_bytes()).unwrap()
     }
 
-    fn server(version: &str) -> ServerInfo {
-        parse_server(format!("redis_version:{version}\r\nrun_id:{X}\r\n").as_bytes()).unwrap()
+    fn check(version: &str, replication: ReplicationInfo, keys: u64, functions: usize) -> Result<(), Unfit> {
+        let server = parse_server(format!("redis_version:{version}\r\nrun_id:{X}\r\n").as_bytes()).unwrap();
+        check_target(&ServerState {
+            server,
+            replication,
+            keys,
+            functions,
+        })
     }
 
     #[test]
     fn h22_a_rebuild_accepts_only_an_empty_unattached_server() {
-        let new = server("7.0.15");
-        assert_eq!(check_target(&new, &master(0), 0, 0), Ok(()));
+        let new = "7.0.15";
+        assert_eq!(check(new, master(0), 0, 0), Ok(()));
+        assert_eq!(check("6.2.14", master(0), 0, 0), Err(Unfit::TooOld((6, 2, 14))));
+        assert_eq!(check(new, master(0), 1, 0), Err(Unfit::HasKeys(1)));
+        assert_eq!(check(new, master(0), 0, 2), Err(Unfit::HasFunctions(2)));
         assert_eq!(
-            check_target(&server("6.2.14"), &master(0), 0, 0),
-            Err(Unfit::TooOld((6, 2, 14)))
-        );
-        assert_eq!(check_target(&new, &master(0), 1, 0), Err(Unfit::HasKeys(1)));
-        assert_eq!(check_target(&new, &master(0), 0, 2), Err(Unfit::HasFunctions(2)));
-        assert_eq!(
-            check_target(&new, &replica("up", 5), 0, 0),
+            check(new, replica("up", 5), 0, 0),
             Err(Unfit::IsReplica("127.0.0.1:1".to_owned()))
         );
-        assert_eq!(check_target(&new, &master(1), 0, 0), Err(Unfit::HasReplicas(1)));
+        assert_eq!(check(new, master(1), 0, 0), Err(Unfit::HasReplicas(1)));
     }
 
     #[test]

@@ -88,11 +88,6 @@ impl LinkPlan {
         }
     }
 
-    /// Returns the link's replid.
-    pub(crate) fn replid(&self) -> ReplId {
-        self.psync_lineage.last().replid
-    }
-
     /// Returns the end of the bytes that were handed to the link for sending.
     pub(crate) fn position(&self) -> Offset {
         self.position
@@ -104,7 +99,7 @@ impl LinkPlan {
     /// # Errors
     /// [`PlanError::LateStep`] when the link has already sent bytes past the end of its replid.
     pub(crate) fn learn_lineage(&mut self, lineage: &Lineage) -> Result<LinkAction, PlanError> {
-        let link_replid = self.replid();
+        let link_replid = self.psync_lineage.last().replid;
         match lineage.steps().skip_while(|s| s.replid != link_replid).nth(1) {
             Some(step) => self.learn_step(step),
             None => self.next_action(),

@@ -11,7 +11,6 @@ mod contents;
 mod convert;
 mod format;
 mod limits;
-mod retention;
 mod serve;
 mod span;
 mod store;

@@ -106,8 +106,8 @@ impl RdbChunker {
         })
     }
 
-    /// Returns the next chunk, or `None` at the end.
-    async fn next(&mut self) -> Result<Option<v1::BaseChunk>, v1::Refusal> {
+    /// Returns the next chunk and the reader of the rest, or `None` at the end.
+    async fn next(mut self) -> Result<Option<(v1::BaseChunk, Self)>, v1::Refusal> {
         while self.buffer.len() < BASE_CHUNK_BYTES
             && let Some(bytes) = self.chunks.next().await
         {
@@ -117,12 +117,8 @@ impl RdbChunker {
         let bytes = self.buffer.split_to(len).freeze();
         let from = self.at;
         self.at += len as u64;
-        Ok((len > 0).then(|| base_chunk(from, bytes)))
+        Ok((len > 0).then(|| (base_chunk(from, bytes), self)))
     }
-}
-
-fn base_event(event: v1::get_base_response::Event) -> Result<v1::GetBaseResponse, Status> {
-    Ok(v1::GetBaseResponse { event: Some(event) })
 }
 
 #[tonic::async_trait]
@@ -188,21 +184,13 @@ impl Journal for ArchiveService {
 
     async fn get_base(&self, request: Request<v1::GetBaseRequest>) -> RpcResult<Self::GetBaseStream> {
         use v1::get_base_response::Event;
-        let rdb = match RdbChunker::open(self, request.get_ref()).await {
-            Ok(rdb) => rdb,
-            Err(refused) => {
-                let event = base_event(Event::Refused(refused));
-                return Ok(Response::new(stream::iter([event]).boxed()));
-            }
+        let chunks = match RdbChunker::open(self, request.get_ref()).await {
+            Ok(rdb) => stream::try_unfold(rdb, RdbChunker::next).boxed(),
+            Err(refused) => stream::iter([Err(refused)]).boxed(),
         };
-        let events = stream::unfold(Some(rdb), |rdb| async move {
-            let mut rdb = rdb?;
-            match rdb.next().await {
-                Ok(chunk) => chunk.map(|chunk| (base_event(Event::Chunk(chunk)), Some(rdb))),
-                Err(refused) => Some((base_event(Event::Refused(refused)), None)),
-            }
-        });
-        Ok(Response::new(events.boxed()))
+        let events = chunks.map(|chunk| Some(chunk.map_or_else(Event::Refused, Event::Chunk)));
+        let responses = events.map(|event| Ok(v1::GetBaseResponse { event }));
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn list_bases(&self, request: Request<v1::ListBasesRequest>) -> RpcResult<v1::ListBasesResponse> {

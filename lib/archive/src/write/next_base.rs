@@ -1,4 +1,4 @@
-//! Decides which of the journal's bases the archive copies. This module is pure.
+//! Decides which of the journal's bases the archive copies, and which it must keep. This module is pure.
 //!
 //! A busy journal with a small dataset gets a base every few seconds. A restore needs few of them, because the archive has the stream
 //! between them. So the archive copies a base only in these cases:
@@ -11,7 +11,6 @@
 //! The choice depends on the archive's bases, and not on a writer's memory. So several writers don't multiply the bases.
 
 use crate::limits::{BASE_BURST, BASE_SPACING, BASE_SPACING_BYTES};
-use crate::retention::needed_from;
 use crate::span::Span;
 use redoubt_types::{Base, BaseName, Offset, WallTime};
 use std::collections::BTreeMap;
@@ -25,10 +24,19 @@ pub(super) struct ArchivedBases {
 }
 
 impl ArchivedBases {
-    /// Returns the offset before which the archive may be removed.
+    /// Returns the offset from which the archive must be kept, so that any moment of the retention period can be restored. The period has
+    /// the length `keep` and ends at `now`.
+    ///
+    /// The result is the offset of the newest base that was captured before the period, or zero if there is no such base. If the clock steps
+    /// back, more history is kept.
     pub(super) fn needed_from(&self, now: WallTime) -> Offset {
-        self.keep
-            .map_or(Offset::ZERO, |keep| needed_from(self.bases.values(), keep, now))
+        let Some(keep) = self.keep else {
+            return Offset::ZERO;
+        };
+        let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
+        let is_old = |base: &&Base| base.captured.ms().saturating_add(keep_ms) <= now.ms();
+        let old = self.bases.values().filter(is_old);
+        old.map(Base::at).max().unwrap_or(Offset::ZERO)
     }
 
     /// Returns the next base to copy. The nodes hold `held`, oldest first. The archived stream runs from `beginning` to the end of `last`.
@@ -152,5 +160,21 @@ mod tests {
         });
         let held = [10, 20, 30, 40, 60, 70, 80].map(base);
         assert_eq!(copy(&mut empty(None), &held, &last, 2 * HOUR), [20, 60]);
+    }
+
+    #[test]
+    fn retention_keeps_the_newest_base_before_the_period() {
+        // Each base's capture time in milliseconds equals its offset.
+        let bases = [base(100), base(200), base(300)];
+        let archived = ArchivedBases {
+            bases: bases.map(|base| (base.name, base)).into(),
+            keep: Some(Duration::from_millis(50)),
+        };
+        let from = |now| archived.needed_from(WallTime::from_ms(now)).get();
+        assert_eq!(from(149), 0, "a moment at 99 is wanted");
+        assert_eq!(from(150), 100);
+        assert_eq!(from(249), 100);
+        assert_eq!(from(260), 200);
+        assert_eq!(from(9999), 300, "the last one stays");
     }
 }

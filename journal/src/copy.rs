@@ -76,7 +76,6 @@ pub struct JournalCopy {
     env: Env,
     config: Arc<NodeConfig>,
     journal: JournalName,
-    is_named: bool,
     pub(crate) storage: Storage,
     recovered: Recovered,
     /// The older parts of the index.
@@ -327,7 +326,7 @@ impl JournalCopy {
 
     async fn start_raft(&self, seed: &ClusterMembershipSeed) -> Result<(), NodeError> {
         let fatal = |e: &dyn std::fmt::Display| NodeError::Raft(e.to_string());
-        let me = self.identity().node;
+        let (me, is_named) = (self.identity().node, !self.journal.is_default());
         let network = Network {
             env: self.env.clone(),
             cluster: seed.cluster,
@@ -336,7 +335,7 @@ impl JournalCopy {
             addresses: self.consensus.addresses.clone(),
             process_nonce: self.consensus.process_nonce,
             peers: self.consensus.peers.clone(),
-            is_named: self.is_named,
+            is_named,
             progress: self.progress(),
         };
         let start_guard = StartGuard(&self.start_interrupted);
@@ -347,7 +346,7 @@ impl JournalCopy {
             &self.recovered,
             machine.clone(),
         );
-        let config = Arc::new(raft_config(&seed.cluster.to_string(), self.is_named).map_err(|e| fatal(&e))?);
+        let config = Arc::new(raft_config(&seed.cluster.to_string(), is_named).map_err(|e| fatal(&e))?);
         let raft = Raft::new(me.get(), config, network, store, machine.clone())
             .await
             .map_err(|e| fatal(&e))?;

@@ -9,7 +9,6 @@ use crate::raft::ProposeError;
 use crate::raft::consensus::Consensus;
 use crate::raft::types::has_joint_majority;
 use crate::space::budget::DiskSpace;
-use crate::storage::Storage;
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::blocking::lock;
@@ -29,7 +28,6 @@ pub(crate) struct Compaction {
     pub(crate) checker: Arc<BaseChecker>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) space: Arc<DiskSpace>,
-    pub(crate) storage: Storage,
     pub(crate) compacts_by_cost: bool,
     pub(crate) schedule: Mutex<CompactionSchedule>,
     pub(crate) pace: Mutex<Pace>,
@@ -203,7 +201,7 @@ impl Compaction {
         // The log is stored in files called editlogs. The variable `editlogs` is an estimate: the size of the stream after the base,
         // divided by the size of one file. The estimate leaves out lease renewals, which take space in the files but are not part of the
         // stream. So also check how many files the storage really has.
-        let would_free_editlogs = editlogs > 0 || self.storage.starts().len() > 2;
+        let would_free_editlogs = editlogs > 0 || self.space.storage.starts().len() > 2;
         let due = self.is_routinely_due(routine)
             || self.thresholds.is_due(bytes, editlogs)
             || (would_free_editlogs && self.space.should_compact_for_space(bytes));

@@ -6,7 +6,7 @@ use crate::raft::disk_state::Condition;
 use crate::raft::read_index::read_raft_state;
 use crate::raft::state_machine::snapshot_of;
 use crate::raft::types::{
-    TypeConfig, entry_from_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
+    TypeConfig, Vote, entry_from_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
 };
 use crate::repair::wire::{FetchError, fetch_response, to_grpc};
 use crate::{ResponseStream, RpcResult, value_and_refusal};
@@ -58,13 +58,13 @@ fn append_response(result: StreamAppendResult<TypeConfig>) -> v1::RaftAppendResp
     }
 }
 
+fn required_vote(vote: Option<&v1::RaftVoteState>) -> Result<Vote, &'static str> {
+    vote.map(vote_from_wire)
+        .ok_or("a Raft request lacks `vote` (a bug)")
+}
+
 fn append_request(request: v1::RaftAppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, String> {
-    let vote = vote_from_wire(
-        request
-            .vote
-            .as_ref()
-            .ok_or("a Raft request lacks `vote` (a bug)")?,
-    );
+    let vote = required_vote(request.vote.as_ref())?;
     let entries: Result<_, _> = request.entries.into_iter().map(entry_from_wire).collect();
     Ok(AppendEntriesRequest {
         vote,
@@ -75,12 +75,7 @@ fn append_request(request: v1::RaftAppendRequest) -> Result<AppendEntriesRequest
 }
 
 fn vote_request(request: &v1::RaftVoteRequest) -> Result<VoteRequest<TypeConfig>, String> {
-    let vote = vote_from_wire(
-        request
-            .vote
-            .as_ref()
-            .ok_or("a Raft request lacks `vote` (a bug)")?,
-    );
+    let vote = required_vote(request.vote.as_ref())?;
     let last = request.last.as_ref().map(log_id_from_wire);
     Ok(VoteRequest {
         leadership_transfer: request.leadership_transfer,
@@ -318,12 +313,7 @@ impl Raft for RaftService {
         let request = request.into_inner();
         let result = async {
             let raft = self.copy.consensus.raft_if_addressed(request.envelope.as_ref())?;
-            let vote = vote_from_wire(
-                request
-                    .vote
-                    .as_ref()
-                    .ok_or("a Raft request lacks `vote` (a bug)")?,
-            );
+            let vote = required_vote(request.vote.as_ref())?;
             let state = Checkpoint::decode(&request.state)
                 .ok_or("this node can't decode the leader's snapshot; the leader may run a newer release")?;
             let at = state.admission_state.tail;

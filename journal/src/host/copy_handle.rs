@@ -38,26 +38,19 @@ pub(crate) enum CopyState {
 }
 
 impl CopyState {
-    /// Returns the code of [`CopyState::unavailable_reason`].
-    pub(crate) fn code(&self) -> Unavailable {
-        match self {
-            CopyState::Opening => Unavailable::CopyOpening,
-            CopyState::WaitingForSpace => Unavailable::CopyWaitsForSpace,
-            CopyState::Repairing(_) => Unavailable::CopyRepairing,
-            CopyState::Open(_) => Unavailable::Other,
-            CopyState::Failed(_) => Unavailable::CopyFailed,
-        }
-    }
-
-    /// The reason why the copy does not serve. Programs of version 0.1.0 match these words.
-    pub(crate) fn unavailable_reason(&self) -> &str {
-        match self {
-            CopyState::Opening => "this node is opening its log",
-            CopyState::WaitingForSpace => "this node waits for room on its disk",
-            CopyState::Repairing(_) => "this node is repairing its log",
-            CopyState::Open(_) => "",
-            CopyState::Failed(why) => why,
-        }
+    /// The reason why the copy does not serve, as a code and in words. Programs of version 0.1.0 match these words.
+    pub(crate) fn unavailable_reason(&self) -> (Unavailable, String) {
+        let (code, words) = match self {
+            CopyState::Opening => (Unavailable::CopyOpening, "this node is opening its log"),
+            CopyState::WaitingForSpace => (
+                Unavailable::CopyWaitsForSpace,
+                "this node waits for room on its disk",
+            ),
+            CopyState::Repairing(_) => (Unavailable::CopyRepairing, "this node is repairing its log"),
+            CopyState::Open(_) => (Unavailable::Other, ""),
+            CopyState::Failed(why) => (Unavailable::CopyFailed, why.as_str()),
+        };
+        (code, words.to_owned())
     }
 }
 
@@ -123,10 +116,10 @@ impl CopyHandle {
         self.env.debug_assert_confined();
         match &*self.state.borrow() {
             CopyState::Open(copy) => Ok(copy.clone()),
-            closed => Err(redoubt_proto::closed::refusal(
-                closed.code(),
-                closed.unavailable_reason(),
-            )),
+            closed => {
+                let (code, words) = closed.unavailable_reason();
+                Err(redoubt_proto::closed::refusal(code, &words))
+            }
         }
     }
 

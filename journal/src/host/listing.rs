@@ -69,9 +69,8 @@ pub(crate) async fn list_journals(
 
 /// Returns the code and the reason of a copy that was not open a moment ago, or whose thread is stalled.
 fn why_closed(host: &Host, number: u64) -> (Unavailable, String) {
-    let describe = |state: &CopyState| (state.code(), state.unavailable_reason().to_owned());
     let Some(handle) = host.handle(number) else {
-        return describe(&CopyState::Opening);
+        return CopyState::Opening.unavailable_reason();
     };
     match &*handle.state.borrow() {
         // This code tells the caller to wait. No code for a late copy exists.
@@ -79,7 +78,7 @@ fn why_closed(host: &Host, number: u64) -> (Unavailable, String) {
             Unavailable::CopyOpening,
             "this node's copy has not answered in time".to_owned(),
         ),
-        closed => describe(closed),
+        closed => closed.unavailable_reason(),
     }
 }
 

@@ -1,10 +1,9 @@
 //! Records each member's address, and when a leader last reached this node.
 
 use crate::raft::types::{Membership, Peer};
-use redoubt_env::blocking::lock;
 use redoubt_types::BootTime;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// After this long without contact from a leader, a node asks the others for their addresses. An election takes less time.
@@ -14,14 +13,7 @@ pub(crate) const LOST_AFTER: Duration = Duration::from_secs(5);
 const REMOVED_NAMES_MAX: usize = 64;
 
 /// The members' addresses, shared by all connections to them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Addresses(Arc<Mutex<AddressTable>>);
-
-impl Addresses {
-    pub(crate) fn table(&self) -> MutexGuard<'_, AddressTable> {
-        lock(&self.0)
-    }
-}
+pub(crate) type Addresses = Arc<Mutex<AddressTable>>;
 
 /// The table of the members' addresses. It does no I/O.
 #[derive(Debug, Default)]

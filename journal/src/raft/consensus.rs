@@ -124,7 +124,7 @@ impl Consensus {
 
     /// Locks the table of the members' current addresses.
     pub(crate) fn addresses(&self) -> MutexGuard<'_, AddressTable> {
-        self.addresses.table()
+        lock(&self.addresses)
     }
 
     /// Returns a member's current address.

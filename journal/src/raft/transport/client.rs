@@ -21,6 +21,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
+use redoubt_env::blocking::lock;
 use redoubt_env::{Env, backoff};
 use redoubt_proto::v1;
 use redoubt_proto::v1::raft_append_response::Kind;
@@ -206,7 +207,7 @@ impl Connection {
     /// Returns a client for the peer's current address.
     fn client(&mut self) -> RaftClient<Channel> {
         let Network { addresses, peers, .. } = &self.network;
-        let address = addresses.table().address_of(self.target, &self.address);
+        let address = lock(addresses).address_of(self.target, &self.address);
         if self.network.is_named {
             return peers.shared_client(&address);
         }
@@ -289,7 +290,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 .map(move |rpc| append_to_wire(&envelope, network.process_nonce, &rpc))
                 .boxed();
             let (target, listed_address) = (self.target, self.address.clone());
-            let address = move || network.addresses.table().address_of(target, &listed_address);
+            let address = move || lock(&network.addresses).address_of(target, &listed_address);
             let responses = if network.is_named {
                 send_as_split_stream(env.clone(), network.peers, address, requests).boxed()
             } else {

@@ -8,7 +8,7 @@ use crate::session::upstream::{Control, OWN};
 use redoubt_client::ConfirmedTail;
 use redoubt_resp::info::{Role, parse_info, parse_replication};
 use redoubt_types::limits::PROVE_DEADLINE;
-use redoubt_types::{Offset, ReplId, RunId};
+use redoubt_types::{HostPort, Offset, ReplId, RunId};
 use std::time::Duration;
 
 /// How often the server is asked without a pause. It usually lacks only the bytes that are on their way.
@@ -30,10 +30,11 @@ impl Sample {
     /// Returns `None` unless the reply to `INFO` is that of a replica with a link to `replay`.
     pub(super) fn parse(text: &[u8], replay: &str, shows_fields: bool) -> Option<Sample> {
         let (info, replication) = (parse_info(text), parse_replication(text).ok()?);
-        let master = format!("{}:{}", replication.master_host?, replication.master_port?);
+        let master = HostPort::new(replication.master_host.as_ref()?, replication.master_port?);
+        let is_fed = replication.link_up && Some(master) == HostPort::parse(replay);
         let [input, stream] =
             ["total_net_repl_input_bytes", "slave_read_repl_offset"].map(|name| info.number(name));
-        (replication.role == Role::Replica && replication.link_up && master == replay).then_some(Sample {
+        (replication.role == Role::Replica && is_fed).then_some(Sample {
             replid: replication.replid,
             offset: replication.offset,
             other_input: input?.wrapping_sub(stream?),
@@ -169,11 +170,11 @@ mod tests {
 
     fn sample(offset: u64, input: u64, more: &str) -> Option<Sample> {
         let text = format!(
-            "role:slave\nmaster_host:r\nmaster_port:1\nmaster_link_status:up\nmaster_replid:{}\nmaster_repl_offset:{offset}\n\
+            "role:slave\nmaster_host:::1\nmaster_port:1\nmaster_link_status:up\nmaster_replid:{}\nmaster_repl_offset:{offset}\n\
              slave_read_repl_offset:{offset}\ntotal_net_repl_input_bytes:{input}\n{more}",
             "a".repeat(40)
         );
-        Sample::parse(text.as_bytes(), "r:1", true)
+        Sample::parse(text.as_bytes(), "[::1]:1", true)
     }
 
     #[test]

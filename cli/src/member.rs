@@ -58,7 +58,7 @@ pub(crate) async fn run(env: &Env, command: MemberCommand) -> Result<(), Failure
             let identity = plain_client(env, slice::from_ref(&to)).identify(&to).await;
             let identity = identity
                 .map_err(|e| Failure::unavailable(format!("no journal node answers at {to}: {e}")))?;
-            let at = as_member(identity);
+            let at = Member::from(identity);
             let shown = shown(&at);
             let change = MemberChange::Move {
                 name: name.clone(),
@@ -82,14 +82,6 @@ pub(crate) async fn run(env: &Env, command: MemberCommand) -> Result<(), Failure
 
 fn shown(member: &Member) -> String {
     format!("{} ({}, {})", member.name, member.address, member.node)
-}
-
-fn as_member(identity: NodeIdentity) -> Member {
-    Member {
-        node: identity.node,
-        name: identity.name,
-        address: identity.address,
-    }
 }
 
 /// Prepares the node at `new` to be added. A node that is already a member stays one. `old` is the member that it will replace.
@@ -127,7 +119,7 @@ async fn join(env: &Env, client: &Client, new: &str, old: Option<&str>) -> Resul
         answer => Ok(answer.map_err(refused)),
     };
     env.poll_until(until, STEP_INTERVAL, ask).await.flatten()?;
-    Ok(as_member(identity))
+    Ok(Member::from(identity))
 }
 
 /// Refuses to replace a working member with the namesake of a missing one. The user has probably mixed up their names.

@@ -50,17 +50,9 @@ fn refuse<T>(reason: Reason, message: String) -> Result<T, Refusal> {
     Err(Refusal::new(reason, printable(&message)))
 }
 
-fn member_of(identity: &NodeIdentity) -> Member {
-    Member {
-        node: identity.node,
-        name: identity.name.clone(),
-        address: identity.address.clone(),
-    }
-}
-
 /// Chooses the action. `found` must have the response of *every* node.
 fn plan(found: &[NodeReport], expected: Option<ClusterId>) -> Result<BootstrapPlan, Refusal> {
-    let mut members: Vec<_> = found.iter().map(|f| member_of(&f.identity)).collect();
+    let mut members: Vec<_> = found.iter().map(|f| Member::from(f.identity.clone())).collect();
     members.sort_by_key(|m| m.node);
     if let Some([Member { name, node, .. }, _]) = members.windows(2).find(|w| w[0].node == w[1].node) {
         let message = format!("two endpoints lead to the same node `{name}` ({node})");
@@ -257,7 +249,7 @@ mod tests {
     }
 
     fn seed(c: u8, nodes: &[u64]) -> Seed {
-        let members = nodes.iter().map(|n| member_of(&empty(*n).identity)).collect();
+        let members = nodes.iter().map(|n| Member::from(empty(*n).identity)).collect();
         Seed {
             cluster: cluster(c),
             replid: ReplId::from_random([c; 20]),

@@ -241,6 +241,16 @@ pub struct Member {
     pub address: String,
 }
 
+impl From<NodeIdentity> for Member {
+    fn from(identity: NodeIdentity) -> Self {
+        Member {
+            node: identity.node,
+            name: identity.name,
+            address: identity.address,
+        }
+    }
+}
+
 /// The status of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {

@@ -154,14 +154,7 @@ fn main() -> ExitCode {
     });
     let limits =
         ConnectionLimits::fitting(args.readers_max, files).with_reader_memory(args.reader_memory_bytes);
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(e) => {
-            tracing::error!("the node exits, because it can't start its I/O runtime: {e}");
-            return ExitCode::FAILURE;
-        }
-    };
-    match runtime.block_on(run(args, limits, service)) {
+    match redoubt_config::block_on(run(args, limits, service)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             tracing::error!("{}", with_causes(&*e));

@@ -21,14 +21,7 @@ fn main() -> ExitCode {
         }
     }
     // `run_with` starts the other threads, each with a runtime of its own.
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            tracing::error!(%error, "can't create the async runtime: the proxy exits");
-            return ExitCode::FAILURE;
-        }
-    };
-    match runtime.block_on(run(arguments, service)) {
+    match redoubt_config::block_on(run(arguments, service)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");

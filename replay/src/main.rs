@@ -87,14 +87,7 @@ fn main() -> ExitCode {
     if let Err(error) = raise_open_files() {
         tracing::warn!(%error, "can't raise the limit of open files: the replay may accept fewer replicas");
     }
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(e) => {
-            tracing::error!("can't start: {e}");
-            return ExitCode::FAILURE;
-        }
-    };
-    match runtime.block_on(run_until_signal(flags, service)) {
+    match redoubt_config::block_on(run_until_signal(flags, service)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             tracing::error!("{e}");

@@ -28,7 +28,7 @@ mod units;
 mod tests;
 
 pub use keys::Program;
-pub use service::{Service, StopSignals};
+pub use service::{Service, StopSignals, block_on};
 pub use source::Source;
 pub use units::{bytes, duration, duration_shown, milliseconds, seconds, size_shown};
 #[doc(hidden)]

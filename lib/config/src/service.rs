@@ -1,4 +1,4 @@
-//! Starts a service's logging, reloads the service's settings and credential files on SIGHUP, and receives its stop signals.
+//! Starts a service's logging and runtime, reloads the service's settings and credential files on SIGHUP, and receives its stop signals.
 //!
 //! Each file is reloaded separately. If a file is invalid, its old content stays in effect, and the other files are still reloaded.
 
@@ -6,6 +6,7 @@ use crate::log::{self, LOG_LEVEL};
 use crate::{Program, Source};
 use redoubt_env::{Env, Task};
 use redoubt_security::Reloads;
+use std::error::Error;
 use std::io;
 use std::path::Path;
 use std::sync::mpsc;
@@ -106,6 +107,16 @@ impl Service {
             tracing::warn!("SIGHUP: {path} was read again; these settings need a restart: {keys}");
         }
     }
+}
+
+/// Runs a program's `work` on a new async runtime of this thread.
+///
+/// # Errors
+/// When the runtime can't start, or `work` fails.
+pub fn block_on<T>(work: impl Future<Output = Result<T, Box<dyn Error>>>) -> Result<T, Box<dyn Error>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| format!("can't start the async runtime: {error}"))?;
+    runtime.block_on(work)
 }
 
 /// The signals that stop a service: SIGTERM and SIGINT.

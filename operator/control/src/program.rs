@@ -21,9 +21,7 @@ pub fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(exit) => return exit,
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(Box::from);
-    match runtime.and_then(|runtime| runtime.block_on(run_on_this_machine(flags, source))) {
+    match redoubt_config::block_on(run_on_this_machine(flags, source)) {
         Ok(code) => code,
         Err(error) => {
             let text = error.to_string();

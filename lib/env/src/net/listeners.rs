@@ -1,9 +1,8 @@
 //! Combines several listeners into one.
 
 use super::{BoxFuture, Conn, Listener};
-use std::future::poll_fn;
+use futures_util::future::{FutureExt, select_all};
 use std::io;
-use std::task::Poll;
 
 /// A listener that accepts from each of several listeners in turn.
 pub struct Listeners {
@@ -21,21 +20,13 @@ impl Listeners {
 
 impl Listener for Listeners {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Conn>, String)>> {
-        let (first, count) = (self.first, self.all.len().max(1));
-        self.first = (first + 1) % count;
-        Box::pin(async move {
-            let mut accepting: Vec<_> = self.all.iter_mut().map(|l| l.accept()).collect();
-            let first = first.min(accepting.len());
-            accepting.rotate_left(first);
-            poll_fn(|cx| {
-                let ready = accepting.iter_mut().find_map(|a| match a.as_mut().poll(cx) {
-                    Poll::Ready(accepted) => Some(accepted),
-                    Poll::Pending => None,
-                });
-                ready.map_or(Poll::Pending, Poll::Ready)
-            })
-            .await
-        })
+        if self.all.is_empty() {
+            return Box::pin(std::future::pending());
+        }
+        let mut accepting: Vec<_> = self.all.iter_mut().map(|l| l.accept()).collect();
+        accepting.rotate_left(self.first);
+        self.first = (self.first + 1) % accepting.len();
+        Box::pin(select_all(accepting).map(|(accepted, ..)| accepted))
     }
 
     fn local_addr(&self) -> String {

@@ -107,11 +107,7 @@ pub fn host_path(key: &str) -> Option<PathBuf> {
         let mut entries = file.entries.iter();
         entries.find(|entry| entry.key == key && entry.table.as_deref() == table)
     });
-    entry?
-        .values
-        .first()
-        .filter(|value| !value.is_empty())
-        .map(PathBuf::from)
+    entry?.values.first().map(PathBuf::from)
 }
 
 /// Returns the TLS settings with which the CLI, or else the node, reaches the journal's nodes according to the host's file. Returns `None`
@@ -235,8 +231,13 @@ fn read<T: Parser>(program: Program, line: Vec<OsString>) -> Result<RequestedAct
             .and_then(|matches| T::from_arg_matches(&matches).map_err(|e| e.format(&mut T::command())))
             .map_err(|error| SettingsError::Arguments(error, path.clone()))?;
         if !is_check {
-            let mut source = Source::new(path, program, file, &command);
-            source.fixed_filter = explicit.log_level().map(Level::directives).or_else(log::rust_log);
+            let source = Source {
+                path,
+                program,
+                file,
+                command,
+                fixed_filter: explicit.log_level().map(Level::directives).or_else(log::rust_log),
+            };
             return Ok(RequestedAction::Run(args, source));
         }
     }

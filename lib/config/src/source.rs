@@ -20,16 +20,6 @@ pub struct Source {
 }
 
 impl Source {
-    pub(crate) fn new(path: Option<PathBuf>, program: Program, file: File, command: &Command) -> Source {
-        Source {
-            path,
-            program,
-            file,
-            command: command.clone(),
-            fixed_filter: None,
-        }
-    }
-
     /// Returns the log level that `file` sets. The caller must have validated the file.
     pub(crate) fn level(&self, file: &File) -> Level {
         let value = entry_for(&Level::flag(), self.program, file).and_then(|entry| entry.values.first());

@@ -450,11 +450,15 @@ fn numbers_are_accepted_with_or_without_a_unit() {
 #[test]
 fn a_changed_file_yields_the_keys_that_need_a_restart() {
     let file = |text: &str| File::parse(text.as_bytes()).unwrap();
-    let source_for =
-        |text: &str| Source::new(None, Program::Proxy, file(text), &command::<Args>(Program::Proxy));
-    let start = source_for(
-        "endpoints = 'a:1'\n[proxy]\nlisten = 'a'\nskip = ['a', 'b']\ntls = true\n[replay]\nname = 'a'",
-    );
+    let text =
+        "endpoints = 'a:1'\n[proxy]\nlisten = 'a'\nskip = ['a', 'b']\ntls = true\n[replay]\nname = 'a'";
+    let start = Source {
+        path: None,
+        program: Program::Proxy,
+        file: file(text),
+        command: command::<Args>(Program::Proxy),
+        fixed_filter: None,
+    };
     let now = "# new\nredis-server = 'x'\n[proxy]\nendpoints = 'a:1'\nlisten = 'b'\nskip = ['a']\nspeed = 100\n[replay]\nname = 'b'";
     assert_eq!(
         start.changed_keys(&file(now)),

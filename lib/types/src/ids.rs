@@ -135,11 +135,8 @@ impl FromStr for ClusterId {
         if s.len() != 32 || !s.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(fail());
         }
-        let mut id = [0; 16];
-        for (i, b) in id.iter_mut().enumerate() {
-            *b = u8::from_str_radix(&s[2 * i..2 * i + 2], 16).map_err(|_| fail())?;
-        }
-        Ok(ClusterId(id))
+        let id = u128::from_str_radix(s, 16).map_err(|_| fail())?;
+        Ok(ClusterId(id.to_be_bytes()))
     }
 }
 

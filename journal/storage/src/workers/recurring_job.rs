@@ -114,7 +114,7 @@ impl Runner {
         if delay.is_zero() {
             return self.wake();
         }
-        let at = timer::now(&self.env).saturating_add(delay);
+        let at = self.env.now().plus(delay);
         let mut schedule = lock(&self.schedule);
         if schedule.is_assigned
             && schedule.alarm.is_none_or(|alarm| at < alarm.at)

@@ -17,7 +17,7 @@ fn timer() -> &'static (Mutex<Timer>, Condvar) {
         let timer = Timer {
             alarms: BTreeMap::new(),
             next_number: 0,
-            sleeps_until: Duration::ZERO,
+            sleeps_until: BootTime::new(Duration::ZERO),
             is_started: false,
         };
         (Mutex::new(timer), Condvar::new())
@@ -29,20 +29,15 @@ fn timer() -> &'static (Mutex<Timer>, Condvar) {
 struct Timer {
     alarms: BTreeMap<Alarm, Weak<Runner>>,
     next_number: u64,
-    sleeps_until: Duration,
+    sleeps_until: BootTime,
     is_started: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Alarm {
-    /// The time when the alarm rings, on the clock of [`now`].
-    pub(super) at: Duration,
+    /// The time when the alarm rings.
+    pub(super) at: BootTime,
     number: u64,
-}
-
-/// Returns the time since boot.
-pub(super) fn now(env: &Env) -> Duration {
-    env.now().since(BootTime::new(Duration::ZERO))
 }
 
 /// Starts the timer thread, unless it is already running.
@@ -56,7 +51,7 @@ pub(super) fn start(env: &Env) -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn set(at: Duration, runner: Weak<Runner>) -> Alarm {
+pub(super) fn set(at: BootTime, runner: Weak<Runner>) -> Alarm {
     let (mutex, earlier_alarm) = timer();
     let mut timer = lock(mutex);
     let number = timer.next_number;
@@ -88,13 +83,13 @@ fn next_due(env: &Env) -> (Alarm, Weak<Runner>) {
     let (mutex, earlier_alarm) = timer();
     let mut timer = lock(mutex);
     loop {
-        let now = now(env);
+        let now = env.now();
         let until = match timer.alarms.first_entry() {
             Some(first) if first.key().at <= now => return first.remove_entry(),
             Some(first) => first.key().at,
-            None => Duration::MAX,
+            None => BootTime::new(Duration::MAX),
         };
         timer.sleeps_until = until;
-        timer = earlier_alarm.wait(mutex, timer, until - now);
+        timer = earlier_alarm.wait(mutex, timer, until.since(now));
     }
 }

@@ -23,8 +23,8 @@ use super::spares::Space;
 use crate::record::error::{Failure, OpenError, SYNC};
 use crate::record::format::{get_u32, get_u64};
 use crate::record::types::LogId;
-use redoubt_env::files::{Files, Mode};
-use std::io::{ErrorKind, IoSlice};
+use redoubt_env::files::{Files, Mode, if_found};
+use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
 /// The file's name in messages.
@@ -194,12 +194,8 @@ pub(crate) fn find(files: &dyn Files, dir: &Path, names: &[String]) -> Result<Lo
 
 /// Removes each beginning file whose number is lower than `editlog`.
 pub(crate) fn remove_earlier(files: &dyn Files, dir: &Path, editlog: u32) -> Result<(), Failure> {
-    let names = match files.list(dir) {
-        Ok(names) => names,
-        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(e) => return Err(Failure::new("list", dir)(e)),
-    };
-    for name in names {
+    let names = if_found(files.list(dir)).map_err(Failure::new("list", dir))?;
+    for name in names.unwrap_or_default() {
         if editlog_number_of(&name).is_some_and(|n| n < editlog) {
             editlog::remove(files, &dir.join(name))?;
         }

@@ -5,6 +5,7 @@
 //! data, so consensus must not depend on anything here.
 
 use crate::mutex::lock;
+use redoubt_env::files::if_found;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::panic::AssertUnwindSafe;
@@ -259,10 +260,7 @@ impl Metadata for SledMetadata {
             // sled is unusable, so the key can't be removed from it. The key would then come back when sled opens again. Remove the whole
             // database to prevent that. For example, a summary is removed to force a rescan of its editlog, and a summary that came back
             // would prevent the rescan.
-            match std::fs::remove_dir_all(&self.dir) {
-                Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
-                _ => {}
-            }
+            if_found(std::fs::remove_dir_all(&self.dir))?;
             memory.remove(key)
         };
         self.with_sled_or_memory(|db| db.remove(key).map(drop), in_memory)

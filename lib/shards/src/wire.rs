@@ -253,16 +253,11 @@ pub fn change_from(change: message::Change) -> Option<Change> {
     Some(match change {
         M::Create(slots) => Change::Create(slots_from(slots)?),
         M::Open(outgoing) => {
-            let Outgoing {
-                target,
-                slots,
-                planned,
-                ..
-            } = outgoing_from(outgoing)?;
+            let outgoing = outgoing_from(outgoing)?;
             Change::Open {
-                target,
-                slots,
-                planned,
+                target: outgoing.target,
+                slots: outgoing.slots,
+                planned: outgoing.planned,
             }
         }
         M::Assign(gain) => Change::Assign(slots_from(gain.slots?)?, gain.generation),

@@ -121,25 +121,20 @@ impl Dataset {
 /// Gives each slot to the only shard that has `keys` in it. A slot without keys goes with its neighbour, so that the ranges are few.
 fn split_by_keys<N: Copy + Ord>(slots: &Slots, keys: &BTreeMap<N, Slots>) -> BTreeMap<N, Slots> {
     let holders = |slot| {
-        Vec::from_iter(
-            keys.iter()
-                .filter(|(_, held)| held.contains(slot))
-                .map(|(name, _)| *name),
-        )
+        let holding = keys.iter().filter(|(_, held)| held.contains(slot));
+        Vec::from_iter(holding.map(|(name, _)| *name))
     };
-    let (mut owner, mut split) = (
-        slots.iter().flat_map(holders).next(),
-        BTreeMap::<N, Vec<u16>>::new(),
-    );
+    let mut owner = slots.iter().flat_map(holders).next();
+    let mut split = BTreeMap::<N, Vec<u16>>::new();
     for slot in slots.iter() {
         match holders(slot)[..] {
             [] => {}
             [only] => owner = Some(only),
             _ => continue,
         }
-        owner
-            .into_iter()
-            .for_each(|owner| split.entry(owner).or_default().push(slot));
+        if let Some(owner) = owner {
+            split.entry(owner).or_default().push(slot);
+        }
     }
     split
         .into_iter()

@@ -138,19 +138,12 @@ impl Faults {
             Some(kind) => kind == call && plan.nth == calls_of_kind,
             None => plan.nth == all_calls,
         };
-        match self.planned.iter().position(due) {
-            Some(at) => {
-                let fault = self.planned.swap_remove(at).fault;
-                self.failed.push((call, fault));
-                CallOutcome {
-                    result: Err(fault.error()),
-                    takes_effect: self.random.below(2) == 0,
-                }
-            }
-            None => CallOutcome {
-                result: Ok(()),
-                takes_effect: true,
-            },
+        let position = self.planned.iter().position(due);
+        let fault = position.map(|at| self.planned.swap_remove(at).fault);
+        self.failed.extend(fault.map(|fault| (call, fault)));
+        CallOutcome {
+            result: fault.map_or(Ok(()), |fault| Err(fault.error())),
+            takes_effect: fault.is_none() || self.random.below(2) == 0,
         }
     }
 }

@@ -2,13 +2,16 @@
 //!
 //! Every node reads the other journal's state (`poll`), and remembers it (`region_link.rs`). The leader acts on those readings: it changes the role and
 //! copies the writer and the settings (`steer`), copies the stream (`stream`), the bases (`bases`) and a shard's `slots`, and yields in a
-//! switch (`switch`). `admin` checks an administrator's requests, and `status` reports the pair.
+//! switch (`switch`). If it is cut off, it asks its `peers`. `admin` checks an administrator's requests, `cells` compares both regions'
+//! cells, and `status` reports the pair.
 //!
 //! No node writes across regions. A reading may be of any age, because each entry names the revision at which it was decided.
 
 pub(crate) mod admin;
 mod bases;
+mod cells;
 mod copier;
+pub(crate) mod peers;
 mod poll;
 pub(crate) mod remote;
 pub(crate) mod slots;
@@ -89,6 +92,7 @@ async fn act(
             tokio::select! {
                 biased;
                 never = steer::run(&copier) => never,
+                never = peers::run(&copier) => never,
                 never = switch::run(open, &copier), if role == RegionRole::Source => never,
                 never = bases::run(&copier), if matches!(role, RegionRole::Joining | RegionRole::Mirror) => never,
                 never = slots::run(&copier, other_shards), if role == RegionRole::Mirror => never,

@@ -8,7 +8,8 @@ use redoubt_env::planted;
 use redoubt_shards::SlotRecord;
 use redoubt_types::warning::fit;
 use redoubt_types::{
-    Base, BootTime, Chain, ClusterId, Lineage, Offset, RegionRole, RegionState, RegionStatus, SettingsUpdate,
+    Base, BootTime, Chain, ClusterId, Lineage, Offset, RegionCells, RegionRole, RegionState, RegionStatus,
+    SettingsUpdate,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,6 +19,47 @@ use std::time::Duration;
 const FIRST_ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// How many unreached tails a node remembers. It then forgets every second one.
 const TARGETS_MAX: usize = 256;
+/// A node asks the other region once a second. It counts as cut off once the last answer is older than this.
+pub(crate) const REACHES_WITHIN: Duration = Duration::from_secs(3);
+
+/// Returns the rank at which the journal with this `state` leads its pair, if it does.
+pub(crate) fn leading_rank(state: &RegionState) -> Option<u64> {
+    (state.role.leads() && state.partner.is_some()).then_some(state.rank)
+}
+
+/// Identifies the bytes of one journal's stream at one moment.
+#[derive(Debug)]
+pub(crate) struct Stream {
+    role: RegionRole,
+    rank: u64,
+    lineage: Lineage,
+    tail: Offset,
+    chain: Chain,
+}
+
+impl Stream {
+    pub(crate) fn of(own: &Admission) -> Option<Stream> {
+        Some(Stream {
+            role: own.region().role,
+            rank: own.region().rank,
+            lineage: own.lineage()?.clone(),
+            tail: own.position().tail,
+            chain: own.position().tail_chain,
+        })
+    }
+
+    /// Whether this is the stream of a source that lacks a part of the stream of its `mirror` (R12).
+    ///
+    /// `mirror` must be from an earlier moment. A mirror that has copied more since would seem to be ahead of its source.
+    pub(crate) fn lacks(&self, mirror: &Stream) -> bool {
+        let follows = self.role.leads() && mirror.role == RegionRole::Mirror && mirror.rank >= self.rank;
+        let is_prefix = (mirror.lineage.steps()).eq(self.lineage.steps().take(mirror.lineage.len()))
+            && mirror.lineage.shared_end(mirror.tail, (&self.lineage, self.tail)) == mirror.tail
+            && (mirror.tail < self.tail || mirror.chain == self.chain);
+        // An adoption gives an empty source another first replid.
+        follows && mirror.tail > Offset::ZERO && !is_prefix
+    }
+}
 
 /// The other journal's state at one log entry, as its quorum has confirmed it.
 #[derive(Clone, Debug)]
@@ -34,12 +76,31 @@ pub(crate) struct Reading {
     pub(crate) settings: Option<SettingsUpdate>,
     pub(crate) slots: SlotRecord,
     pub(crate) leader: Option<String>,
+    /// `None` if the other journal's leader runs an earlier release.
+    pub(crate) cells: Option<RegionCells>,
+    /// Whether the source is known to lack a part of the mirror's stream. Only `mirror/poll.rs` finds that out.
+    pub(crate) has_diverged: bool,
 }
 
 impl Reading {
     /// Returns the rank at which the other journal leads this pair, if it does.
     pub(crate) fn leading_rank(&self) -> Option<u64> {
-        (self.state.role.leads() && self.state.partner.is_some()).then_some(self.state.rank)
+        leading_rank(&self.state)
+    }
+
+    pub(crate) fn stream(&self) -> Stream {
+        Stream {
+            role: self.state.role,
+            rank: self.state.rank,
+            lineage: self.lineage.clone(),
+            tail: self.state.tail,
+            chain: self.tail_chain,
+        }
+    }
+
+    /// Whether the other journal is a mirror, and has a part of the stream that its source `own` lacks.
+    pub(crate) fn is_beyond(&self, own: &Admission) -> bool {
+        self.state.partner.is_some() && Stream::of(own).is_some_and(|own| own.lacks(&self.stream()))
     }
 
     /// Whether the other journal was promoted over the source `own`. That stays so if its administrator has ended the pair since.
@@ -113,6 +174,8 @@ impl Link {
     ) {
         let record = own.region();
         match reading.leading_rank() {
+            // The mirror's offsets say nothing about the source's writes.
+            _ if reading.has_diverged => (self.targets, self.current_at) = (VecDeque::new(), None),
             Some(rank) => self.targets.push_back(Target {
                 asked_at,
                 rank,
@@ -197,6 +260,16 @@ impl Link {
         }
     }
 
+    /// Whether the other journal has just answered this node.
+    pub(crate) fn reaches(&self, now: BootTime) -> bool {
+        self.last.is_some() && !self.is_cut_off(now)
+    }
+
+    /// Whether this node has asked the other journal in vain for a while.
+    pub(crate) fn is_cut_off(&self, now: BootTime) -> bool {
+        now.since(self.answered_at) > REACHES_WITHIN
+    }
+
     /// Returns for how long this node has watched the other journal.
     pub(crate) fn age(&self, now: BootTime) -> Duration {
         now.since(self.began_at)
@@ -222,6 +295,8 @@ impl Link {
         };
         status.remote = self.last.as_ref().map(|reading| reading.state.clone());
         (status.silence, status.error) = (now.since(self.answered_at), self.error.clone());
+        status.is_replaced = self.last.as_ref().is_some_and(|it| it.has_replaced(own));
+        status.has_diverged = self.last.as_ref().is_some_and(|it| it.has_diverged);
         status.remote_endpoints.clone_from(&self.endpoints);
         let leading = self
             .last

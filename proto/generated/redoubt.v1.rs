@@ -9612,6 +9612,38 @@ pub struct GetRegionResponse {
     /// A shard's record, without its moves and cells.
     #[prost(message, optional, tag = "6")]
     pub slots: ::core::option::Option<SlotRecord>,
+    /// Absent if the leader runs an earlier release.
+    #[prost(message, optional, tag = "7")]
+    pub cells: ::core::option::Option<RegionCells>,
+}
+/// A journal's cells, as its leader knows them.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RegionCells {
+    /// The cell that serves, or that has served last.
+    #[prost(message, optional, tag = "1")]
+    pub master: ::core::option::Option<RegionCell>,
+    /// The running cells, except read replicas.
+    #[prost(message, repeated, tag = "2")]
+    pub running: ::prost::alloc::vec::Vec<RegionCell>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RegionCell {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// As in `Cell`. Empty if the server does not answer.
+    #[prost(string, tag = "2")]
+    pub server: ::prost::alloc::string::String,
+    /// The cell could take over.
+    #[prost(bool, tag = "3")]
+    pub is_fit: bool,
+    /// The last settings that the cell has reported. Empty if the leader knows none.
+    #[prost(string, repeated, tag = "4")]
+    pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The cell has just reported those settings.
+    #[prost(bool, tag = "5")]
+    pub is_current: bool,
 }
 /// One node's knowledge of both journals. A paired journal also sends it in the metadata `redoubt-region-bin` of Describe.
 #[non_exhaustive]
@@ -9633,6 +9665,15 @@ pub struct RegionStatus {
     /// For a fenced journal, the offset up to which both journals have the same stream.
     #[prost(uint64, optional, tag = "6")]
     pub fork: ::core::option::Option<u64>,
+    /// The other journal's last answer shows that it was promoted over this source.
+    #[prost(bool, tag = "7")]
+    pub is_replaced: bool,
+    /// The source lacks a part of the mirror's stream.
+    #[prost(bool, tag = "8")]
+    pub has_diverged: bool,
+    /// Says how the settings of a mirror's cell differ from those of the source's master. Only the leader's vitals have it.
+    #[prost(string, optional, tag = "9")]
+    pub setting_difference: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]

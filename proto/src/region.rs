@@ -2,7 +2,10 @@
 
 use crate::{InvalidField, cluster_id, epoch, required, run_id, v1};
 use prost::Message;
-use redoubt_types::{Offset, RegionMaster, RegionRole, RegionSentinel, RegionState, RegionStatus, WallTime};
+use redoubt_types::{
+    Offset, RegionCell, RegionCells, RegionMaster, RegionRole, RegionSentinel, RegionState, RegionStatus,
+    WallTime,
+};
 use std::time::Duration;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
@@ -89,6 +92,9 @@ pub fn to_wire(status: &RegionStatus) -> v1::RegionStatus {
         error: status.error.clone(),
         remote_endpoints: status.remote_endpoints.clone(),
         fork: status.fork.map(Offset::get),
+        is_replaced: status.is_replaced,
+        has_diverged: status.has_diverged,
+        setting_difference: status.setting_difference.clone(),
     }
 }
 
@@ -104,7 +110,38 @@ pub fn from_wire(m: v1::RegionStatus) -> Result<RegionStatus, InvalidField> {
     status.silence = Duration::from_millis(m.silence_ms);
     (status.error, status.remote_endpoints) = (m.error.map(one_line), one_line(m.remote_endpoints));
     status.fork = m.fork.map(Offset::new);
+    (status.is_replaced, status.has_diverged) = (m.is_replaced, m.has_diverged);
+    status.setting_difference = m.setting_difference.map(one_line);
     Ok(status)
+}
+
+/// Converts a journal's cells to their message.
+pub fn cells_to(cells: RegionCells) -> v1::RegionCells {
+    let convert = |cell: RegionCell| v1::RegionCell {
+        name: cell.name,
+        server: cell.server,
+        is_fit: cell.is_fit,
+        settings: cell.settings,
+        is_current: cell.is_current,
+    };
+    v1::RegionCells {
+        master: cells.master.map(convert),
+        running: cells.running.into_iter().map(convert).collect(),
+    }
+}
+
+/// Converts a message to a journal's cells.
+pub fn cells_from(m: v1::RegionCells) -> RegionCells {
+    let convert = |m: v1::RegionCell| {
+        let mut cell = RegionCell::default();
+        (cell.name, cell.server, cell.settings) = (m.name, m.server, m.settings);
+        (cell.is_fit, cell.is_current) = (m.is_fit, m.is_current);
+        cell
+    };
+    let mut cells = RegionCells::default();
+    cells.master = m.master.map(convert);
+    cells.running.extend(m.running.into_iter().map(convert));
+    cells
 }
 
 /// Adds the status to a response. A journal that was never paired has none.

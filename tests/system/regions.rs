@@ -5,6 +5,7 @@
 mod chaos;
 mod commands;
 mod disasters;
+mod guards;
 mod hazards;
 mod planned;
 mod readers;

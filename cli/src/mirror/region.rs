@@ -121,6 +121,7 @@ impl Region {
                 _ if status.remote.as_ref().is_some_and(|it| it.partner.is_none()) => {
                     "the source does not know this mirror".to_owned()
                 }
+                _ if status.has_diverged => "the source lacks writes that the mirror has".to_owned(),
                 _ if role == RegionRole::Joining => "the mirror still downloads the source's base".to_owned(),
                 Some(bytes) if role == RegionRole::Mirror => {
                     format!("the mirror lacks {}", output::size(bytes))

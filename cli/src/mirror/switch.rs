@@ -6,8 +6,8 @@ use redoubt_client::{RegionAction, RegionReading};
 use redoubt_types::{RegionRole, RegionStatus};
 use std::time::Duration;
 
-/// How long the command repeats a refused request. After a switch or an election, the mirror's cells need a moment to report.
-const REFUSED_FOR: Duration = Duration::from_secs(5);
+/// How long the command repeats a refused request. After a switch, an election or a changed setting, the cells need a moment to report.
+const REFUSED_FOR: Duration = Duration::from_secs(8);
 /// A new leader does not know the request.
 const REQUEST_EVERY: Duration = Duration::from_secs(2);
 

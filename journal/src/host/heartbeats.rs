@@ -127,6 +127,9 @@ pub(super) fn start_handover(host: &Arc<Host>, open: Arc<OpenCopy>, to: u64) -> 
 /// Moves the leader if the successor `to` confirms now that its copy is open and up to date. A transfer to a node that stops or starts
 /// would leave the journal without a leader for so long that the lease lapses.
 async fn hand_over_if_level(host: &Host, open: &OpenCopy, to: u64) {
+    if crate::mirror::peers::would_be_cut_off(&open.copy, to).await {
+        return;
+    }
     let Some((address, heartbeat)) = open.copy.heartbeats.heartbeat_for(to) else {
         return;
     };

@@ -1,14 +1,15 @@
 //! Checks an administrator's request against this journal, and against a new reading of the other one.
 
 use super::remote::{Remote, read};
-use super::switch;
+use super::{cells, peers, switch};
 use crate::admission::{Admission, RegionChange};
 use crate::open_copy::OpenCopy;
-use crate::region_link::Reading;
+use crate::region_link::{Reading, leading_rank};
 use redoubt_client::RegionAction;
+use redoubt_env::blocking::lock;
 use redoubt_shards::SlotRecord;
 use redoubt_types::RegionRole::{Fenced, Joining, Mirror, Source};
-use redoubt_types::{ClusterId, Offset, ReplId};
+use redoubt_types::{ClusterId, Offset, RegionState, ReplId};
 use std::time::Duration;
 
 /// A switch stops the writes until the mirror has caught up, so it begins only below this lag.
@@ -20,6 +21,22 @@ const RECOVERED: &str = "the source was recovered, and still answers. Run `redou
 const SHARED_MASTER_NAME: &str = "the former source keeps serving, and both regions' Sentinels use one name for the master. That source's clients \
                                   know this region's Sentinels, so they could write here. Restart this region's proxies with another \
                                   --sentinel-master, or stop the former source's proxies";
+const LEADERS_CUT_OFF: &str = "the source still answers, but this region's leader can't reach the source's leader. Repair the link between \
+                               those nodes, or stop the source's nodes";
+const DIVERGED: &str = "the source lacks writes that the mirror has, for example because its disks came back from a snapshot. `redoubt \
+                        health` names the steps";
+
+/// The other journal's answer during the check of a promotion.
+pub(super) enum Answer {
+    /// Its leader has answered this node.
+    Direct {
+        state: RegionState,
+        has_diverged: bool,
+    },
+    /// Only one of its followers has answered, or only another node of this region has got an answer.
+    Indirect(RegionState),
+    Silent,
+}
 
 /// Returns the change to commit, or else requests a switch. The error says why the request is refused.
 pub(crate) async fn prepare(
@@ -46,25 +63,19 @@ pub(crate) async fn prepare(
     if own_id.is_some_and(|own| own.is_same_journal(other)) {
         return Err("a journal can't be its own mirror: name the nodes of another region".to_owned());
     }
+    if action == RegionAction::Promote {
+        return prepare_promotion(open, remote, other, revision).await;
+    }
     let client = remote.client(copy, other);
-    let is_recovered = async { action == RegionAction::Promote && remote.is_recovered(copy, other).await };
-    let (reading, is_recovered) = tokio::join!(biased; read(&client, own_id, settings_after), is_recovered);
+    let mut reading = read(&client, own_id, settings_after).await;
+    if let (RegionAction::Switch | RegionAction::SwitchToNewerServer, Ok(reading)) = (action, &mut reading)
+        && reading.cells.is_none()
+    {
+        reading.cells = Some(cells::of_earlier_release(&client).await);
+    }
     let own = copy.state().admission.clone();
     if own.region().revision != revision {
         return Ok(None);
-    }
-    if action == RegionAction::Promote {
-        if is_recovered && own.region().role != Source {
-            return Err(RECOVERED.to_owned());
-        }
-        let names = open.cells.master_name_crcs(copy.env().now());
-        return promote(
-            &own,
-            reading.ok(),
-            &names,
-            ReplId::from_random(copy.env().random_bytes()),
-        )
-        .map(Some);
     }
     let reading = reading.map_err(|why| match partner {
         Some(_) => format!("the other region does not answer: {why}"),
@@ -88,6 +99,7 @@ pub(crate) async fn prepare(
             if let Some(server) = reading
                 .state
                 .newer_server
+                .as_ref()
                 .filter(|_| action == RegionAction::Switch)
             {
                 return Err(format!(
@@ -95,12 +107,50 @@ pub(crate) async fn prepare(
                      region's servers first, or use --accept-newer-server"
                 ));
             }
+            cells::check_switch(&own, &open.cells.for_regions(copy.env().now()), &reading)?;
             if !only_check {
                 switch::request(open);
             }
             Ok(None)
         }
     }
+}
+
+/// Asks the source's leader, its other nodes, and this node's peers. One recent answer counts against the promotion (R13).
+async fn prepare_promotion(
+    open: &OpenCopy,
+    remote: &Remote,
+    source: ClusterId,
+    revision: u64,
+) -> Result<Option<RegionChange>, String> {
+    let (copy, client) = (&open.copy, remote.client(&open.copy, source));
+    let of_leader = read(&client, copy.consensus.cluster(), None);
+    let (of_leader, of_any_node) = tokio::join!(biased; of_leader, remote.ask_any_node(copy));
+    let is_recovered = of_any_node
+        .as_ref()
+        .is_some_and(|(id, state)| leading_rank(state).is_some() && !id.is_same_journal(source));
+    let has_diverged = lock(&copy.consensus.link)
+        .last
+        .as_ref()
+        .is_some_and(|it| it.has_diverged);
+    let answer = match (of_leader, of_any_node) {
+        (Ok(Reading { state, .. }), _) => Answer::Direct { state, has_diverged },
+        (Err(_), Some((id, state))) if id.is_same_journal(source) => Answer::Indirect(state),
+        _ => peers::recent_answer(copy)
+            .await
+            .map_or(Answer::Silent, Answer::Indirect),
+    };
+    let own = copy.state().admission.clone();
+    if own.region().revision != revision {
+        return Ok(None);
+    }
+    if is_recovered && own.region().role != Source {
+        return Err(RECOVERED.to_owned());
+    }
+    let names = open.cells.master_name_crcs(copy.env().now());
+    let replid = ReplId::from_random(copy.env().random_bytes());
+    check_promotion(&own, &answer, &names)?;
+    Ok(Some(RegionChange::Force(replid)))
 }
 
 fn check_shard(record: &SlotRecord, action: RegionAction) -> Result<(), &'static str> {
@@ -147,6 +197,10 @@ fn add_mirror(
         && !mirror.state.role.leads()
         && mirror.state.rank <= own.region().rank;
     match follows || only_check {
+        _ if mirror.is_beyond(own) => Err(
+            "the other journal has writes that this one lacks. Only a new journal can become a mirror"
+                .to_owned(),
+        ),
         true => Ok(RegionChange::Pair {
             partner,
             source_rank: None,
@@ -166,12 +220,13 @@ fn remove(own: &Admission) -> Result<RegionChange, String> {
     }
 }
 
-fn check_switch(own: &Admission, mirror: &Reading) -> Result<(), String> {
+pub(super) fn check_switch(own: &Admission, mirror: &Reading) -> Result<(), String> {
     let (record, state) = (own.region(), &mirror.state);
     let why = match state.lag {
         _ if record.role != Source => "this journal is not the source",
         _ if state.partner.is_none() => "the other journal has left the pair",
         _ if state.role == Fenced => "the other region is fenced: run `redoubt mirror rejoin` there",
+        _ if mirror.is_beyond(own) => DIVERGED,
         _ if (state.role, state.rank) != (Mirror, record.rank) => {
             "the other region does not copy this journal yet"
         }
@@ -181,51 +236,47 @@ fn check_switch(own: &Admission, mirror: &Reading) -> Result<(), String> {
                 "the mirror lags by {lag:.1?}, and writes would stop that long. Wait until it has caught up"
             ));
         }
-        // A source without a writer may switch back to the former master, which is unfit until it has a successor.
-        Some(_)
-            if own.session().is_some()
-                && own.writer().is_some_and(|it| !it.released)
-                && state.fit_cells == 0 =>
-        {
-            "no cell of the mirror can take over, or one runs an earlier release, or its journal is full: see `redoubt health` in that region"
-        }
         Some(_) => return Ok(()),
     };
     Err(why.to_owned())
 }
 
-fn promote(
+pub(super) fn check_promotion(
     own: &Admission,
-    source: Option<Reading>,
+    source: &Answer,
     master_name_crcs: &[u32],
-    replid: ReplId,
-) -> Result<RegionChange, String> {
-    // A source that has left the pair is never fenced.
-    let shares_clients = source.as_ref().is_some_and(|Reading { state, .. }| {
-        state.partner.is_none()
-            && state
-                .master_name_crcs
-                .iter()
-                .any(|crc| master_name_crcs.contains(crc))
-    });
+) -> Result<(), &'static str> {
     let record = own.region();
-    let why = match record.role {
-        Source => "this journal is the source already",
+    let leads = |state| leading_rank(state) >= Some(record.rank);
+    // A source that has left the pair is never fenced.
+    let may_share_clients = |state: &RegionState| state.partner.is_none() && !master_name_crcs.is_empty();
+    let shares_name = |state: &RegionState| {
+        state
+            .master_name_crcs
+            .iter()
+            .any(|crc| master_name_crcs.contains(crc))
+    };
+    Err(match source {
+        _ if record.role == Source => "this journal is the source already",
         _ if own.awaits_first_base() => {
             "this mirror has not received the source's dataset, so it has nothing to serve"
         }
-        _ if shares_clients => SHARED_MASTER_NAME,
-        _ if source.and_then(|it| it.leading_rank()) < Some(record.rank) => {
-            return Ok(RegionChange::Force(replid));
-        }
-        Fenced | Joining => {
-            "the source still answers. Run `redoubt mirror rejoin` here, and then `redoubt mirror switch` there"
-        }
-        _ => {
-            "the source still answers. Run `redoubt mirror switch` with its --endpoints, which loses nothing"
-        }
-    };
-    Err(why.to_owned())
+        // Only the source's leader knows the names.
+        Answer::Indirect(state) if leads(state) || may_share_clients(state) => LEADERS_CUT_OFF,
+        Answer::Direct { state, .. } if may_share_clients(state) && shares_name(state) => SHARED_MASTER_NAME,
+        Answer::Direct { state, has_diverged } if leads(state) => match record.role {
+            Fenced | Joining => {
+                "the source still answers. Run `redoubt mirror rejoin` here, and then `redoubt mirror switch` there"
+            }
+            _ if *has_diverged => {
+                "the source still answers, but it lacks writes that this mirror has. Stop the source's nodes first"
+            }
+            _ => {
+                "the source still answers. Run `redoubt mirror switch` with its --endpoints, which loses nothing"
+            }
+        },
+        _ => return Ok(()),
+    })
 }
 
 fn rejoin(own: &Admission, fork: Offset, source: &Reading) -> Result<RegionChange, String> {

@@ -35,6 +35,11 @@ impl Copier<'_> {
 
     /// Commits `change`, and checks that it has had its effect.
     pub(super) async fn commit(&self, change: RegionChange) -> Result<(), String> {
+        if matches!(change, RegionChange::Fence(_)) {
+            tracing::warn!(
+                "the other region was promoted, so this journal takes no more writes: run `redoubt mirror rejoin`"
+            );
+        }
         let outcome = self
             .copy
             .proposer
@@ -44,12 +49,14 @@ impl Copier<'_> {
     }
 
     /// Waits for a reading that `accepts`, in which the other journal leads at the rank that this journal follows.
+    ///
+    /// Nothing is copied from a source that lacks a part of this stream, because its base would replace the only copy of those writes (R12).
     pub(super) async fn source(&self, accepts: impl Fn(&Reading) -> bool) -> Arc<Reading> {
         let mut readings = self.readings.clone();
         loop {
             let reading = readings.borrow_and_update().clone();
-            if let Some(reading) =
-                reading.filter(|it| it.leading_rank() == Some(self.record.rank) && accepts(it))
+            if let Some(reading) = reading
+                .filter(|it| it.leading_rank() == Some(self.record.rank) && !it.has_diverged && accepts(it))
             {
                 return reading;
             }

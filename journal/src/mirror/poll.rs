@@ -2,7 +2,8 @@
 
 use super::remote::{Remote, read};
 use crate::copy::JournalCopy;
-use crate::region_link::Reading;
+use crate::region_link::{Reading, Stream};
+use redoubt_client::Client;
 use redoubt_env::blocking::lock;
 use redoubt_types::{ClusterId, RegionRole};
 use std::convert::Infallible;
@@ -24,7 +25,7 @@ pub(super) async fn run(
     let mut revisions = copy.consensus.machine.region_revision.subscribe();
     loop {
         let asked_at = env.now();
-        let is_urgent = match read(&client, copy.consensus.cluster(), None).await.map(Arc::new) {
+        let is_urgent = match read_and_compare(copy, &client).await.map(Arc::new) {
             Ok(reading) => {
                 lock(link).record_answer(&copy.state().admission, reading.clone(), asked_at, env.now());
                 let leader = reading.leader.clone();
@@ -49,4 +50,20 @@ pub(super) async fn run(
         let next = asked_at.plus(if is_urgent { MIRROR_EVERY } else { EVERY });
         let _either = env.timeout(next.since(env.now()), revisions.changed()).await;
     }
+}
+
+/// Reads the other journal, and compares the mirror's stream with a later state of the source's.
+async fn read_and_compare(copy: &JournalCopy, client: &Client) -> Result<Reading, String> {
+    let before = Stream::of(&copy.state().admission);
+    let mut reading = read(client, copy.consensus.cluster(), None).await?;
+    let is_ahead_of_source =
+        reading.leading_rank().is_some() && before.is_some_and(|own| reading.stream().lacks(&own));
+    let is_behind_mirror = || reading.is_beyond(&copy.state().admission);
+    // The mirror may have read from a node that has applied more than this one.
+    reading.has_diverged = is_ahead_of_source
+        || (copy.consensus.is_leader()
+            && is_behind_mirror()
+            && copy.confirm().await.is_ok()
+            && is_behind_mirror());
+    Ok(reading)
 }

@@ -6,7 +6,7 @@ use crate::region_link::Reading;
 use redoubt_client::{Client, ClientConfig, Reason, RegionReading, WriterError};
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
-use redoubt_types::{ClusterId, RegionStatus};
+use redoubt_types::{ClusterId, RegionState, RegionStatus};
 
 /// The other region's nodes.
 #[derive(Clone)]
@@ -26,10 +26,14 @@ impl Remote {
         )
     }
 
-    /// Whether a source has `copy` as its mirror, but no longer the id `partner`.
-    pub(super) async fn is_recovered(&self, copy: &JournalCopy, partner: ClusterId) -> bool {
-        let reading = read(&self.client_of(copy, None), copy.consensus.cluster(), None).await;
-        reading.is_ok_and(|it| it.leading_rank().is_some() && !it.cluster.is_same_journal(partner))
+    /// Returns the id and the state of whichever journal answers there. Any node may answer, if its leader and a quorum confirm the state.
+    pub(super) async fn ask_any_node(&self, copy: &JournalCopy) -> Option<(ClusterId, RegionState)> {
+        let client = Some(self.client_of(copy, None)).filter(|client| client.nodes() > 0)?;
+        let (journal, status) = client
+            .describe_with_region(RegionStatus::SILENCE_MAX)
+            .await
+            .ok()?;
+        Some((journal.cluster, seen_by(copy.consensus.cluster(), status?.own)))
     }
 
     pub(super) fn client_of(&self, copy: &JournalCopy, cluster: Option<ClusterId>) -> Client {
@@ -45,6 +49,14 @@ impl Remote {
         };
         Client::new(self.env.clone(), config).with_large_buffers()
     }
+}
+
+/// Removes the partner from the other journal's `state`, unless it is the journal `own`.
+fn seen_by(own: Option<ClusterId>, mut state: RegionState) -> RegionState {
+    state.partner = state
+        .partner
+        .filter(|partner| own.is_some_and(|own| own.is_same_journal(*partner)));
+    state
 }
 
 /// Reads the other journal for the journal `own`. With `settings_after`, the reading has the later changes of the settings.
@@ -69,6 +81,7 @@ pub(super) async fn read(
         settings_revision,
         settings,
         slots,
+        cells,
         ..
     } = answer.map_err(|error| match error {
         WriterError::Refused {
@@ -78,12 +91,9 @@ pub(super) async fn read(
         WriterError::Refused { message, .. } | WriterError::Unavailable(message) => message,
         error => error.to_string(),
     })?;
-    let (mut state, writer) = (status.own, journal.writer);
-    state.partner = state
-        .partner
-        .filter(|partner| own.is_some_and(|own| own.is_same_journal(*partner)));
+    let writer = journal.writer;
     Ok(Reading {
-        state,
+        state: seen_by(own, status.own),
         cluster: journal.cluster,
         tail_chain: journal.position.tail_chain,
         lineage: journal.lineage,
@@ -99,5 +109,7 @@ pub(super) async fn read(
         settings,
         slots,
         leader: journal.leader,
+        cells,
+        has_diverged: false,
     })
 }

@@ -1,5 +1,6 @@
 //! Reports a pair of regions, in responses and in the metrics.
 
+use super::cells;
 use crate::open_copy::OpenCopy;
 use crate::raft::disk_state::Condition;
 use redoubt_env::blocking::lock;
@@ -56,9 +57,26 @@ pub(crate) fn if_used(open: &OpenCopy) -> Option<RegionStatus> {
     }
 }
 
-/// Like [`if_used`], but returns `None` for a source without a mirror.
+/// Like [`if_used`], but returns `None` for a source without a mirror. It also compares both regions' cells.
 pub(crate) fn if_paired(open: &OpenCopy) -> Option<RegionStatus> {
-    if_used(open).filter(|status| status.own.partner.is_some() || status.own.role != RegionRole::Source)
+    let mut status =
+        if_used(open).filter(|it| it.own.partner.is_some() || it.own.role != RegionRole::Source)?;
+    status.setting_difference = setting_difference(open, &status);
+    Some(status)
+}
+
+fn setting_difference(open: &OpenCopy, status: &RegionStatus) -> Option<String> {
+    let remote = status.answering_remote().filter(|it| it.partner.is_some())?;
+    let reading = lock(&open.copy.consensus.link).last.clone()?;
+    let (own, other) = (
+        open.cells.for_regions(open.copy.env().now()),
+        reading.cells.as_ref()?,
+    );
+    match (status.own.role, remote.role) {
+        (RegionRole::Source, RegionRole::Mirror) => cells::current_difference(&own, other),
+        (RegionRole::Mirror, RegionRole::Source) => cells::current_difference(other, &own),
+        _ => None,
+    }
 }
 
 pub(crate) fn add_metrics(page: &mut Page, open: &OpenCopy) {

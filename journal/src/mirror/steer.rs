@@ -35,7 +35,7 @@ pub(super) fn decide(own: &Admission, remote: &Reading) -> Option<Step> {
             false => commit(RegionChange::Fence(rank)),
         };
     }
-    if rank < record.rank || record.role.leads() {
+    if rank < record.rank || record.role.leads() || remote.has_diverged {
         return None;
     }
     let has_yielded = remote.state.role == Yielded;
@@ -82,14 +82,7 @@ pub(super) async fn run(copier: &Copier<'_>) -> Infallible {
                 drop(readings.changed().await);
                 continue;
             }
-            Some((Step::Commit(change), _)) => {
-                if matches!(*change, RegionChange::Fence(_)) {
-                    tracing::warn!(
-                        "the other region was promoted, so this journal takes no more writes: run `redoubt mirror rejoin`"
-                    );
-                }
-                copier.commit(*change).await
-            }
+            Some((Step::Commit(change), _)) => copier.commit(*change).await,
             Some((Step::CopySettings(after), source)) => {
                 copy_settings(
                     copier,

@@ -56,16 +56,19 @@ pub(super) async fn run(copier: &Copier<'_>) -> Infallible {
         let source = copier.source(|source| source.beginning <= position().tail).await;
         let (client, from) = (copier.client_of(&source), position());
         let mut readings = copier.readings.clone();
-        let removed = async {
+        let ended = async {
             drop(
                 readings
-                    .wait_for(|it| it.as_ref().is_some_and(|it| it.state.partner.is_none()))
+                    .wait_for(|it| {
+                        it.as_ref()
+                            .is_some_and(|it| it.state.partner.is_none() || it.has_diverged)
+                    })
                     .await,
             )
         };
         let Err(why) = tokio::select! {
             biased;
-            () = removed => continue,
+            () = ended => continue,
             copied = copy(copier, &client, from, source.slots.revision > 0, &mut retry) => copied,
         };
         copier

@@ -1,5 +1,7 @@
 //! Drives two journals' admission with the copier's decisions, without any I/O.
 
+mod guards;
+
 use super::steer::{Step, adapt_settings, decide};
 use crate::admission::{
     Acquire, Admission, AdmissionOutcome, AppendEntry, Command, Genesis, LogEntry, RegionChange, RegionEntry,
@@ -120,12 +122,14 @@ impl Journal {
                 epoch: it.epoch,
                 renewed_wall: it.renewed_wall,
                 lease: it.lease,
-                session: None,
+                session: self.0.session().cloned(),
             }),
             settings_revision: 0,
             settings: None,
             slots: Default::default(),
             leader: None,
+            cells: None,
+            has_diverged: false,
         })
     }
 

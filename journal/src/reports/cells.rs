@@ -61,6 +61,7 @@ struct CellReports {
     cells: BTreeMap<u64, (v1::Cell, BootTime)>,
     /// The cells' details, with their warnings.
     details: BTreeMap<HolderId, CellDetails>,
+    known_settings: regions::KnownSettings,
     writer_clock: WriterClock,
     /// For each cell that was silent, when a report arrived again.
     returning: BTreeMap<u64, BootTime>,
@@ -163,6 +164,7 @@ impl Cells {
         if reports.term.0 != term {
             reports.term = (term, now);
             reports.cells.clear();
+            reports.known_settings = regions::KnownSettings::default();
             reports.writer_clock = WriterClock::default();
         }
         now.since(reports.term.1) < FIRST_REPORTS_WITHIN
@@ -190,6 +192,7 @@ impl Cells {
         reports
             .cells
             .retain(|_, (old, at)| now.since(*at) < FORGET_CELL_AFTER && !is_same_cell(old));
+        reports.remember_settings(&cell, reported_at);
         reports.cells.insert(cell.holder, (cell, reported_at));
         reports.begin_hand_over(now);
         if reports.cells.len() > CELLS_MAX
@@ -546,6 +549,27 @@ mod tests {
             cells.forget_before_rejoin(1);
             assert_eq!(cells.fit_servers(at(0)).len(), fit);
         }
+    }
+
+    #[test]
+    fn the_other_region_gets_the_last_settings_of_a_master_whose_proxy_restarts() {
+        let (cells, mut master) = (Cells::default(), cell(1, 50, ""));
+        master.upstream.get_or_insert_default().is_master = true;
+        master.server = "redis 8.0.0".to_owned();
+        let known = |ms| {
+            let master = cells.for_regions(at(ms)).master.unwrap();
+            (master.settings.concat(), master.is_current)
+        };
+        master.settings = vec!["maxmemory=1".to_owned()];
+        cells.put(master.clone(), at(0));
+        assert_eq!(known(0), ("maxmemory=1".to_owned(), true));
+        assert_eq!(known(2000), ("maxmemory=1".to_owned(), false));
+        master.settings.clear();
+        cells.put(master.clone(), at(2000));
+        assert_eq!(known(2000), ("maxmemory=1".to_owned(), false));
+        (master.holder, master.upstream) = (2, None);
+        cells.put(master, at(2500));
+        assert_eq!(known(2500), ("maxmemory=1".to_owned(), false));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use redoubt_proto::v1::{self, change_region_request::Action};
 use redoubt_proto::{region, required, settings};
 use redoubt_shards::{SlotRecord, wire};
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{ClusterId, Offset, RegionStatus, SettingsUpdate};
+use redoubt_types::{ClusterId, Offset, RegionCells, RegionStatus, SettingsUpdate};
 use std::time::Duration;
 use tonic::Code;
 
@@ -29,6 +29,8 @@ pub struct RegionReading {
     pub settings: Option<SettingsUpdate>,
     /// A shard's record, without its moves and cells. Any other journal has the default record.
     pub slots: SlotRecord,
+    /// The journal's cells. `None` if the leader runs an earlier release.
+    pub cells: Option<RegionCells>,
 }
 
 /// An administrator's request to one journal of a pair.
@@ -121,6 +123,7 @@ impl Client {
             Ok(RegionReading {
                 status: region::from_wire(required("status", response.status)?)?,
                 journal: convert::description(&required("description", response.description)?)?,
+                cells: response.cells.map(region::cells_from),
                 settings_revision: response.settings_revision,
                 settings: response.settings.map(settings::update_from_wire),
                 slots: required(

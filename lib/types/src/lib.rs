@@ -38,7 +38,9 @@ pub use lineage::{Lineage, LineageError, LineageStep};
 pub use position::{Db, Epoch, Offset, Txid, WallTime};
 pub use progress::{Position, Session};
 pub use quota::Quota;
-pub use region::{RegionMaster, RegionRole, RegionSentinel, RegionState, RegionStatus};
+pub use region::{
+    RegionCell, RegionCells, RegionMaster, RegionRole, RegionSentinel, RegionState, RegionStatus,
+};
 pub use settings::{Setting, SettingName, Settings, SettingsEdit, SettingsTable, SettingsUpdate};
 pub use vitals::Vitals;
 pub use zone::Zone;

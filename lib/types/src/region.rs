@@ -112,6 +112,32 @@ impl RegionSentinel {
     }
 }
 
+/// The facts about a cell that the other region compares with its own cells.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RegionCell {
+    /// Its name.
+    pub name: String,
+    /// Its server's product, version and capabilities. Empty if that server does not answer.
+    pub server: String,
+    /// Whether it could take over.
+    pub is_fit: bool,
+    /// The last settings that it has reported, each as `name=value`. Empty if the leader knows none.
+    pub settings: Vec<String>,
+    /// Whether it has just reported those settings. A cell reports none for a moment after each change of a user or parameter.
+    pub is_current: bool,
+}
+
+/// A journal's cells, as its leader knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RegionCells {
+    /// The cell that serves, or that has served last.
+    pub master: Option<RegionCell>,
+    /// The running cells, except read replicas.
+    pub running: Vec<RegionCell>,
+}
+
 /// The state of one journal of a pair, as one of its nodes knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -164,6 +190,12 @@ pub struct RegionStatus {
     pub remote_endpoints: String,
     /// For a fenced journal, the offset up to which both journals have the same stream.
     pub fork: Option<Offset>,
+    /// Whether the other journal's last answer shows that it was promoted over this source.
+    pub is_replaced: bool,
+    /// Whether the source lacks a part of the mirror's stream, for example because its disks came back from a snapshot.
+    pub has_diverged: bool,
+    /// Says how the settings of a mirror's cell differ from those of the source's master. Only the leader's vitals have it.
+    pub setting_difference: Option<String>,
 }
 
 impl RegionStatus {
@@ -186,7 +218,9 @@ impl RegionStatus {
 
     /// Returns the mirror's lag, in whichever region the mirror is.
     pub fn lag(&self) -> Option<Duration> {
-        if !self.own.role.leads() {
+        if self.has_diverged {
+            return None;
+        } else if !self.own.role.leads() {
             return self.own.lag;
         }
         let lag = self.remote.as_ref().filter(|remote| !remote.role.leads())?.lag?;
@@ -201,7 +235,8 @@ impl RegionStatus {
         } else {
             (remote, own)
         };
-        (mirror.role == RegionRole::Mirror).then(|| source.tail.since(mirror.tail).unwrap_or(0))
+        (mirror.role == RegionRole::Mirror && !self.has_diverged)
+            .then(|| source.tail.since(mirror.tail).unwrap_or(0))
     }
 }
 

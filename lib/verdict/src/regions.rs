@@ -23,6 +23,12 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus) -> Vec<Problem> {
     match status.answering_remote() {
         Some(remote) => {
             problems.extend(partner_problem(facts, status, remote));
+            problems.extend(
+                status
+                    .setting_difference
+                    .as_ref()
+                    .map(|text| differing_cell(facts, text)),
+            );
             // Each of those nodes may become the leader.
             let others = facts
                 .statuses()
@@ -88,6 +94,20 @@ fn rebuilt(facts: &Facts<'_>) -> Problem {
     Problem::new(
         Kind::NoSource,
         "This journal is empty and serves no client, because the other region has its data.",
+        remedy,
+    )
+}
+
+fn differing_cell(facts: &Facts<'_>, difference: &str) -> Problem {
+    let remedy = format!(
+        "Send a `CONFIG SET` for each parameter to a proxy of the source, which changes both regions. For users, compare `ACL LIST` at \
+         the servers, and send `ACL SETUSER` or `ACL DELUSER` in the same way. For lines, give the mirror's servers those that {} prints \
+         at the source, and restart them.",
+        facts.command("settings lines")
+    );
+    Problem::new(
+        Kind::Setting,
+        format!("A switch is refused, because {difference}."),
         remedy,
     )
 }
@@ -166,6 +186,18 @@ fn partner_problem(facts: &Facts<'_>, status: &RegionStatus, remote: &RegionStat
             ),
         ),
         (Fenced | Yielded, _) | (_, Yielded) => return None,
+        _ if status.has_diverged => (
+            Kind::MirrorLags,
+            "The source lacks writes that the mirror has, so the mirror copies nothing. The source's disks may be from a snapshot."
+                .to_owned(),
+            format!(
+                "To keep the mirror's data, stop the source's nodes, and run {} at the mirror. Then start those nodes, and run {} there, \
+                 which saves the source's later writes. To keep the source's data, run {} at the source, and add a new mirror.",
+                command("mirror promote"),
+                command("mirror rejoin --save FILE"),
+                command("mirror remove")
+            ),
+        ),
         (_, Fenced) => (
             Kind::MirrorLags,
             "The other region is fenced, and copies nothing.".to_owned(),

@@ -95,6 +95,13 @@ impl Link {
             route_from(2);
         }
     }
+
+    /// Lets the second region send nothing to this `port` of the first one.
+    pub fn block_port(&self, port: u16) {
+        ip(&format!(
+            "-n r2 rule add to 10.1.0.2 ipproto tcp dport {port} prohibit"
+        ));
+    }
 }
 
 /// One region's programs. They are called `node-0`, `proxy-0`, `replay-0`, `server-0` and so on.
@@ -216,6 +223,14 @@ impl Region {
     /// Starts each program that was killed or has exited, as a service manager would.
     pub fn start_ended(&mut self) {
         self.programs.values_mut().for_each(Process::start);
+    }
+
+    /// Kills a program, and starts it again with `flag` set to `value`.
+    pub async fn restart_with(&mut self, name: &str, flag: &str, value: &str) {
+        let process = self.programs.get_mut(name).expect("a known program");
+        process.set_flag(flag, value);
+        process.kill().await;
+        process.start();
     }
 
     /// Returns the programs' names.

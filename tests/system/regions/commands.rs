@@ -7,7 +7,8 @@ use redoubt_tests::{
     assert_contains, ensure, eventually, exec, query, read_journal_bytes, redoubt, succeeded,
     take_over_and_write, try_exec, wait_for_value, words_of,
 };
-use rustix::process::Signal;
+use redoubt_types::CellDetails;
+use std::time::Duration;
 
 #[tokio::test]
 async fn a_mirror_gets_data_and_users_and_sentinel_clients_follow_a_switch() {
@@ -293,15 +294,34 @@ async fn a_switch_to_a_region_whose_cell_has_died_can_be_undone() {
     b.start_cell(0, "");
     exec(&mut a.connect(CLIENTS).await, ("SET", "key", "kept")).await;
     b.wait_for("a fit cell", |status| status.own.fit_cells == 1).await;
-    // Without a proxy, the source may switch whether or not the mirror's last report is still fresh.
-    a.program("proxy-0").signal(Signal::TERM);
+    let (client, mut details) = (b.client(), CellDetails::default());
+    details.knows_regions = true;
+    let report = eventually("a fit cell's settings", SOON, || async {
+        let statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
+        let mut cells = statuses.flat_map(|status| status.cells).map(|(cell, _)| cell);
+        cells
+            .find(|it| it.unfit.is_empty() && !it.settings.is_empty())
+            .ok_or("none yet")
+    })
+    .await;
     b.kill("proxy").await;
-    a.wait_for("the end of the service", |status| status.own.master.is_none())
-        .await;
-    assert_contains(
-        &a.run("mirror switch --timeout 2s").await.2,
-        &["this region has stopped taking writes, but"],
-    );
+    // The cell's last report stays fresh, as if it had died just after the check.
+    let repeat_report = async {
+        loop {
+            client
+                .report_service(&report, Some(&details), SOON)
+                .await
+                .unwrap();
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        (_, _, error) = a.run("mirror switch --timeout 4s") => {
+            assert_contains(&error, &["this region has stopped taking writes, but"]);
+        }
+        () = repeat_report => {}
+    }
     a.kill("proxy").await;
     a.start_ended();
     a.wait_for("the new role", |status| status.own.rank == 2).await;

@@ -42,6 +42,11 @@ impl Admission {
         self.region.role == Joining && self.is_untouched()
     }
 
+    /// Whether this journal has granted the last epoch itself.
+    pub(crate) fn has_own_writer(&self) -> bool {
+        self.writer().is_some_and(|writer| writer.name != REMOTE_WRITER)
+    }
+
     /// Applies an append of the source, which the copier has proposed at `revision`.
     pub(crate) fn apply_mirrored(&mut self, revision: u64, append: &AppendEntry) -> AdmissionOutcome {
         if (self.region.role, self.region.revision) != (Mirror, revision) {

@@ -3,13 +3,53 @@
 use super::{CellReports, Cells, HAND_OVER_MAX, HandOver, REPORT_FRESH_FOR, has_session};
 use redoubt_env::blocking::lock;
 use redoubt_proto::v1;
-use redoubt_types::{BootTime, Epoch, HolderId, RegionSentinel};
-use std::collections::BTreeSet;
+use redoubt_types::{BootTime, Epoch, HolderId, RegionCell, RegionCells, RegionSentinel};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The list travels in gRPC metadata, whose size is limited.
 const SENTINELS_MAX: usize = 3;
 
+/// The settings that the cells have reported last. A cell leaves them out after each change of a user, and a switch can't wait for a pause.
+#[derive(Default)]
+pub(super) struct KnownSettings {
+    by_holder: BTreeMap<u64, Vec<String>>,
+    /// The cell that has served last, with the time of that report. It outlasts a restart of that cell's proxy.
+    master: Option<(RegionCell, BootTime)>,
+}
+
+impl KnownSettings {
+    fn describe(&self, cell: &v1::Cell) -> RegionCell {
+        let mut described = RegionCell::default();
+        (described.name, described.server) = (cell.name.clone(), cell.server.clone());
+        described.is_fit = is_fit(cell);
+        described.settings = self.by_holder.get(&cell.holder).cloned().unwrap_or_default();
+        described.is_current = !cell.settings.is_empty();
+        described
+    }
+}
+
+fn is_fit(cell: &v1::Cell) -> bool {
+    cell.unfit.is_empty() && !has_session(cell)
+}
+
 impl CellReports {
+    /// Records the settings in the report `cell`, which is not among the reports yet.
+    pub(super) fn remember_settings(&mut self, cell: &v1::Cell, at: BootTime) {
+        let known = &mut self.known_settings;
+        // A server that does not answer may return with another configuration.
+        let is_kept = |holder: &u64| match *holder == cell.holder {
+            true => !cell.server.is_empty(),
+            false => self.cells.contains_key(holder),
+        };
+        known.by_holder.retain(|holder, _| is_kept(holder));
+        if !cell.settings.is_empty() {
+            known.by_holder.insert(cell.holder, cell.settings.clone());
+        }
+        if has_session(cell) && known.by_holder.contains_key(&cell.holder) {
+            known.master = Some((known.describe(cell), at));
+        }
+    }
+
     fn running(&self, now: BootTime) -> impl Iterator<Item = &v1::Cell> {
         self.cells
             .values()
@@ -50,10 +90,21 @@ impl Cells {
     /// Returns the server of each cell that has just reported that it could take over.
     pub(crate) fn fit_servers(&self, now: BootTime) -> Vec<String> {
         let reports = lock(&self.0);
-        let fit = reports
-            .running(now)
-            .filter(|cell| cell.unfit.is_empty() && !has_session(cell));
+        let fit = reports.running(now).filter(|cell| is_fit(cell));
         fit.map(|cell| cell.server.clone()).collect()
+    }
+
+    /// Returns the facts that the two regions compare.
+    pub(crate) fn for_regions(&self, now: BootTime) -> RegionCells {
+        let (reports, mut cells) = (lock(&self.0), RegionCells::default());
+        let known = &reports.known_settings;
+        cells.master = known.master.clone().map(|(mut master, at)| {
+            master.is_current &= now.since(at) < REPORT_FRESH_FOR;
+            master
+        });
+        let running = reports.running(now).filter(|cell| !reports.is_read_replica(cell));
+        cells.running.extend(running.map(|cell| known.describe(cell)));
+        cells
     }
 
     /// Returns the name of a running cell whose release has no mirrors.

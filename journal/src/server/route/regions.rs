@@ -39,6 +39,7 @@ async fn get(
         Some(region::to_wire(&status::of(open))),
         describe(&open.copy, true),
     );
+    response.cells = Some(region::cells_to(open.cells.for_regions(open.copy.env().now())));
     let record = open.copy.state().shard.clone();
     response.slots =
         (record.revision > 0).then(|| redoubt_shards::wire::record_to(&slots::mirrored_part(&record)));

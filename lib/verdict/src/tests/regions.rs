@@ -65,6 +65,18 @@ fn the_age_of_the_mirrors_answer_adds_to_its_lag() {
 }
 
 #[test]
+fn both_regions_name_a_source_that_lacks_writes_and_a_cell_that_differs() {
+    for (own, remote) in [((Source, 0), (Mirror, 0)), ((Mirror, 0), (Source, 0))] {
+        assert_finds(&[Kind::MirrorLags], "The source lacks writes", |c| {
+            c.pair(own, remote).has_diverged = true;
+        });
+        assert_finds(&[Kind::Setting], "refused, because a cell differs.", |c| {
+            c.pair(own, remote).setting_difference = Some("a cell differs".to_owned());
+        });
+    }
+}
+
+#[test]
 fn a_source_without_a_quorum_names_its_mirror_and_then_the_promotion() {
     for (remote, kinds, text) in [
         ((Mirror, 0), &[Kind::NoQuorum][..], "mirror promote"),

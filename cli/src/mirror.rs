@@ -5,6 +5,7 @@
 
 pub(crate) mod add;
 mod dataset;
+mod lost_settings;
 mod promote;
 mod region;
 mod rejoin;

@@ -1,5 +1,6 @@
 //! `redoubt mirror rejoin`: saves the writes that only a fenced journal has, and then lets that journal become the mirror (R7).
 
+use super::lost_settings;
 use super::region::{Region, silence};
 use crate::args::Scratch;
 use crate::connect::REQUEST_TIMEOUT;
@@ -78,30 +79,17 @@ pub(super) async fn run(
     let rejoined = region
         .wait_until_caught_up("the journal has rejoined its source", timeout)
         .await;
-    let mut unmirrored = Vec::from_iter(
-        former
-            .entries
-            .iter()
-            .map(|it| &it.name)
-            .filter(|it| !it.is_user()),
-    );
-    // A later run can't name these parameters, so this run does that even before it knows the source's.
-    let has_copied = rejoined.is_ok() && !timeout.is_zero();
-    if has_copied {
+    let copied = match rejoined.is_ok() && !timeout.is_zero() {
         // The first client knows only the former cluster id.
-        let copied = settings_of(&region.of_journal(region.client.journal()))
-            .await?
-            .entries;
-        unmirrored.retain(|name| copied.iter().all(|it| it.name != **name));
-    }
-    for name in unmirrored {
-        let fact = match has_copied {
-            true => format!("this region's servers keep its unmirrored {name}"),
-            false => format!("this region's servers keep its {name} if the source has never set it"),
-        };
-        output::note(&format!(
-            "warning: {fact}. Restart them, or send a CONFIG SET for it to the source"
-        ));
+        true => Some(
+            settings_of(&region.of_journal(region.client.journal()))
+                .await?
+                .entries,
+        ),
+        false => None,
+    };
+    for warning in lost_settings::warnings(&former.entries, copied.as_deref()) {
+        output::note(&format!("warning: {warning}"));
     }
     rejoined
 }
@@ -184,7 +172,7 @@ fn save_settings(region: &Region, settings: &Settings, path: &Path) -> Result<()
         });
         written.map_err(Failure::at("write", &path))?;
         region.say(&format!(
-            "{}: this journal's users and parameters, for `redoubt settings import`",
+            "{}: this journal's users and parameters. Don't import them at the source, because that would undo its later changes",
             path.display()
         ));
     }

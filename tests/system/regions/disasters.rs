@@ -93,6 +93,7 @@ async fn a_region_without_a_quorum_sends_its_clients_to_the_promoted_one() {
     a.add_mirror(&b).await;
     link.set_cut(true);
     exec(&mut old, ("CONFIG", "SET", "timeout", 777)).await;
+    exec(&mut old, ("ACL", "SETUSER", "default", "-lolwut")).await;
     a.kill("node-0").await;
     a.kill("node-1").await;
     link.set_cut(false);
@@ -109,7 +110,10 @@ async fn a_region_without_a_quorum_sends_its_clients_to_the_promoted_one() {
     let rejoined = a
         .run(&format!("mirror rejoin --save {}", a.dir.join("saved").display()))
         .await;
-    assert_contains(&rejoined.2, &["unmirrored parameter timeout"]);
+    assert_contains(
+        &rejoined.2,
+        &["unmirrored parameter timeout", "unmirrored user default"],
+    );
     assert_contains(&succeeded(rejoined), &["no write that the source lacks"]);
 }
 

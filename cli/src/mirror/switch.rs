@@ -94,7 +94,7 @@ async fn request(
     action: RegionAction,
     timeout: Duration,
 ) -> Result<(), Failure> {
-    let (env, revision, began) = (&region.env, seen.status.own.revision, region.env.now());
+    let (env, revision) = (&region.env, seen.status.own.revision);
     let send = async || {
         // A check leaves no record in the audit log.
         region.check(seen, action).await?;
@@ -104,10 +104,10 @@ async fn request(
             .await
             .map_err(Failure::from)
     };
-    let (mut accepted_at, mut result) = (None, Ok(()));
+    let (mut began, mut accepted_at, mut result) = (None, None, Ok(()));
     while region.read().await?.status.own.revision == revision {
         std::mem::replace(&mut result, Ok(()))?;
-        if accepted_at.is_some() && env.now().since(began) >= timeout {
+        if began.is_some_and(|at| env.now().since(at) >= timeout) {
             return Err(Failure::unavailable(
                 "the writer has not released its lease yet. If it is no cell, stop it. Then run this command again",
             ));
@@ -115,6 +115,7 @@ async fn request(
         if accepted_at.is_none_or(|at| env.now().since(at) >= REQUEST_EVERY) {
             result = repeat_refused(region, &send).await;
             accepted_at = Some(env.now());
+            began = began.or(accepted_at);
         }
         env.sleep(POLL_EVERY).await;
     }

@@ -31,31 +31,17 @@ pub(super) fn check_switch(own: &Admission, source: &RegionCells, mirror: &Readi
         };
         return Err(format!("{cause}: see `redoubt health` in that region"));
     }
-    // The last master ran in the mirror's region.
-    if !own.has_own_writer() {
+    // Only reported settings are compared. A cell reports none while users keep changing, and a switch can't wait for a pause.
+    let Some(master) = source.master.as_ref().filter(|_| own.has_own_writer()) else {
         return Ok(());
+    };
+    let mut known = running
+        .iter()
+        .filter(|cell| cell.is_fit && !cell.settings.is_empty());
+    match known.find_map(|cell| difference(master, cell)) {
+        Some(difference) => Err(format!("{difference}. `redoubt health` names the remedy")),
+        None => Ok(()),
     }
-    if !is_undo && !running.iter().any(|cell| cell.is_fit) {
-        return Err(
-            "the mirror has not described its fit cells: see `redoubt health` in that region".to_owned(),
-        );
-    }
-    for cell in running.iter().filter(|cell| cell.is_fit) {
-        let master = source.master.as_ref().ok_or(
-            "no serving cell has reported its settings to this leader, so it can't compare the mirror's. Start a cell here, and change no \
-             user or parameter for 3 s. If no cell can serve here, stop this region's nodes, and run `redoubt mirror promote` at the mirror",
-        )?;
-        if cell.settings.is_empty() {
-            return Err(format!(
-                "cell {} of the mirror has not reported its settings yet: change no user or parameter for 3 s",
-                cell.name
-            ));
-        }
-        if let Some(difference) = difference(master, cell) {
-            return Err(format!("{difference}. `redoubt health` names the remedy"));
-        }
-    }
-    Ok(())
 }
 
 /// Describes the first fit cell of the mirror that differs from the source's master. It ignores settings that may have changed since.

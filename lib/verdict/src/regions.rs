@@ -101,8 +101,8 @@ fn rebuilt(facts: &Facts<'_>) -> Problem {
 fn differing_cell(facts: &Facts<'_>, difference: &str) -> Problem {
     let remedy = format!(
         "Send a `CONFIG SET` for each parameter to a proxy of the source, which changes both regions. For users, compare `ACL LIST` at \
-         the servers, and send `ACL SETUSER` or `ACL DELUSER` in the same way. For lines, give the mirror's servers those that {} prints \
-         at the source, and restart them.",
+         the servers, and send `ACL SETUSER` or `ACL DELUSER` in the same way. The proxy's own user must have one password in the configuration of \
+         both regions. For lines, give the mirror's servers those that {} prints at the source, and restart them.",
         facts.command("settings lines")
     );
     Problem::new(

@@ -14,16 +14,16 @@ async fn leader(region: &Region) -> u16 {
     reading.journal.node_name["node-".len()..].parse().unwrap()
 }
 
-/// Waits until the source's leader refuses a switch for `cause`. The command would repeat a refused request for some seconds.
-async fn wait_for_refusal(source: &Region, cause: &str) {
+/// Waits until the source's leader answers the check of a switch with `text`. The command would repeat a refused request for some seconds.
+async fn wait_for_check(source: &Region, text: &str) {
     let (client, revision) = (
         source.client(),
         source.wait_for("a leader", |_| true).await.status.own.revision,
     );
-    eventually("a refused switch", SOON, || async {
+    eventually("the check of a switch", SOON, || async {
         let checked = client.check_region_change(revision, RegionAction::Switch).await;
         let answer = format!("{checked:?}");
-        ensure(answer.contains(cause), answer)
+        ensure(answer.contains(text), answer)
     })
     .await;
 }
@@ -74,7 +74,7 @@ async fn r12_a_source_from_a_snapshot_gets_no_switch_and_the_remedy_keeps_both_r
             .await;
         wait_for_health(region, "The source lacks writes that the mirror has").await;
     }
-    wait_for_refusal(&a, "the source lacks writes").await;
+    wait_for_check(&a, "the source lacks writes").await;
 
     a.kill("").await;
     succeeded(b.run("mirror promote --accept-loss").await);
@@ -135,7 +135,7 @@ async fn r14_a_source_whose_proxy_has_stopped_does_not_switch_to_a_mirror_withou
         )
     })
     .await;
-    wait_for_refusal(&a, "no cell of the mirror can take over").await;
+    wait_for_check(&a, "no cell of the mirror can take over").await;
 }
 
 #[tokio::test]
@@ -148,8 +148,9 @@ async fn r14_another_maxmemory_in_the_mirror_prevents_a_switch_until_the_source_
     b.restart_with("server-0", "--maxmemory", "8mb").await;
     let mut master = a.connect(CLIENTS).await;
     let difference = "`maxmemory 8388608` instead of `maxmemory 0`";
-    wait_for_refusal(&a, difference).await;
+    wait_for_check(&a, difference).await;
     tokio::join!(wait_for_health(&a, difference), wait_for_health(&b, difference));
     exec(&mut master, ("CONFIG", "SET", "maxmemory", 0)).await;
+    wait_for_check(&a, "Ok(").await;
     succeeded(a.run("mirror switch").await);
 }

@@ -201,14 +201,12 @@ fn r14_a_switch_needs_the_masters_settings_at_each_fit_cell() {
         ("databases=16 maxmemory=0 users=b", "other users or passwords"),
         ("databases=8 maxmemory=0 users=a", "no line `databases 16`"),
         ("databases=32 maxmemory=0 users=a", "the line `databases 32`"),
-        ("", "has not reported its settings"),
     ] {
         assert_refused(check(&source, cell(settings)), cause);
     }
-    assert_refused(
-        check(&RegionCells::default(), cell(usual)),
-        "no serving cell has reported",
-    );
+    // A new leader has no settings while users keep changing, or if no cell of the source serves.
+    assert_eq!(check(&source, cell("")), Ok(()));
+    assert_eq!(check(&RegionCells::default(), cell(usual)), Ok(()));
 
     // A change of a user is spreading.
     let mut outdated = [cell("maxmemory=0 users=b"), cell("maxmemory=8 users=a")];

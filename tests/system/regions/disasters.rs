@@ -90,10 +90,11 @@ async fn a_region_without_a_quorum_sends_its_clients_to_the_promoted_one() {
     a.start_cell(0, "");
     b.start_cell(0, "");
     let mut old = a.connect(CLIENTS).await;
+    exec(&mut old, ("ACL", "SETUSER", "app", "on")).await;
     a.add_mirror(&b).await;
     link.set_cut(true);
     exec(&mut old, ("CONFIG", "SET", "timeout", 777)).await;
-    exec(&mut old, ("ACL", "SETUSER", "default", "-lolwut")).await;
+    exec(&mut old, ("ACL", "DELUSER", "app")).await;
     a.kill("node-0").await;
     a.kill("node-1").await;
     link.set_cut(false);
@@ -112,7 +113,7 @@ async fn a_region_without_a_quorum_sends_its_clients_to_the_promoted_one() {
         .await;
     assert_contains(
         &rejoined.2,
-        &["unmirrored parameter timeout", "unmirrored user default"],
+        &["unmirrored parameter timeout", "had deleted user app"],
     );
     assert_contains(&succeeded(rejoined), &["no write that the source lacks"]);
 }

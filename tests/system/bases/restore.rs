@@ -33,14 +33,18 @@ async fn a_restore_to_any_offset_txid_or_time_matches_a_full_replay() {
     write_all_types(&mut conn).await;
 
     let tokens = TokenWriters::start(port, 2, "restore");
+    let mut requested = Vec::new();
     for round in 0..3 {
         write_some(&mut conn, round * 300).await;
         cluster.compact().await;
+        requested.push(cluster.describe(SOON).await.base.unwrap());
     }
     write_some(&mut conn, 900).await;
     drop(tokens.stop().await);
     let (bases, beginning) = cluster.journal().bases().await.unwrap();
-    assert_eq!((bases.len(), beginning.get()), (3, 0), "a day is kept: {bases:?}");
+    // The leader also compacts by itself while no follower reports free space, as during a slow sync of a large value.
+    let kept = bases.iter().filter(|base| requested.contains(base)).count();
+    assert_eq!((kept, beginning.get()), (3, 0), "a day is kept: {bases:?}");
     let tail = cluster.describe(SOON).await.position;
     recorded.wait_for_offset(tail.tail.get()).await;
     let transactions = recorded.transactions();

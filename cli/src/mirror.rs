@@ -45,7 +45,7 @@ pub(crate) async fn run(
     let Some(name) = dataset else {
         return match command {
             MirrorCommand::Add { to, timeout, .. } => add::add(&region, &mirror(to)?, timeout).await,
-            MirrorCommand::Remove { .. } => add::remove(&region).await,
+            MirrorCommand::Remove { keep_both, .. } => add::remove(&region, keep_both).await,
             MirrorCommand::Switch {
                 timeout,
                 accept_newer_server,
@@ -59,14 +59,19 @@ pub(crate) async fn run(
                 save,
                 timeout,
                 scratch,
+                give_up,
                 ..
-            } => rejoin::run(&region, &save, scratch, timeout).await,
+            } => rejoin::run(&region, &save, give_up, scratch, timeout).await,
         };
     };
     let shards = Shards::find(&region, &name).await?;
     match command {
         MirrorCommand::Add { to, timeout, .. } => shards.add(&region, &mirror(to)?, timeout).await,
-        MirrorCommand::Remove { .. } => shards.each(add::remove).await,
+        MirrorCommand::Remove { keep_both, .. } => {
+            shards
+                .each(async |shard| add::remove(shard, keep_both).await)
+                .await
+        }
         MirrorCommand::Switch {
             timeout,
             accept_newer_server,
@@ -77,7 +82,8 @@ pub(crate) async fn run(
             save,
             timeout,
             scratch,
+            give_up,
             ..
-        } => shards.rejoin(&save, &scratch, timeout).await,
+        } => shards.rejoin(&save, give_up, &scratch, timeout).await,
     }
 }

@@ -1,9 +1,9 @@
-//! Runs a journal's part in a pair of regions. A journal without a partner runs only `twin`, and only before its first use.
+//! Runs a journal's part in a pair of regions. A journal without a partner runs `twin` before its first use, and `split` after a removal.
 //!
 //! Every node reads the other journal's state (`poll`), and remembers it (`region_link.rs`). The leader acts on those readings: it changes the role and
 //! copies the writer and the settings (`steer`), copies the stream (`stream`), the bases (`bases`) and a shard's `slots`, and yields in a
 //! switch (`switch`). If it is cut off, it asks its `peers`. `admin` checks an administrator's requests, `cells` compares both regions'
-//! cells, and `status` reports the pair.
+//! cells, `fork` compares their chains, `split` finds and ends two writers, and `status` reports the pair.
 //!
 //! No node writes across regions. A reading may be of any age, because each entry names the revision at which it was decided.
 
@@ -11,10 +11,12 @@ pub(crate) mod admin;
 mod bases;
 mod cells;
 mod copier;
+mod fork;
 pub(crate) mod peers;
 mod poll;
 pub(crate) mod remote;
 pub(crate) mod slots;
+mod split;
 pub(crate) mod status;
 mod steer;
 mod stream;
@@ -37,20 +39,31 @@ use tokio::sync::watch;
 pub(crate) async fn run(open: &OpenCopy, remote: &Remote, other_shards: OtherShards<'_>) -> Infallible {
     let copy = &open.copy;
     let mut revisions = copy.consensus.machine.region_revision.subscribe();
-    let partner_now = || copy.state().admission.region().partner;
+    let partner_now = || {
+        let state = copy.state();
+        let record = state.admission.region();
+        (
+            record.partner,
+            record.partner.is_none().then_some(record.revision),
+        )
+    };
     loop {
         let partner = partner_now();
         lock(&copy.consensus.link).begin(remote.endpoints.join(","), copy.env().now());
         let paired = async {
-            let Some(partner) = partner else {
-                Box::pin(twin::watch(copy, remote)).await;
+            let (Some(partner), _) = partner else {
+                Box::pin(async {
+                    tokio::join!(biased; twin::watch(copy, remote), split::watch(copy, remote))
+                })
+                .await;
                 return pending().await;
             };
             let (sender, readings) = watch::channel(None);
             let tasks = async {
                 tokio::join!(
                     poll::run(copy, remote, partner, sender),
-                    act(open, remote, other_shards, readings)
+                    act(open, remote, other_shards, readings),
+                    split::watch(copy, remote)
                 )
             };
             Box::pin(tasks).await.0

@@ -52,7 +52,11 @@ impl Stream {
     ///
     /// `mirror` must be from an earlier moment. A mirror that has copied more since would seem to be ahead of its source.
     pub(crate) fn lacks(&self, mirror: &Stream) -> bool {
-        let follows = self.role.leads() && mirror.role == RegionRole::Mirror && mirror.rank >= self.rank;
+        // The source has lost the entries that gave it the rank which the other journal follows.
+        if self.role.leads() && !mirror.role.leads() && mirror.rank > self.rank {
+            return true;
+        }
+        let follows = self.role.leads() && mirror.role == RegionRole::Mirror && mirror.rank == self.rank;
         let is_prefix = (mirror.lineage.steps()).eq(self.lineage.steps().take(mirror.lineage.len()))
             && mirror.lineage.shared_end(mirror.tail, (&self.lineage, self.tail)) == mirror.tail
             && (mirror.tail < self.tail || mirror.chain == self.chain);
@@ -78,7 +82,7 @@ pub(crate) struct Reading {
     pub(crate) leader: Option<String>,
     /// `None` if the other journal's leader runs an earlier release.
     pub(crate) cells: Option<RegionCells>,
-    /// Whether the source is known to lack a part of the mirror's stream. Only `mirror/poll.rs` finds that out.
+    /// Whether the source is known to lack a part of the mirror's stream. `mirror/poll.rs` adds this node's findings to the other leader's.
     pub(crate) has_diverged: bool,
 }
 
@@ -103,18 +107,29 @@ impl Reading {
         self.state.partner.is_some() && Stream::of(own).is_some_and(|own| own.lacks(&self.stream()))
     }
 
-    /// Whether the other journal was promoted over the source `own`. That stays so if its administrator has ended the pair since.
-    pub(crate) fn has_replaced(&self, own: &Admission) -> bool {
-        let has_same_origin =
-            own.lineage().and_then(|lineage| lineage.steps().next()) == self.lineage.steps().next();
-        let is_related = self.state.partner.is_some() || has_same_origin;
-        own.region().role == RegionRole::Source
-            && is_related
-            && self.state.role.leads()
-            && self.state.rank > own.region().rank
+    /// Whether the other journal leads at `rank`, even if it has ended the pair.
+    pub(crate) fn leads_at(&self, rank: u64) -> bool {
+        self.state.role.leads() && self.state.rank == rank
     }
 
-    /// Returns the offset up to which `own` has the same stream. Every fork shows in the lineages, because Force adds a replid.
+    /// Whether both streams have begun with the same replid.
+    pub(crate) fn has_origin_of(&self, own: &Admission) -> bool {
+        own.lineage().and_then(|lineage| lineage.steps().next()) == self.lineage.steps().next()
+    }
+
+    /// Returns the other journal's rank, if it leads at a higher one than `own`. That stays so if its administrator has ended the pair since.
+    pub(crate) fn rank_over(&self, own: &Admission) -> Option<u64> {
+        let is_related = self.state.partner.is_some() || self.has_origin_of(own);
+        Some(self.state.rank)
+            .filter(|rank| is_related && self.state.role.leads() && *rank > own.region().rank)
+    }
+
+    /// Whether the other journal was promoted over the source `own`.
+    pub(crate) fn has_replaced(&self, own: &Admission) -> bool {
+        own.region().role == RegionRole::Source && self.rank_over(own).is_some()
+    }
+
+    /// Returns the offset up to which `own` has the same stream. The fork of a promotion shows in the lineages, because Force adds a replid.
     pub(crate) fn shared_end(&self, own: &Admission) -> Option<Offset> {
         Some(
             own.lineage()?
@@ -133,6 +148,15 @@ struct Target {
     slots_revision: u64,
 }
 
+/// A journal that took writes at the time `at`, while this journal was a source at `revision` (R15).
+#[derive(Clone, Debug)]
+pub(crate) struct Rival {
+    pub(crate) cluster: ClusterId,
+    pub(crate) state: RegionState,
+    pub(crate) revision: u64,
+    pub(crate) at: BootTime,
+}
+
 /// One node's knowledge of the other journal.
 #[derive(Debug, Default)]
 pub(crate) struct Link {
@@ -140,7 +164,7 @@ pub(crate) struct Link {
     opened_at: Option<BootTime>,
     /// When it learnt of the partner.
     began_at: BootTime,
-    endpoints: String,
+    pub(crate) endpoints: String,
     pub(super) last: Option<Arc<Reading>>,
     answered_at: BootTime,
     error: Option<String>,
@@ -149,6 +173,16 @@ pub(crate) struct Link {
     current_at: Option<(u64, BootTime)>,
     /// The revision at which a switch was requested, and when that request expires.
     pub(super) switch: Option<(u64, BootTime)>,
+    /// The last answer of a related journal that is not the partner, and its time.
+    pub(crate) relative: Option<(Arc<Reading>, BootTime)>,
+    /// The other journal, if its last answer has shown two writers.
+    pub(crate) found_rival: Option<Rival>,
+    /// The other journal, if it has reported two writers. That is the only sign if the link works in one direction.
+    pub(crate) reported_rival: Option<Rival>,
+    /// The revision at which the copier has met other bytes at the source (R12).
+    pub(crate) other_bytes_at: Option<u64>,
+    /// A fork that the chains have confirmed, and the revision at that time.
+    pub(crate) checked_fork: Option<(u64, Offset)>,
     /// Whether the other region has the data of this unused journal. `None` until the first request has ended.
     pub(crate) has_twin: Option<bool>,
 }
@@ -270,9 +304,31 @@ impl Link {
         now.since(self.answered_at) > REACHES_WITHIN
     }
 
+    /// Whether a journal with another id than the partner's has answered the last request.
+    pub(crate) fn meets_other_journal(&self) -> bool {
+        self.error.as_deref() == Some(RegionStatus::OTHER_JOURNAL)
+    }
+
     /// Returns for how long this node has watched the other journal.
     pub(crate) fn age(&self, now: BootTime) -> Duration {
         now.since(self.began_at)
+    }
+
+    fn recent_relative(&self, now: BootTime) -> Option<&Reading> {
+        let (reading, at) = self.relative.as_ref()?;
+        (now.since(*at) <= RegionStatus::SILENCE_MAX).then_some(reading)
+    }
+
+    /// Returns the other journal's state, if both journals have just taken writes. This node's own reading overrules a report.
+    pub(crate) fn rival(&self, own: &RegionRecord, now: BootTime) -> Option<&RegionState> {
+        let partner = self.last.as_deref().filter(|_| self.reaches(now));
+        let read = partner.or(self.recent_relative(now));
+        let reported = self.reported_rival.iter();
+        let unread = reported.filter(|it| read.is_none_or(|read| !read.cluster.is_same_journal(it.cluster)));
+        let mut rivals = self.found_rival.iter().chain(unread);
+        let rival =
+            rivals.find(|it| it.revision == own.revision && now.since(it.at) <= RegionStatus::SILENCE_MAX)?;
+        (own.role == RegionRole::Source).then_some(&rival.state)
     }
 
     /// Describes the pair, without this journal's cells.
@@ -284,6 +340,7 @@ impl Link {
         (state.partner, state.rejoins, state.forced_at) = (record.partner, record.rejoins, record.forced_at);
         (state.tail, state.transactions, state.copied_slots) =
             (position.tail, position.groups, record.copied_slots);
+        (state.former_partner, state.catch_up_to) = (record.former_partner, record.catch_up_to);
         state.lag = match (record.role, self.current_at) {
             (RegionRole::Source, _) => Some(Duration::ZERO),
             (RegionRole::Mirror | RegionRole::Yielded, Some((stream, at)))
@@ -301,8 +358,14 @@ impl Link {
         let leading = self
             .last
             .as_ref()
-            .filter(|it| record.role == RegionRole::Fenced && it.leading_rank() == Some(record.rank));
-        status.fork = leading.and_then(|reading| reading.shared_end(own));
+            .filter(|it| record.role == RegionRole::Fenced && it.leads_at(record.rank));
+        let checked = self
+            .checked_fork
+            .filter(|(revision, _)| *revision == record.revision);
+        let fork = leading.and_then(|reading| reading.shared_end(own));
+        status.fork = fork.map(|fork| checked.map_or(fork, |(_, checked)| checked.min(fork)));
+        status.relative = self.recent_relative(now).map(|it| it.state.clone());
+        status.rival = self.rival(record, now).cloned();
         status
     }
 }

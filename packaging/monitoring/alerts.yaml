@@ -10,15 +10,15 @@ groups:
         expr: max without (instance) (redoubt_operator_problem or redoubt_ui_problem)
 
       - alert: RedoubtJournalDown
-        expr: 'redoubt:problem{kind=~"no_quorum|no_writer|no_space|not_served|writes_fail|fenced|no_source"}'
+        expr: 'redoubt:problem{kind=~"no_quorum|no_writer|no_space|not_served|writes_fail|fenced|no_source|two_writers"}'
         for: 10s
         labels: {severity: critical}
         annotations:
-          summary: 'The journal {{ $labels.journal }} acknowledges no write ({{ $labels.kind }}).'
+          summary: 'The journal {{ $labels.journal }} is down ({{ $labels.kind }}).'
           manual: docs/run/alerts.md#redoubtjournaldown
 
       - alert: RedoubtJournalDegraded
-        expr: 'redoubt:problem{kind!~"no_quorum|no_writer|no_space|not_served|writes_fail|fenced|no_source|setting|versions_differ"}'
+        expr: 'redoubt:problem{kind!~"no_quorum|no_writer|no_space|not_served|writes_fail|fenced|no_source|two_writers|setting|versions_differ"}'
         for: 10s
         labels: {severity: warning}
         annotations:

@@ -9584,7 +9584,7 @@ pub mod reads_server {
     }
 }
 #[non_exhaustive]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetRegionRequest {
     /// The journal's id from before or after any rejoin.
     #[prost(string, tag = "1")]
@@ -9595,6 +9595,17 @@ pub struct GetRegionRequest {
     /// node or writer.
     #[prost(uint64, optional, tag = "3")]
     pub settings_after: ::core::option::Option<u64>,
+    /// The caller's journal, if the caller has found that both journals take writes. It changes only the verdict, and needs the same role.
+    #[prost(message, optional, tag = "4")]
+    pub rival: ::core::option::Option<RegionRival>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RegionRival {
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub state: ::core::option::Option<RegionState>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -9615,6 +9626,9 @@ pub struct GetRegionResponse {
     /// Absent if the leader runs an earlier release.
     #[prost(message, optional, tag = "7")]
     pub cells: ::core::option::Option<RegionCells>,
+    /// The node can read the entry GiveUp. A refusal has this field too.
+    #[prost(bool, tag = "8")]
+    pub knows_give_up: bool,
 }
 /// A journal's cells, as its leader knows them.
 #[non_exhaustive]
@@ -9674,6 +9688,12 @@ pub struct RegionStatus {
     /// Says how the settings of a mirror's cell differ from those of the source's master. Only the leader's vitals have it.
     #[prost(string, optional, tag = "9")]
     pub setting_difference: ::core::option::Option<::prost::alloc::string::String>,
+    /// A journal with the same origin that has just answered at the remote endpoints, and is not the partner.
+    #[prost(message, optional, tag = "10")]
+    pub relative: ::core::option::Option<RegionState>,
+    /// The other journal, if both journals take writes.
+    #[prost(message, optional, tag = "11")]
+    pub rival: ::core::option::Option<RegionState>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -9718,6 +9738,18 @@ pub struct RegionState {
     /// The CRC-32 of each name that one of its Sentinels gives the master.
     #[prost(fixed32, repeated, tag = "16")]
     pub master_name_crcs: ::prost::alloc::vec::Vec<u32>,
+    /// The cluster id of a journal that may take writes without this journal's knowledge.
+    #[prost(string, optional, tag = "17")]
+    pub former_partner: ::core::option::Option<::prost::alloc::string::String>,
+    /// The source's tail when this mirror's stream was last reset.
+    #[prost(uint64, optional, tag = "18")]
+    pub catch_up_to: ::core::option::Option<u64>,
+    /// In the other journal's state: its partner is not this journal.
+    #[prost(bool, tag = "19")]
+    pub has_other_partner: bool,
+    /// Some cells may not have reported to the leader yet.
+    #[prost(bool, tag = "20")]
+    pub is_new_leader: bool,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9757,7 +9789,10 @@ pub struct ChangeRegionRequest {
     /// Makes all checks, and changes nothing.
     #[prost(bool, tag = "4")]
     pub only_check: bool,
-    #[prost(oneof = "change_region_request::Action", tags = "5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "change_region_request::Action",
+        tags = "5, 6, 7, 8, 9, 10, 11, 12, 13"
+    )]
     pub action: ::core::option::Option<change_region_request::Action>,
 }
 /// Nested message and enum types in `ChangeRegionRequest`.
@@ -9785,6 +9820,12 @@ pub mod change_region_request {
         /// Like `switch`, but also if the mirror has a newer server.
         #[prost(bool, tag = "11")]
         SwitchToNewerServer(bool),
+        /// Fences this journal in favour of the related journal at the remote endpoints. A rejoin must follow.
+        #[prost(bool, tag = "12")]
+        GiveUp(bool),
+        /// Lets this source and its former partner both take writes, as independent journals.
+        #[prost(bool, tag = "13")]
+        KeepBoth(bool),
     }
 }
 #[non_exhaustive]
@@ -9797,12 +9838,13 @@ pub struct ChangeRegionResponse {
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegionEntry {
-    /// The entry has no effect at another revision.
+    /// The entry has no effect at another revision. The top bit marks a note, which version 0.1.1 therefore ignores: `pair` then means
+    /// Remember, `unpair` means Forget, and `promote` means CatchUpTo.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
     #[prost(
         oneof = "region_entry::Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
     )]
     pub change: ::core::option::Option<region_entry::Change>,
 }
@@ -9904,6 +9946,9 @@ pub mod region_entry {
         /// The source's record. With the revision 0, the mirror's slots become unknown.
         #[prost(message, tag = "15")]
         Slots(super::SlotRecord),
+        /// The journal is fenced at `source_rank`, with this partner.
+        #[prost(message, tag = "16")]
+        GiveUp(Pair),
     }
 }
 /// A journal's part in its pair, in a checkpoint.
@@ -9938,6 +9983,14 @@ pub struct RegionRecord {
     /// The source's revision of the copied slot record.
     #[prost(uint64, tag = "12")]
     pub copied_slots: u64,
+    /// As in RegionState.
+    #[prost(string, optional, tag = "13")]
+    pub former_partner: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "14")]
+    pub catch_up_to: ::core::option::Option<u64>,
+    /// The log has had the entry GiveUp.
+    #[prost(bool, tag = "15")]
+    pub has_given_up: bool,
 }
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -10424,6 +10477,9 @@ pub struct Vitals {
     /// Why no replay can compact. Only the leader sets it. `StatusResponse.fold` has its text, and names the replay if one has offered.
     #[prost(message, optional, tag = "12")]
     pub compaction_obstacle: ::core::option::Option<Warning>,
+    /// Replaces `region` for a source without a mirror, while its former partner takes writes too.
+    #[prost(message, optional, tag = "13")]
+    pub unpaired_region: ::core::option::Option<RegionStatus>,
 }
 /// A problem that a program has found.
 #[non_exhaustive]

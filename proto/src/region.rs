@@ -26,7 +26,8 @@ pub fn role_from(code: i32) -> Result<RegionRole, InvalidField> {
     role.ok_or_else(|| InvalidField::new("role", format!("{code} is unknown: upgrade this program")))
 }
 
-fn state_to(state: &RegionState) -> v1::RegionState {
+/// Converts a journal's state to its message.
+pub fn state_to(state: &RegionState) -> v1::RegionState {
     v1::RegionState {
         role: role_to(state.role),
         rank: state.rank,
@@ -53,15 +54,29 @@ fn state_to(state: &RegionState) -> v1::RegionState {
         })),
         forced_transactions: state.forced_at.map(|(transactions, _)| transactions),
         forced_wall_ms: state.forced_at.map_or(0, |(_, at)| at.ms()),
+        former_partner: state.former_partner.map(|id| id.to_string()),
+        catch_up_to: state.catch_up_to.map(Offset::get),
+        has_other_partner: state.has_other_partner,
+        is_new_leader: state.is_new_leader,
     }
 }
 
-fn state_from(m: v1::RegionState) -> Result<RegionState, InvalidField> {
+/// Converts a message to a journal's state.
+///
+/// # Errors
+/// When a field is malformed.
+pub fn state_from(m: v1::RegionState) -> Result<RegionState, InvalidField> {
     let mut state = RegionState::default();
     (state.role, state.rank, state.revision) = (role_from(m.role)?, m.rank, m.revision);
     state.partner = m.partner.map(|id| cluster_id("partner", &id)).transpose()?;
     (state.rejoins, state.fit_cells, state.copied_slots) = (m.rejoins, m.fit_cells, m.copied_slots);
     (state.tail, state.transactions) = (Offset::new(m.tail), m.transactions);
+    state.former_partner = m
+        .former_partner
+        .map(|id| cluster_id("former_partner", &id))
+        .transpose()?;
+    state.catch_up_to = m.catch_up_to.map(Offset::new);
+    (state.has_other_partner, state.is_new_leader) = (m.has_other_partner, m.is_new_leader);
     state.newer_server = m.newer_server;
     state.master_name_crcs = m.master_name_crcs;
     state.sentinels = Vec::from_iter(
@@ -95,6 +110,8 @@ pub fn to_wire(status: &RegionStatus) -> v1::RegionStatus {
         is_replaced: status.is_replaced,
         has_diverged: status.has_diverged,
         setting_difference: status.setting_difference.clone(),
+        relative: status.relative.as_ref().map(state_to),
+        rival: status.rival.as_ref().map(state_to),
     }
 }
 
@@ -107,6 +124,8 @@ pub fn from_wire(m: v1::RegionStatus) -> Result<RegionStatus, InvalidField> {
     let mut status = RegionStatus::default();
     status.own = state_from(required("own", m.own)?)?;
     status.remote = m.remote.map(state_from).transpose()?;
+    status.relative = m.relative.map(state_from).transpose()?;
+    status.rival = m.rival.map(state_from).transpose()?;
     status.silence = Duration::from_millis(m.silence_ms);
     (status.error, status.remote_endpoints) = (m.error.map(one_line), one_line(m.remote_endpoints));
     status.fork = m.fork.map(Offset::new);

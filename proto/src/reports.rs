@@ -110,6 +110,7 @@ pub fn vitals_to(vitals: Vitals) -> v1::Vitals {
         warnings: warnings_to(&vitals.node_warnings),
         replay_warnings: vitals.replay_warnings.into_iter().map(of_replay).collect(),
         region: vitals.region.as_ref().map(region::to_wire),
+        unpaired_region: vitals.unpaired_region.as_ref().map(region::to_wire),
         compaction_obstacle: vitals.compaction_obstacle.as_ref().map(warning_to),
     }
 }
@@ -135,6 +136,7 @@ pub fn vitals_from(m: v1::Vitals) -> Result<Vitals, InvalidField> {
     vitals.cells = m.cells.into_iter().filter_map(cell).collect();
     vitals.replay_warnings = m.replay_warnings.into_iter().filter_map(of_replay).collect();
     vitals.region = m.region.map(region::from_wire).transpose()?;
+    vitals.unpaired_region = m.unpaired_region.map(region::from_wire).transpose()?;
     vitals.compaction_obstacle = m.compaction_obstacle.map(warning_from);
     Ok(vitals)
 }

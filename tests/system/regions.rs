@@ -10,6 +10,7 @@ mod hazards;
 mod planned;
 mod readers;
 mod shards;
+mod split;
 
 use redoubt_tests::regions::{Link, Region, STALE_READS, connect_to};
 use redoubt_tests::{assert_contains, ensure, eventually, isolated, succeeded, try_query};
@@ -80,6 +81,10 @@ async fn rejoin(region: &Region, file: &str) -> Vec<Vec<String>> {
             .run(&format!("mirror rejoin --timeout 1m --save {}", path.display()))
             .await,
     );
+    saved_commands(&path)
+}
+
+fn saved_commands(path: &std::path::Path) -> Vec<Vec<String>> {
     let arguments = |line: &str| {
         serde_json::from_value(serde_json::from_str::<serde_json::Value>(line).unwrap()["args"].take())
             .unwrap()

@@ -26,6 +26,9 @@ pub(crate) enum MirrorCommand {
     Remove {
         #[command(flatten)]
         journal: Journal,
+        /// If both regions take writes, keep them as independent journals. Run it in both regions.
+        #[arg(long)]
+        keep_both: bool,
     },
     /// Let the mirror take the writes, and make the source its mirror. Nothing is lost. Run it with the source's --endpoints.
     Switch {
@@ -59,6 +62,10 @@ pub(crate) enum MirrorCommand {
         /// shard gets a FILE.SHARD.
         #[arg(long, value_name = "FILE")]
         save: PathBuf,
+        /// Also rejoin a journal that is not fenced, for example if both regions take writes. This journal stops serving, and the other
+        /// region's data replaces its own.
+        #[arg(long)]
+        give_up: bool,
         /// How long to wait for the journal to catch up. With 0s the command does not wait.
         #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
         timeout: Duration,
@@ -71,7 +78,7 @@ impl MirrorCommand {
     pub(crate) fn journal(&self) -> &Journal {
         match self {
             MirrorCommand::Add { journal, .. }
-            | MirrorCommand::Remove { journal }
+            | MirrorCommand::Remove { journal, .. }
             | MirrorCommand::Switch { journal, .. }
             | MirrorCommand::Promote { journal, .. }
             | MirrorCommand::Rejoin { journal, .. } => journal,

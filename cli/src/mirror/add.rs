@@ -97,9 +97,12 @@ pub(super) fn suggest_certificate(failure: Failure) -> Failure {
     }
 }
 
-pub(super) async fn remove(region: &Region) -> Result<(), Failure> {
+pub(super) async fn remove(region: &Region, keep_both: bool) -> Result<(), Failure> {
     let seen = region.read().await?;
-    if seen.status.own.partner.is_some() {
+    if keep_both {
+        let is_free = |status: &RegionStatus| status.own.partner.or(status.own.former_partner).is_none();
+        region.change(&seen, RegionAction::KeepBoth, is_free).await?;
+    } else if seen.status.own.partner.is_some() {
         region
             .change(&seen, RegionAction::RemoveMirror, |status| {
                 status.own.partner.is_none()

@@ -178,7 +178,7 @@ impl Shards {
         }
         let is_forced = std::cell::Cell::new(false);
         self.each(async |shard| {
-            promote::force(shard)
+            promote::force(shard, loss)
                 .await
                 .map(|it| is_forced.set(is_forced.get() || it))
         })
@@ -227,20 +227,28 @@ impl Shards {
     pub(super) async fn rejoin(
         &self,
         path: &Path,
+        give_up: bool,
         scratch: &Scratch,
         timeout: Duration,
     ) -> Result<(), Failure> {
         let file = |shard: &Region| rejoin::beside(path, &format!(".{}", shard.client.journal()));
         self.each(async |shard| {
             let seen = shard.read().await?;
-            if seen.status.own.partner.is_none() && seen.slots.slots.is_empty() {
+            if seen
+                .status
+                .own
+                .partner
+                .or(seen.status.own.former_partner)
+                .is_none()
+                && seen.slots.slots.is_empty()
+            {
                 shard.say(&format!(
                     "the other region lacks this empty shard: run `redoubt journal delete {}`",
                     shard.client.journal()
                 ));
                 return Ok(());
             }
-            rejoin::run(shard, &file(shard), scratch.clone(), timeout).await
+            rejoin::run(shard, &file(shard), give_up, scratch.clone(), timeout).await
         })
         .await
     }

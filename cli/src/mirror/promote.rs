@@ -4,7 +4,7 @@ use super::region::Region;
 use crate::args::Loss;
 use crate::failure::Failure;
 use crate::{duration, journal, output, timestamp};
-use redoubt_client::{RegionAction, RegionReading};
+use redoubt_client::RegionAction;
 use redoubt_shards::split_shard_name;
 use redoubt_types::{JournalName, RegionRole, RegionStatus};
 use std::time::Duration;
@@ -28,14 +28,14 @@ pub(super) async fn run(region: &Region, loss: Loss, timeout: Duration) -> Resul
     if seen.status.own.role != RegionRole::Source {
         output::note(CHECKING);
         // The check of the source takes seconds, and the promotion repeats it.
-        if !loss.accept_loss || (is_catching_up(&seen) && !loss.accept_old_data) {
+        if !loss.accept_loss || (seen.is_catching_up() && !loss.accept_old_data) {
             check(region, loss).await?;
         }
         if !loss.accept_loss {
             return Err(Failure::failed(NEEDS_FLAG));
         }
     }
-    match force(region).await? {
+    match force(region, loss).await? {
         true => wait_until_served(region, timeout).await,
         false => Err(Failure::failed(IS_SOURCE)),
     }
@@ -48,7 +48,7 @@ pub(super) async fn check(region: &Region, loss: Loss) -> Result<(), Failure> {
         return Ok(());
     }
     region.check(&seen, RegionAction::Promote).await?;
-    let is_refused = is_catching_up(&seen) && !loss.accept_old_data;
+    let is_refused = seen.is_catching_up() && !loss.accept_old_data;
     if !loss.accept_loss || is_refused {
         let status = region.read().await?.status;
         region.say(&format!(
@@ -63,24 +63,15 @@ pub(super) async fn check(region: &Region, loss: Loss) -> Result<(), Failure> {
     }
 }
 
-/// Whether the mirror is known to lack writes, and its leader has never seen it catch up. A mirror gets the source's session before its
-/// stream, so that sign survives a restart.
-fn is_catching_up(RegionReading { status, journal, .. }: &RegionReading) -> bool {
-    let lacks_session = journal
-        .writer
-        .session
-        .as_ref()
-        .is_some_and(|it| it.at > status.own.tail);
-    status.own.role == RegionRole::Mirror
-        && status.own.lag.is_none()
-        && (lacks_session || status.lag_bytes() > Some(0))
-}
-
 /// Makes the journal the source. Returns whether this or an earlier promotion has done that.
-pub(super) async fn force(region: &Region) -> Result<bool, Failure> {
+pub(super) async fn force(region: &Region, loss: Loss) -> Result<bool, Failure> {
     let is_source = |status: &RegionStatus| status.own.role == RegionRole::Source;
     let (mut seen, mut knowledge) = (region.read().await?, None);
     if !is_source(&seen.status) {
+        // A reset since the check has changed the data. A later one changes the revision too.
+        if seen.is_catching_up() && !loss.accept_old_data {
+            return Err(Failure::failed(IS_CATCHING_UP));
+        }
         seen = region.change(&seen, RegionAction::Promote, is_source).await?;
         knowledge = Some(about_source(&seen.status));
     }
@@ -95,9 +86,10 @@ pub(super) async fn force(region: &Region) -> Result<bool, Failure> {
         time.unwrap_or_default()
     ));
     knowledge.iter().for_each(|text| region.say(text));
-    region.say(match seen.status.remote.is_some_and(|source| source.partner.is_none()) {
-        true => "the former source has left the pair, and keeps taking its own writes. Run `redoubt mirror remove` here too. Never give this \
-                 region's addresses to that source's clients, or its --sentinel-master to a proxy here",
+    let has_left = seen.status.remote.is_some_and(|source| source.partner.is_none());
+    region.say(match has_left && seen.status.own.former_partner.is_none() {
+        true => "the former source has left the pair, and keeps taking its own writes. Both verdicts are down until you run `redoubt mirror \
+                 remove` here too. Never give this region's addresses to that source's clients, or its --sentinel-master to a proxy here",
         false => "every later transaction of the former source is missing here. If that region returns, `redoubt mirror rejoin` saves them",
     });
     Ok(true)

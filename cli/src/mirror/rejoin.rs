@@ -23,19 +23,18 @@ use std::time::Duration;
 const FENCED_WITHIN: Duration = Duration::from_secs(15);
 const IS_REMOVED: &str =
     "the other journal is no longer this journal's source: run `redoubt mirror add` there";
+const IS_SOURCE: &str =
+    "this journal is the source. Run the command with the --endpoints of the fenced region";
+const NEEDS_CONSENT: &str = "nothing was changed: this journal does not follow the other region, and may have writes that it lacks. To save \
+                             them, and to replace this journal's data by that region's, use --give-up";
 
-pub(super) async fn run(
-    region: &Region,
-    path: &Path,
-    scratch: Scratch,
-    timeout: Duration,
-) -> Result<(), Failure> {
-    region.read_paired().await?;
+/// Waits until the leader has read the other journal again, and has taken the role that follows from that reading.
+async fn wait_for_source(region: &Region) -> Result<(), Failure> {
     let began = region.env.now();
     let has_new_answer = |status: &RegionStatus| match &status.remote {
         Some(it)
             if status.silence < region.env.now().since(began)
-                && (it.rank <= status.own.rank || it.partner.is_none()) =>
+                && (it.rank <= status.own.rank || !it.role.leads()) =>
         {
             Ok(())
         }
@@ -43,12 +42,52 @@ pub(super) async fn run(
     };
     region
         .wait("a rejoin needs the source", FENCED_WITHIN, has_new_answer)
-        .await?;
+        .await
+}
+
+/// Returns the fork that the leader accepts. Its check compares the chains, and may find an earlier fork than the status has named.
+async fn checked_fork(region: &Region, seen: &RegionReading, fork: Offset) -> Result<Offset, Failure> {
+    let Err(refusal) = region.check(seen, RegionAction::RejoinAt(fork)).await else {
+        return Ok(fork);
+    };
+    let earlier = region
+        .read()
+        .await?
+        .status
+        .fork
+        .filter(|it| *it < fork)
+        .ok_or(refusal)?;
+    region.check(seen, RegionAction::RejoinAt(earlier)).await?;
+    region.say("warning: both regions have written under one replication id, so the file may also get writes that the source has");
+    Ok(earlier)
+}
+
+pub(super) async fn run(
+    region: &Region,
+    path: &Path,
+    give_up: bool,
+    scratch: Scratch,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    let seen = region.read().await?;
+    let has_other_source = seen
+        .status
+        .relative
+        .as_ref()
+        .is_some_and(|it| it.role == RegionRole::Source);
+    if give_up {
+        let has_stopped = |status: &RegionStatus| status.own.role != RegionRole::Source;
+        region.change(&seen, RegionAction::GiveUp, has_stopped).await?;
+    } else if has_other_source {
+        return Err(Failure::failed(NEEDS_CONSENT));
+    }
+    region.read_paired().await?;
+    wait_for_source(region).await?;
     let (seen, former) = (region.read().await?, settings_of(region).await?);
     let is_removed = seen.status.remote.as_ref().is_some_and(|it| it.partner.is_none());
     match (seen.status.own.role, seen.status.fork) {
         (RegionRole::Fenced, Some(fork)) => {
-            region.check(&seen, RegionAction::RejoinAt(fork)).await?;
+            let fork = checked_fork(region, &seen, fork).await?;
             save_writes(region, &seen, fork, path, scratch).await?;
             save_settings(region, &former, path)?;
             let has_begun =
@@ -63,23 +102,33 @@ pub(super) async fn run(
                 seen.journal.cluster.after_rejoins(1)
             ));
         }
-        (RegionRole::Fenced, None) => return Err(Failure::failed(IS_REMOVED)),
-        (RegionRole::Joining | RegionRole::Mirror, _) if is_removed => {
+        (RegionRole::Mirror, _) if seen.status.has_diverged => return Err(Failure::failed(NEEDS_CONSENT)),
+        (RegionRole::Fenced | RegionRole::Joining | RegionRole::Mirror, _) if is_removed => {
             return Err(Failure::failed(IS_REMOVED));
         }
         (RegionRole::Joining | RegionRole::Mirror, _) => {
             region.say("the journal is not fenced, so this run has saved nothing")
         }
-        _ => {
-            return Err(Failure::failed(
-                "this journal is the source. Run the command with the --endpoints of the fenced region",
-            ));
+        (RegionRole::Source, _) if seen.status.rival.is_some() => return Err(Failure::failed(NEEDS_CONSENT)),
+        (RegionRole::Source, _) => return Err(Failure::failed(IS_SOURCE)),
+        (role, _) => {
+            return Err(Failure::failed(format!(
+                "this journal's role is {role}, and the other journal is not its source: see `redoubt health`"
+            )));
         }
     }
-    let rejoined = region
-        .wait_until_caught_up("the journal has rejoined its source", timeout)
-        .await;
-    let copied = match rejoined.is_ok() && !timeout.is_zero() {
+    let rejoined = match is_removed {
+        true => {
+            region.say("the writes are saved. This journal becomes the mirror once you run `redoubt mirror add` in the other region");
+            Ok(())
+        }
+        false => {
+            region
+                .wait_until_caught_up("the journal has rejoined its source", timeout)
+                .await
+        }
+    };
+    let copied = match rejoined.is_ok() && !timeout.is_zero() && !is_removed {
         // The first client knows only the former cluster id.
         true => Some(
             settings_of(&region.of_journal(region.client.journal()))

@@ -33,6 +33,14 @@ pub(crate) struct RegionRecord {
     pub(crate) captured: WallTime,
     /// The number and the capture time of the last transaction that a forced promotion has kept.
     pub(crate) forced_at: Option<(u64, WallTime)>,
+    /// Whether the log has had the entry `GiveUp`, which version 0.1.1 can't read.
+    pub(crate) has_given_up: bool,
+    /// A journal that may take writes without this journal's knowledge (R15).
+    ///
+    /// Notes set this field and the next one. A node that has run version 0.1.1 may lack both, so no rule of admission may read them.
+    pub(crate) former_partner: Option<ClusterId>,
+    /// The source's tail at the last reset (R17).
+    pub(crate) catch_up_to: Option<Offset>,
 }
 
 impl RegionRecord {
@@ -89,6 +97,19 @@ pub(crate) enum RegionChange {
     WantBase(Base),
     /// The stream begins again at a base that a majority holds, or at offset 0.
     Reset { lineage: Lineage, base: Option<Base> },
+    /// An administrator fences this journal in favour of `partner`. That journal leads at `rank`, which may be lower than this one's.
+    GiveUp { partner: ClusterId, rank: u64 },
+    /// A note that sets the former partner, or forgets it.
+    Remember(Option<ClusterId>),
+    /// A note that precedes a reset, and names the source's tail.
+    CatchUpTo(Offset),
+}
+
+impl RegionChange {
+    /// Whether version 0.1.1 ignores the entry. A note changes neither the revision nor the effect of any other entry.
+    pub(crate) const fn is_note(&self) -> bool {
+        matches!(self, RegionChange::Remember(_) | RegionChange::CatchUpTo(_))
+    }
 }
 
 /// The facts about the source's writer that a takeover in the other region needs (H10, H17).

@@ -1,7 +1,7 @@
 //! Checks an administrator's request against this journal, and against a new reading of the other one.
 
 use super::remote::{Remote, read};
-use super::{cells, peers, switch};
+use super::{cells, fork, peers, split, status, switch};
 use crate::admission::{Admission, RegionChange};
 use crate::open_copy::OpenCopy;
 use crate::region_link::{Reading, leading_rank};
@@ -9,15 +9,20 @@ use redoubt_client::RegionAction;
 use redoubt_env::blocking::lock;
 use redoubt_shards::SlotRecord;
 use redoubt_types::RegionRole::{Fenced, Joining, Mirror, Source};
-use redoubt_types::{ClusterId, Offset, RegionState, ReplId};
+use redoubt_types::{ClusterId, RegionState, ReplId};
 use std::time::Duration;
 
 /// A switch stops the writes until the mirror has caught up, so it begins only below this lag.
 const SWITCH_LAG_MAX: Duration = Duration::from_secs(1);
+/// How long a request waits for a new leader, which knows its cells after 3 s.
+const NAMES_WAIT: Duration = Duration::from_secs(4);
+const NAMES_ASK_EVERY: Duration = Duration::from_millis(250);
 const REACH_REMOTE: &str = "Give every journal node the other region's nodes in `--remote-endpoints`, and with TLS a `--remote-cert` from \
                             `redoubt certs --mirror`";
-const RECOVERED: &str = "the source was recovered, and still answers. Run `redoubt mirror remove` there. Then add a new mirror, or repeat this \
-                         command to replace that source";
+const RECOVERED: &str = "the source was recovered, and still answers. To keep it, run `redoubt mirror rejoin --save FILE --give-up` here. \
+                         To replace it, run `redoubt mirror remove` there, and repeat this command";
+const NEW_LEADER: &str =
+    "a leader is new, and does not know the names of its Sentinels yet. Repeat this command";
 const SHARED_MASTER_NAME: &str = "the former source keeps serving, and both regions' Sentinels use one name for the master. That source's clients \
                                   know this region's Sentinels, so they could write here. Restart this region's proxies with another \
                                   --sentinel-master, or stop the former source's proxies";
@@ -38,13 +43,13 @@ pub(super) enum Answer {
     Silent,
 }
 
-/// Returns the change to commit, or else requests a switch. The error says why the request is refused.
+/// Returns the changes to commit in that order, or else requests a switch. The error says why the request is refused.
 pub(crate) async fn prepare(
     open: &OpenCopy,
     remote: &Remote,
     action: RegionAction,
     (revision, only_check): (u64, bool),
-) -> Result<Option<RegionChange>, String> {
+) -> Result<Vec<RegionChange>, String> {
     let copy = &open.copy;
     let (own_id, partner) = (copy.consensus.cluster(), copy.state().admission.region().partner);
     let (other, settings_after) = match (action, partner) {
@@ -56,8 +61,10 @@ pub(crate) async fn prepare(
                 "the journal is already paired with cluster {partner}. `redoubt mirror remove` at its source ends that pair. If that source is deleted, delete its mirror too"
             ));
         }
+        (RegionAction::GiveUp, _) => return split::prepare_give_up(copy, remote).await,
+        (RegionAction::KeepBoth, _) => return prepare_keep_both(open, remote).await,
         (_, None) => return Err("the journal has no mirror: see `redoubt mirror add`".to_owned()),
-        (RegionAction::RemoveMirror, _) => return remove(&copy.state().admission).map(Some),
+        (RegionAction::RemoveMirror, _) => return split::prepare_removal(copy, remote).await,
         (_, Some(partner)) => (partner, None),
     };
     if own_id.is_some_and(|own| own.is_same_journal(other)) {
@@ -75,7 +82,7 @@ pub(crate) async fn prepare(
     }
     let own = copy.state().admission.clone();
     if own.region().revision != revision {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     let reading = reading.map_err(|why| match partner {
         Some(_) => format!("the other region does not answer: {why}"),
@@ -91,9 +98,15 @@ pub(crate) async fn prepare(
         ));
     }
     match action {
-        RegionAction::BecomeMirrorOf(source) => become_mirror(&own, source, &reading).map(Some),
-        RegionAction::AddMirror(mirror) => add_mirror(&own, mirror, &reading, only_check).map(Some),
-        RegionAction::RejoinAt(fork) => rejoin(&own, fork, &reading).map(Some),
+        RegionAction::BecomeMirrorOf(source) => become_mirror(&own, source, &reading).map(|it| vec![it]),
+        RegionAction::AddMirror(mirror) => add_mirror(&own, mirror, &reading, only_check).map(|it| vec![it]),
+        RegionAction::RejoinAt(saved_from) => {
+            check_rejoin(&own, &reading)?;
+            match fork::find(copy, &client, &own, &reading).await? < saved_from {
+                true => Err("the source lacks more writes than were saved".to_owned()),
+                false => Ok(vec![RegionChange::Rejoin]),
+            }
+        }
         _ => {
             check_switch(&own, &reading)?;
             if let Some(server) = reading
@@ -111,18 +124,14 @@ pub(crate) async fn prepare(
             if !only_check {
                 switch::request(open);
             }
-            Ok(None)
+            Ok(Vec::new())
         }
     }
 }
 
-/// Asks the source's leader, its other nodes, and this node's peers. One recent answer counts against the promotion (R13).
-async fn prepare_promotion(
-    open: &OpenCopy,
-    remote: &Remote,
-    source: ClusterId,
-    revision: u64,
-) -> Result<Option<RegionChange>, String> {
+/// Asks the source's leader, its other nodes, and this node's peers. One recent answer counts against the promotion (R13). Also returns
+/// whether a recovered source answers.
+async fn ask_source(open: &OpenCopy, remote: &Remote, source: ClusterId) -> (Answer, bool) {
     let (copy, client) = (&open.copy, remote.client(&open.copy, source));
     let of_leader = read(&client, copy.consensus.cluster(), None);
     let (of_leader, of_any_node) = tokio::join!(biased; of_leader, remote.ask_any_node(copy));
@@ -140,17 +149,90 @@ async fn prepare_promotion(
             .await
             .map_or(Answer::Silent, Answer::Indirect),
     };
-    let own = copy.state().admission.clone();
-    if own.region().revision != revision {
-        return Ok(None);
+    (answer, is_recovered)
+}
+
+async fn prepare_promotion(
+    open: &OpenCopy,
+    remote: &Remote,
+    source: ClusterId,
+    revision: u64,
+) -> Result<Vec<RegionChange>, String> {
+    let (copy, env) = (&open.copy, open.copy.env());
+    let until = env.now().plus(NAMES_WAIT);
+    loop {
+        let (answer, is_recovered) = ask_source(open, remote, source).await;
+        let (state, own) = (status::of(open).own, copy.state().admission.clone());
+        if own.region().revision != revision {
+            return Ok(Vec::new());
+        }
+        if is_recovered && own.region().role != Source {
+            return Err(RECOVERED.to_owned());
+        }
+        check_promotion(&own, &answer, &state.master_name_crcs)?;
+        let (is_removed, knows_names) = match &answer {
+            Answer::Direct { state: other, .. } => (has_left(other), knows_names(&state, other)),
+            Answer::Indirect(other) => (has_left(other), !state.is_new_leader),
+            Answer::Silent => (false, false),
+        };
+        if !is_removed || knows_names {
+            // Only an administrator who could see the removal wants two independent journals (R15).
+            let note = RegionChange::Remember(Some(source).filter(|_| !is_removed));
+            return Ok(vec![
+                note,
+                RegionChange::Force(ReplId::from_random(env.random_bytes())),
+            ]);
+        } else if env.now() >= until {
+            return Err(NEW_LEADER.to_owned());
+        }
+        env.sleep(NAMES_ASK_EVERY).await;
     }
-    if is_recovered && own.region().role != Source {
-        return Err(RECOVERED.to_owned());
+}
+
+async fn prepare_keep_both(open: &OpenCopy, remote: &Remote) -> Result<Vec<RegionChange>, String> {
+    let env = open.copy.env();
+    let until = env.now().plus(NAMES_WAIT);
+    loop {
+        let other = split::read_relative(&open.copy, remote).await?;
+        match keep_both(&status::of(open).own, &other.state) {
+            Err(NEW_LEADER) if env.now() < until => env.sleep(NAMES_ASK_EVERY).await,
+            result => return result.map_err(str::to_owned),
+        }
     }
-    let names = open.cells.master_name_crcs(copy.env().now());
-    let replid = ReplId::from_random(copy.env().random_bytes());
-    check_promotion(&own, &answer, &names)?;
-    Ok(Some(RegionChange::Force(replid)))
+}
+
+pub(super) fn keep_both(own: &RegionState, other: &RegionState) -> Result<Vec<RegionChange>, &'static str> {
+    if (own.role, other.role) != (Source, Source) {
+        Err("only one region takes writes, so --keep-both does not apply: see `redoubt health`")
+    } else if shares_name(other, &own.master_name_crcs) {
+        Err(
+            "both regions' Sentinels use one name for the master, so the clients of one region could write to the other. Restart one \
+             region's proxies with another --sentinel-master",
+        )
+    } else if !knows_names(own, other) {
+        Err(NEW_LEADER)
+    } else {
+        let unpair = own.partner.map(|_| RegionChange::Unpair);
+        Ok([RegionChange::Remember(None)].into_iter().chain(unpair).collect())
+    }
+}
+
+/// Whether the other journal is a source that has left the pair.
+fn has_left(other: &RegionState) -> bool {
+    other.role == Source && other.partner.is_none()
+}
+
+fn shares_name(other: &RegionState, master_name_crcs: &[u32]) -> bool {
+    other
+        .master_name_crcs
+        .iter()
+        .any(|crc| master_name_crcs.contains(crc))
+}
+
+/// Whether the leaders know enough to compare their Sentinels' names. That is so if one region has no Sentinel, or no leader is new.
+fn knows_names(own: &RegionState, other: &RegionState) -> bool {
+    let has_none = |state: &RegionState| !state.is_new_leader && state.master_name_crcs.is_empty();
+    has_none(own) || has_none(other) || !(own.is_new_leader || other.is_new_leader)
 }
 
 fn check_shard(record: &SlotRecord, action: RegionAction) -> Result<(), &'static str> {
@@ -187,19 +269,23 @@ fn become_mirror(own: &Admission, partner: ClusterId, source: &Reading) -> Resul
 }
 
 /// The command checks the source before it changes the mirror.
-fn add_mirror(
+pub(super) fn add_mirror(
     own: &Admission,
     partner: ClusterId,
     mirror: &Reading,
     only_check: bool,
 ) -> Result<RegionChange, String> {
-    let follows = mirror.state.partner.is_some()
-        && !mirror.state.role.leads()
-        && mirror.state.rank <= own.region().rank;
+    let (state, rank) = (&mirror.state, own.region().rank);
+    // A journal that has yielded follows this one as soon as they are paired (R16).
+    let follows = state.partner.is_some() && state.role != Source && state.rank <= rank;
+    let is_source = state.role == Source && (state.partner.is_some() || mirror.has_origin_of(own));
     match follows || only_check {
         _ if mirror.is_beyond(own) => Err(
-            "the other journal has writes that this one lacks. Only a new journal can become a mirror"
+            "the other journal has writes that this one lacks. Run `redoubt mirror rejoin --save FILE --give-up` there first"
                 .to_owned(),
+        ),
+        _ if is_source => Err(
+            "the other journal takes writes too. Run `redoubt mirror rejoin --save FILE --give-up` there first".to_owned(),
         ),
         true => Ok(RegionChange::Pair {
             partner,
@@ -208,15 +294,6 @@ fn add_mirror(
         false => Err(
             "the other journal has had writes of its own. Only a new journal can become a mirror".to_owned(),
         ),
-    }
-}
-
-fn remove(own: &Admission) -> Result<RegionChange, String> {
-    match own.region().role {
-        role if role == Source || own.awaits_first_base() => Ok(RegionChange::Unpair),
-        role => Err(format!(
-            "this journal's role is {role}, and its cells must not begin to serve by accident. Run the command with the source's --endpoints"
-        )),
     }
 }
 
@@ -249,13 +326,7 @@ pub(super) fn check_promotion(
     let record = own.region();
     let leads = |state| leading_rank(state) >= Some(record.rank);
     // A source that has left the pair is never fenced.
-    let may_share_clients = |state: &RegionState| state.partner.is_none() && !master_name_crcs.is_empty();
-    let shares_name = |state: &RegionState| {
-        state
-            .master_name_crcs
-            .iter()
-            .any(|crc| master_name_crcs.contains(crc))
-    };
+    let may_share_clients = |state: &RegionState| has_left(state) && !master_name_crcs.is_empty();
     Err(match source {
         _ if record.role == Source => "this journal is the source already",
         _ if own.awaits_first_base() => {
@@ -263,7 +334,9 @@ pub(super) fn check_promotion(
         }
         // Only the source's leader knows the names.
         Answer::Indirect(state) if leads(state) || may_share_clients(state) => LEADERS_CUT_OFF,
-        Answer::Direct { state, .. } if may_share_clients(state) && shares_name(state) => SHARED_MASTER_NAME,
+        Answer::Direct { state, .. } if may_share_clients(state) && shares_name(state, master_name_crcs) => {
+            SHARED_MASTER_NAME
+        }
         Answer::Direct { state, has_diverged } if leads(state) => match record.role {
             Fenced | Joining => {
                 "the source still answers. Run `redoubt mirror rejoin` here, and then `redoubt mirror switch` there"
@@ -279,15 +352,11 @@ pub(super) fn check_promotion(
     })
 }
 
-fn rejoin(own: &Admission, fork: Offset, source: &Reading) -> Result<RegionChange, String> {
-    let record = own.region();
-    let why = match record.role {
-        Fenced if source.leading_rank() != Some(record.rank) => {
-            "the other journal is not this journal's source"
-        }
-        Fenced if source.shared_end(own) < Some(fork) => "the source lacks more writes than were saved",
-        Fenced => return Ok(RegionChange::Rejoin),
-        _ => "this journal is not fenced",
-    };
-    Err(why.to_owned())
+/// The source may have ended the pair. The journal then stays joining until that source adds it again.
+pub(super) fn check_rejoin(own: &Admission, source: &Reading) -> Result<(), &'static str> {
+    match own.region().role {
+        Fenced if source.leads_at(own.region().rank) => Ok(()),
+        Fenced => Err("the other journal is not this journal's source: see `redoubt health`"),
+        _ => Err("this journal is not fenced"),
+    }
 }

@@ -134,6 +134,8 @@ async fn reset(copier: &Copier<'_>, source: &Reading) -> Result<(), String> {
     let lineage =
         Lineage::from_steps(&steps).ok_or("the source's lineage does not reach back to its base")?;
     slots::prepare_reset(copier, at).await?;
+    let tail = copier.source(|_| true).await.state.tail;
+    copier.commit(RegionChange::CatchUpTo(tail)).await?;
     tracing::info!(%at, "the mirror begins to copy the source's stream at this offset");
     copier.commit(RegionChange::Reset { lineage, base }).await
 }

@@ -1,6 +1,7 @@
 //! Reads the other journal's state again and again.
 
 use super::remote::{Remote, read};
+use super::{fork, split};
 use crate::copy::JournalCopy;
 use crate::region_link::{Reading, Stream};
 use redoubt_client::Client;
@@ -25,19 +26,24 @@ pub(super) async fn run(
     let mut revisions = copy.consensus.machine.region_revision.subscribe();
     loop {
         let asked_at = env.now();
+        let revision = copy.state().admission.region().revision;
         let is_urgent = match read_and_compare(copy, &client).await.map(Arc::new) {
             Ok(reading) => {
                 lock(link).record_answer(&copy.state().admission, reading.clone(), asked_at, env.now());
                 let leader = reading.leader.clone();
                 let is_new = readings
-                    .send_replace(Some(reading))
+                    .send_replace(Some(reading.clone()))
                     .is_none_or(|last| last.leader != leader);
                 // The verdict must not call a region silent that the other clients reach.
                 if is_new && leader.is_some_and(|leader| !remote.endpoints.contains(&leader)) {
                     client = remote.client(copy, partner);
                 }
+                split::look_for_rival(copy, &client, &reading, revision).await;
                 let role = copy.state().admission.region().role;
-                !matches!(role, RegionRole::Source | RegionRole::Fenced) && copy.consensus.is_leader()
+                // The source's verdict must not advise a rejoin that has been done.
+                let awaits_rejoin = role == RegionRole::Source && reading.state.role == RegionRole::Fenced;
+                let follows = !matches!(role, RegionRole::Source | RegionRole::Fenced);
+                (awaits_rejoin || follows) && !reading.has_diverged && copy.consensus.is_leader()
             }
             Err(why) => {
                 // The verdict shows this failure as `remote_silent`.
@@ -53,17 +59,19 @@ pub(super) async fn run(
 }
 
 /// Reads the other journal, and compares the mirror's stream with a later state of the source's.
-async fn read_and_compare(copy: &JournalCopy, client: &Client) -> Result<Reading, String> {
+pub(super) async fn read_and_compare(copy: &JournalCopy, client: &Client) -> Result<Reading, String> {
     let before = Stream::of(&copy.state().admission);
     let mut reading = read(client, copy.consensus.cluster(), None).await?;
-    let is_ahead_of_source =
-        reading.leading_rank().is_some() && before.is_some_and(|own| reading.stream().lacks(&own));
+    let is_ahead_of_source = before.is_some_and(|own| reading.stream().lacks(&own));
+    let is_known_to_mirror = reading.has_diverged && reading.state.partner.is_some();
     let is_behind_mirror = || reading.is_beyond(&copy.state().admission);
     // The mirror may have read from a node that has applied more than this one.
     reading.has_diverged = is_ahead_of_source
+        || is_known_to_mirror
         || (copy.consensus.is_leader()
             && is_behind_mirror()
             && copy.confirm().await.is_ok()
-            && is_behind_mirror());
+            && is_behind_mirror())
+        || fork::has_other_bytes(copy, client, &reading).await;
     Ok(reading)
 }

@@ -53,9 +53,10 @@ impl Remote {
 
 /// Removes the partner from the other journal's `state`, unless it is the journal `own`.
 fn seen_by(own: Option<ClusterId>, mut state: RegionState) -> RegionState {
-    state.partner = state
+    let other = state
         .partner
-        .filter(|partner| own.is_some_and(|own| own.is_same_journal(*partner)));
+        .take_if(|partner| own.is_none_or(|own| !own.is_same_journal(*partner)));
+    state.has_other_partner = other.is_some();
     state
 }
 
@@ -92,6 +93,8 @@ pub(super) async fn read(
         error => error.to_string(),
     })?;
     let writer = journal.writer;
+    // Only the mirror's leader compares the bytes of both streams.
+    let has_diverged = status.has_diverged && !status.own.role.leads();
     Ok(Reading {
         state: seen_by(own, status.own),
         cluster: journal.cluster,
@@ -110,6 +113,6 @@ pub(super) async fn read(
         slots,
         leader: journal.leader,
         cells,
-        has_diverged: false,
+        has_diverged,
     })
 }

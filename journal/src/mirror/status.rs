@@ -12,12 +12,14 @@ use redoubt_types::{RegionMaster, RegionRole, RegionStatus};
 pub(crate) fn of(open: &OpenCopy) -> RegionStatus {
     let (is_leader, now) = (open.copy.consensus.is_leader(), open.copy.env().now());
     let has_space = open.copy.usage().admits_data().is_ok() && open.copy.condition() != Condition::Full;
+    let is_new_leader = open.is_new_leader();
     let state = open.copy.state();
     let mut status = lock(&open.copy.consensus.link).status(&state.admission, now);
     if !is_leader {
         return status;
     }
     open.cells.forget_before_rejoin(status.own.rejoins);
+    status.own.is_new_leader = is_new_leader;
     status.own.sentinels = open.cells.sentinels(now);
     status.own.master_name_crcs = open.cells.master_name_crcs(now);
     let (servers, last) = (open.cells.fit_servers(now), state.admission.session());
@@ -50,7 +52,11 @@ fn newer_server(servers: &[String], last: &str) -> Option<String> {
 pub(crate) fn if_used(open: &OpenCopy) -> Option<RegionStatus> {
     let record = open.copy.state().admission.region().clone();
     let mut twinned = RegionStatus::default();
-    twinned.own.role = lock(&open.copy.consensus.link).role_for_clients(&record);
+    {
+        let link = lock(&open.copy.consensus.link);
+        twinned.own.role = link.role_for_clients(&record);
+        twinned.remote_endpoints.clone_from(&link.endpoints);
+    }
     match twinned.own.role == record.role {
         true => record.is_used().then(|| of(open)),
         false => Some(twinned),
@@ -63,6 +69,16 @@ pub(crate) fn if_paired(open: &OpenCopy) -> Option<RegionStatus> {
         if_used(open).filter(|it| it.own.partner.is_some() || it.own.role != RegionRole::Source)?;
     status.setting_difference = setting_difference(open, &status);
     Some(status)
+}
+
+/// Like [`of`], but only for a source without a mirror whose former partner takes writes too.
+pub(crate) fn if_split(open: &OpenCopy) -> Option<RegionStatus> {
+    let (record, now) = (
+        open.copy.state().admission.region().clone(),
+        open.copy.env().now(),
+    );
+    let is_split = record.partner.is_none() && lock(&open.copy.consensus.link).rival(&record, now).is_some();
+    is_split.then(|| of(open))
 }
 
 fn setting_difference(open: &OpenCopy, status: &RegionStatus) -> Option<String> {

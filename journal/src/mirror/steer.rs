@@ -24,7 +24,11 @@ pub(super) fn decide(own: &Admission, remote: &Reading) -> Option<Step> {
     if remote.has_replaced(own) {
         return commit(RegionChange::Fence(remote.state.rank));
     }
-    let (record, rank, lineage) = (own.region(), remote.leading_rank()?, own.lineage()?);
+    // The new source may have ended the pair before this journal has followed it (R16).
+    let higher = remote
+        .rank_over(own)
+        .filter(|_| !planted::on("r16_yielded_ignores_a_removal"));
+    let (record, rank, lineage) = (own.region(), remote.leading_rank().or(higher)?, own.lineage()?);
     if rank > record.rank {
         let is_prefix = lineage.steps().eq(remote.lineage.steps().take(lineage.len()))
             && remote.shared_end(own) == Some(own.position().tail);

@@ -8,6 +8,7 @@ use super::slots;
 use crate::admission::{AppendEntry, RegionChange};
 use crate::proposal::PendingProposal;
 use redoubt_client::{Client, TailEvent};
+use redoubt_env::blocking::lock;
 use redoubt_env::{Retry, simulation};
 use redoubt_types::limits::APPEND_WINDOW_BYTES;
 use redoubt_types::{LineageStep, Offset, Position, payload_crc};
@@ -115,10 +116,7 @@ async fn copy(
         match event {
             TailEvent::Entry(entry) => {
                 if chain.extend(&entry.bytes) != entry.chain_end {
-                    return Err(format!(
-                        "the source has other bytes before offset {}",
-                        entry.start
-                    ));
+                    return Err(other_bytes(copier, entry.start));
                 }
                 if is_shard {
                     slots::wait_until_known(copier, entry.start).await;
@@ -147,12 +145,18 @@ async fn copy(
                 window.bytes += bytes;
             }
             TailEvent::Mark { tail, chain: marked } if marked != chain => {
-                return Err(format!("the source has other bytes before offset {tail}"));
+                return Err(other_bytes(copier, tail));
             }
             TailEvent::Mark { .. } if window.proposals.is_empty() => retry.succeeded(),
             _ => {}
         }
     }
+}
+
+/// Makes the next readings compare the chains (R12), and returns the error.
+fn other_bytes(copier: &Copier<'_>, end: Offset) -> String {
+    lock(&copier.copy.consensus.link).other_bytes_at = Some(copier.record.revision);
+    format!("the source has other bytes before offset {end}")
 }
 
 fn is_far_behind(copier: &Copier<'_>, end: Offset) -> bool {

@@ -1,6 +1,7 @@
 //! Drives two journals' admission with the copier's decisions, without any I/O.
 
 mod guards;
+mod split;
 
 use super::steer::{Step, adapt_settings, decide};
 use crate::admission::{

@@ -11,7 +11,7 @@ use redoubt_proto::v1::{self, change_region_request::Action};
 use redoubt_proto::{region, required, settings};
 use redoubt_shards::{SlotRecord, wire};
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{ClusterId, Offset, RegionCells, RegionStatus, SettingsUpdate};
+use redoubt_types::{ClusterId, Offset, RegionCells, RegionRole, RegionState, RegionStatus, SettingsUpdate};
 use std::time::Duration;
 use tonic::Code;
 
@@ -33,6 +33,23 @@ pub struct RegionReading {
     pub cells: Option<RegionCells>,
 }
 
+impl RegionReading {
+    /// Whether the journal is a mirror that has not caught up since its stream began. Its data may be as old as the source's base, so its
+    /// promotion needs a further consent. The journal stores the facts, so a restart does not change the answer.
+    pub fn is_catching_up(&self) -> bool {
+        let own = &self.status.own;
+        let is_behind = match own.catch_up_to {
+            Some(target) => own.tail < target,
+            // Version 0.1.1 has reset the stream. A mirror gets the source's session before the bytes of that session.
+            None => {
+                let session = self.journal.writer.session.as_ref();
+                session.is_some_and(|it| it.at > own.tail) || self.status.lag_bytes() > Some(0)
+            }
+        };
+        own.role == RegionRole::Mirror && own.lag.is_none() && is_behind
+    }
+}
+
 /// An administrator's request to one journal of a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -51,6 +68,10 @@ pub enum RegionAction {
     Promote,
     /// Lets this fenced journal discard its stream. The caller has saved the writes after this offset.
     RejoinAt(Offset),
+    /// Fences this journal in favour of its partner, a former partner or a recovered one. It discards nothing, so a rejoin must follow.
+    GiveUp,
+    /// Lets this source and its former partner both take writes, as independent journals.
+    KeepBoth,
 }
 
 impl RegionAction {
@@ -63,6 +84,8 @@ impl RegionAction {
             RegionAction::SwitchToNewerServer => Action::SwitchToNewerServer(true),
             RegionAction::Promote => Action::Promote(true),
             RegionAction::RejoinAt(fork) => Action::RejoinAt(fork.get()),
+            RegionAction::GiveUp => Action::GiveUp(true),
+            RegionAction::KeepBoth => Action::KeepBoth(true),
         }
     }
 }
@@ -91,7 +114,7 @@ impl Client {
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
     pub async fn region(&self, deadline: Duration) -> Result<RegionReading, WriterError> {
-        self.get_region(None, RPC_DEADLINE, deadline).await
+        self.get_region(None, None, RPC_DEADLINE, deadline).await
     }
 
     /// Like [`Client::region`], but also returns the changes of users and parameters after `revision`. With 0, it returns all of them.
@@ -103,12 +126,31 @@ impl Client {
         revision: u64,
         deadline: Duration,
     ) -> Result<RegionReading, WriterError> {
-        self.get_region(Some(revision), deadline / 2, deadline).await
+        self.get_region(Some(revision), None, deadline / 2, deadline)
+            .await
+    }
+
+    /// Tells the leader that the journal `cluster`, which has this `state`, takes writes too. The leader's verdict says so for some seconds.
+    ///
+    /// # Errors
+    /// The same as for [`Client::region`].
+    pub async fn report_rival(
+        &self,
+        cluster: ClusterId,
+        state: &RegionState,
+        deadline: Duration,
+    ) -> Result<(), WriterError> {
+        let mut rival = v1::RegionRival::default();
+        (rival.cluster_id, rival.state) = (cluster.to_string(), Some(region::state_to(state)));
+        self.get_region(None, Some(&rival), RPC_DEADLINE, deadline)
+            .await
+            .map(drop)
     }
 
     async fn get_region(
         &self,
         settings_after: Option<u64>,
+        rival: Option<&v1::RegionRival>,
         node_timeout: Duration,
         deadline: Duration,
     ) -> Result<RegionReading, WriterError> {
@@ -116,7 +158,7 @@ impl Client {
         let send = |node, cluster_id, timeout| async move {
             let (mut service, mut request) = (nodes.regions(node)?, v1::GetRegionRequest::default());
             (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
-            request.settings_after = settings_after;
+            (request.settings_after, request.rival) = (settings_after, rival.cloned());
             let response = nodes.call_unless(&[Code::Unimplemented], timeout, service.get_region(request));
             let response = response.await?.ok_or_else(|| self.lacks_regions(node))?;
             Refusal::check(&response.refused)?;

@@ -172,6 +172,14 @@ pub struct RegionState {
     pub master_name_crcs: Vec<u32>,
     /// If a forced promotion has made it the source: how many transactions it kept, and the time of the last one.
     pub forced_at: Option<(u64, WallTime)>,
+    /// A journal that may take writes without this journal's knowledge, because of a removal or a promotion.
+    pub former_partner: Option<ClusterId>,
+    /// The source's tail when this mirror's stream was last reset. Version 0.1.1 does not record it.
+    pub catch_up_to: Option<Offset>,
+    /// In the other journal's state: whether its partner is a third journal, or this one before a recovery.
+    pub has_other_partner: bool,
+    /// Whether some cells may not have reported to the leader yet.
+    pub is_new_leader: bool,
 }
 
 /// One node's knowledge of both journals of a pair.
@@ -196,6 +204,10 @@ pub struct RegionStatus {
     pub has_diverged: bool,
     /// Says how the settings of a mirror's cell differ from those of the source's master. Only the leader's vitals have it.
     pub setting_difference: Option<String>,
+    /// A former partner or a recovered one, if it has just answered at the `remote_endpoints`.
+    pub relative: Option<RegionState>,
+    /// The other journal, if both journals take writes.
+    pub rival: Option<RegionState>,
 }
 
 impl RegionStatus {

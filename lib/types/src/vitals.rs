@@ -27,6 +27,8 @@ pub struct Vitals {
     pub cells: BTreeMap<HolderId, CellDetails>,
     /// The journal's pair, if it has a mirror or is one.
     pub region: Option<RegionStatus>,
+    /// Replaces `region` for a source without a mirror, while its former partner takes writes too.
+    pub unpaired_region: Option<RegionStatus>,
     /// The node's own warnings.
     pub node_warnings: Vec<Warning>,
     /// The recent warnings of replays, each with its replay's name. A node of version 0.1.1 sends only their texts, in its status.

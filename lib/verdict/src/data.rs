@@ -110,7 +110,10 @@ fn quota_problem(facts: &Facts<'_>) -> Option<Problem> {
         ),
         _ => (
             Kind::NoSpace,
-            "Writes wait, because the journal has reached its disk quota.".to_owned(),
+            format!(
+                "{}, because the journal has reached its disk quota.",
+                crate::regions::if_full(facts)
+            ),
         ),
     };
     let compact = facts.command("compact");

@@ -46,7 +46,7 @@ pub enum Level {
     Well,
     /// Writes are acknowledged, but an administrator should act.
     Degraded,
-    /// No write is acknowledged.
+    /// No write is acknowledged, or two writers acknowledge writes.
     Down,
 }
 
@@ -133,6 +133,8 @@ pub enum Kind {
     Fenced,
     /// No journal of the pair is known to take writes.
     NoSource,
+    /// Both regions take writes.
+    TwoWriters,
 }
 
 impl Kind {
@@ -186,7 +188,7 @@ impl Problem {
             Kind::NoQuorum | Kind::NoWriter | Kind::NoSpace | Kind::NotServed | Kind::WritesFail => {
                 Level::Down
             }
-            Kind::Fenced | Kind::NoSource => Level::Down,
+            Kind::Fenced | Kind::NoSource | Kind::TwoWriters => Level::Down,
             _ => Level::Degraded,
         };
         Problem {

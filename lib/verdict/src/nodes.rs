@@ -219,7 +219,10 @@ pub(crate) fn member_problems(facts: &Facts<'_>, leader: &NodeStatus) -> Vec<Pro
         let full = Vec::from_iter(full.map(|status| status.identity.name.as_str()));
         problems.push(Problem::new(
             Kind::NoSpace,
-            "Writes wait, because no majority of the nodes has space for them.",
+            format!(
+                "{}, because no majority of the nodes has space.",
+                crate::regions::if_full(facts)
+            ),
             free_space(&full.join(", ")),
         ));
     }

@@ -1,6 +1,13 @@
 //! Checks a journal's pair of regions. Each region's verdict names the problems of the link, and of its own journal.
 
+mod commands;
+mod stuck;
+
 use crate::{Facts, Kind, Problem};
+use commands::{
+    Commands,
+    Side::{Here, There},
+};
 use redoubt_client::NodeStatus;
 use redoubt_types::RegionRole::{Fenced, Joining, Mirror, Source, Yielded};
 use redoubt_types::warning::rough_duration;
@@ -13,16 +20,22 @@ const REACH: &str = "Start the other region's journal nodes, and check the netwo
                      region's nodes in `--remote-endpoints`, and with TLS a `--remote-cert` from `redoubt certs --mirror`.";
 
 pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus) -> Vec<Problem> {
+    if let Some(two_writers) = stuck::two_writers(facts, leader) {
+        return vec![two_writers];
+    }
     let Some(status) = facts.region_of(leader) else {
         return Vec::new();
     };
+    let run = &Commands::new(facts, status);
     if status.own.partner.is_none() {
-        return vec![rebuilt(facts)];
+        return vec![rebuilt(run)];
+    } else if let Some(stuck) = stuck::problem(run, status) {
+        return vec![stuck];
     }
-    let mut problems = Vec::from_iter(role_problem(facts, status));
+    let mut problems = Vec::from_iter(role_problem(run, status));
     match status.answering_remote() {
         Some(remote) => {
-            problems.extend(partner_problem(facts, status, remote));
+            problems.extend(partner_problem(run, status, remote));
             problems.extend(
                 status
                     .setting_difference
@@ -40,56 +53,68 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus) -> Vec<Problem> {
             );
         }
         None => {
-            let if_lost = mirror_command(
-                facts,
-                if status.own.role == Source {
-                    "mirror remove"
-                } else {
-                    "mirror promote"
-                },
-            );
-            let is_retired = facts.shard().is_some_and(|(_, record)| record.is_retired);
-            let remedy = match is_retired && status.own.role != Source {
-                true => format!(
-                    "The source has removed this shard. Run `redoubt journal delete {}`.",
-                    facts.journal
-                ),
-                false if status.error.as_deref() == Some(RegionStatus::OTHER_JOURNAL) => {
-                    format!(
-                        "Correct `--remote-endpoints`. If that region was built again or recovered, send no client there, because its data may differ. \
-                     Then run {if_lost}, and add a new mirror."
-                    )
-                }
-                false => format!("{REACH} If that region is lost for good, run {if_lost}."),
-            };
+            let remedy = if_silent(facts, run, status);
             problems.push(Problem::new(Kind::RemoteSilent, silence(leader, status), remedy));
         }
     }
     problems
 }
 
+fn if_silent(facts: &Facts<'_>, run: &Commands, status: &RegionStatus) -> String {
+    let (if_lost, opposite) = match status.own.role {
+        Source => (run.remove(Here), "a promotion"),
+        _ => (run.promote(Here, &status.own), "a removal or a promotion"),
+    };
+    let is_retired = facts.shard().is_some_and(|(_, record)| record.is_retired);
+    if is_retired && status.own.role != Source {
+        format!(
+            "The source has removed this shard. Run `redoubt journal delete {}`.",
+            facts.journal
+        )
+    } else if status.error.as_deref() == Some(RegionStatus::OTHER_JOURNAL) {
+        format!(
+            "Correct `--remote-endpoints`. If that region was built again or recovered, send no client there, because its data may differ. \
+             Then run {if_lost}, and add a new mirror."
+        )
+    } else {
+        format!(
+            "{REACH} If that region is lost for good, run {if_lost}. If it is only cut off, its own verdict advises {opposite}. Follow only \
+             one of the two, because both regions would keep taking writes."
+        )
+    }
+}
+
+/// Returns the effect of a lack of space.
+pub(crate) fn if_full(facts: &Facts<'_>) -> &'static str {
+    let mut known = facts.statuses().filter_map(|node| facts.region_of(node));
+    match known.any(|it| matches!(it.own.role, Joining | Mirror)) {
+        true => "The mirror copies nothing",
+        false => "Writes wait",
+    }
+}
+
 /// Adds a surviving node's knowledge of the other region.
 pub(crate) fn without_quorum(facts: &Facts<'_>, mut no_quorum: Problem) -> Vec<Problem> {
     let mut known = facts.statuses().filter_map(|node| facts.region_of(node));
-    let Some((own, remote)) = known.find_map(|it| Some((&it.own, it.answering_remote()?))) else {
+    let Some((status, remote)) = known.find_map(|it| Some((it, it.answering_remote()?))) else {
         return vec![no_quorum];
     };
+    let (own, run) = (&status.own, Commands::new(facts, status));
     if own.role == Fenced || (remote.forced_at.is_some() && remote.rank > own.rank) {
-        return vec![fenced(facts), no_quorum];
+        return vec![fenced(&run), no_quorum];
     } else if own.role.leads() && remote.role == Mirror {
-        let promote = mirror_command(facts, "mirror promote");
+        let promote = run.try_promotion(There);
         no_quorum.remedy +=
-            &format!(" The mirror may have more writes than a recovery keeps: see {promote} in its region.");
+            &format!(" The mirror may have more writes than a recovery keeps: see {promote}.");
     }
     vec![no_quorum]
 }
 
-fn rebuilt(facts: &Facts<'_>) -> Problem {
-    let [promote, remove, add] =
-        ["mirror promote", "mirror remove", "mirror add"].map(|words| mirror_command(facts, words));
+fn rebuilt(run: &Commands) -> Problem {
     let remedy = format!(
-        "In that region, run {promote} if it is the mirror, then {remove} and {add}. An independent journal needs another name, or nodes \
-         without `--remote-endpoints`."
+        "Follow that region's verdict until it is a source without a mirror. Then run {}. An independent journal needs another name, or \
+         nodes without `--remote-endpoints`.",
+        run.add_this_journal()
     );
     Problem::new(
         Kind::NoSource,
@@ -112,22 +137,13 @@ fn differing_cell(facts: &Facts<'_>, difference: &str) -> Problem {
     )
 }
 
-fn fenced(facts: &Facts<'_>) -> Problem {
-    let rejoin = mirror_command(facts, "mirror rejoin --save FILE");
+fn fenced(run: &Commands) -> Problem {
     let message = "The other region was promoted, so this journal takes no writes. It may have writes that the other region lacks.";
-    Problem::new(
-        Kind::Fenced,
-        message,
-        format!("Send the clients to the other region, and run {rejoin} here."),
-    )
-}
-
-/// A shard's command names its whole dataset.
-fn mirror_command(facts: &Facts<'_>, words: &str) -> String {
-    match facts.shard() {
-        Some((dataset, _)) => format!("`redoubt {words} --dataset {}`", dataset.name),
-        None => facts.command(words),
-    }
+    let remedy = format!(
+        "Send the clients to the other region, and run {} here.",
+        run.rejoin(Here)
+    );
+    Problem::new(Kind::Fenced, message, remedy)
 }
 
 fn silence(node: &NodeStatus, status: &RegionStatus) -> String {
@@ -140,7 +156,7 @@ fn silence(node: &NodeStatus, status: &RegionStatus) -> String {
     format!("The other region has not answered node {name} for {time}{cause}.")
 }
 
-fn role_problem(facts: &Facts<'_>, status: &RegionStatus) -> Option<Problem> {
+fn role_problem(run: &Commands, status: &RegionStatus) -> Option<Problem> {
     let remote = status
         .answering_remote()
         .filter(|remote| remote.partner.is_some());
@@ -149,11 +165,11 @@ fn role_problem(facts: &Facts<'_>, status: &RegionStatus) -> Option<Problem> {
         role => role != Source && remote.is_some_and(|remote| remote.role == Yielded),
     };
     if status.own.role == Fenced {
-        return Some(fenced(facts));
+        return Some(fenced(run));
     }
     let remedy = format!(
         "Fix the problems of the region that takes over, and the switch finishes by itself. If that region is lost, run {} in the other.",
-        mirror_command(facts, "mirror promote")
+        run.promote(Here, &status.own)
     );
     is_switching.then(|| {
         Problem::new(
@@ -164,44 +180,20 @@ fn role_problem(facts: &Facts<'_>, status: &RegionStatus) -> Option<Problem> {
     })
 }
 
-fn partner_problem(facts: &Facts<'_>, status: &RegionStatus, remote: &RegionState) -> Option<Problem> {
-    let command = |words| mirror_command(facts, words);
+fn partner_problem(run: &Commands, status: &RegionStatus, remote: &RegionState) -> Option<Problem> {
     let wait = "Wait while the lag falls. Otherwise fix the other problems of the mirror's region, or give the link more bandwidth.";
     let (kind, message, remedy) = match (status.own.role, remote.role) {
         (Source, _) if remote.partner.is_none() => (
             Kind::MirrorLags,
             "The other journal has left the pair.".to_owned(),
-            format!(
-                "Send all clients to one region, because both may take writes. Then run {} here.",
-                command("mirror remove")
-            ),
+            format!("Run {} here.", run.remove(Here)),
         ),
-        _ if remote.partner.is_none() => (
-            Kind::NoSource,
-            "The source does not have this journal as its mirror.".to_owned(),
-            format!(
-                "Run {} at the source. To let this journal serve by itself, run {}.",
-                command("mirror add"),
-                command("mirror promote")
-            ),
-        ),
+        _ if remote.partner.is_none() => return Some(stuck::removed(run, &status.own, remote)),
         (Fenced | Yielded, _) | (_, Yielded) => return None,
-        _ if status.has_diverged => (
-            Kind::MirrorLags,
-            "The source lacks writes that the mirror has, so the mirror copies nothing. The source's disks may be from a snapshot."
-                .to_owned(),
-            format!(
-                "To keep the mirror's data, stop the source's nodes, and run {} at the mirror. Then start those nodes, and run {} there, \
-                 which saves the source's later writes. To keep the source's data, run {} at the source, and add a new mirror.",
-                command("mirror promote"),
-                command("mirror rejoin --save FILE"),
-                command("mirror remove")
-            ),
-        ),
         (_, Fenced) => (
             Kind::MirrorLags,
             "The other region is fenced, and copies nothing.".to_owned(),
-            format!("Run {} in that region.", command("mirror rejoin --save FILE")),
+            format!("Run {}.", run.rejoin(There)),
         ),
         (Source, Source) => (
             Kind::MirrorLags,
@@ -227,6 +219,11 @@ fn partner_problem(facts: &Facts<'_>, status: &RegionStatus, remote: &RegionStat
                     rough_duration(lag)
                 ),
                 wait.to_owned(),
+            ),
+            Some(_) if status.own.master.is_some() && remote.fit_cells == 0 && !remote.is_new_leader => (
+                Kind::FewStandbys,
+                "No cell of the mirror can take over.".to_owned(),
+                "Start a cell in the mirror's region, or follow that region's verdict.".to_owned(),
             ),
             Some(_) => return None,
         },

@@ -7,7 +7,7 @@ use redoubt_tests::{
     assert_contains, ensure, eventually, exec, query, read_journal_bytes, redoubt, succeeded,
     take_over_and_write, try_exec, wait_for_value, words_of,
 };
-use redoubt_types::CellDetails;
+use redoubt_types::{CellDetails, RegionStatus};
 use std::time::Duration;
 
 #[tokio::test]
@@ -168,12 +168,21 @@ async fn a_removed_mirror_serves_by_itself_only_under_another_master_name() {
     b.wait_for("both names", |status| status.own.master_name_crcs.len() == 2)
         .await;
     succeeded(a.run("mirror remove").await);
+    // A new leader must wait for the cells' reports.
+    b.kill("node").await;
+    b.start_ended();
     assert_refused(&b, "mirror promote --accept-loss", "another --sentinel-master").await;
     b.kill("proxy-0").await;
     b.wait_for("one name", |status| status.own.master_name_crcs.len() == 1)
         .await;
     succeeded(b.run("mirror promote --accept-loss").await);
     wait_for_value(&b.connect(CLIENTS + 1).await, "key", "kept", SOON).await;
+    succeeded(b.run("mirror remove").await);
+    for region in [&a, &b] {
+        let has_forgotten = |it: &RegionStatus| it.own.former_partner.is_none() && it.rival.is_none();
+        region.wait_for("an independent journal", has_forgotten).await;
+    }
+    wait_for_problems(&a, &[]).await;
 }
 
 #[tokio::test]

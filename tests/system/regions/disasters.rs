@@ -58,6 +58,11 @@ async fn a_mirror_that_has_never_caught_up_needs_consent_to_its_old_data() {
     let feeder = Program::start("redoubt-replay", &words_of(&feed), &b.dir.join("feeder.log"));
     wait_for_log("--until-tail waits", SOON, || feeder.log()).await;
     succeeded(a.run("mirror remove").await);
+    a.kill("node").await;
+    b.kill("node").await;
+    b.start_ended();
+    assert!(b.wait_for("the restart", |_| true).await.is_catching_up());
+    a.start_ended();
     assert_refused(&b, "mirror promote --accept-loss", "--accept-old-data").await;
     let promoted = b
         .run("mirror promote --accept-loss --accept-old-data --timeout 0s")

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 const HOLDER: HolderId = HolderId::new(7).unwrap();
 
 /// Appends `count` entries through the gRPC API.
-async fn write(journal: &Client, value: &str, count: usize) {
+pub(super) async fn write(journal: &Client, value: &str, count: usize) {
     let grant = journal
         .acquire(HOLDER, "test", Duration::from_secs(1), SOON)
         .await

@@ -13,6 +13,8 @@ use redoubt_types::{Chain, Offset, WallTime};
 use std::time::Duration;
 
 const HEAD: [u8; 2] = [kind::REGION, VERSION];
+/// This bit of the revision marks a note. Version 0.1.1 reads a note as an entry of another revision, which has no effect.
+const NOTE: u64 = 1 << 63;
 
 /// Builds a message that is `non_exhaustive`.
 fn message<M: Default>(fill: impl FnOnce(&mut M)) -> M {
@@ -26,7 +28,16 @@ fn change_to(change: &RegionChange) -> Change {
         RegionChange::Pair { partner, source_rank } => Change::Pair(message(|m: &mut wire::Pair| {
             (m.partner, m.source_rank) = (partner.to_string(), *source_rank);
         })),
-        RegionChange::Unpair => Change::Unpair(true),
+        RegionChange::GiveUp { partner, rank } => Change::GiveUp(message(|m: &mut wire::Pair| {
+            (m.partner, m.source_rank) = (partner.to_string(), Some(*rank));
+        })),
+        RegionChange::Remember(Some(id)) => {
+            Change::Pair(message(|m: &mut wire::Pair| m.partner = id.to_string()))
+        }
+        RegionChange::CatchUpTo(tail) => {
+            Change::Promote(message(|m: &mut wire::Promote| m.tail = tail.get()))
+        }
+        RegionChange::Unpair | RegionChange::Remember(None) => Change::Unpair(true),
         RegionChange::Yield { seen_renewals, ended } => Change::Yields(message(|m: &mut wire::Yield| {
             (m.seen_renewals, m.ended_wall_ms) = (*seen_renewals, ended.ms());
         })),
@@ -56,8 +67,15 @@ fn change_to(change: &RegionChange) -> Change {
     }
 }
 
-fn change_from(change: Change) -> Result<RegionChange, InvalidField> {
+fn change_from(change: Change, is_note: bool) -> Result<RegionChange, InvalidField> {
     Ok(match change {
+        Change::Pair(m) if is_note => RegionChange::Remember(Some(proto::cluster_id("partner", &m.partner)?)),
+        Change::Unpair(_) if is_note => RegionChange::Remember(None),
+        Change::Promote(m) if is_note => RegionChange::CatchUpTo(Offset::new(m.tail)),
+        Change::GiveUp(m) => RegionChange::GiveUp {
+            partner: proto::cluster_id("partner", &m.partner)?,
+            rank: required("source_rank", m.source_rank)?,
+        },
         Change::Pair(m) => RegionChange::Pair {
             partner: proto::cluster_id("partner", &m.partner)?,
             source_rank: m.source_rank,
@@ -98,8 +116,9 @@ fn change_from(change: Change) -> Result<RegionChange, InvalidField> {
 
 impl RegionEntry {
     pub(crate) fn encode(&self) -> Bytes {
+        let mark = if self.change.is_note() { NOTE } else { 0 };
         let entry = message(|m: &mut v1::RegionEntry| {
-            (m.revision, m.change) = (self.revision, Some(change_to(&self.change)))
+            (m.revision, m.change) = (self.revision | mark, Some(change_to(&self.change)))
         });
         [&HEAD[..], &entry.encode_to_vec()].concat().into()
     }
@@ -107,7 +126,10 @@ impl RegionEntry {
     /// Returns `None` for an entry of another kind, or with an unknown field.
     pub(in crate::admission) fn decode(bytes: &[u8]) -> Option<Self> {
         let m = v1::RegionEntry::decode(bytes.strip_prefix(&HEAD)?).ok()?;
-        let (revision, change) = (m.revision, change_from(m.change?).ok()?);
+        let (revision, change) = (
+            m.revision & !NOTE,
+            change_from(m.change?, m.revision & NOTE != 0).ok()?,
+        );
         Some(RegionEntry { revision, change }).filter(|entry| entry.encode() == bytes)
     }
 }
@@ -122,6 +144,8 @@ impl RegionRecord {
             (m.copied_slots, m.captured_wall_ms) = (self.copied_slots, self.captured.ms());
             m.forced_transactions = self.forced_at.map(|(transactions, _)| transactions);
             m.forced_wall_ms = self.forced_at.map_or(0, |(_, at)| at.ms());
+            m.former_partner = self.former_partner.map(|id| id.to_string());
+            (m.catch_up_to, m.has_given_up) = (self.catch_up_to.map(Offset::get), self.has_given_up);
         })
     }
 
@@ -134,6 +158,12 @@ impl RegionRecord {
                 .partner
                 .map(|id| proto::cluster_id("partner", &id))
                 .transpose()?,
+            former_partner: m
+                .former_partner
+                .map(|id| proto::cluster_id("former_partner", &id))
+                .transpose()?,
+            catch_up_to: m.catch_up_to.map(Offset::new),
+            has_given_up: m.has_given_up,
             rejoins: m.rejoins,
             stream_index: m.stream_index,
             copied_settings: m.copied_settings,

@@ -8,7 +8,7 @@
 //!   Fenced ─────────────────────────▶ Joining ◀────────────── an unused journal
 //! ```
 //!
-//! Fence applies in every role, and Force makes a journal of any other role the source. Only a source has a writer that is not released. So
+//! Fence and GiveUp apply in every role, and Force makes a journal of any other role the source. Only a source has a writer that is not released. So
 //! the usual checks of the epoch refuse every write in the other roles (R1).
 
 use super::Admission;
@@ -85,6 +85,11 @@ impl Admission {
             RegionChange::Step { step, .. } => return self.push_step(*step),
             RegionChange::WantBase(base) => self.region.wanted_base = Some(base.clone()),
             RegionChange::Reset { lineage, base } => return self.reset(lineage, base.as_ref(), log_index),
+            RegionChange::GiveUp { partner, rank } => self.give_up(*partner, *rank),
+            RegionChange::Remember(_) if planted::on("r15_forgets_the_former_partner") => {}
+            RegionChange::Remember(former) => self.region.former_partner = *former,
+            RegionChange::CatchUpTo(_) if planted::on("r17_restart_forgets_the_catch_up") => {}
+            RegionChange::CatchUpTo(tail) => self.region.catch_up_to = Some(*tail),
         }
         AdmissionOutcome::Done
     }
@@ -97,6 +102,7 @@ impl Admission {
             RegionChange::Pair { source_rank, .. } => {
                 !is_paired && (source_rank.is_none() || self.can_become_mirror())
             }
+            RegionChange::GiveUp { .. } | RegionChange::Remember(_) | RegionChange::CatchUpTo(_) => true,
             _ if !is_paired => false,
             RegionChange::Unpair => role == Source || self.awaits_first_base(),
             // The leader has found the lease free, as for a new writer (R2).
@@ -134,6 +140,9 @@ impl Admission {
 
     fn pair(&mut self, partner: Option<ClusterId>, source_rank: Option<u64>) {
         self.region.partner = partner;
+        if partner.is_some() {
+            self.region.former_partner = None;
+        }
         match source_rank {
             Some(rank) => self.change_role(Joining, rank),
             None if self.region.role == Source => self.region.revision += 1,
@@ -145,11 +154,22 @@ impl Admission {
         }
     }
 
+    fn give_up(&mut self, partner: ClusterId, rank: u64) {
+        let record = &mut self.region;
+        (record.partner, record.former_partner, record.has_given_up) = (Some(partner), None, true);
+        // The new source may have earlier revisions than the one that this journal has copied.
+        (record.copied_settings, record.copied_slots) = (None, 0);
+        self.change_role(Fenced, rank);
+    }
+
     /// Ends the epoch, and makes every entry void that was proposed in the former role.
     fn change_role(&mut self, role: RegionRole, rank: u64) {
         let record = &mut self.region;
         (record.revision, record.role, record.rank) = (record.revision + 1, role, rank);
         (record.wanted_base, record.forced_at) = (None, None);
+        if role != Mirror {
+            record.catch_up_to = None;
+        }
         if role == Source {
             (record.copied_settings, record.copied_slots) = (None, 0);
         }

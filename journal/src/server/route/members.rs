@@ -40,6 +40,7 @@ impl Router {
             Feature::SettingsEdits,
             Feature::Shards,
             Feature::Regions,
+            Feature::GiveUp,
         ] {
             if let Some(new) = new
                 && self.uses(feature, true).await

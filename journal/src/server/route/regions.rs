@@ -2,17 +2,19 @@
 
 use super::support::Feature;
 use super::{Router, RpcResult};
-use crate::admission::{RegionChange, RegionEntry};
+use crate::admission::{AdmissionOutcome, RegionChange, RegionEntry};
 use crate::copy::JournalCopy;
 use crate::mirror::{admin, slots, status};
 use crate::open_copy::OpenCopy;
+use crate::region_link::Rival;
 use crate::server::authorize::{Access, OPERATOR_JOURNAL};
 use crate::server::journal::describe;
 use crate::server::request::check_leader;
 use crate::server::responses::{invalid, proposal_refusal, refusal};
 use redoubt_client::RegionAction;
+use redoubt_env::blocking::lock;
 use redoubt_proto::v1::{self, Reason, Refusal, change_region_request::Action, regions_server};
-use redoubt_proto::{InvalidField, cluster_id, region, settings};
+use redoubt_proto::{InvalidField, cluster_id, region, required, settings};
 use redoubt_types::{ClusterId, Offset};
 use tonic::{Request, Response};
 
@@ -30,11 +32,14 @@ async fn get(
     r: &v1::GetRegionRequest,
     response: &mut v1::GetRegionResponse,
 ) -> Result<(), Refusal> {
-    if r.settings_after.is_some() && !access.may_copy_settings(&r.journal) {
+    if (r.settings_after.is_some() || r.rival.is_some()) && !access.may_copy_settings(&r.journal) {
         let why = "the certificate may not read users and parameters: use one from `redoubt certs --mirror`";
         return Err(refusal(Reason::Forbidden, why));
     }
     confirm(&open.copy, &r.cluster_id, &r.journal).await?;
+    if let Some(rival) = &r.rival {
+        record_rival(&open.copy, rival).map_err(invalid)?;
+    }
     (response.status, response.description) = (
         Some(region::to_wire(&status::of(open))),
         describe(&open.copy, true),
@@ -49,6 +54,17 @@ async fn get(
         0 => settings::update_to_wire(&table.to_settings().into()),
         revision => settings::update_to_wire(&table.since(revision)),
     });
+    Ok(())
+}
+
+fn record_rival(copy: &JournalCopy, m: &v1::RegionRival) -> Result<(), InvalidField> {
+    let rival = Rival {
+        cluster: cluster_id("rival.cluster_id", &m.cluster_id)?,
+        state: region::state_from(required("rival.state", m.state.clone())?)?,
+        revision: copy.state().admission.region().revision,
+        at: copy.env().now(),
+    };
+    lock(&copy.consensus.link).reported_rival = Some(rival);
     Ok(())
 }
 
@@ -77,6 +93,14 @@ fn parse(action: Option<&Action>) -> Result<(RegionAction, String), InvalidField
             RegionAction::RejoinAt(Offset::new(*fork)),
             format!("discard the stream after offset {fork}, and rejoin"),
         ),
+        Some(Action::GiveUp(true)) => (
+            RegionAction::GiveUp,
+            "give this region up for the other one".to_owned(),
+        ),
+        Some(Action::KeepBoth(true)) => (
+            RegionAction::KeepBoth,
+            "keep both regions as independent journals".to_owned(),
+        ),
         _ => return Err(InvalidField::new("action", "is missing or unknown")),
     })
 }
@@ -88,7 +112,7 @@ impl Router {
         r: &v1::ChangeRegionRequest,
         action: RegionAction,
     ) -> Result<(), Refusal> {
-        let (copy, revision) = (&open.copy, r.revision);
+        let (copy, mut revision) = (&open.copy, r.revision);
         confirm(copy, &r.cluster_id, &r.journal).await?;
         if copy.state().admission.region().revision != revision {
             return Ok(());
@@ -100,18 +124,22 @@ impl Router {
             ));
         }
         let prepared = admin::prepare(open, &self.host.remote, action, (revision, r.only_check)).await;
-        let Some(change) = prepared.map_err(|why| refusal(Reason::Invalid, why))? else {
-            return Ok(());
-        };
-        if matches!(change, RegionChange::Pair { .. }) {
-            self.check_first_use(copy, Feature::Regions).await?;
-        }
-        if !r.only_check {
+        for change in prepared.map_err(|why| refusal(Reason::Invalid, why))? {
+            match change {
+                RegionChange::Pair { .. } => self.check_first_use(copy, Feature::Regions).await?,
+                RegionChange::GiveUp { .. } => self.check_first_use(copy, Feature::GiveUp).await?,
+                _ => {}
+            }
+            if r.only_check {
+                continue;
+            }
             let entry = RegionEntry { revision, change };
-            copy.proposer
-                .propose_control(entry.encode())
-                .await
-                .map_err(proposal_refusal)?;
+            let outcome = copy.proposer.propose_control(entry.encode()).await;
+            // Another change has come first, and the checks have not seen it.
+            if outcome.map_err(proposal_refusal)? == AdmissionOutcome::Blank {
+                break;
+            }
+            revision += u64::from(!entry.change.is_note());
         }
         Ok(())
     }
@@ -125,6 +153,7 @@ impl regions_server::Regions for Router {
             Access::from_request(&request)?,
         );
         let mut response = v1::GetRegionResponse::default();
+        response.knows_give_up = true;
         response.refused = get(&open, &access, request.get_ref(), &mut response).await.err();
         Ok(Response::new(response))
     }

@@ -42,6 +42,7 @@ impl Router {
         vitals.is_new_leader = open.is_new_leader() || was_new_leader;
         vitals.cells = open.cells.details();
         vitals.region = crate::mirror::status::if_paired(open);
+        vitals.unpaired_region = crate::mirror::status::if_split(open);
         vitals.compaction_obstacle = status.fold.as_ref().and_then(|_| open.compaction_obstacle());
         (status, Some(vitals))
     }

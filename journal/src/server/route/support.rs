@@ -23,6 +23,7 @@ pub(super) enum Feature {
     SettingsEdits,
     Shards,
     Regions,
+    GiveUp,
 }
 
 impl Feature {
@@ -33,6 +34,7 @@ impl Feature {
             Feature::SettingsEdits => state.settings.has_edits(),
             Feature::Shards => state.shard.revision > 0,
             Feature::Regions => state.admission.region().is_used(),
+            Feature::GiveUp => state.admission.region().has_given_up,
         }
     }
 }
@@ -80,11 +82,13 @@ impl Router {
                     (request.revision, request.wait_ms) = (u64::MAX, 1);
                     SettingsEditsClient::new(channel).watch_settings(request).await?;
                 }
-                Feature::Regions => drop(
-                    RegionsClient::new(channel)
-                        .get_region(v1::GetRegionRequest::default())
-                        .await?,
-                ),
+                Feature::Regions | Feature::GiveUp => {
+                    let request = v1::GetRegionRequest::default();
+                    let response = RegionsClient::new(channel).get_region(request).await?;
+                    if matches!(feature, Feature::GiveUp) && !response.get_ref().knows_give_up {
+                        return Err(Status::unimplemented("GiveUp"));
+                    }
+                }
                 Feature::Shards => {
                     let request = v1::ListShardsRequest::default();
                     ShardsClient::new(channel).list_shards(request).await?;
@@ -97,6 +101,7 @@ impl Router {
             Feature::SettingsEdits => "changes to individual users and parameters",
             Feature::Shards => "slot records",
             Feature::Regions => "the entries of a mirror",
+            Feature::GiveUp => "the entry of --give-up",
         };
         let response = self.host.env.timeout(SUPPORT_TIMEOUT, call).await;
         let response = response.unwrap_or_else(|e| Err(Status::unavailable(e.to_string())));

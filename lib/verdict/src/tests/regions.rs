@@ -2,7 +2,7 @@
 
 use super::*;
 use redoubt_types::RegionRole::{self, Fenced, Joining, Mirror, Source, Yielded};
-use redoubt_types::RegionState;
+use redoubt_types::{RegionMaster, RegionState};
 
 impl Cluster {
     /// Gives the first node a reading of the other journal. Each journal has a role and a rank.
@@ -18,6 +18,7 @@ impl Cluster {
             self.vitals(1).cells.entry(holder).or_default().knows_regions = true;
         }
         let status = self.vitals(1).region.get_or_insert_default();
+        status.remote_endpoints = "far:1".to_owned();
         (status.own, status.remote) = (state(own), Some(state(remote)));
         status
     }
@@ -29,6 +30,7 @@ fn only_a_source_and_its_mirror_are_well() {
         ((Source, 0), (Mirror, 0), &[][..]),
         ((Mirror, 0), (Source, 0), &[]),
         ((Source, 0), (Joining, 0), &[Kind::MirrorLags]),
+        ((Mirror, 0), (Mirror, 2), &[Kind::NoSource]),
         ((Source, 2), (Source, 0), &[Kind::MirrorLags]),
         ((Source, 2), (Fenced, 2), &[Kind::MirrorLags]),
         ((Fenced, 2), (Source, 2), &[Kind::Fenced]),
@@ -101,4 +103,127 @@ fn a_mirror_needs_a_cell_for_the_master_with_the_sources_server() {
         let writer = &mut c.leader().description.as_mut().unwrap().writer;
         writer.session.as_mut().unwrap().server = "redis 7.0.15, 16 databases".to_owned();
     });
+}
+
+/// Returns the first command in the remedy of the first problem, and whether that command is for the other region.
+fn first_step(change: impl FnOnce(&mut Cluster)) -> Option<(String, bool)> {
+    let problem = after(change).problems.into_iter().next()?;
+    let command = problem
+        .remedy
+        .split('`')
+        .nth(1)?
+        .strip_prefix("redoubt mirror ")?;
+    let words = command
+        .split(" --to ")
+        .next()?
+        .trim_end_matches(" --endpoints far:1");
+    Some((words.to_owned(), command.ends_with("--endpoints far:1")))
+}
+
+#[test]
+fn both_regions_name_the_same_first_step() {
+    /// How the second journal of a case sees the first one.
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Tie {
+        Paired,
+        Diverged,
+        Recovered,
+    }
+    let (give_up, rejoin, promote) = (
+        "rejoin --save FILE --give-up",
+        "rejoin --save FILE",
+        "promote --accept-loss",
+    );
+    for (first, second, tie, step, is_at_second) in [
+        ((Source, 2), (Fenced, 2), Tie::Paired, rejoin, true),
+        ((Yielded, 3), (Fenced, 3), Tie::Paired, rejoin, true),
+        ((Mirror, 2), (Mirror, 4), Tie::Paired, promote, true),
+        ((Fenced, 2), (Fenced, 0), Tie::Paired, promote, false),
+        ((Joining, 2), (Mirror, 0), Tie::Paired, promote, false),
+        ((Source, 0), (Mirror, 0), Tie::Diverged, give_up, true),
+        ((Source, 0), (Fenced, 4), Tie::Diverged, give_up, true),
+        ((Yielded, 1), (Mirror, 4), Tie::Diverged, give_up, true),
+        ((Source, 0), (Mirror, 0), Tie::Recovered, give_up, true),
+        ((Source, 2), (Yielded, 1), Tie::Recovered, give_up, true),
+        ((Yielded, 1), (Mirror, 1), Tie::Recovered, promote, false),
+        ((Mirror, 0), (Yielded, 1), Tie::Recovered, promote, true),
+        ((Mirror, 0), (Source, 0), Tie::Recovered, "remove", true),
+    ] {
+        let of_first = first_step(|c| {
+            let status = c.pair(first, second);
+            status.has_diverged = tie == Tie::Diverged;
+            let remote = status.remote.as_mut().unwrap();
+            remote.has_other_partner = remote.partner.take_if(|_| tie == Tie::Recovered).is_some();
+        });
+        let of_second = first_step(|c| {
+            let status = c.pair(second, first);
+            status.has_diverged = tie == Tie::Diverged;
+            status.relative = status.remote.take_if(|_| tie == Tie::Recovered);
+        });
+        let wanted = [is_at_second, !is_at_second].map(|is_there| Some((step.to_owned(), is_there)));
+        assert_eq!([of_first, of_second], wanted, "{first:?} {second:?} {tie:?}");
+    }
+}
+
+#[test]
+fn a_removed_journal_is_added_again_after_it_has_saved_its_writes() {
+    for (own, step, is_there) in [
+        ((Mirror, 2), "add", true),
+        ((Joining, 2), "add", true),
+        ((Yielded, 1), "add", true),
+        ((Fenced, 2), "rejoin --save FILE", false),
+        ((Yielded, 5), "rejoin --save FILE --give-up", false),
+    ] {
+        let found = first_step(|c| c.pair(own, (Source, 2)).remote.as_mut().unwrap().partner = None);
+        assert_eq!(found, Some((step.to_owned(), is_there)), "{own:?}");
+    }
+}
+
+#[test]
+fn two_writers_are_down_and_the_lower_rank_gives_up() {
+    for (own, other, is_paired) in [(0, 2, false), (2, 0, false), (2, 0, true)] {
+        let split = |c: &mut Cluster| {
+            let status = c.pair((Source, own), (Source, other));
+            status.rival = status.remote.take();
+            if !is_paired {
+                c.vitals(1).unpaired_region = c.vitals(1).region.take();
+            }
+        };
+        assert_finds(&[Kind::TwoWriters], "Both regions take writes", split);
+        assert_eq!(after(split).level, Level::Down);
+        assert_eq!(
+            first_step(split),
+            Some(("rejoin --save FILE --give-up".to_owned(), own > other))
+        );
+    }
+}
+
+#[test]
+fn in_a_partition_each_verdict_warns_of_the_others_advice() {
+    for (own, remote) in [(Source, Mirror), (Mirror, Source)] {
+        assert_finds(&[Kind::RemoteSilent], "Follow only one of the two", |c| {
+            c.pair((own, 0), (remote, 0)).silence = Duration::from_secs(6);
+        });
+    }
+}
+
+#[test]
+fn a_serving_source_names_a_mirror_without_a_fit_cell() {
+    for (fit_cells, is_new_leader, count) in [(0, false, 1), (0, true, 0), (1, false, 0)] {
+        let verdict = after(|c| {
+            let (status, run_id) = (c.pair((Source, 0), (Mirror, 0)), RunId::from_random([3; 20]));
+            status.own.master = Some(RegionMaster::new(
+                Epoch::FIRST,
+                run_id,
+                String::new(),
+                String::new(),
+            ));
+            let mirror = status.remote.as_mut().unwrap();
+            (mirror.fit_cells, mirror.is_new_leader) = (fit_cells, is_new_leader);
+        });
+        assert_eq!(
+            Vec::from_iter(verdict.problems.iter().map(|it| it.kind)),
+            vec![Kind::FewStandbys; count]
+        );
+    }
 }

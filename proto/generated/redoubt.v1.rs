@@ -10532,6 +10532,12 @@ pub struct CellDetails {
     /// At most 32. `Cell.warnings` has their texts.
     #[prost(message, repeated, tag = "9")]
     pub warnings: ::prost::alloc::vec::Vec<Warning>,
+    /// The cell's last known settings, while a change spreads and `Cell.settings` is empty. The leader does not return them.
+    #[prost(string, repeated, tag = "10")]
+    pub unsettled_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The time since the proxy began its last inspection of the server, if the server has answered it.
+    #[prost(uint64, optional, tag = "11")]
+    pub inspection_age_ms: ::core::option::Option<u64>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]

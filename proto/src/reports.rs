@@ -72,6 +72,8 @@ pub fn details_to(details: &CellDetails) -> v1::CellDetails {
         knows_regions: details.knows_regions,
         master_name_crc: details.master_name_crc,
         warnings: warnings_to(&details.warnings),
+        unsettled_settings: details.unsettled_settings.clone(),
+        inspection_age_ms: details.inspection_age.map(|age| age.as_millis() as u64),
     }
 }
 
@@ -88,6 +90,8 @@ pub fn details_from(m: v1::CellDetails) -> CellDetails {
     details.knows_regions = m.knows_regions;
     details.master_name_crc = m.master_name_crc;
     details.warnings = warnings_from(m.warnings);
+    details.unsettled_settings = m.unsettled_settings;
+    details.inspection_age = m.inspection_age_ms.map(Duration::from_millis);
     details
 }
 

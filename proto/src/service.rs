@@ -122,10 +122,11 @@ impl ServiceState {
     }
 }
 
-/// Adds a cell's details to its report. The warnings are left out, because metadata has little room.
+/// Adds a cell's details to its report. The warnings and settings are left out, because metadata has little room.
 pub fn write_details(metadata: &mut MetadataMap, details: &CellDetails) {
     let mut wire = details_to(details);
     wire.warnings.clear();
+    wire.unsettled_settings.clear();
     metadata.insert_bin(REQUEST_KEY, MetadataValue::from_bytes(&wire.encode_to_vec()));
 }
 

@@ -3,16 +3,16 @@
 //! The journal copies only the users and parameters that a client has changed. The others come from each server's configuration. A smaller
 //! `maxmemory` there would evict keys after a switch, and the stream would carry those deletions to the former source.
 
-use crate::admission::Admission;
+use crate::admission::{Admission, EventKind};
 use crate::region_link::Reading;
+use crate::reports::cells::{REPORT_FRESH_FOR, region_cell};
 use redoubt_client::{Client, leader_among};
 use redoubt_resp::configuration::Difference;
 use redoubt_types::warning::fit;
-use redoubt_types::{RegionCell, RegionCells};
-use std::time::Duration;
+use redoubt_types::{RegionCell, RegionCells, Session};
 
-/// The age at which a cell's report is outdated.
-const REPORT_AGE_MAX: Duration = Duration::from_secs(2);
+const NO_MASTER: &str = "no cell of this region has reported its settings, so the mirror's can't be compared. Start a cell here if none \
+                         runs, and repeat this command in a few seconds";
 
 /// Checks the cells before a switch from the source `own`, whose cells are `source`.
 pub(super) fn check_switch(own: &Admission, source: &RegionCells, mirror: &Reading) -> Result<(), String> {
@@ -21,27 +21,48 @@ pub(super) fn check_switch(own: &Admission, source: &RegionCells, mirror: &Readi
         return Ok(());
     };
     let running = mirror.cells.as_ref().map_or(&[][..], |cells| &cells.running);
+    let fit = Vec::from_iter(running.iter().filter(|cell| cell.is_fit));
     // A source that has not begun to serve may switch back. The former master is unfit until it has a successor.
-    let has_served = own.has_own_writer() && session.epoch == writer.epoch;
-    let is_undo = writer.released && !has_served && running.iter().any(|cell| !cell.server.is_empty());
-    if mirror.state.fit_cells == 0 && !is_undo {
-        let cause = match running.iter().any(|cell| cell.is_fit) {
-            true => "the mirror's journal is full, or one of its cells runs an earlier release",
-            false => "no cell of the mirror can take over",
-        };
-        return Err(format!("{cause}: see `redoubt health` in that region"));
-    }
-    // Only reported settings are compared. A cell reports none while users keep changing, and a switch can't wait for a pause.
-    let Some(master) = source.master.as_ref().filter(|_| own.has_own_writer()) else {
+    let is_undo = is_of_other_region(own, session);
+    if is_undo && writer.released && running.iter().any(|cell| !cell.server.is_empty()) {
         return Ok(());
-    };
-    let mut known = running
-        .iter()
-        .filter(|cell| cell.is_fit && !cell.settings.is_empty());
-    match known.find_map(|cell| difference(master, cell)) {
+    }
+    if fit.is_empty() {
+        return Err("no cell of the mirror can take over: see `redoubt health` in that region".to_owned());
+    }
+    if mirror.state.fit_cells == 0 {
+        return Err("the mirror's journal is full: see `redoubt health` in that region".to_owned());
+    }
+    if is_undo {
+        return Ok(());
+    }
+    // If this leader has seen no master, a running cell shows the settings with which this region would serve.
+    let mut known = source.master.iter().chain(&source.running);
+    let master = known.find(|cell| !cell.settings.is_empty()).ok_or(NO_MASTER)?;
+    if let Some(cell) = fit.iter().find(|cell| cell.settings.is_empty()) {
+        return Err(format!(
+            "cell {} of the mirror has not reported its settings. Repeat this command in a few seconds. If users keep changing, upgrade \
+             that region first",
+            cell.name
+        ));
+    }
+    match fit.iter().find_map(|cell| difference(master, cell)) {
         Some(difference) => Err(format!("{difference}. `redoubt health` names the remedy")),
         None => Ok(()),
     }
+}
+
+/// Whether the journal has copied its last `session` from the other region. Only a session of its own has an event.
+fn is_of_other_region(own: &Admission, session: &Session) -> bool {
+    let (events, epoch) = (own.events(), Some(session.epoch));
+    // Many failed takeovers can displace that event.
+    let oldest = events.behind(0).next();
+    let would_be_kept = oldest.is_none_or(|it| it.number == 1 || it.epoch < epoch);
+    let mut sessions = events
+        .behind(0)
+        .filter(|it| matches!(it.what, EventKind::Serves { .. }));
+    (would_be_kept || !own.has_own_writer())
+        && !sessions.any(|it| (it.epoch, it.offset) == (epoch, session.at))
 }
 
 /// Describes the first fit cell of the mirror that differs from the source's master. It ignores settings that may have changed since.
@@ -57,17 +78,12 @@ pub(super) fn current_difference(source: &RegionCells, mirror: &RegionCells) -> 
 fn difference(master: &RegionCell, cell: &RegionCell) -> Option<String> {
     // Users change often, and each version of a server prints their rules in its own way.
     let has_comparable_users = master.is_current && cell.is_current && master.server == cell.server;
-    let differing = |setting: &String| {
-        let (name, value) = setting.split_once('=')?;
-        let mut wanted = master.settings.iter().filter_map(|it| it.split_once('='));
-        let (_, wanted) = wanted.find(|it| it.0 == name && it.1 != value)?;
-        match name {
-            "users" => has_comparable_users.then(|| "other users or passwords".to_owned()),
-            _ => Some(format!("`{name} {value}` instead of `{name} {wanted}`")),
-        }
+    let describe = |(name, value, wanted): (&str, &str, Option<&str>)| match (name, wanted?) {
+        ("users", _) => has_comparable_users.then(|| "other users or passwords".to_owned()),
+        (_, wanted) => Some(format!("`{name} {value}` instead of `{name} {wanted}`")),
     };
-    let parameters = cell.settings.iter().filter(|it| !Difference::covers(it));
-    let mut found = Vec::from_iter(parameters.filter_map(differing));
+    let values = Difference::values(&master.settings, &cell.settings);
+    let mut found = Vec::from_iter(values.into_iter().filter_map(describe));
     let lines = Difference::of(&master.settings, &cell.settings);
     let missing = lines.missing.iter().chain(&lines.unconfirmed);
     found.extend(missing.map(|line| format!("no line `{line}`")));
@@ -82,16 +98,19 @@ fn difference(master: &RegionCell, cell: &RegionCell) -> Option<String> {
 
 /// Takes the running cells from the status of a mirror whose readings lack them.
 pub(super) async fn of_earlier_release(mirror: &Client) -> RegionCells {
-    let (responses, mut cells) = (mirror.status().await, RegionCells::default());
-    let reports = leader_among(&responses)
-        .into_iter()
-        .flat_map(|leader| &leader.cells);
-    for (report, _) in reports.filter(|(_, age)| *age < REPORT_AGE_MAX) {
-        let mut cell = RegionCell::default();
-        (cell.name, cell.server) = (report.name.clone(), report.server.clone());
-        (cell.is_fit, cell.is_current) = (report.unfit.is_empty(), !report.settings.is_empty());
-        cell.settings.clone_from(&report.settings);
-        cells.running.push(cell);
+    let (survey, mut cells) = (mirror.survey(mirror.journal()).await, RegionCells::default());
+    if let Some(leader) = leader_among(&survey.responses) {
+        let vitals = survey.vitals.get(&leader.identity.node);
+        let running = leader.cells.iter().filter(|(_, age)| *age < REPORT_FRESH_FOR);
+        let all_know_regions = running.clone().all(|(it, _)| it.details(vitals).knows_regions);
+        cells.running.extend(running.map(|(it, _)| {
+            region_cell(
+                &it.name,
+                &it.server,
+                all_know_regions && it.unfit.is_empty(),
+                &it.settings,
+            )
+        }));
     }
     cells
 }

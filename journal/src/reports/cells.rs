@@ -6,6 +6,8 @@
 
 mod regions;
 
+pub(crate) use regions::region_cell;
+
 use super::writer_clock::WriterClock;
 use crate::admission::WriterState;
 use crate::election::nearness::Location;
@@ -21,7 +23,7 @@ use std::time::Duration;
 /// The maximum number of cells that are remembered. The cell with the oldest report is dropped first.
 const CELLS_MAX: usize = 64;
 /// The age at which a cell's report is outdated. A cell reports twice a second.
-const REPORT_FRESH_FOR: Duration = Duration::from_secs(2);
+pub(crate) const REPORT_FRESH_FOR: Duration = Duration::from_secs(2);
 /// Age at which a cell is forgotten.
 const FORGET_CELL_AFTER: Duration = Duration::from_secs(60);
 /// A new leader has a report of every running cell after this time. A cell's report may wait 2 s for the former leader.
@@ -192,7 +194,7 @@ impl Cells {
         reports
             .cells
             .retain(|_, (old, at)| now.since(*at) < FORGET_CELL_AFTER && !is_same_cell(old));
-        reports.remember_settings(&cell, reported_at);
+        reports.remember_settings(&cell, &cell.settings, reported_at);
         reports.cells.insert(cell.holder, (cell, reported_at));
         reports.begin_hand_over(now);
         if reports.cells.len() > CELLS_MAX
@@ -203,8 +205,14 @@ impl Cells {
     }
 
     /// Records the details in the report of `holder`, and forgets those of forgotten cells.
-    pub(crate) fn put_details(&self, holder: HolderId, new: CellDetails) {
-        let CellReports { cells, details, .. } = &mut *lock(&self.0);
+    pub(crate) fn put_details(&self, holder: HolderId, mut new: CellDetails) {
+        let (mut reports, unsettled) = (lock(&self.0), std::mem::take(&mut new.unsettled_settings));
+        if !unsettled.is_empty()
+            && let Some((cell, at)) = reports.cells.get(&holder.get()).cloned()
+        {
+            reports.remember_settings(&cell, &unsettled, at);
+        }
+        let CellReports { cells, details, .. } = &mut *reports;
         details.insert(holder, new);
         details.retain(|holder, _| cells.contains_key(&holder.get()));
     }
@@ -570,6 +578,29 @@ mod tests {
         (master.holder, master.upstream) = (2, None);
         cells.put(master, at(2500));
         assert_eq!(known(2500), ("maxmemory=1".to_owned(), false));
+    }
+
+    #[test]
+    fn a_new_leader_learns_the_settings_while_users_keep_changing() {
+        let (cells, mut details) = (Cells::default(), CellDetails::default());
+        details.unsettled_settings = vec!["maxmemory=1".to_owned()];
+        cells.put(cell(2, 50, ""), at(0));
+        cells.put_details(id(2), details);
+        let known = cells.for_regions(at(0)).running.remove(0);
+        assert_eq!((&*known.settings.concat(), known.is_current), ("maxmemory=1", false));
+        assert_eq!(cells.details()[&id(2)], CellDetails::default());
+    }
+
+    #[test]
+    fn no_cell_is_fit_for_a_switch_beside_a_cell_without_mirrors() {
+        let (cells, mut details) = (Cells::default(), CellDetails::default());
+        let is_fit = || cells.for_regions(at(0)).running.iter().any(|it| it.is_fit);
+        details.knows_regions = true;
+        cells.put(cell(2, 50, ""), at(0));
+        cells.put_details(id(2), details);
+        assert!(is_fit());
+        cells.put(cell(3, 50, ""), at(0));
+        assert!(!is_fit());
     }
 
     #[test]

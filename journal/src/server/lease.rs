@@ -158,6 +158,9 @@ impl OpenCopy {
         let (_, term) = self.copy.consensus.leading().map_err(proposal_refusal)?;
         let cell = r.cell.ok_or_else(|| invalid_field("cell", "is missing"))?;
         check_cell(&cell).map_err(invalid)?;
+        if let Some(details) = &r.details {
+            check_texts("details.unsettled_settings", &details.unsettled_settings).map_err(invalid)?;
+        }
         let holder = holder("cell.holder", cell.holder).map_err(invalid)?;
         let now = self.copy.env().now();
         self.cells.lead(term, now);
@@ -263,13 +266,12 @@ fn check_cell(cell: &v1::Cell) -> Result<(), InvalidField> {
     check_length("cell.tls_address", &cell.tls_address, ADDRESS_BYTES_MAX)?;
     check_length("cell.tls_sentinel", &cell.tls_sentinel, ADDRESS_BYTES_MAX)?;
     check_length("cell.tls_stale_reads", &cell.tls_stale_reads, ADDRESS_BYTES_MAX)?;
-    for (field, list) in [
-        ("cell.settings", &cell.settings),
-        ("cell.warnings", &cell.warnings),
-    ] {
-        check_count(field, list, SETTINGS_MAX)?;
-        list.iter()
-            .try_for_each(|s| check_length(field, s, MESSAGE_BYTES_MAX))?;
-    }
-    Ok(())
+    check_texts("cell.settings", &cell.settings)?;
+    check_texts("cell.warnings", &cell.warnings)
+}
+
+fn check_texts(field: &'static str, list: &[String]) -> Result<(), InvalidField> {
+    check_count(field, list, SETTINGS_MAX)?;
+    list.iter()
+        .try_for_each(|s| check_length(field, s, MESSAGE_BYTES_MAX))
 }

@@ -4,6 +4,7 @@
 
 use crate::WallTime;
 use crate::warning::{Topic, Warning};
+use std::time::Duration;
 
 /// Why a node gave no usable response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +94,10 @@ pub struct CellDetails {
     pub master_name_crc: Option<u32>,
     /// The cell's warnings.
     pub warnings: Vec<Warning>,
+    /// The cell's last known settings, while a change spreads and the report has none. The leader does not return them.
+    pub unsettled_settings: Vec<String>,
+    /// The time since the proxy began its last inspection of the server, if the server has answered it.
+    pub inspection_age: Option<Duration>,
 }
 
 impl CellDetails {

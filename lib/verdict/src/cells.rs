@@ -357,18 +357,13 @@ fn differing_settings(
     is_read_replica: bool,
 ) -> Option<Problem> {
     // A cell reports no settings until it has read them from its server, and just after a change.
-    let differs = |setting: &&String| !serving.settings.is_empty() && !serving.settings.contains(setting);
+    if serving.settings.is_empty() {
+        return None;
+    }
+    let mut differing = Difference::values(&serving.settings, &cell.settings);
     // The other settings take effect only on a master.
-    let matters = |setting: &&String| !is_read_replica || setting.starts_with("users=");
-    let differing = cell.settings.iter().filter(matters).filter(differs);
-    let differing = differing.filter(|setting| !Difference::covers(setting));
-    let differing = Vec::from_iter(differing.map(String::as_str));
-    let remedy = |setting: &&str| {
-        let name = setting.split('=').next().unwrap_or_default();
-        let wanted = serving
-            .settings
-            .iter()
-            .find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
+    differing.retain(|(name, ..)| !is_read_replica || *name == "users");
+    let remedy = |&(name, value, wanted): &(&str, &str, Option<&str>)| {
         match (name, wanted) {
             ("users", _) => "Send the `ACL SETUSER` or `ACL DELUSER` of each differing user to a proxy. To find those \
                              users, compare `ACL LIST` at each server. The proxy's own user must be in every server's configuration. \
@@ -376,7 +371,7 @@ fn differing_settings(
                 .to_owned(),
             // The serving cell's value may be the cause of its fault.
             _ if serving.details(vitals).warning(Topic::WritesFail).is_some() => {
-                format!("Send `CONFIG SET {}` to a proxy.", setting.replacen('=', " ", 1))
+                format!("Send `CONFIG SET {name} {value}` to a proxy.")
             }
             (_, wanted) => format!("Send `CONFIG SET {name} {}` to a proxy.", wanted.unwrap_or("VALUE")),
         }
@@ -384,7 +379,7 @@ fn differing_settings(
     let message = format!(
         "Cell {} differs from the serving cell in these settings: {}.",
         cell.name,
-        differing.join(", ")
+        Vec::from_iter(differing.iter().map(|(name, value, _)| format!("{name}={value}"))).join(", ")
     );
     let remedies = Vec::from_iter(differing.iter().map(remedy)).join(" ");
     (!differing.is_empty()).then(|| Problem::new(Kind::Setting, message, facts.name_journal(&remedies)))

@@ -24,8 +24,8 @@ use tokio::sync::watch;
 pub(super) const OBSERVE_EVERY: Duration = Duration::from_millis(500);
 /// The proxy checks the server's settings and replication stream once in this many inspections. The results rarely change.
 const SETTINGS_EVERY: u32 = 10;
-/// A client's change reaches the cells one after another. So a cell reports no settings for this long after any change, and the verdict
-/// does not compare them meanwhile.
+/// A client's change reaches the cells one after another. So a cell reports its settings as unsettled for this long after any change, and
+/// the verdict does not compare them meanwhile.
 const CHANGE_SPREADS_FOR: Duration = Duration::from_secs(2);
 /// A standby rehearses once in this many inspections, and in each inspection while the rehearsal fails.
 const REHEARSE_EVERY: u32 = 2;
@@ -35,6 +35,8 @@ const REHEARSE_EVERY: u32 = 2;
 pub(crate) struct ServerObservation {
     /// When the server replied, if it did.
     pub(crate) at: Option<BootTime>,
+    /// When that inspection began.
+    pub(crate) asked_at: Option<BootTime>,
     pub(crate) condition: ServerCondition,
     /// The server's process.
     pub(crate) run_id: Option<RunId>,
@@ -42,6 +44,8 @@ pub(crate) struct ServerObservation {
     pub(crate) description: String,
     /// The server's settings that the stream does not carry.
     pub(crate) settings: Vec<String>,
+    /// The last known settings, while a change spreads and `settings` is empty.
+    pub(crate) unsettled_settings: Vec<String>,
     pub(crate) is_master: bool,
     /// Whether the server is a replica whose link is up.
     pub(crate) is_fed: bool,
@@ -148,8 +152,10 @@ impl Observer {
             };
             observation.warnings = self.audit.warnings().clone();
             observation.warnings.harmful_lines = checks.lines.warning().filter(|_| observation.is_master);
-            if self.context.env.now() >= checks.settled_at {
-                observation.settings.clone_from(&checks.settings);
+            observation.asked_at = observation.at.and(Some(began));
+            match self.context.env.now() >= checks.settled_at {
+                true => observation.settings.clone_from(&checks.settings),
+                false => observation.unsettled_settings.clone_from(&checks.settings),
             }
             let before = observations.borrow().clone();
             if !before.is_fed || before.run_id != observation.run_id || before.offset > observation.offset {

@@ -198,7 +198,9 @@ impl Reporter {
     fn details(&self, service: &Service) -> CellDetails {
         let mut details = CellDetails::default();
         details.version = Some(version::full().to_owned());
-        details.server = self.status.server.borrow().condition;
+        let seen = self.status.server.borrow().clone();
+        (details.server, details.unsettled_settings) = (seen.condition, seen.unsettled_settings);
+        details.inspection_age = seen.asked_at.map(|at| self.env.now().since(at));
         details.knows_regions = true;
         let has_sentinel = !self.cell.sentinel.is_empty() || !self.cell.tls_sentinel.is_empty();
         details.master_name_crc = has_sentinel.then(|| payload_crc(self.master_name.as_bytes()));
@@ -208,7 +210,7 @@ impl Reporter {
         let loops = self.env.failing_loops().into_iter();
         let loops = loops
             .filter(|warning| warning.topic != Topic::Nodes && Some(warning) != service.warning.as_ref());
-        let settings = self.status.server.borrow().warnings.messages();
+        let settings = seen.warnings.messages();
         let warnings = &mut details.warnings;
         warnings.extend(
             service

@@ -184,6 +184,29 @@ fn r14_a_switch_needs_a_fit_cell_even_while_the_source_has_no_writer() {
 }
 
 #[test]
+fn r14_failed_takeovers_let_no_source_that_has_served_switch_to_an_unfit_cell() {
+    let ((mut a, b), source) = (pair(), with_master(cell("maxmemory=0")));
+    let mut unfit = cell("maxmemory=0");
+    unfit.is_fit = false;
+    a.record_session();
+    a.release();
+    // The later rounds have displaced the session's event.
+    for _ in 0..600 {
+        a.0.apply(&Command::Acquire(crate::admission::Acquire {
+            holder: HolderId::new(1).unwrap(),
+            name: String::new(),
+            lease: Duration::from_secs(1),
+            seen_renewals: a.0.renewals(),
+            sent: redoubt_types::WallTime::default(),
+        }));
+        assert!(!a.0.writer().unwrap().released);
+        a.release();
+        let checked = cells::check_switch(&a.0, &source, &b.with_cells(&[unfit.clone()]));
+        assert_refused(checked, "no cell of the mirror");
+    }
+}
+
+#[test]
 fn r14_a_switch_needs_the_masters_settings_at_each_fit_cell() {
     let (mut a, b) = pair();
     a.record_session();
@@ -204,9 +227,13 @@ fn r14_a_switch_needs_the_masters_settings_at_each_fit_cell() {
     ] {
         assert_refused(check(&source, cell(settings)), cause);
     }
-    // A new leader has no settings while users keep changing, or if no cell of the source serves.
-    assert_eq!(check(&source, cell("")), Ok(()));
-    assert_eq!(check(&RegionCells::default(), cell(usual)), Ok(()));
+    // A leader lacks the settings just after an election, or after a cell's start.
+    assert_refused(check(&source, cell("")), "Repeat this command");
+    let mut without_master = RegionCells::default();
+    assert_refused(check(&without_master, cell(usual)), "repeat this command");
+    without_master.running.push(cell(usual));
+    assert_eq!(check(&without_master, cell(usual)), Ok(()));
+    assert_refused(check(&without_master, cell("maxmemory=8")), "`maxmemory 8`");
 
     // A change of a user is spreading.
     let mut outdated = [cell("maxmemory=0 users=b"), cell("maxmemory=8 users=a")];

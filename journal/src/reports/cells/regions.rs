@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The list travels in gRPC metadata, whose size is limited.
 const SENTINELS_MAX: usize = 3;
 
-/// The settings that the cells have reported last. A cell leaves them out after each change of a user, and a switch can't wait for a pause.
+/// The settings that the cells have reported last. They may be unsettled, because a switch can't wait until users stop changing.
 #[derive(Default)]
 pub(super) struct KnownSettings {
     by_holder: BTreeMap<u64, Vec<String>>,
@@ -18,14 +18,19 @@ pub(super) struct KnownSettings {
 }
 
 impl KnownSettings {
-    fn describe(&self, cell: &v1::Cell) -> RegionCell {
-        let mut described = RegionCell::default();
-        (described.name, described.server) = (cell.name.clone(), cell.server.clone());
-        described.is_fit = is_fit(cell);
+    fn describe(&self, cell: &v1::Cell, is_fit: bool) -> RegionCell {
+        let mut described = region_cell(&cell.name, &cell.server, is_fit, &cell.settings);
         described.settings = self.by_holder.get(&cell.holder).cloned().unwrap_or_default();
-        described.is_current = !cell.settings.is_empty();
         described
     }
+}
+
+/// Describes a cell whose last report has these `settings`.
+pub(crate) fn region_cell(name: &str, server: &str, is_fit: bool, settings: &[String]) -> RegionCell {
+    let mut cell = RegionCell::default();
+    (cell.name, cell.server, cell.settings) = (name.to_owned(), server.to_owned(), settings.to_vec());
+    (cell.is_fit, cell.is_current) = (is_fit, !settings.is_empty());
+    cell
 }
 
 fn is_fit(cell: &v1::Cell) -> bool {
@@ -33,8 +38,8 @@ fn is_fit(cell: &v1::Cell) -> bool {
 }
 
 impl CellReports {
-    /// Records the settings in the report `cell`, which is not among the reports yet.
-    pub(super) fn remember_settings(&mut self, cell: &v1::Cell, at: BootTime) {
+    /// Records the `settings` that came with the report `cell`.
+    pub(super) fn remember_settings(&mut self, cell: &v1::Cell, settings: &[String], at: BootTime) {
         let known = &mut self.known_settings;
         // A server that does not answer may return with another configuration.
         let is_kept = |holder: &u64| match *holder == cell.holder {
@@ -42,11 +47,11 @@ impl CellReports {
             false => self.cells.contains_key(holder),
         };
         known.by_holder.retain(|holder, _| is_kept(holder));
-        if !cell.settings.is_empty() {
-            known.by_holder.insert(cell.holder, cell.settings.clone());
+        if !settings.is_empty() {
+            known.by_holder.insert(cell.holder, settings.to_vec());
         }
         if has_session(cell) && known.by_holder.contains_key(&cell.holder) {
-            known.master = Some((known.describe(cell), at));
+            known.master = Some((known.describe(cell, false), at));
         }
     }
 
@@ -96,14 +101,20 @@ impl Cells {
 
     /// Returns the facts that the two regions compare.
     pub(crate) fn for_regions(&self, now: BootTime) -> RegionCells {
+        // A cell of an earlier release might win the takeover.
+        let all_know_regions = self.without_regions(now).is_none();
         let (reports, mut cells) = (lock(&self.0), RegionCells::default());
         let known = &reports.known_settings;
         cells.master = known.master.clone().map(|(mut master, at)| {
             master.is_current &= now.since(at) < REPORT_FRESH_FOR;
             master
         });
-        let running = reports.running(now).filter(|cell| !reports.is_read_replica(cell));
-        cells.running.extend(running.map(|cell| known.describe(cell)));
+        // A mirror asks its source ten times a second, and needs only the master.
+        if !reports.running(now).any(has_session) {
+            let running = reports.running(now).filter(|cell| !reports.is_read_replica(cell));
+            let describe = |cell| known.describe(cell, all_know_regions && is_fit(cell));
+            cells.running.extend(running.map(describe));
+        }
         cells
     }
 

@@ -63,6 +63,22 @@ impl Difference {
         difference
     }
 
+    /// Compares the settings that [`Difference::of`] leaves out. Returns the name and value of each that the master does not share, with
+    /// the master's value if it has reported one.
+    pub fn values<'a>(master: &'a [String], cell: &'a [String]) -> Vec<(&'a str, &'a str, Option<&'a str>)> {
+        let differing = cell
+            .iter()
+            .filter(|it| !Difference::covers(it) && !master.contains(it));
+        let with_wanted = |setting: &'a String| {
+            let (name, value) = setting.split_once('=')?;
+            let wanted = master
+                .iter()
+                .find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
+            Some((name, value, wanted))
+        };
+        differing.filter_map(with_wanted).collect()
+    }
+
     /// Whether [`Difference::of`] compares this reported setting.
     pub fn covers(setting: &str) -> bool {
         setting.starts_with(DATABASES) || setting.starts_with(REPORTED)

@@ -18,6 +18,8 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(25);
 const CELL_DISCOVERY_WAIT: Duration = Duration::from_secs(2);
 /// The leader forgets a handover that has not begun within this time. Until then, the writer may still withdraw a refusal.
 const PLAN_EXPIRY: Duration = Duration::from_secs(6);
+/// The leader waits 10 s for the chosen cell to be fit and to catch up.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(11);
 /// The pause between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -68,18 +70,26 @@ impl Handover<'_> {
         let (env, began) = (self.env, self.env.now());
         let mut first_refused = None;
         loop {
-            let view = self.leader.ask().await;
-            let cells = view.iter().flat_map(|view| &view.cells);
-            let names = Vec::from_iter(cells.map(|cell| cell.name.as_str()));
+            // Only the leader's view shows whether the successor has the master's lines.
+            let Some(view) = self.leader.ask().await else {
+                if env.now().since(began) >= REQUEST_TIMEOUT {
+                    return Err(Failure::unavailable(
+                        "can't start the handover: no leader with a quorum answers. See `redoubt health`",
+                    ));
+                }
+                env.sleep(RETRY_PAUSE).await;
+                continue;
+            };
+            let names = Vec::from_iter(view.cells.iter().map(|cell| cell.name.as_str()));
             let to = to.map(|name| reported_name(name, &names));
-            if let Some(cell) = view.as_ref().and_then(|view| self.wanted_writer(view, to)) {
+            if let Some(cell) = self.wanted_writer(&view, to) {
                 return Ok(cell.clone());
             }
             // A refusal is reported for a moment after its cause has ended.
-            let successor = view.as_ref().map_or(Ok(to), |view| match self.refusal(view) {
+            let successor = match self.refusal(&view) {
                 Some(refused) => Err(refused),
-                None => self.successor(view, to),
-            });
+                None => self.successor(&view, to),
+            };
             let refused = match successor {
                 Err(refused) => refused,
                 // The deadline allows no second try after a lost response. The first try may have caused the handover.
@@ -96,10 +106,7 @@ impl Handover<'_> {
                     Err(e) => return Err(Failure::unavailable(format!("can't start the handover: {e}"))),
                 },
             };
-            let is_unsettled = view
-                .iter()
-                .flat_map(|view| &view.cells)
-                .any(|cell| cell.settings.is_empty());
+            let is_unsettled = view.cells.iter().any(|cell| cell.settings.is_empty());
             let wait = match is_unsettled && !self.recorded_renames.is_empty() {
                 true => SETTINGS_WAIT,
                 false => CELL_DISCOVERY_WAIT,
@@ -113,18 +120,14 @@ impl Handover<'_> {
 
     /// Returns the cell to ask for, or `None` if the leader may choose. A disabled command would work again on a cell that lacks its line.
     fn successor<'v>(&self, view: &'v LeaderView, to: Option<&'v str>) -> Result<Option<&'v str>, Failure> {
-        let Some(master) = view
-            .report_of(self.before.holder)
-            .filter(|_| !self.accepts_missing_lines)
-        else {
+        if self.accepts_missing_lines {
             return Ok(to);
-        };
-        // A cell reports no settings for some seconds after a start or a change.
-        let wanted = if master.settings.is_empty() {
-            &self.recorded_renames
-        } else {
-            &master.settings
-        };
+        }
+        // A cell reports no settings for some seconds after a start or a change, and a new leader has no report yet.
+        let reported = view.report_of(self.before.holder).map(|master| &master.settings);
+        let wanted = reported
+            .filter(|it| !it.is_empty())
+            .unwrap_or(&self.recorded_renames);
         let missing = |cell: &Cell| {
             let difference = Difference::of(wanted, &cell.settings);
             [difference.missing, difference.unconfirmed].concat()
@@ -132,7 +135,7 @@ impl Handover<'_> {
         let standbys = view
             .cells
             .iter()
-            .filter(|cell| cell.holder != master.holder && cell.unfit.is_empty());
+            .filter(|cell| Some(cell.holder) != self.before.holder && cell.unfit.is_empty());
         let (matching, others): (Vec<_>, Vec<_>) = standbys
             .filter(|cell| to.is_none_or(|name| cell.name == name))
             .partition(|cell| missing(cell).is_empty());
@@ -170,7 +173,7 @@ impl Handover<'_> {
                 "{name} has not taken over within {HANDOVER_TIMEOUT:?}: {why}"
             ))
         };
-        let mut failure = too_late("see `redoubt health`");
+        let (mut failure, mut asked_at) = (too_late("see `redoubt health`"), began);
         while env.now().since(began) < HANDOVER_TIMEOUT {
             match self.leader.ask().await {
                 None => {}
@@ -183,7 +186,22 @@ impl Handover<'_> {
                 }
                 Some(view) if view.writer.epoch > self.before.epoch => {}
                 Some(view) => {
-                    failure = too_late(why_late(view.report_of(Some(next.holder))));
+                    let report = view.report_of(Some(next.holder));
+                    failure = too_late(why_late(report));
+                    // The leader has given up in both cases, and the writer has not stopped.
+                    let is_waiting = view.writer.serves() && view.address == asked;
+                    if is_waiting && view.has_lost(next.holder) {
+                        return Err(Failure::unavailable(format!(
+                            "{name} has not taken over: {SILENT_PROXY}"
+                        )));
+                    }
+                    let has_expired = is_waiting && env.now().since(asked_at) >= CATCH_UP_WAIT;
+                    if let Some(unfit) = report.filter(|it| has_expired && !it.unfit.is_empty()) {
+                        return Err(Failure::failed(format!(
+                            "{name} can't take over{}",
+                            reason_of(unfit)
+                        )));
+                    }
                     let refused = self.refusal(&view);
                     if let Some(refused) = refused.filter(|_| env.now().since(began) >= PLAN_EXPIRY) {
                         return Err(refused);
@@ -194,7 +212,7 @@ impl Handover<'_> {
                         && view.writer.serves()
                         && self.client.hand_over(Some(name), RPC_DEADLINE).await.is_ok()
                     {
-                        asked = view.address;
+                        (asked, asked_at) = (view.address, env.now());
                     }
                 }
             }

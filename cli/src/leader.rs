@@ -22,13 +22,19 @@ pub(crate) struct LeaderView {
     /// The reports of the cells that are not silent.
     pub(crate) cells: Vec<Cell>,
     vitals: Option<Vitals>,
-    /// Whether the writer has reported since the [`Leader`] was created. A killed proxy's last report and its lease outlive it.
-    has_new_report: bool,
+    /// How long after the creation of the [`Leader`] the writer has last reported. `None` if it has not reported since. A killed proxy's
+    /// last report and its lease outlive it.
+    reported_after: Option<Duration>,
 }
 
 impl LeaderView {
     pub(crate) fn report_of(&self, holder: Option<HolderId>) -> Option<&Cell> {
         self.cells.iter().find(|cell| Some(cell.holder) == holder)
+    }
+
+    /// Whether the cell `holder` has stopped reporting. A new leader can't tell yet.
+    pub(crate) fn has_lost(&self, holder: HolderId) -> bool {
+        self.vitals.as_ref().is_some_and(|it| !it.is_new_leader) && self.report_of(Some(holder)).is_none()
     }
 
     pub(crate) fn has_lease(&self) -> bool {
@@ -37,8 +43,8 @@ impl LeaderView {
 
     /// Checks that the writer serves clients. `known` is any report of that cell. The error says why the cell does not serve.
     pub(crate) fn check_service(&self, known: &Cell) -> Result<(), String> {
-        let report = self.report_of(Some(known.holder)).filter(|_| self.has_new_report);
-        let report = report.ok_or(SILENT_PROXY)?;
+        let report = self.report_of(Some(known.holder)).zip(self.reported_after);
+        let (report, reported_after) = report.ok_or(SILENT_PROXY)?;
         let details = report.details(self.vitals.as_ref());
         if let Some(outage) = details.warning(Topic::Outage) {
             return Err(outage.to_string());
@@ -51,6 +57,10 @@ impl LeaderView {
         };
         if !(is_master && self.writer.serves() && self.has_lease()) {
             return Err(format!("it does not serve clients{}", reason_of(report)));
+        }
+        // A proxy keeps reporting its last inspection while its server is frozen.
+        if details.inspection_age.is_some_and(|age| age > reported_after) {
+            return Err("its server has not answered since this command began".to_owned());
         }
         // A fault such as `maxmemory` is the same on every cell, and the takeover itself has worked.
         if let Some(warning) = details.warning(Topic::WritesFail) {
@@ -110,7 +120,9 @@ impl Leader {
                     writer: journal.writer.clone(),
                     cells: live.map(|(cell, _)| cell.clone()).collect(),
                     vitals: survey.vitals.get(&leader.identity.node).cloned(),
-                    has_new_report: reports.any(|(cell, age)| is_writer(cell) && *age < waited),
+                    reported_after: reports
+                        .find(|(cell, _)| is_writer(cell))
+                        .and_then(|(_, age)| waited.checked_sub(*age)),
                 });
             }
         }

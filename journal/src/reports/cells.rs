@@ -31,6 +31,8 @@ const FIRST_REPORTS_WITHIN: Duration = Duration::from_secs(3);
 /// A silent cell counts as reporting again once its reports have arrived over this time. When a cut link returns, it first delivers old
 /// reports, all at once.
 const RETURN_AFTER: Duration = Duration::from_millis(400);
+/// A successor that is silent for this long loses its handover. The verdict and `redoubt failover` then call that cell dead.
+const SUCCESSOR_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// How long the successor may take to catch up. The current writer keeps serving during this time.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// How long a planned handover reserves the lease for the successor.
@@ -110,12 +112,14 @@ impl CellReports {
         planned.iter().flatten().any(|p| p.applies(epoch, now))
     }
 
-    /// Begins the planned handover, if the successor has caught up in time.
-    fn begin_hand_over(&mut self, now: BootTime) {
+    /// Begins the planned handover, if `cell` is a new report of the successor, and shows that it has caught up in time. A report from
+    /// before the request proves nothing, because the successor may have stopped since.
+    fn begin_hand_over(&mut self, cell: &v1::Cell, now: BootTime) {
         let caught_up = |(planned, tail): &mut (HandOver, Offset)| {
-            let next = self.cells.get(&planned.to.get());
-            now < planned.until
-                && next.is_some_and(|(cell, _)| cell.unfit.is_empty() && cell.offset >= tail.get())
+            planned.to.get() == cell.holder
+                && now < planned.until
+                && cell.unfit.is_empty()
+                && cell.offset >= tail.get()
         };
         if let Some((planned, _)) = self.catching_up.take_if(caught_up) {
             let until = now.plus(HAND_OVER_MAX);
@@ -195,8 +199,14 @@ impl Cells {
             .cells
             .retain(|_, (old, at)| now.since(*at) < FORGET_CELL_AFTER && !is_same_cell(old));
         reports.remember_settings(&cell, &cell.settings, reported_at);
+        if reported_at == now {
+            reports.begin_hand_over(&cell, now);
+        } else if now.since(reported_at) > SUCCESSOR_SILENCE_MAX {
+            reports
+                .catching_up
+                .take_if(|(planned, _)| planned.to.get() == cell.holder);
+        }
         reports.cells.insert(cell.holder, (cell, reported_at));
-        reports.begin_hand_over(now);
         if reports.cells.len() > CELLS_MAX
             && let Some((&oldest, _)) = reports.cells.iter().min_by_key(|(_, (_, at))| *at)
         {
@@ -272,7 +282,8 @@ impl Cells {
     }
 
     /// Plans a handover away from the holder `from`, which is the writer of `epoch`. Returns the successor: the cell named `to`, or the
-    /// cell nearest to the tail if `to` is `None`. The handover begins once the successor's server has reached `tail`.
+    /// cell nearest to the tail if `to` is `None`. The handover begins once a later report shows that the successor's server has reached
+    /// `tail`.
     ///
     /// # Errors
     /// When no cell can take over.
@@ -319,7 +330,6 @@ impl Cells {
             .ok_or("the chosen cell can't take over: its proxy reported no id")?;
         let until = now.plus(CATCH_UP_MAX);
         reports.catching_up = Some((HandOver { epoch, to, until }, tail));
-        reports.begin_hand_over(now);
         Ok(chosen)
     }
 
@@ -443,6 +453,7 @@ mod tests {
         assert!(why.contains("its link is down"), "{why}");
         let why = cells.plan(now, Some("cell-9"), at(10)).unwrap_err();
         assert!(why.contains("cell-3"), "{why}");
+        cells.put(cell(2, 50, ""), at(20));
         assert!(
             cells.must_hand_over(Epoch::FIRST, at(20)) && !cells.must_hand_over(Epoch::FIRST.next(), at(20))
         );
@@ -497,6 +508,30 @@ mod tests {
     }
 
     #[test]
+    fn a_handover_needs_a_report_of_the_successor_from_after_the_request() {
+        // A cell that was silent counts again at its second report.
+        for (reports_at, begins) in [
+            (&[][..], false),
+            (&[500], true),
+            (&[4000, 4500], true),
+            (&[6000, 6500], false),
+        ] {
+            let cells = Cells::default();
+            cells.put(cell(2, 50, ""), at(0));
+            cells
+                .plan((Epoch::FIRST, id(1), Offset::new(50)), None, at(100))
+                .unwrap();
+            cells.put(cell(1, 50, ""), at(200));
+            for ms in reports_at {
+                assert!(!cells.must_hand_over(Epoch::FIRST, at(*ms)));
+                cells.put(cell(2, 50, ""), at(*ms));
+            }
+            let now = at(*reports_at.last().unwrap_or(&200));
+            assert_eq!(cells.must_hand_over(Epoch::FIRST, now), begins, "{reports_at:?}");
+        }
+    }
+
+    #[test]
     fn a_writer_gives_way_once_and_only_to_a_fit_standby() {
         let (cells, writer) = (Cells::default(), (Epoch::FIRST, id(1), Offset::new(50)));
         cells.put(cell(2, 50, "its disk is full too"), at(0));
@@ -504,6 +539,7 @@ mod tests {
         cells.put(cell(2, 50, ""), at(500));
         assert_eq!(cells.give_way(writer, at(500)).unwrap().holder, 2);
         assert_eq!(cells.give_way(writer, at(1000)), None);
+        cells.put(cell(2, 50, ""), at(1000));
         assert!(cells.must_hand_over(Epoch::FIRST, at(1000)));
     }
 
@@ -587,7 +623,10 @@ mod tests {
         cells.put(cell(2, 50, ""), at(0));
         cells.put_details(id(2), details);
         let known = cells.for_regions(at(0)).running.remove(0);
-        assert_eq!((&*known.settings.concat(), known.is_current), ("maxmemory=1", false));
+        assert_eq!(
+            (&*known.settings.concat(), known.is_current),
+            ("maxmemory=1", false)
+        );
         assert_eq!(cells.details()[&id(2)], CellDetails::default());
     }
 

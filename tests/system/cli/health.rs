@@ -76,6 +76,46 @@ async fn a_failover_to_a_writer_that_has_just_stopped_fails() {
     );
 }
 
+/// Returns a cluster of two well cells, and the numbers of its serving cell and its standby.
+async fn two_cells() -> (DevCluster, u8, u8) {
+    let cluster = DevCluster::start(Options::default().cells(2).replicas(0)).await;
+    wait_for_health(
+        &cluster.endpoints().join(","),
+        &[],
+        0,
+        &["well", "proxy-1", "proxy-2"],
+    )
+    .await;
+    match &*cluster.describe(SOON).await.writer.holder_name {
+        "proxy-1" => (cluster, 1, 2),
+        _ => (cluster, 2, 1),
+    }
+}
+
+#[tokio::test]
+async fn a_failover_to_a_standby_that_has_just_stopped_leaves_the_writer_alone() {
+    let (cluster, _, standby) = two_cells().await;
+    let (before, standby) = (cluster.describe(SOON).await.writer, format!("proxy-{standby}"));
+    cluster.dev("stop", &standby).await;
+    let (code, out, err) = cluster.admin(&["failover"]).await;
+    assert!(code != 0 && err.contains(&standby), "{code}: {out}{err}");
+    assert_eq!(cluster.describe(SOON).await.writer.epoch, before.epoch, "{err}");
+}
+
+/// The proxy keeps reporting its last inspection of that server.
+#[tokio::test]
+async fn a_failover_to_a_writer_whose_server_has_just_frozen_fails() {
+    let (cluster, serving, _) = two_cells().await;
+    let (writer, server) = (format!("proxy-{serving}"), format!("master-{serving}"));
+    cluster.signal(&server, Signal::STOP);
+    let (code, out, err) = cluster.admin(&["failover", "--to", &writer]).await;
+    cluster.signal(&server, Signal::CONT);
+    assert!(
+        code != 0 && out.is_empty() && err.contains(&writer),
+        "{code}: {out}{err}"
+    );
+}
+
 #[tokio::test]
 async fn the_status_shows_the_version_and_commit_of_each_node_and_cell() {
     let cluster = DevCluster::start(Options::default().cells(2).replicas(0)).await;

@@ -118,15 +118,15 @@ pub(crate) async fn hand_over_all(host: &Host) {
 }
 
 /// Starts to move a leader that works. The caller must run on the journal's thread.
-pub(super) fn start_handover(host: &Arc<Host>, open: Arc<OpenCopy>, to: u64) -> Task<()> {
+fn start_handover(host: &Arc<Host>, open: Arc<OpenCopy>, to: u64) -> Task<()> {
     let (own, span) = (host.clone(), open.span.clone());
-    let moving = async move { hand_over_if_level(&own, &open, to).await };
+    let moving = async move { hand_over_if_level(&own, &open, to, || ()).await };
     host.env.spawn(moving.instrument(span))
 }
 
 /// Moves the leader if the successor `to` confirms now that its copy is open and up to date. A transfer to a node that stops or starts
-/// would leave the journal without a leader for so long that the lease lapses.
-async fn hand_over_if_level(host: &Host, open: &OpenCopy, to: u64) {
+/// would leave the journal without a leader for so long that the lease lapses. It calls `on_move` before the transfer.
+pub(super) async fn hand_over_if_level(host: &Host, open: &OpenCopy, to: u64, on_move: impl FnOnce()) {
     if crate::mirror::peers::would_be_cut_off(&open.copy, to).await {
         return;
     }
@@ -135,6 +135,7 @@ async fn hand_over_if_level(host: &Host, open: &OpenCopy, to: u64) {
     };
     let (responses, _) = exchange(host, &address, vec![heartbeat]).await;
     if matches!(&responses[..], [echo] if echo.kind() == Kind::Level) {
+        on_move();
         open.copy.transfer.hand_over_to(to).await;
     }
 }

@@ -3,7 +3,7 @@
 
 use super::Host;
 use super::allowance::Allowance;
-use super::heartbeats::{ELECTIONS_PER_TICK, start_handover};
+use super::heartbeats::{ELECTIONS_PER_TICK, hand_over_if_level};
 use crate::election::nearness::{Location, Voter};
 use crate::election::timer::EARLY_SILENCE_MAX;
 use crate::open_copy::OpenCopy;
@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tracing::Instrument;
 
 /// How often a node asks the other nodes for their zones. It is shorter than a voter's probation.
 const ASK_ZONES_EVERY: Duration = Duration::from_secs(2);
@@ -120,14 +121,16 @@ async fn move_leaders(host: &Arc<Host>, zones: &watch::Sender<Zones>) {
 }
 
 fn start_move(host: &Arc<Host>, open: Arc<OpenCopy>, to: u64) -> Task<()> {
-    open.span.in_scope(|| {
+    let (own, span) = (host.clone(), open.span.clone());
+    let log = move || {
         tracing::info!(
             to,
             "moving the leadership to a node that is nearer to the serving cell"
-        );
-    });
+        )
+    };
     redoubt_env::simulation::reached("a leader moves to the serving cell");
-    start_handover(host, open, to)
+    let moving = async move { hand_over_if_level(&own, &open, to, log).await };
+    host.env.spawn(moving.instrument(span))
 }
 
 /// Returns the voter that should lead instead of this node. A voter is up to date if its log reaches `end`.

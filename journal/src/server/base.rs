@@ -316,6 +316,10 @@ pub(crate) fn compact(copy: &JournalCopy, r: &v1::CompactRequest) -> Result<(), 
     check(copy, &r.cluster_id, &r.journal)?;
     match copy.want_compaction().map_err(proposal_refusal)? {
         true => Ok(()),
+        false if copy.state().admission.base().is_none() => Err(refusal(
+            Reason::BadBase,
+            "there is nothing to compact: the journal is empty",
+        )),
         false => Err(refusal(
             Reason::BadBase,
             "there is nothing to compact: the base already covers the whole journal",

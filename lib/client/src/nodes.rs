@@ -105,7 +105,8 @@ impl Nodes {
         let free = self.learned.iter().position(|learned| learned.get().is_none())?;
         let _first = self.learned[free].set(endpoint.to_owned());
         health.add_node();
-        tracing::info!(
+        // A program may make a new client for each attempt, so this can repeat.
+        tracing::debug!(
             endpoint,
             "learnt of a journal node that is not among the configured endpoints"
         );

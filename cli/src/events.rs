@@ -150,17 +150,19 @@ pub(crate) async fn run(env: &Env, tls: &ClusterTls, args: Events) -> Result<(),
     actions.print_all();
     if printed.is_ok() {
         actions.note_missing();
-        note_role(client).await;
+        note_role(env, client).await;
     }
     printed
 }
 
 /// A change of the journal's role ends the writer's epoch, but is no event.
-async fn note_role(client: &Client) {
+async fn note_role(env: &Env, client: &Client) {
     if let Ok((_, Some(region))) = client.describe_with_region(RPC_DEADLINE).await
         && let Some(why) = region.own.role.why_read_only()
     {
         output::note(&format!("note: no cell serves now: {why}"));
+        // The events are printed already, so a failure changes no result.
+        drop(crate::age::note(env, client).await);
     }
 }
 

@@ -9,6 +9,7 @@
 //! | 130 | Ctrl-C aborted the command. `dev up` aborts only at the second Ctrl-C |
 
 mod adopt;
+mod age;
 mod archive;
 mod args;
 mod bootstrap;

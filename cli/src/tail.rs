@@ -38,15 +38,27 @@ pub(crate) async fn run(env: &Env, mut args: Tail) -> Result<(), Failure> {
         let (journal, from) = read::start(&client, window).await?;
         Ok::<_, Failure>((client, journal, from))
     };
-    match opened.await {
-        Ok((client, journal, from)) if args.keys.is_empty() => {
-            print_all(env, &client, (journal.beginning, from), window, args.output).await
-        }
-        Ok((client, journal, from)) => History::new(env, &args).of_journal(client, &journal, from).await,
+    let (client, journal, from) = match opened.await {
+        Ok(opened) => opened,
         Err(failure) => {
             let shards = dataset_instead(env, &args, failure).await?;
-            History::new(env, &args).of_dataset(&shards).await
+            return History::new(env, &args).of_dataset(&shards).await;
         }
+    };
+    let print = async {
+        match args.keys.is_empty() {
+            true => print_all(env, &client, (journal.beginning, from), window, args.output).await,
+            false => {
+                History::new(env, &args)
+                    .of_journal(client.clone(), &journal, from)
+                    .await
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        printed = print => printed,
+        never = crate::age::watch(env, &client), if window.follow && args.source.archive.is_none() => match never {},
     }
 }
 

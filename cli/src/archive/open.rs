@@ -82,7 +82,8 @@ pub(crate) fn read_variables(env: &Env, file: &Path) -> Result<Vec<(String, Stri
     variables::parse(&text).map_err(|e| Failure::failed(format!("{}, {e}", file.display())))
 }
 
-/// Returns a client that reads from the nodes or from an archive. It avoids the nodes from before a recovery.
+/// Returns a client that reads from the nodes or from an archive. It avoids the nodes from before a recovery, and says how old a
+/// mirror's data is.
 pub(crate) async fn reader(env: &Env, source: Source) -> Result<Client, Failure> {
     client(env, connect::current_source(env, source).await).await
 }
@@ -90,7 +91,8 @@ pub(crate) async fn reader(env: &Env, source: Source) -> Result<Client, Failure>
 /// Works like [`reader`], for a [`connect::current_source`].
 pub(crate) async fn client(env: &Env, source: Source) -> Result<Client, Failure> {
     let Some(url) = &source.archive else {
-        return Ok(connect::client(env, source.journal()));
+        let client = connect::client(env, source.journal());
+        return crate::age::note(env, &client).await.map(|()| client);
     };
     let (archive, cluster) = (at(env, url)?, source.cluster);
     match client_in(env, &archive, cluster, source.journal).await {

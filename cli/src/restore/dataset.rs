@@ -53,6 +53,9 @@ pub(crate) async fn find(
     } else {
         let map = Dataset::new(env, nodes, name).map().await?;
         shards.extend(map.shards.iter().map(|shard| nodes.of_journal(&shard.journal)));
+        for shard in &shards {
+            crate::age::note(env, shard).await?;
+        }
         (Origin::Nodes, "on these nodes")
     };
     if shards.is_empty() {

@@ -60,7 +60,10 @@ impl Shards {
         journal: JournalName,
     ) -> Result<Option<Client>, Failure> {
         let archive = match &self.place {
-            Place::Nodes(nodes) => return Ok(Some(nodes.of_journal(&journal))),
+            Place::Nodes(nodes) => {
+                let client = nodes.of_journal(&journal);
+                return crate::age::note(&self.env, &client).await.map(|()| Some(client));
+            }
             Place::Archive(archive) => archive,
         };
         match archive::client_in(&self.env, archive, Some(cluster), journal).await {

@@ -1,0 +1,146 @@
+//! Says how old the data is that a command reads from a mirror, or from a fenced region. The note goes to stderr.
+
+use crate::connect::REQUEST_TIMEOUT;
+use crate::failure::Failure;
+use crate::{duration, output, timestamp};
+use redoubt_client::{Client, ClientError, Description, TailEvent};
+use redoubt_env::Env;
+use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_ACCEPTED, RPC_DEADLINE};
+use redoubt_types::warning::rough_duration;
+use redoubt_types::{Offset, RegionRole, RegionStatus, WallTime};
+use std::convert::Infallible;
+use std::time::Duration;
+
+/// How often a command that follows a paired journal asks for the age again.
+const WATCH_EVERY: Duration = Duration::from_secs(1);
+
+/// How a journal's data relates to the newest data of its pair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Age {
+    Current,
+    /// The mirror has every write that is older than this.
+    Lags(Duration),
+    /// The mirror has not caught up since this node's start, or since a rejoin.
+    Unknown,
+    /// The other region was promoted, and this journal gets none of its writes.
+    Fenced,
+}
+
+impl Age {
+    fn of(status: &RegionStatus) -> Age {
+        match status.own.role {
+            _ if status.is_replaced => Age::Fenced,
+            RegionRole::Source => Age::Current,
+            RegionRole::Fenced => Age::Fenced,
+            _ => status.own.lag.map_or(Age::Unknown, Age::Lags),
+        }
+    }
+
+    /// Whether the data is older than that of a mirror which reaches its source.
+    fn is_old(self) -> bool {
+        match self {
+            Age::Current => false,
+            Age::Lags(lag) => lag > RegionStatus::SILENCE_MAX,
+            Age::Unknown | Age::Fenced => true,
+        }
+    }
+}
+
+/// Says how old the journal's data is, unless the journal takes the writes itself. Call it before the data is read.
+///
+/// # Errors
+/// When no quorum answers. The caller's own request reports a refusal.
+pub(crate) async fn note(env: &Env, client: &Client) -> Result<(), Failure> {
+    match client.describe_with_region(REQUEST_TIMEOUT).await {
+        Ok((journal, Some(status))) => say(env, client, &journal, Age::of(&status)).await,
+        Err(error @ ClientError::Unavailable(_)) => {
+            return Err(Failure::from_client_error(
+                "no quorum confirms the journal's tail",
+                &error,
+            ));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Repeats the [`note`] whenever the data of a paired journal becomes old, or recent again. A command runs this while it follows the journal.
+pub(crate) async fn watch(env: &Env, client: &Client) -> Infallible {
+    let mut was_old = None;
+    loop {
+        match client.describe_with_region(REQUEST_TIMEOUT).await {
+            Ok((_, None)) => return std::future::pending().await,
+            Ok((journal, Some(status))) => {
+                let age = Age::of(&status);
+                if was_old.replace(age.is_old()) == Some(!age.is_old()) {
+                    say(env, client, &journal, age).await;
+                }
+            }
+            // The command's own request waits for the quorum.
+            Err(_) => {}
+        }
+        env.sleep(WATCH_EVERY).await;
+    }
+}
+
+async fn say(env: &Env, client: &Client, journal: &Description, age: Age) {
+    let state = match age {
+        Age::Current => return,
+        Age::Lags(lag) => format!("is a mirror, and its data may be {} old", duration::format(lag)),
+        Age::Unknown => "is a mirror, and the age of its data is unknown".to_owned(),
+        Age::Fenced => "is fenced, and lacks every write of the promoted region".to_owned(),
+    };
+    let mut text = format!("journal {} {state}", client.journal());
+    if age.is_old()
+        && let Ok(Some(time)) = env.timeout(RPC_DEADLINE, last_entry_time(client, journal)).await
+    {
+        let ago = rough_duration(env.wall().since(time));
+        text += &format!(". Its stream ends at {}, {ago} ago", timestamp::format(time));
+    }
+    output::note(&format!(
+        "{}: {text}",
+        if age.is_old() { "warning" } else { "note" }
+    ));
+}
+
+/// Returns the time of the last entry, by its writer's clock.
+async fn last_entry_time(client: &Client, journal: &Description) -> Option<WallTime> {
+    // The last entry begins after this offset.
+    let from = journal
+        .position
+        .tail
+        .get()
+        .saturating_sub(ENTRY_PAYLOAD_BYTES_ACCEPTED as u64);
+    let mut events = client.tail(Offset::new(from).max(journal.beginning), false);
+    let mut last = journal.base.as_ref().map(|base| base.captured);
+    loop {
+        match events.next().await.ok()? {
+            TailEvent::Entry(entry) => last = Some(entry.captured),
+            TailEvent::End => return last.filter(|time| *time > WallTime::default()),
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_source_and_a_mirror_with_a_short_lag_have_recent_data() {
+        for (role, lag_seconds, is_replaced, is_old) in [
+            (RegionRole::Source, Some(0), false, false),
+            (RegionRole::Source, Some(0), true, true),
+            (RegionRole::Mirror, Some(1), false, false),
+            (RegionRole::Mirror, Some(6), false, true),
+            (RegionRole::Mirror, None, false, true),
+            (RegionRole::Joining, None, false, true),
+            (RegionRole::Fenced, None, false, true),
+        ] {
+            let mut status = RegionStatus::default();
+            (status.own.role, status.is_replaced) = (role, is_replaced);
+            status.own.lag = lag_seconds.map(Duration::from_secs);
+            assert_eq!(Age::of(&status).is_old(), is_old, "{status:?}");
+        }
+    }
+}

@@ -1,4 +1,4 @@
-//! Names the users and parameters that a rejoin has discarded or left different. This module is pure.
+//! Names the users and parameters that a rejoin has discarded. This module is pure.
 
 use redoubt_types::Setting;
 use std::collections::BTreeMap;
@@ -19,12 +19,10 @@ pub(super) fn warnings(former: &[Setting], copied: Option<&[Setting]>) -> Vec<St
                 "this region had deleted {name}, but the source may still accept it. To repeat that, send ACL DELUSER to the source"
             ),
             (Some(_), None) => format!(
-                "this region's servers keep its unmirrored {name}. {}",
+                "the source lacks this region's unmirrored {name}, so the servers here return to their earlier value. If a proxy has lost its --aside-dir, restart its server. {}",
                 remedy(own)
             ),
-            (Some(_), Some(None)) => format!(
-                "the source lacks {name}, so it is deleted here too. An import of the saved settings would create it again"
-            ),
+            (Some(_), Some(None)) => format!("the source lacks {name}, so it is deleted here too"),
             (Some(_), Some(Some(_))) if name.is_user() => format!(
                 "{name} now has the source's passwords and rights. If this region had revoked one, repeat that at the source"
             ),
@@ -40,19 +38,17 @@ fn without_source(own: &Setting) -> Option<String> {
         None => Some(format!(
             "this region had deleted {name}. If the source still has it, send ACL DELUSER there"
         )),
-        Some(_) if own.is_created && name.is_user() => None,
         Some(_) => Some(format!(
-            "this region's servers keep its {name} if the source has never set it. {}",
+            "this region's change of {name} is undone if the source lacks it. {}",
             remedy(own)
         )),
     }
 }
 
-/// No journal knows a setting's value before its first change, so only the server's configuration or a new change replaces it.
 fn remedy(setting: &Setting) -> &'static str {
     match setting.name.is_user() {
-        true => "Restart them, or send an ACL SETUSER for it to the source",
-        false => "Restart them, or send a CONFIG SET for it to the source",
+        true => "If this region had revoked a password or a right, repeat that at the source",
+        false => "To keep the change, send its CONFIG SET to the source",
     }
 }
 
@@ -72,9 +68,9 @@ mod tests {
     #[test]
     fn each_difference_of_a_user_gets_one_warning() {
         for (own, source, text) in [
-            (Some("#new"), None, "servers keep its unmirrored user app"),
+            (Some("#new"), None, "If this region had revoked a password"),
             (Some("#new"), Some(Some("#old")), "If this region had revoked one"),
-            (Some("#new"), Some(None), "would create it again"),
+            (Some("#new"), Some(None), "deleted here too"),
             (None, Some(Some("#old")), "had deleted user app"),
             (None, None, "had deleted user app"),
         ] {

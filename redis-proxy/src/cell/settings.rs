@@ -8,12 +8,13 @@
 //! 4. [`apply`] gives the rules to each standby, and to every server before it serves.
 //!
 //! [`server`] reads and writes the values, and [`rules`] turns a user's listing into a definition. [`adopt`] reads the settings of an
-//! adopted server. [`passwords`] lets a shard's clients repeat the removal of a password.
+//! adopted server. [`passwords`] lets a shard's clients repeat the removal of a password. [`originals`] lets a rejoin undo a change.
 
 mod adopt;
 pub(crate) mod apply;
 pub(crate) mod changes;
 pub(crate) mod names;
+mod originals;
 pub(crate) mod passwords;
 pub(crate) mod record;
 mod rules;

@@ -62,7 +62,12 @@ impl Performer {
             link: None,
             beginning: Offset::ZERO,
             cause: Cause::default(),
-            applier: Arc::new(Applier::new(env.clone(), client.clone(), upstream.clone())),
+            applier: Arc::new(Applier::new(
+                env.clone(),
+                client.clone(),
+                upstream.clone(),
+                &context.config.aside_dir,
+            )),
             settings: None,
             shard: None,
             context,

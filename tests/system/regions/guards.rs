@@ -1,11 +1,16 @@
-//! Tests the guards of a switch and of a promotion (R12 to R14), and a leader that is cut off from the other region.
+//! Tests the guards of a switch and of a promotion (R12 to R14), a leader that is cut off from the other region, the
+//! servers' settings after a rejoin, and the note on the age of a mirror's data.
 
 use super::{SOON, assert_refused, pair, rejoin, wait_for_copy};
 use redoubt_client::RegionAction;
-use redoubt_tests::regions::{CLIENTS, Region};
-use redoubt_tests::{ensure, eventually, exec, succeeded, wait_for_value};
+use redoubt_tests::regions::{CLIENTS, Region, SERVER, connect_to};
+use redoubt_tests::{
+    assert_contains, ensure, eventually, exec, query, succeeded, take_over_and_write, try_exec,
+    wait_for_value,
+};
 use redoubt_types::RegionRole;
 use rustix::process::Signal;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Returns the number of the node that leads.
@@ -153,4 +158,160 @@ async fn r14_another_maxmemory_in_the_mirror_prevents_a_switch_until_the_source_
     exec(&mut master, ("CONFIG", "SET", "maxmemory", 0)).await;
     wait_for_check(&a, "Ok(").await;
     succeeded(a.run("mirror switch").await);
+}
+
+/// Starts a cell whose server has the user `app` in its configuration, and listens on all addresses of its region's namespace.
+async fn start_cell_with_user(region: &mut Region, cell: u16) {
+    region.start_cell(cell, "");
+    for (flag, value) in [
+        ("--bind", "0.0.0.0"),
+        ("--protected-mode", "no"),
+        ("--user app on", ">old"),
+    ] {
+        region.restart_with(&format!("server-{cell}"), flag, value).await;
+    }
+}
+
+/// Returns the values of `timeout` and `hz`, and the rules of `app`, at the server of `cell`.
+async fn settings_at(region: &Region, cell: u16) -> String {
+    let mut server = connect_to(&region.address(SERVER + cell)).await.unwrap();
+    let parameters: BTreeMap<String, String> = query(&mut server, ("CONFIG", "GET", "timeout", "hz")).await;
+    let user: redis::Value = query(&mut server, ("ACL", "GETUSER", "app")).await;
+    // Redis 7.0 lists `sanitize-payload` only after a reset, so this leaves out the flags.
+    format!(
+        "{parameters:?} {:?}",
+        user.as_sequence().map(|fields| &fields[2..])
+    )
+}
+
+async fn wait_for_settings(region: &Region, cell: u16, wanted: &str) {
+    eventually("a server's settings", SOON, || async {
+        let found = settings_at(region, cell).await;
+        ensure(found == wanted, format!("{found} instead of {wanted}"))
+    })
+    .await;
+}
+
+/// Takes over 10 s, because a promotion first waits for the source.
+#[tokio::test]
+async fn a_rejoin_undoes_the_first_change_of_a_configured_user_and_of_a_parameter() {
+    let Some((link, [mut a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    start_cell_with_user(&mut a, 0).await;
+    start_cell_with_user(&mut a, 1).await;
+    start_cell_with_user(&mut b, 0).await;
+    let mut old = a.connect(CLIENTS).await;
+    a.wait_for("a fit standby", |it| it.own.fit_cells == 1).await;
+    exec(&mut old, ("SET", "key", 1)).await;
+    exec(&mut old, ("CONFIG", "SET", "hz", 11)).await;
+    a.add_mirror(&b).await;
+    link.set_cut(true);
+    exec(&mut old, ("CONFIG", "SET", "timeout", 777)).await;
+    exec(&mut old, ("ACL", "SETUSER", "app", "resetpass", ">new")).await;
+    eventually("both servers have the changes", SOON, || async {
+        let found = [settings_at(&a, 0).await, settings_at(&a, 1).await];
+        ensure(found[0] == found[1], format!("{found:?}"))
+    })
+    .await;
+    // Only the servers keep running during the rejoin.
+    a.kill("proxy").await;
+    a.kill("replay").await;
+    succeeded(b.run("mirror promote --accept-loss").await);
+    b.connect(CLIENTS).await;
+    link.set_cut(false);
+    a.wait_for("the fence", |it| it.own.role == RegionRole::Fenced)
+        .await;
+    assert_contains(
+        &a.run("settings list").await.2,
+        &["is fenced", "Its stream ends at"],
+    );
+
+    let rejoined = a
+        .run(&format!("mirror rejoin --save {}", a.dir.join("saved").display()))
+        .await;
+    assert_contains(&rejoined.2, &["unmirrored user app", "had revoked a password"]);
+    succeeded(rejoined);
+    a.start_ended();
+    let wanted = settings_at(&b, 0).await;
+    assert_contains(&wanted, &[r#""hz": "11", "timeout": "0""#]);
+    for cell in [0, 1] {
+        wait_for_settings(&a, cell, &wanted).await;
+    }
+}
+
+#[test]
+fn catches_a_rejoin_that_keeps_unmirrored_values() {
+    redoubt_tests::assert_catches(
+        "a_rejoin_undoes_the_first_change_of_a_configured_user_and_of_a_parameter",
+        "rejoin_keeps_unmirrored_values",
+    );
+}
+
+#[tokio::test]
+async fn each_command_that_reads_a_mirror_says_how_old_its_data_is() {
+    let Some((link, [a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    take_over_and_write(&a.client(), b"key", b"value").await;
+    a.add_mirror(&b).await;
+    assert!(!a.run("tail").await.2.contains("its data"));
+    assert_contains(&b.run("tail").await.2, &["is a mirror, and its data may be"]);
+    link.set_cut(true);
+    b.kill("node").await;
+    b.start_ended();
+    let file = |name| b.dir.join(name).display().to_string();
+    for command in [
+        "tail".to_owned(),
+        "tail --key key".to_owned(),
+        "settings list".to_owned(),
+        "events".to_owned(),
+        format!("export --to rdb {}", file("exported.rdb")),
+        format!("restore --latest --rdb {}", file("restored.rdb")),
+    ] {
+        let (code, out, err) = b.run(&command).await;
+        assert!(code == 0 && !out.contains("is a mirror"), "{command}: {out}{err}");
+        assert_contains(&err, &["the age of its data is unknown"]);
+    }
+}
+
+#[tokio::test]
+async fn r14_a_new_leader_compares_the_settings_while_users_keep_changing() {
+    let Some((_link, [mut a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    a.start_cell(0, "");
+    b.start_cell(0, "");
+    b.restart_with("server-0", "--maxmemory", "8mb").await;
+    a.connect(CLIENTS).await;
+    let address = a.address(CLIENTS);
+    let change_users = async {
+        for number in 0_u64.. {
+            if let Ok(mut master) = connect_to(&address).await {
+                let _may_fail = try_exec(&mut master, ("ACL", "SETUSER", format!("user-{number}"))).await;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    let check = async {
+        let client = b.client();
+        eventually("a cell without settled settings", SOON, || async {
+            let statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
+            let mut cells = statuses.flat_map(|status| status.cells);
+            ensure(
+                cells.any(|(it, _)| it.unfit.is_empty() && it.settings.is_empty()),
+                "none",
+            )
+        })
+        .await;
+        b.kill("node").await;
+        b.start_ended();
+        b.wait_for("a fit cell", |it| it.own.fit_cells == 1).await;
+        wait_for_check(&a, "`maxmemory 8388608` instead of `maxmemory 0`").await;
+    };
+    tokio::select! {
+        biased;
+        () = check => {}
+        () = change_users => {}
+    }
 }

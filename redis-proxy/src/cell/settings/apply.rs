@@ -8,6 +8,7 @@ mod before_serving;
 pub(crate) use before_serving::ServingGuard;
 
 use super::FEW_USERS;
+use super::originals::Originals;
 use super::server::{self, CallError, USER_RIGHTS, Values};
 use crate::session::upstream::cause::{Cause, Diagnosis, HasCause};
 use crate::session::upstream::remedy::REACH_THE_NODES;
@@ -20,6 +21,7 @@ use redoubt_types::limits::{PROVE_DEADLINE, RPC_DEADLINE};
 use redoubt_types::warning::{Topic, Warning, with_remedy};
 use redoubt_types::{BootTime, RunId, Setting, SettingName, SettingsEdit, SettingsTable, SettingsUpdate};
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -92,6 +94,7 @@ pub(crate) struct Applier {
     env: Env,
     client: Client,
     upstream: Upstream,
+    originals: Arc<Originals>,
     /// Its lock is held for each write to the server, and from a takeover until the session's end.
     state: Arc<Mutex<ApplierState>>,
     /// The process of a standby's server, while it must follow the journal's settings.
@@ -133,8 +136,14 @@ impl ApplierState {
 }
 
 impl Applier {
-    pub(crate) fn new(env: Env, client: Client, upstream: Upstream) -> Self {
+    pub(crate) fn new(env: Env, client: Client, upstream: Upstream, aside_dir: &Path) -> Self {
         Applier {
+            originals: Arc::new(Originals::new(
+                env.clone(),
+                client.clone(),
+                aside_dir,
+                upstream.address(),
+            )),
             env,
             client,
             upstream,
@@ -302,46 +311,65 @@ impl Applier {
             Some((process, entries)) if *process == run_id && state.table.is_on() => entries.clone(),
             _ => Vec::new(),
         };
-        let is_idle = undo.is_empty() && changes == Some(SettingsEdit::default());
+        let discarded = self.originals.discarded(run_id, &state.table).await?;
+        let is_idle = undo.is_empty() && discarded.is_empty() && changes == Some(SettingsEdit::default());
         if !is_idle && !planted::on("h32_settings_are_not_applied") {
             let mut control = self.connect(run_id).await?;
             // The server refuses an undo only if it has refused the change too.
             server::write(&mut control, &Vec::from_iter(&undo)).await?;
             state.undo = None;
+            if let Some((name, error)) = server::write(&mut control, &Vec::from_iter(&discarded)).await? {
+                tracing::warn!(
+                    "the server keeps its {name} from before the rejoin, so restart that server: {error}"
+                );
+            }
+            self.originals.forget(run_id, &discarded);
             self.has_changed.store(true, Ordering::Relaxed);
             match changes {
-                Some(changes) => self.write_changes(&mut control, &changes).await?,
-                None => self.write_all(state, &mut control).await?,
+                Some(changes) => self.write_changes(&mut control, run_id, &changes).await?,
+                None => self.write_all(state, &mut control, run_id).await?,
             }
         }
         (state.complete, state.undo) = (Some(run_id), None);
         Ok(())
     }
 
-    async fn write_changes(&self, control: &mut Control, changes: &SettingsEdit) -> Result<(), ApplyError> {
-        self.write(control, changes.entries.iter()).await?;
+    async fn write_changes(
+        &self,
+        control: &mut Control,
+        run_id: RunId,
+        changes: &SettingsEdit,
+    ) -> Result<(), ApplyError> {
+        self.write(control, run_id, changes.entries.iter()).await?;
         let closed = changes.closed_users.iter().map(Vec::as_slice);
         let closed = closed.filter(|user| *user != self.upstream.own_user().as_bytes());
         let closed = closed.filter(|_| !planted::on("h32_standby_keeps_closed_connections"));
         Ok(server::close_connections(control, closed).await?)
     }
 
-    async fn write_all(&self, state: &mut ApplierState, control: &mut Control) -> Result<(), ApplyError> {
+    async fn write_all(
+        &self,
+        state: &mut ApplierState,
+        control: &mut Control,
+        run_id: RunId,
+    ) -> Result<(), ApplyError> {
         state.round += 1;
         write_defaults(&state.table, control).await?;
-        self.write(control, state.table.entries()).await?;
+        self.write(control, run_id, state.table.entries()).await?;
         Ok(state.read_configured(control).await?)
     }
 
     async fn write(
         &self,
         control: &mut Control,
+        run_id: RunId,
         entries: impl Iterator<Item = &Setting>,
     ) -> Result<(), ApplyError> {
         // Another cell's proxy may have another user, and so may have let a client change this proxy's user.
         let own_user = SettingName::User(self.upstream.own_user().into());
         let skipped = [own_user, Lines::setting_name()];
         let entries = Vec::from_iter(entries.filter(|entry| !skipped.contains(&entry.name)));
+        self.originals.read(control, run_id, &entries).await?;
         match server::write(control, &entries).await? {
             Some((name, error)) => Err(ApplyError::Refused(describe_refusal(&name.to_string(), &error))),
             None => Ok(()),

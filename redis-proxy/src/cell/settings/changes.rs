@@ -148,6 +148,12 @@ impl Changes {
         }
     }
 
+    /// Returns the server's value from before its uncommitted changes, if the proxy has read one.
+    pub(super) fn committed_value(&self, name: &SettingName) -> Option<Vec<u8>> {
+        let value = self.known.get(name)?;
+        (!name.is_user() || !value.is_empty()).then(|| value.clone())
+    }
+
     /// Returns about how many names wait for their commit.
     pub(super) fn uncommitted(&self) -> usize {
         self.in_flight

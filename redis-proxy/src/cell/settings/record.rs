@@ -6,6 +6,7 @@
 mod recheck;
 
 use super::changes::{Changes, ConnectionChanges, Forwarded};
+use super::originals::Originals;
 use super::server::{self, CallError, USER_RIGHTS, read_parameters, read_users};
 use crate::session::Session;
 use crate::session::services::BeforeBarrier;
@@ -20,7 +21,7 @@ use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, planted};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning};
-use redoubt_types::{Epoch, Setting, SettingName, Settings, SettingsEdit, SettingsTable};
+use redoubt_types::{Epoch, RunId, Setting, SettingName, Settings, SettingsEdit, SettingsTable};
 use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,6 +39,9 @@ pub(crate) struct Recorder {
     client: Client,
     /// Makes the cell report its server's settings again.
     has_changed: Arc<AtomicBool>,
+    originals: Arc<Originals>,
+    /// The session's server process.
+    run_id: RunId,
     changes: Mutex<Changes>,
     /// The journal's settings, as the last response has shown them.
     journal: Mutex<SettingsState>,
@@ -129,6 +133,7 @@ impl Recorder {
     /// With `is_journal_new`, the settings should be on although no client has changed any.
     pub(super) fn new(
         (env, client, has_changed): (Env, Client, Arc<AtomicBool>),
+        (originals, run_id): (Arc<Originals>, RunId),
         changes: Changes,
         journal: SettingsState,
         has_rights: bool,
@@ -138,6 +143,8 @@ impl Recorder {
             env,
             client,
             has_changed,
+            originals,
+            run_id,
             changes: changes.into(),
             journal: journal.into(),
             has_rights: has_rights.into(),
@@ -193,6 +200,10 @@ impl Recorder {
                         format!("standbys would refuse the master's setting {name}: {error}")
                     }),
             };
+            // The proxy may die right after the commit.
+            self.originals.remember(self.run_id, &edit.entries, |name| {
+                self.changes().committed_value(name).map(Some)
+            });
             self.commit(epoch, &edit, obstacle)
                 .await
                 .map_err(CommitError::Unkeepable)?;

@@ -83,7 +83,7 @@ impl Applier {
             }
             let mut result = self.apply(&mut state, update, run_id).await;
             if result.is_ok() {
-                result = self.write_parameters(&state, &mut control).await;
+                result = self.write_parameters(&state, &mut control, run_id).await;
             }
             state.complete.take_if(|_| result.is_err());
             self.publish(&state, run_id, self.env.now(), result)?;
@@ -113,7 +113,14 @@ impl Applier {
         let changes = Changes::new(known, table, server::count_executed(&mut control).await?);
         let has_changed = Arc::clone(&self.has_changed);
         let parts = (self.env.clone(), self.client.clone(), has_changed);
-        let recorder = Recorder::new(parts, changes, journal, has_rights, is_new);
+        let recorder = Recorder::new(
+            parts,
+            (Arc::clone(&self.originals), run_id),
+            changes,
+            journal,
+            has_rights,
+            is_new,
+        );
         Ok((ServingGuard(state), recorder))
     }
 
@@ -144,12 +151,17 @@ impl Applier {
         Ok(write_defaults(&state.table, control).await?)
     }
 
-    async fn write_parameters(&self, state: &ApplierState, control: &mut Control) -> Result<(), ApplyError> {
+    async fn write_parameters(
+        &self,
+        state: &ApplierState,
+        control: &mut Control,
+        run_id: RunId,
+    ) -> Result<(), ApplyError> {
         if state.has_few_users() {
             return Ok(());
         }
         write_defaults(&state.table, control).await?;
         let parameters = state.table.entries().filter(|entry| !entry.name.is_user());
-        self.write(control, parameters).await
+        self.write(control, run_id, parameters).await
     }
 }

@@ -10718,6 +10718,8 @@ pub enum WarningTopic {
     Certificate = 10,
     /// A setting is unsafe. Every warning without another topic has this one.
     Setting = 11,
+    /// After a recovery, two clusters have a quorum.
+    TwoClusters = 12,
 }
 impl WarningTopic {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -10738,6 +10740,7 @@ impl WarningTopic {
             Self::LateArchive => "WARNING_TOPIC_LATE_ARCHIVE",
             Self::Certificate => "WARNING_TOPIC_CERTIFICATE",
             Self::Setting => "WARNING_TOPIC_SETTING",
+            Self::TwoClusters => "WARNING_TOPIC_TWO_CLUSTERS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -10755,6 +10758,7 @@ impl WarningTopic {
             "WARNING_TOPIC_LATE_ARCHIVE" => Some(Self::LateArchive),
             "WARNING_TOPIC_CERTIFICATE" => Some(Self::Certificate),
             "WARNING_TOPIC_SETTING" => Some(Self::Setting),
+            "WARNING_TOPIC_TWO_CLUSTERS" => Some(Self::TwoClusters),
             _ => None,
         }
     }

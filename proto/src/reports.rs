@@ -10,7 +10,7 @@ const VERSION_BYTES_MAX: usize = 64;
 /// A node keeps this many warnings of one program.
 const WARNINGS_MAX: usize = 32;
 
-const TOPICS: [(Topic, v1::WarningTopic); 11] = [
+const TOPICS: [(Topic, v1::WarningTopic); 12] = [
     (Topic::Outage, v1::WarningTopic::Outage),
     (Topic::WritesFail, v1::WarningTopic::WritesFail),
     (Topic::Refusals, v1::WarningTopic::Refusals),
@@ -22,6 +22,7 @@ const TOPICS: [(Topic, v1::WarningTopic); 11] = [
     (Topic::LateArchive, v1::WarningTopic::LateArchive),
     (Topic::Certificate, v1::WarningTopic::Certificate),
     (Topic::Setting, v1::WarningTopic::Setting),
+    (Topic::TwoClusters, v1::WarningTopic::TwoClusters),
 ];
 
 /// A condition's index is its number in the schema.

@@ -49,10 +49,12 @@ pub enum Topic {
     Certificate,
     /// A setting is unsafe. Every warning without another topic has this one.
     Setting,
+    /// After a recovery, two clusters have a quorum.
+    TwoClusters,
 }
 
 /// Each topic's code, and the words that begin its cause.
-const TOPICS: [(Topic, &str, &str); 10] = [
+const TOPICS: [(Topic, &str, &str); 11] = [
     (Topic::Outage, " [outage]", "clients are not served: "),
     (Topic::WritesFail, " [writes-fail]", "writes fail: "),
     (Topic::Refusals, " [refusals]", "some commands are refused: "),
@@ -63,6 +65,11 @@ const TOPICS: [(Topic, &str, &str); 10] = [
     (Topic::Archive, " [archive]", "the archive can't be written: "),
     (Topic::LateArchive, " [late-archive]", LATE_ARCHIVE),
     (Topic::Certificate, " [certificate]", CERTIFICATE),
+    (
+        Topic::TwoClusters,
+        " [two-clusters]",
+        "two clusters may take writes: ",
+    ),
 ];
 
 impl Topic {

@@ -1,7 +1,6 @@
 //! `redoubt recover`: inspects the surviving nodes of a cluster that has permanently lost its majority, and makes a new cluster from one of
 //! those nodes.
 
-mod live_nodes;
 mod named;
 mod owner;
 
@@ -9,11 +8,10 @@ use crate::args::Recover;
 use crate::failure::Failure;
 use crate::output::{self, Output, progress_bar, set_progress};
 use crate::timestamp;
-use live_nodes::refuse_if_member_answers;
 use named::NamedJournal;
 use redoubt_env::Env;
 use redoubt_env::net::{host_of, is_loopback};
-use redoubt_journal::recover::{Survivor, SurvivorError, furthest};
+use redoubt_journal::recover::{Survivor, SurvivorError, furthest, probe_members};
 use redoubt_journal::storage::{OpenError, Salvage};
 use redoubt_types::{ClusterId, JournalName};
 use serde::Serialize;
@@ -223,6 +221,31 @@ async fn force_new_cluster(
         print_next_steps(survivor, old_id, new_cluster, address);
     }
     Ok(())
+}
+
+/// Fails if a node of the old cluster may answer at the address of a member of the logs `copies`. Otherwise returns a sentence for each
+/// member that may still be running.
+async fn refuse_if_member_answers(env: &Env, copies: &[&Survivor]) -> Result<Vec<String>, Failure> {
+    // The command needs no endpoints, so it has not read the host's file.
+    let with_host_tls = redoubt_config::host_tls().and_then(|tls| tls.towards_nodes(env).ok());
+    let envs = Vec::from_iter([Some(env.clone()), with_host_tls].into_iter().flatten());
+    let live = probe_members(&envs, &Env::real(), copies).await;
+    if !live.answering.is_empty() {
+        return Err(Failure::failed(format!(
+            "can't recover while another node runs: {} still answers. If the remaining nodes are a majority, start this node again and \
+             replace the lost ones (redoubt member replace). Otherwise stop them all, and pass their directories to this command too",
+            live.answering.join(", ")
+        )));
+    }
+    if !live.with_tls.is_empty() {
+        return Err(Failure::failed(format!(
+            "a process that requires TLS listens at the address of {}, so that node may still run. Pass a valid certificate \
+             (--cluster-ca, --cluster-cert, --cluster-key) to identify it, or stop it. If it is another service, block its address in this \
+             host's firewall",
+            live.with_tls.join(", ")
+        )));
+    }
+    Ok(live.unknown)
 }
 
 fn print_next_steps(survivor: &Survivor, old_id: ClusterId, cluster: ClusterId, address: &str) {

@@ -40,11 +40,13 @@
 //! If step 3 came before step 1, the node would lead the *old* cluster, beside the leader that the lost nodes elect.
 
 mod choose;
+mod live_members;
 #[cfg(test)]
 mod tests;
 mod write_rate;
 
 pub use choose::furthest;
+pub use live_members::{LiveMembers, probe_members};
 pub use write_rate::WriteRate;
 
 use super::raft::checkpoint::Checkpoint;

@@ -156,6 +156,9 @@ impl NamedJournal {
                 .as_ref()
                 .filter(|dir| *dir != first)
                 .map(|dir| format!("{dir} has more writes of journal {name} than the first directory")),
+            (self.pending().is_some() && self.furthest.is_none()).then(|| {
+                format!("the copies of journal {name} can't be compared, because a recovery has changed one of them")
+            }),
             base.map(|base| {
                 format!("journal {name} lacks its base {base}: copy the base's two files from another node")
             }),

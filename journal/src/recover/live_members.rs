@@ -3,12 +3,12 @@
 //! A member counts as lost only if nothing accepts a connection at its address. A process that accepts the connection but does not answer
 //! may still be the member. For example, the member may be repairing its log, or it may require a certificate.
 
-use crate::failure::Failure;
+use super::Survivor;
 use futures_util::future::join_all;
+use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
-use redoubt_journal::recover::Survivor;
-use redoubt_types::NodeId;
+use redoubt_types::{JournalName, NodeId};
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -31,12 +31,22 @@ enum Found {
     Unknown(String),
 }
 
-/// Fails if a node of the old cluster answers at the address of any member of the logs `copies`, because that node is not lost and may have
-/// more data. Otherwise returns a sentence for each member that may still be running. The first log is the survivor's log of `default`.
-pub(super) async fn refuse_if_member_answers(
-    env: &Env,
-    copies: &[&Survivor],
-) -> Result<Vec<String>, Failure> {
+/// The members that are not lost, or may not be. All lists are empty if nothing listens at any member's address.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct LiveMembers {
+    /// Each member at whose address a node of the old cluster answers. That node may have more data, so it forbids a recovery.
+    pub answering: Vec<String>,
+    /// Each member at whose address an unidentified program requires TLS. That forbids a recovery too.
+    pub with_tls: Vec<String>,
+    /// A sentence for each other member that may still run. A recovery then needs the administrator's consent.
+    pub unknown: Vec<String>,
+}
+
+/// Asks the address of each member of the logs `copies`. The first log is the survivor's log of `default`.
+///
+/// `envs` has an environment for each certificate that may fit, and must not be empty. `plain` connects without TLS.
+pub async fn probe_members(envs: &[Env], plain: &Env, copies: &[&Survivor]) -> LiveMembers {
     let mut members: Vec<(NodeId, &str, String)> = Vec::new();
     for (id, peer, _) in copies.iter().flat_map(|copy| &copy.members) {
         if members
@@ -50,46 +60,26 @@ pub(super) async fn refuse_if_member_answers(
             ));
         }
     }
-    // The command needs no endpoints, so it has not read the host's file.
-    let with_host_tls = redoubt_config::host_tls().and_then(|tls| tls.towards_nodes(env).ok());
-    let envs = Vec::from_iter([Some(env.clone()), with_host_tls].into_iter().flatten());
     let probes = members
         .iter()
-        .map(|(id, address, at)| probe(env, &envs, copies[0], *id, address, at));
-    let (mut answering, mut with_tls, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
+        .map(|(id, address, at)| probe(envs, plain, copies[0], *id, address, at));
+    let mut live = LiveMembers::default();
     for (found, (.., at)) in join_all(probes).await.into_iter().zip(&members) {
         match found {
             Found::Lost => {}
-            Found::Member => answering.push(at.as_str()),
-            Found::RequiresTls => with_tls.push(at.as_str()),
-            Found::Unknown(why) => unknown.push(why),
+            Found::Member => live.answering.push(at.clone()),
+            Found::RequiresTls => live.with_tls.push(at.clone()),
+            Found::Unknown(why) => live.unknown.push(why),
         }
     }
-    if !answering.is_empty() {
-        return Err(Failure::failed(format!(
-            "can't recover while another node runs: {} still answers. If the remaining nodes are a majority, start this node again and \
-             replace the lost ones (redoubt member replace). Otherwise stop them all, and pass their directories to this command too",
-            answering.join(", ")
-        )));
-    }
-    if !with_tls.is_empty() {
-        return Err(Failure::failed(format!(
-            "a process that requires TLS listens at the address of {}, so that node may still run. Pass a valid certificate \
-             (--cluster-ca, --cluster-cert, --cluster-key) to identify it, or stop it. If it is another service, block its address in this \
-             host's firewall",
-            with_tls.join(", ")
-        )));
-    }
-    Ok(unknown)
+    live
 }
 
-async fn probe(env: &Env, envs: &[Env], survivor: &Survivor, id: NodeId, address: &str, at: &str) -> Found {
+async fn probe(envs: &[Env], plain: &Env, survivor: &Survivor, id: NodeId, address: &str, at: &str) -> Found {
+    let env = &envs[0];
     let conn = match env.timeout(CONNECT_TIMEOUT, env.net().connect(address)).await {
         // With TLS, `connect` includes the handshake, which a frozen process leaves unanswered.
-        Err(_) => match env
-            .timeout(CONNECT_TIMEOUT, Env::real().net().connect(address))
-            .await
-        {
+        Err(_) => match env.timeout(CONNECT_TIMEOUT, plain.net().connect(address)).await {
             Ok(Ok(conn)) => conn,
             _ => return Found::Lost,
         },
@@ -100,14 +90,17 @@ async fn probe(env: &Env, envs: &[Env], survivor: &Survivor, id: NodeId, address
     let first_byte = env.timeout(CONNECT_TIMEOUT, first_byte_of_answer(conn)).await;
     let mut is_other_node = false;
     for env in envs {
-        let node = crate::connect::plain_client(env, &[address.to_owned()]);
-        match node.identify(address).await {
+        let config = ClientConfig {
+            endpoints: vec![address.to_owned()],
+            journal: JournalName::default(),
+            cluster: None,
+        };
+        // After an interrupted run, the survivor has the new id already. So compare the id with which its log began too.
+        let is_old = |cluster| cluster == survivor.cluster || Some(cluster) == survivor.began_as;
+        match Client::new(env.clone(), config).identify(address).await {
             // The old cluster may have replaced the member while the survivor was down.
-            Ok(found) if found.cluster == Some(survivor.cluster) => return Found::Member,
-            // After an interrupted run, the survivor has the new id already. So compare the id with which its log began.
-            Ok(found)
-                if found.node == id && found.cluster.is_some() && found.cluster != survivor.began_as =>
-            {
+            Ok(found) if found.cluster.is_some_and(is_old) => return Found::Member,
+            Ok(found) if found.node == id && found.cluster.is_some() => {
                 return Found::Unknown(format!(
                     "node {at} has been recovered already, and runs another cluster"
                 ));

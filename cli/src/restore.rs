@@ -2,6 +2,7 @@
 
 pub(crate) mod choose;
 pub(crate) mod dataset;
+mod directory;
 mod live;
 pub(crate) mod notes;
 pub(crate) mod rebuild;

@@ -25,9 +25,9 @@ pub(crate) struct Restore {
     pub(crate) source: Source,
     #[command(flatten)]
     pub(crate) to: To,
-    /// Bring back the writes that this RDB file of a saved server holds and the journal lacks. Keys whose value has changed since are
-    /// kept and listed, unless you pass --replace. Name a moment only if the command asks for the point where the histories
-    /// part.
+    /// Bring back the writes that the journal lacks, from the RDB file of a saved server, or from the data directory of a stopped node of
+    /// the other cluster after a recovery. Keys that have changed since are kept and listed, unless you pass --replace. Name a moment only
+    /// if the command asks for the point where the histories part.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["rdb", "latest", "dataset", "keep", "with_settings"])]
     pub(crate) saved: Option<PathBuf>,
     /// Read all shards of this sharded dataset, each slot from its owner. It needs a URL in --into, and --to-time or --latest.

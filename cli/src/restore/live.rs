@@ -1,6 +1,7 @@
 //! `redoubt restore --into redis://…`: writes into a server or a sharded dataset that is in use, with ordinary client commands.
 
 use super::choose::{Own, Wish};
+use super::directory::SavedJournal;
 use super::scratch::config;
 use super::{dataset, notes, source};
 use crate::args::{DatasetSource, Restore};
@@ -85,7 +86,18 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
             .await?
             .client;
         let fork = Some(args.to.moment()).filter(|moment| *moment != Moment::Tail);
-        let outcome = live.merge(saved, (&journal, fork), &scratch, &progress).await?;
+        let outcome = match saved.is_dir() {
+            false => live.merge(saved, (&journal, fork), &scratch, &progress).await?,
+            true => {
+                progress(format!("copying {}", saved.display()));
+                let other = SavedJournal::open(env, saved, journal.journal(), &scratch.dir).await?;
+                let merged =
+                    live.merge_journal((saved, &other.client), (&journal, fork), &scratch, &progress);
+                let merged = merged.await;
+                other.close().await;
+                merged?
+            }
+        };
         let fork = String::from_iter(outcome.datasets.iter().map(|report| report.at.to_string()));
         let (changes, file) = (describe_changes(&outcome, is_dry_run), saved.display());
         let text = format!("{address}: {changes}, from the writes in {file} after offset {fork}");

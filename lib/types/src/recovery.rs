@@ -11,6 +11,8 @@ use crate::{ClusterId, Lineage, Offset, ReplId};
 
 /// The number of bytes at the start of a recovered cluster's id that stay random.
 const RANDOM_BYTES: usize = 8;
+/// Precedes the ancestor in the name of a saved file.
+const AFTER: &str = "-after-";
 
 fn mark_of(replid: &ReplId) -> [u8; 8] {
     let number = u64::from_str_radix(&replid.as_str()[..16], 16).unwrap_or_default();
@@ -27,7 +29,22 @@ impl ClusterId {
     }
 }
 
+impl ReplId {
+    /// Returns the end of a file's name, before `.rdb`. It says that the saved server followed this replid up to `end`. An RDB file names
+    /// only the server's present replid, which the journal may never have had.
+    pub fn as_ancestor_in_name(&self, end: Offset) -> String {
+        format!("{AFTER}{self}-{}", end.get())
+    }
+}
+
 impl Lineage {
+    /// Returns the offset at which a saved server has left this journal, if the file's `name` has an ancestor from this lineage.
+    pub fn fork_in_name(&self, name: &str, tail: Offset) -> Option<Offset> {
+        let (replid, end) = name.strip_suffix(".rdb")?.rsplit_once(AFTER)?.1.split_once('-')?;
+        let own_end = self.end_of(&ReplId::parse(replid.as_bytes()).ok()?, tail)?;
+        Some(own_end.min(Offset::new(end.parse().ok()?)))
+    }
+
     /// Returns the replid that was last at the journal's newest recovery, if it was ever recovered. `cluster` is the journal's.
     pub fn recovered_in(&self, cluster: ClusterId) -> Option<ReplId> {
         let mut replids = self.steps().map(|step| step.replid);
@@ -58,6 +75,20 @@ mod tests {
     fn push(lineage: &mut Lineage, n: u8, from: u64) {
         let (replid, from, epoch) = (id(n), Offset::new(from), Epoch::new(n.into()));
         lineage.push(LineageStep { replid, from, epoch }, from).unwrap();
+    }
+
+    #[test]
+    fn a_saved_file_forks_where_its_ancestor_ends_first() {
+        let mut lineage = Lineage::new(id(1));
+        push(&mut lineage, 2, 100);
+        let fork = |n, end| {
+            let name = format!("aside-9{}.rdb", id(n).as_ancestor_in_name(Offset::new(end)));
+            lineage.fork_in_name(&name, Offset::new(200)).map(Offset::get)
+        };
+        assert_eq!(
+            [fork(1, 50), fork(1, 150), fork(2, 150), fork(9, 50)],
+            [Some(50), Some(100), Some(150), None]
+        );
     }
 
     #[test]

@@ -261,8 +261,9 @@ impl Performer {
                 path = %path.display(),
                 bytes,
                 "the former master has writes that the journal lacks, so its dataset is saved at this path before it \
-                 becomes a replica. Clients got no reply to those writes, unless a recovery from lost nodes dropped them. If data is \
-                 missing, run `redoubt restore --saved {} --into …` as docs/run/disasters.md shows. Then delete the file",
+                 becomes a replica. After `redoubt recover`, even a mistaken one, those writes may have been acknowledged: run \
+                 `redoubt restore --saved {} --into …` as docs/run/disasters.md shows. Otherwise no client got a reply to them. \
+                 Delete the file once you don't need it",
                 std::path::absolute(&path).as_ref().unwrap_or(&path).display()
             ),
             Err(NotSaved {

@@ -48,10 +48,12 @@ pub(super) async fn save_if_diverged(
 ) -> Result<Option<(PathBuf, u64)>, NotSaved> {
     let (files, dir) = (context.env.files(), &context.config.aside_dir);
     let (run_id, offset) = (state.server.run_id, state.replication.offset);
+    let (replication, mut is_known) = (&state.replication, false);
     let (extra_bytes, may_be_acknowledged) = match context.client.describe(RPC_DEADLINE).await {
         Ok(journal) => {
             let (tail, position) = (journal.position.tail, (state.replication.replid, offset));
             let is_lost = journal.lineage.may_have_lost(journal.cluster, tail, position);
+            is_known = journal.lineage.end_of(&replication.replid, tail).is_some();
             (state.beyond(&LastWriter::from(journal)), is_lost)
         }
         // The journal does not respond, so assume that it has none of the server's bytes.
@@ -66,7 +68,13 @@ pub(super) async fn save_if_diverged(
     {
         return Ok(None);
     }
-    let name = format!("aside-{offset}-{}.rdb", &run_id.to_string()[..8]);
+    // The master may have served another cluster. Only its former replid then tells `redoubt restore --saved` where the histories part.
+    let ancestor = replication
+        .replid2
+        .zip(replication.second_offset)
+        .filter(|_| !is_known);
+    let ancestor = ancestor.map_or(String::new(), |(replid, end)| replid.as_ancestor_in_name(end));
+    let name = format!("aside-{offset}-{}{ancestor}.rdb", &run_id.to_string()[..8]);
     let path = dir.join(name);
     if files.open(&path, Mode::Read).is_ok() {
         // An earlier attempt has saved the file. It may have stopped right after the rename, so sync the directory.

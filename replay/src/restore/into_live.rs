@@ -11,7 +11,7 @@
 //!
 //! In the order of the data: `checks` tries the target, `past` names the source, and `rdb_file` reads the built dataset in batches. `keys`,
 //! `libraries` and `settings` turn it into commands, which `router` takes to the right masters. `merge` brings back the writes of a saved
-//! server instead, from the point that `fork` finds.
+//! server instead, from the point that `fork` finds. `touched` finds the conflicts that the values hide.
 
 mod changes;
 mod checks;
@@ -30,6 +30,7 @@ mod router;
 mod session;
 mod settings;
 mod topology;
+mod touched;
 
 pub use error::GiveError;
 pub use options::{Existing, MARKER_KEY, Options, Recipient, SettingCommand};

@@ -115,6 +115,14 @@ fn usable_starts(bases: Vec<Base>, beginning: Offset) -> Vec<Option<Base>> {
     empty_start.into_iter().chain(bases).collect()
 }
 
+/// Returns the oldest position that can be restored.
+pub(super) async fn oldest_position(client: &Client) -> Result<StreamPosition, MomentError> {
+    let (bases, beginning) = client.bases().await?;
+    let starts = usable_starts(bases, beginning);
+    let start = starts.first().ok_or(MomentError::TooOld { oldest: beginning })?;
+    Ok(StreamPosition::at_base(start.as_ref()))
+}
+
 /// Finds `moment` in the journal. Also finds the newest base that lies before `moment` and that some node still holds.
 ///
 /// # Errors

@@ -100,6 +100,13 @@ async fn the_lost_writes_come_back_and_later_writes_stay() {
     );
     assert!(query::<i64>(&mut client, ("TTL", "expiring")).await > 4000);
     assert_eq!(query::<u8>(&mut client, ("FCALL", "f", 0)).await, 7);
+    // The key is absent now, as it was at the fork.
+    run_commands(&mut client, "DEL created").await;
+    assert_contains(
+        &failed(forked.merge(&file, "").await),
+        &["conflict: kept \"created\""],
+    );
+    assert_eq!(get(&mut client, "created").await, None);
     let typo = failed(forked.merge(&file, "--replace --only-key btoh").await);
     assert_contains(&typo, &["no lost write of the key \"btoh\""]);
     succeeded(forked.merge(&file, "--replace").await);
@@ -127,10 +134,11 @@ async fn a_file_is_merged_only_if_it_continues_the_journal() {
     let file = save(&mut forked.former).await;
     assert_contains(
         &failed(forked.merge(&file, "").await),
-        &["another cluster", &fork.to_string()],
+        &["another cluster", "--to-offset"],
     );
     let tail = forked.cluster.describe(SOON).await.position.tail;
     failed(forked.merge(&file, &format!("--to-offset {tail}")).await);
+    assert_eq!(query::<Vec<u8>>(&mut client, ("MGET", "a", "b")).await, [1, 3]);
     let named = format!("--to-offset {fork}");
     succeeded(forked.merge(&file, &named).await);
 

@@ -7,7 +7,7 @@ use redoubt_shards::slot_of;
 use redoubt_types::{Db, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 
-type KeyId = (Db, Vec<u8>);
+pub(super) type KeyId = (Db, Vec<u8>);
 
 /// The differences between two datasets.
 #[derive(Default)]
@@ -16,6 +16,8 @@ pub(super) struct Changes {
     pub(super) written: BTreeMap<KeyId, Option<State>>,
     /// The keys that it lacks, with their states at the fork.
     pub(super) deleted: BTreeMap<KeyId, State>,
+    /// The changed keys that are conflicts, whatever their present values.
+    pub(super) touched: BTreeSet<KeyId>,
     /// The slots in which it has keys.
     pub(super) occupied: BTreeSet<u16>,
     /// The number of keys that are in both datasets.

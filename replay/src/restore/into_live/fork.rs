@@ -5,44 +5,79 @@
 //! the journal:       ── replid X ─────────── fork ───── replid Y ─────▶ the tail
 //! ```
 //!
-//! If the lineage has the file's replid, the fork is where that replid ends. Otherwise the file is from a master that the recovered node
-//! never heard of, or from another cluster. The journal does not record the offset of a recovery, so the user must name the fork. The first master
-//! after a recovery begins a new replid, so only the start of a replid can be the fork. A later offset would be dangerous: the writes
-//! between the real fork and that offset would look like changes that the saved server has undone.
+//! If the lineage has the file's replid, the fork is where that replid ends. Otherwise the file is from a master that the journal never
+//! heard of. The proxy then puts the master's former replid into the file's name. If that fails too, the user must name the fork.
+//!
+//! A named fork may be wrong, so no message suggests one. With too early an offset, a key that was created before the real fork looks like a
+//! lost write. With too late an offset, the journal's own writes look like changes that the saved server has undone. `touched` guards both.
 
 use redoubt_types::{Lineage, Offset, ReplId};
-use std::collections::BTreeSet;
 
-/// The most offsets that a message offers.
-const OFFERS_MAX: usize = 5;
+/// The reason to believe in a fork.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Evidence {
+    /// The replids prove it.
+    Replids,
+    /// The user has named the offset at which a master began. The first master after a recovery begins at the fork.
+    NamedStart,
+    /// The user has named any other offset.
+    Named,
+}
 
-/// Returns the fork of a file that was saved at offset `at` under `replid`. `named` is the user's choice.
+/// Returns the fork of the file `name`, which was saved at offset `at` under `replid`. `named` is the user's choice.
 ///
 /// # Errors
 /// When there is no fork, or it is unknown. The text continues a sentence that begins with the file's name.
-pub(super) fn find(
+pub(super) fn of_file(
     (lineage, tail): (&Lineage, Offset),
-    (replid, at): (ReplId, Offset),
+    (name, replid, at): (&str, ReplId, Offset),
     named: Option<Offset>,
-) -> Result<Offset, String> {
-    let starts = BTreeSet::from_iter(lineage.steps().map(|step| step.from));
-    let fork = match (lineage.end_of(&replid, tail), named) {
+) -> Result<(Offset, Evidence), String> {
+    let proven = lineage
+        .end_of(&replid, tail)
+        .or_else(|| lineage.fork_in_name(name, tail));
+    let unknown = || {
+        format!(
+            "has the replication id {replid}, which the journal has never had, so it may be from another cluster or journal. If a \
+             recovery has split this journal, pass --saved the data directory of a node of the other cluster instead. Or pass --to-offset \
+             with the offset from the line `the journal ends at offset …` of that `redoubt recover`"
+        )
+    };
+    settle(lineage, at, proven, named)?.ok_or_else(unknown)
+}
+
+/// Like [`of_file`], for the journal of another cluster.
+pub(super) fn of_journal(
+    (lineage, tail): (&Lineage, Offset),
+    (other, at): (&Lineage, Offset),
+    named: Option<Offset>,
+) -> Result<(Offset, Evidence), String> {
+    let is_related = lineage.steps().next() == other.steps().next();
+    let proven = is_related.then(|| lineage.shared_end(tail, (other, at)));
+    let unknown = "shares no history with the journal, so it may be from another deployment. If the journal was created again after a \
+                   recovery, pass --to-offset 0";
+    settle(lineage, at, proven, named)?.ok_or_else(|| unknown.to_owned())
+}
+
+/// Compares the `proven` and the `named` fork of a history that ends at `at`. Returns `None` if there is neither.
+fn settle(
+    lineage: &Lineage,
+    at: Offset,
+    proven: Option<Offset>,
+    named: Option<Offset>,
+) -> Result<Option<(Offset, Evidence)>, String> {
+    let (fork, evidence) = match (proven, named) {
         (Some(end), Some(named)) if named != end && at > end => {
             return Err(format!(
                 "leaves the journal's history at offset {end}, not at {named}: name no moment"
             ));
         }
-        (Some(end), _) => end,
-        (None, Some(named)) if starts.contains(&named) => named,
-        (None, _) => {
-            let offers = starts.range(..at).rev().take(OFFERS_MAX);
-            let offers = Vec::from_iter(offers.map(Offset::to_string)).join(", ");
-            return Err(format!(
-                "has the replication id {replid}, which the journal has never had, so it may be from another cluster or journal. If it is \
-                 this journal's server from before a recovery, pass --to-offset with the offset at which `redoubt recover` said that the \
-                 log ends. It must be an offset at which a master began: [{offers}], newest first"
-            ));
+        (Some(end), _) => (end, Evidence::Replids),
+        (None, Some(named)) if lineage.steps().any(|step| step.from == named) => {
+            (named, Evidence::NamedStart)
         }
+        (None, Some(named)) => (named, Evidence::Named),
+        (None, None) => return Ok(None),
     };
     if at <= fork {
         return Err(format!(
@@ -50,7 +85,7 @@ pub(super) fn find(
              values back. To go back to that state, pass --to-offset {at} without --saved"
         ));
     }
-    Ok(fork)
+    Ok(Some((fork, evidence)))
 }
 
 #[cfg(test)]
@@ -62,23 +97,34 @@ mod tests {
         ReplId::from_random([number; 20])
     }
 
-    /// Replid 1 ends at offset 100, replid 2 at 200, and replid 3 at the tail, 300.
-    fn fork(replid: u8, at: u64, named: Option<u64>) -> Result<u64, String> {
-        let step = |number: u8| LineageStep {
-            replid: id(number),
-            from: Offset::new(u64::from(number - 1) * 100),
-            epoch: Epoch::new(u64::from(number)),
+    /// Each step has a replid's number and its start.
+    fn lineage(steps: &[(u8, u64)]) -> Lineage {
+        let step = |(number, from): &(u8, u64)| LineageStep {
+            replid: id(*number),
+            from: Offset::new(*from),
+            epoch: Epoch::new(u64::from(*number)),
         };
-        let lineage = Lineage::from_steps(&[step(1), step(2), step(3)]).unwrap();
-        let journal = (&lineage, Offset::new(300));
-        find(journal, (id(replid), Offset::new(at)), named.map(Offset::new)).map(Offset::get)
+        Lineage::from_steps(&Vec::from_iter(steps.iter().map(step))).unwrap()
+    }
+
+    const STEPS: [(u8, u64); 3] = [(1, 0), (2, 100), (3, 200)];
+    const TAIL: Offset = Offset::new(300);
+
+    fn fork_of(name: &str, replid: u8, at: u64, named: Option<u64>) -> Result<(u64, Evidence), String> {
+        let file = (name, id(replid), Offset::new(at));
+        let (fork, evidence) = of_file((&lineage(&STEPS), TAIL), file, named.map(Offset::new))?;
+        Ok((fork.get(), evidence))
+    }
+
+    fn fork(replid: u8, at: u64, named: Option<u64>) -> Result<(u64, Evidence), String> {
+        fork_of("dump.rdb", replid, at, named)
     }
 
     #[test]
     fn a_known_replid_forks_where_it_ends() {
-        assert_eq!(fork(1, 250, None), Ok(100));
-        assert_eq!(fork(1, 250, Some(100)), Ok(100));
-        assert_eq!(fork(3, 301, None), Ok(300));
+        assert_eq!(fork(1, 250, None), Ok((100, Evidence::Replids)));
+        assert_eq!(fork(1, 250, Some(100)), Ok((100, Evidence::Replids)));
+        assert_eq!(fork(3, 301, None), Ok((300, Evidence::Replids)));
         assert!(fork(1, 250, Some(200)).unwrap_err().contains("at offset 100"));
         for (replid, at) in [(1, 100), (2, 50), (3, 300)] {
             assert!(fork(replid, at, None).unwrap_err().contains("no lost write"));
@@ -86,10 +132,38 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_replid_needs_the_start_of_a_master() {
-        assert!(fork(9, 150, None).unwrap_err().contains("[100, 0]"));
-        assert!(fork(9, 150, Some(120)).unwrap_err().contains("[100, 0]"));
+    fn an_unknown_replid_needs_an_ancestor_or_a_named_fork() {
+        assert!(fork(9, 150, None).unwrap_err().contains("has never had"));
         assert!(fork(9, 150, Some(200)).unwrap_err().contains("no lost write"));
-        assert_eq!(fork(9, 150, Some(100)), Ok(100));
+        assert_eq!(fork(9, 150, Some(100)), Ok((100, Evidence::NamedStart)));
+        assert_eq!(fork(9, 150, Some(120)), Ok((120, Evidence::Named)));
+        let name = format!("aside{}.rdb", id(2).as_ancestor_in_name(Offset::new(120)));
+        assert_eq!(fork_of(&name, 9, 150, None), Ok((120, Evidence::Replids)));
+        assert!(
+            fork_of(&name, 9, 150, Some(0))
+                .unwrap_err()
+                .contains("at offset 120")
+        );
+    }
+
+    #[test]
+    fn another_journal_forks_where_the_lineages_part() {
+        let fork = |steps: &[(u8, u64)], named: Option<Offset>| {
+            of_journal(
+                (&lineage(&STEPS), TAIL),
+                (&lineage(steps), Offset::new(500)),
+                named,
+            )
+        };
+        let two_masters_later = [(1, 0), (2, 100), (8, 120), (9, 400)];
+        assert_eq!(
+            fork(&two_masters_later, None),
+            Ok((Offset::new(120), Evidence::Replids))
+        );
+        assert!(fork(&[(7, 0)], None).unwrap_err().contains("shares no history"));
+        assert_eq!(
+            fork(&[(7, 0)], Some(Offset::ZERO)),
+            Ok((Offset::ZERO, Evidence::NamedStart))
+        );
     }
 }

@@ -4,17 +4,18 @@
 use super::changes::Changes;
 use super::compare::{self, State, Verdict};
 use super::error::GiveError;
-use super::fork;
+use super::fork::{self, Evidence};
 use super::options::Existing;
 use super::outcome::Outcome;
 use super::rdb_file::{Key, RdbFile};
 use super::router::Request;
 use super::session::{LiveRestore, Progress};
+use super::touched;
 use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
 use crate::restore::dataset::{RestoreError, make_dataset_at};
 use crate::restore::point::{MomentError, locate};
 use crate::source::Moment;
-use redoubt_client::Client;
+use redoubt_client::{Client, Description};
 use redoubt_env::net::BoxFuture;
 use redoubt_rdb::{KeyName, Summary};
 use redoubt_resp::reply::Value;
@@ -34,6 +35,8 @@ struct Change {
     saved: Option<State>,
     /// A shard deletes the keys of the slots that it gives away. Such a key must not be deleted at its new owner.
     may_have_moved: bool,
+    /// The journal has written the key too, even if it has the fork's value again.
+    is_touched: bool,
 }
 
 impl LiveRestore {
@@ -51,33 +54,90 @@ impl LiveRestore {
         progress: &'a (dyn Fn(String) + Send + Sync),
     ) -> BoxFuture<'a, Result<Outcome, RestoreError>> {
         Box::pin(async move {
-            let env = self.env.clone();
             progress(format!("checking {}", saved.display()));
             let summary = self.check_file(saved).await?;
-            let (fork, is_known) = self.find_fork(saved, &summary, journal, fork).await?;
-            let point = locate(&env, journal, Moment::Offset(fork)).await?;
-            let slots = self.owned_slots(journal, fork).await?;
-            let dataset = make_dataset_at(&env, journal, point, scratch, progress).await?;
-            progress("comparing the file with the journal's dataset".to_owned());
-            let at_fork = RdbFile::open(&env, &dataset.server.rdb())?;
-            let mut changes = Changes::between(at_fork, RdbFile::open(&env, saved)?).await?;
-            self.tally.outcome.datasets.push(dataset.report);
-            if !is_known && changes.look_unrelated(env.wall()) {
-                let why = format!(
-                    "{} lacks most keys that the journal had at offset {fork}, so it seems to be from another cluster or journal",
-                    saved.display()
-                );
-                return Err(self.router.unfit(why).into());
-            }
-            self.select_changes(&mut changes, slots.as_ref());
-            self.check_one_database(changes.written.keys().chain(changes.deleted.keys()))?;
-            self.router.has_written = !self.options.is_dry_run;
-            self.merge_libraries(&changes.fork_libraries, &changes.saved_libraries)
-                .await?;
-            self.merge_changes(saved, changes, slots.is_some(), progress)
-                .await?;
-            Ok(std::mem::take(&mut self.tally.outcome))
+            let Some((replid, at)) = summary.repl_id.zip(summary.repl_offset) else {
+                let why = "names no replication id and offset. Save the server with `redis-cli --rdb FILE`";
+                return Err(self.unfit_source(saved, why));
+            };
+            let (own, named) = self.describe_with_fork(journal, fork).await?;
+            let name = saved.file_name().unwrap_or_default().to_string_lossy();
+            let fork = fork::of_file((&own.lineage, own.position.tail), (&name, replid, at), named);
+            let fork = fork.map_err(|why| self.unfit_source(saved, &why))?;
+            self.merge_file((saved, saved), (journal, fork), scratch, progress)
+                .await
         })
+    }
+
+    /// Like [`LiveRestore::merge`], for the writes in `other`: the same journal in another cluster. Messages call that journal `name`.
+    /// The two lineages show the fork.
+    ///
+    /// # Errors
+    /// As for [`LiveRestore::merge`].
+    pub fn merge_journal<'a>(
+        &'a mut self,
+        (name, other): (&'a Path, &'a Client),
+        (journal, fork): (&'a Client, Option<Moment>),
+        scratch: &'a ScratchConfig,
+        progress: &'a (dyn Fn(String) + Send + Sync),
+    ) -> BoxFuture<'a, Result<Outcome, RestoreError>> {
+        Box::pin(async move {
+            let env = self.env.clone();
+            let (own, named) = self.describe_with_fork(journal, fork).await?;
+            let (saved, _) = self.describe_with_fork(other, None).await?;
+            let fork = fork::of_journal(
+                (&own.lineage, own.position.tail),
+                (&saved.lineage, saved.position.tail),
+                named,
+            );
+            let fork = fork.map_err(|why| self.unfit_source(name, &why))?;
+            let end = locate(&env, other, Moment::Tail).await?;
+            let dataset = make_dataset_at(&env, other, end, scratch, progress).await?;
+            let file = dataset.server.rdb();
+            self.check_file(&file).await?;
+            self.merge_file((name, &file), (journal, fork), scratch, progress)
+                .await
+        })
+    }
+
+    async fn merge_file(
+        &mut self,
+        (name, saved): (&Path, &Path),
+        (journal, (fork, evidence)): (&Client, (Offset, Evidence)),
+        scratch: &ScratchConfig,
+        progress: Progress<'_>,
+    ) -> Result<Outcome, RestoreError> {
+        let env = self.env.clone();
+        let point = locate(&env, journal, Moment::Offset(fork)).await?;
+        let slots = self.owned_slots(journal, fork).await?;
+        let dataset = make_dataset_at(&env, journal, point.clone(), scratch, progress).await?;
+        progress("comparing the saved data with the journal's dataset".to_owned());
+        let at_fork = RdbFile::open(&env, &dataset.server.rdb())?;
+        let mut changes = Changes::between(at_fork, RdbFile::open(&env, saved)?).await?;
+        self.tally.outcome.datasets.push(dataset.report);
+        if evidence != Evidence::Replids && changes.look_unrelated(env.wall()) {
+            let why = format!(
+                "lacks most keys that the journal had at offset {fork}, so it seems to be from another cluster or journal"
+            );
+            return Err(self.unfit_source(name, &why));
+        }
+        self.select_changes(&mut changes, slots.as_ref());
+        self.check_one_database(changes.written.keys().chain(changes.deleted.keys()))?;
+        if self.existing != Existing::Replace {
+            progress("reading the journal's later writes".to_owned());
+            changes.touched = touched::find(&env, journal, (&point, evidence), &changes).await?;
+        }
+        self.router.has_written = !self.options.is_dry_run;
+        self.merge_libraries(&changes.fork_libraries, &changes.saved_libraries)
+            .await?;
+        self.merge_changes(saved, changes, slots.is_some(), progress)
+            .await?;
+        Ok(std::mem::take(&mut self.tally.outcome))
+    }
+
+    /// Returns the error for a source called `name`. `why` continues a sentence that begins with that name.
+    fn unfit_source(&mut self, name: &Path, why: &str) -> RestoreError {
+        self.router.unfit(format!("{} {why}", name.display())).into()
     }
 
     /// Reads the whole file, and checks that the target can take its keys.
@@ -99,31 +159,17 @@ impl LiveRestore {
         Ok(summary)
     }
 
-    /// Returns the fork, and whether the journal knows the file's replid.
-    async fn find_fork(
+    /// Describes `journal`, and returns the offset of the `named` fork.
+    async fn describe_with_fork(
         &mut self,
-        path: &Path,
-        summary: &Summary,
         journal: &Client,
         named: Option<Moment>,
-    ) -> Result<(Offset, bool), RestoreError> {
-        let Some((replid, at)) = summary.repl_id.zip(summary.repl_offset) else {
-            let why = format!(
-                "{} names no replication id and offset. Save the server with `redis-cli --rdb FILE`",
-                path.display()
-            );
-            return Err(self.router.unfit(why).into());
-        };
+    ) -> Result<(Description, Option<Offset>), MomentError> {
         let named = match named {
             Some(moment) => Some(locate(&self.env, journal, moment).await?.position.at),
             None => None,
         };
-        let described = journal.describe(REBUILD_CONFIRM_DEADLINE).await;
-        let described = described.map_err(MomentError::from)?;
-        let (lineage, tail) = (&described.lineage, described.position.tail);
-        let fork = fork::find((lineage, tail), (replid, at), named);
-        let fork = fork.map_err(|why| self.router.unfit(format!("{} {why}", path.display())))?;
-        Ok((fork, lineage.end_of(&replid, tail).is_some()))
+        Ok((journal.describe(REBUILD_CONFIRM_DEADLINE).await?, named))
     }
 
     /// Drops the changes that the user does not want, and those outside a shard's `slots`. A named key without a change is a failure.
@@ -171,8 +217,10 @@ impl LiveRestore {
             let Some(keys) = keys else { break };
             let mut batch = Vec::new();
             for key in keys {
+                let id = (key.db, key.name.clone());
                 batch.push(Change {
-                    fork: changes.written.remove(&(key.db, key.name.clone())).flatten(),
+                    fork: changes.written.remove(&id).flatten(),
+                    is_touched: changes.touched.contains(&id),
                     saved: Some(key.state()),
                     may_have_moved: false,
                     key,
@@ -188,6 +236,7 @@ impl LiveRestore {
             deletions.push(Change {
                 fork: Some(state),
                 saved: None,
+                is_touched: changes.touched.contains(&(db, name.clone())),
                 may_have_moved: is_shard && !changes.occupied.contains(&slot_of(&name)),
                 key: Key {
                     db,
@@ -278,6 +327,7 @@ impl LiveRestore {
                     self.existing,
                 ) {
                     Verdict::Deleted | Verdict::Conflict if change.may_have_moved => Verdict::MaybeMoved,
+                    verdict if verdict.writes() && change.is_touched => Verdict::Conflict,
                     verdict => verdict,
                 }
             });

@@ -193,12 +193,7 @@ pub(super) async fn the_survivor_was_down_first(deployment: &mut Deployment) {
     deployment.site.power_on(&others);
     deployment.site.run_block_on(&set_aside, &others);
     deployment.site.run_block(&add);
-    println!(
-        "{}",
-        deployment
-            .site
-            .run_block(&from_journal.replace_example("OFFSET", offset))
-    );
+    println!("{}", deployment.site.run_block(&from_journal));
     deployment.assert_whole().await;
 }
 

@@ -30,6 +30,8 @@ pub(crate) struct Context {
     pub(crate) executor: Executor,
     pub(crate) fleet: Fleet,
     pub(crate) metrics: Metrics,
+    /// Whether the latest verdicts show two clusters with a quorum. A client of the operator could then bind itself to either (H26).
+    pub(crate) has_two_clusters: watch::Sender<bool>,
     hosts: HostSites,
     /// The sites of the fleet that are Kubernetes clusters.
     clusters: Mutex<BTreeMap<String, Arc<KubernetesSite>>>,
@@ -63,6 +65,7 @@ impl Context {
         let context = Context {
             fleet: Fleet::new(&env),
             metrics: Metrics::default(),
+            has_two_clusters: watch::Sender::default(),
             hosts,
             clusters: Mutex::default(),
             declaration: Mutex::new(Arc::clone(&declaration)),

@@ -13,7 +13,7 @@ use redoubt_client::Client;
 use redoubt_dataset::{Judged, Listing, Needs};
 use redoubt_executor::{Notice, NoticeState, Weight};
 use redoubt_types::JournalName;
-use redoubt_verdict::{Kind, Problem, Verdict, survey_pause};
+use redoubt_verdict::{Kind, Level, Problem, Verdict, survey_pause};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -33,7 +33,13 @@ pub(crate) async fn run(context: Arc<Context>, active_store: ActiveStore) {
             context.record_quotas(listing.list.as_ref());
             let verdicts = judge_instances(&context, &nodes, &listing).await;
             kept_client = listing.list.is_some_and(|list| list.confirmed).then_some(nodes);
-            let is_acting = active_store.borrow().is_some();
+            let mut problems = verdicts.values().flat_map(|verdict| &verdict.problems);
+            let is_split = problems.any(|it| it.kind == Kind::OldCluster && it.level == Level::Down);
+            context
+                .has_two_clusters
+                .send_if_modified(|was| std::mem::replace(was, is_split) != is_split);
+            // No operator takes the lease beside two clusters, so each one raises the alarms.
+            let is_acting = is_split || active_store.borrow().is_some();
             for notice in alarms.update(context.env.now(), &verdicts, is_acting) {
                 context.executor.notify(&notice);
             }

@@ -21,6 +21,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 const TICK: Duration = Duration::from_millis(250);
+const TWO_CLUSTERS: &str =
+    "after a recovery, two clusters have a quorum. `redoubt health` says how to choose one";
 
 /// Runs until `stop` is ready. The next operator continues any unfinished tasks.
 pub(crate) async fn run(
@@ -110,6 +112,7 @@ async fn compete_for_lease(context: Arc<Context>, active_store: ActiveStore) {
         let why = tokio::select! {
             biased;
             error = store.lease.lost() => error.to_string(),
+            () = two_clusters(&context, true) => TWO_CLUSTERS.to_owned(),
             Err(why) = run_loops(&context, &store) => why,
         };
         active_store.send_replace(None);
@@ -117,6 +120,12 @@ async fn compete_for_lease(context: Arc<Context>, active_store: ActiveStore) {
         store.lease.release().await;
         context.env.sleep(TICK).await;
     }
+}
+
+/// Waits until the verdicts show two clusters, or until they no longer do.
+async fn two_clusters(context: &Context, wanted: bool) {
+    let mut shown = context.has_two_clusters.subscribe();
+    drop(shown.wait_for(|is_shown| *is_shown == wanted).await);
 }
 
 async fn acquire(context: &Context) -> Lease {
@@ -132,6 +141,10 @@ async fn acquire(context: &Context) -> Lease {
         };
         tokio::select! {
             biased;
+            () = two_clusters(context, true) => {
+                tracing::warn!("can't take the operator's lease: {TWO_CLUSTERS}");
+                two_clusters(context, false).await;
+            }
             result = attempt => match result {
                 Ok(lease) => return lease,
                 Err(why) => log.log_if_due(context.env.now(), "can't take the operator's lease", &[why]),

@@ -1,6 +1,8 @@
 //! The command line, the page and the operator find the same problems in the same cluster.
 
-use redoubt_tests::{NodeSet, Program, ensure, eventually, free_address, redoubt, succeeded, words_of};
+use redoubt_tests::{
+    NodeSet, Program, ensure, eventually, free_address, redoubt, succeeded, wait_for_log, words_of,
+};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +16,7 @@ struct Watchers {
     endpoints: String,
     page: String,
     metrics: String,
-    _programs: [Program; 2],
+    programs: [Program; 2],
 }
 
 impl Watchers {
@@ -39,7 +41,7 @@ impl Watchers {
         let of_operator =
             format!("--declaration {dir}/declaration.toml --bases-dir {dir}/bases --metrics {metrics}");
         Watchers {
-            _programs: [
+            programs: [
                 start("redoubt", format!("ui --listen {page}")),
                 start("redoubt-operator", of_operator),
             ],
@@ -135,4 +137,6 @@ async fn the_command_line_the_page_and_the_operator_find_the_same_problems() {
     succeeded(redoubt(&["recover", dir.to_str().unwrap(), "--force-new-cluster"]).await);
     (0..3).for_each(|node| nodes.start_node(node));
     watchers.wait_for(&["few_members", "old_cluster"]).await;
+    let refusal = "can't take the operator's lease: after a recovery, two clusters";
+    wait_for_log(refusal, SOON, || watchers.programs[1].log()).await;
 }

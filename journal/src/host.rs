@@ -19,6 +19,7 @@ pub(crate) mod heartbeats;
 mod jobs;
 pub(crate) mod lifecycle;
 pub(crate) mod listing;
+pub(crate) mod other_cluster;
 pub(crate) mod place_leaders;
 pub(crate) mod placement;
 pub(crate) mod poll_copies;
@@ -39,6 +40,7 @@ use crate::raft::Peers;
 use crate::space::budget::DiskNeeds;
 use crate::storage::Options;
 use jobs::LateJobs;
+use other_cluster::OtherCluster;
 use placement::Placement;
 use questions::Questions;
 use redoubt_env::Env;
@@ -73,6 +75,7 @@ pub(super) struct Host {
     pub(super) peers: Peers,
     pub(super) remote: Remote,
     pub(super) questions: Questions,
+    pub(super) other_cluster: OtherCluster,
     is_stopping: AtomicBool,
     stalls: Mutex<Stalls>,
     /// The index is the thread's number.
@@ -103,6 +106,7 @@ impl Host {
             catalog: watch::Sender::default(),
             surveys: Surveys::default(),
             questions: Questions::default(),
+            other_cluster: OtherCluster::default(),
             disk_needs: DiskNeeds::default(),
             budget: Budget::new(config.limits.reader_memory_bytes),
             is_stopping: AtomicBool::new(false),

@@ -33,7 +33,9 @@ pub use crate::limits::ConnectionLimits;
 
 use crate::config::{CopyConfig, NodeConfig, NodeError};
 use crate::host::copies::CopyTasks;
-use crate::host::{CopyState, Host, heartbeats, lifecycle, place_leaders, poll_copies, sync_members};
+use crate::host::{
+    CopyState, Host, heartbeats, lifecycle, other_cluster, place_leaders, poll_copies, sync_members,
+};
 use crate::mirror::remote::Remote;
 use crate::storage::Options;
 use authorize::is_open_to_all;
@@ -236,6 +238,8 @@ async fn serve(router: &Router, listen: String, copies: &mut CopyTasks) -> Resul
     let _members = env.spawn(members);
     let own_host = host.clone();
     let _placement = env.spawn(async move { place_leaders::run(&own_host).await });
+    let own_host = host.clone();
+    let _other_cluster = env.spawn(async move { other_cluster::run(&own_host).await });
     let never: Infallible = tokio::select! {
         biased; // only one of them ends
         never = reporting => never,

@@ -1,6 +1,6 @@
 //! The program `redoubt-proxy`. It reads the arguments, sets up logs and signals, and calls [`redoubt_proxy::run_with`].
 
-use redoubt_client::RecoveryWatch;
+use redoubt_client::{ClientConfig, RecoveryWatch};
 use redoubt_config::{Service, StopSignals};
 use redoubt_env::{Env, raise_open_files};
 use redoubt_proxy::config::{Arguments, Config};
@@ -37,22 +37,25 @@ async fn run(mut arguments: Arguments, service: Service) -> Result<(), Box<dyn s
     let env = tls.reloadable_towards_nodes(&env, &reloads);
     let env =
         env.map_err(|error| format!("can't set up TLS for connections to the journal nodes: {error}"))?;
-    let (config, mut watch) = (&mut arguments.config, None);
+    let config = &mut arguments.config;
     let mut stop_signal = Box::pin(wait_for_stop_signal());
-    if config.cluster.is_none() {
-        let begun = tokio::select! {
-            biased;
-            () = &mut stop_signal => return Ok(()),
-            begun = RecoveryWatch::begin(&env, &config.endpoints, &config.journal) => begun,
-        };
-        config.cluster = watch.insert(begun).cluster();
-    }
+    let nodes = ClientConfig {
+        endpoints: config.endpoints.clone(),
+        journal: config.journal.clone(),
+        cluster: config.cluster,
+    };
+    let watch = tokio::select! {
+        biased;
+        () = &mut stop_signal => return Ok(()),
+        begun = RecoveryWatch::begin_with(&env, nodes, Some(&config.aside_dir)) => begun,
+    };
+    config.cluster = watch.cluster();
     let (fail, mut failure) = oneshot::channel();
     let stop = async move {
         tokio::select! {
             biased;
             () = stop_signal => {}
-            Some(recovery) = async { Some(watch.as_ref()?.wait_for_successor().await) } => {
+            recovery = watch.wait_for_successor() => {
                 tracing::warn!("{recovery}: the proxy shuts down");
                 let _ = fail.send("the proxy has stopped: start it again, so that it chooses its cluster");
             }

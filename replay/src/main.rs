@@ -7,7 +7,7 @@ use flags::archive::ArchiveFlags;
 use flags::client_mode::ClientModeFlags;
 use flags::compact::CompactionFlags;
 use flags::tls::TlsFlags;
-use redoubt_client::{RecoveryWatch, parse_listed_address, refuse_url};
+use redoubt_client::{ClientConfig, RecoveryWatch, parse_listed_address, refuse_url};
 use redoubt_config::{Program, Service, StopSignals};
 use redoubt_env::{Env, ServiceState, raise_open_files};
 use redoubt_metrics::MetricsPort;
@@ -151,8 +151,13 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
     let env = flags.archiving.source(&mut config, env).await?;
     let mut watch = None;
     // A target of client mode holds a position in one cluster, so it can't follow a recovery.
-    if config.cluster.is_none() && target.is_none() && !flags.archiving.is_source() {
-        let begun = RecoveryWatch::begin(&env, &config.endpoints, &config.journal).await;
+    if target.is_none() && !flags.archiving.is_source() {
+        let nodes = ClientConfig {
+            endpoints: config.endpoints.clone(),
+            journal: config.journal.clone(),
+            cluster: config.cluster,
+        };
+        let begun = RecoveryWatch::begin_with(&env, nodes, options.aside_dir.as_deref()).await;
         config.cluster = watch.insert(begun).cluster();
     }
     let _archiving = flags.archiving.start(&config, &env)?;

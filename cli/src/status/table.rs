@@ -211,7 +211,12 @@ fn session(writer: &WriterView) -> String {
 fn nodes(nodes: &[NodeView], columns: Option<u16>) -> String {
     let mut table = output::headed_table(["NODE", "ADDRESS", "ROLE", "TAIL", "COMMITTED", "DISK", "VERSION"]);
     for node in nodes {
-        let role = node.role.as_deref().unwrap_or("unreachable");
+        let absent = if node.is_foreign {
+            "other cluster"
+        } else {
+            "unreachable"
+        };
+        let role = node.role.as_deref().unwrap_or(absent);
         let role = match node.follows.filter(|follows| *follows != "level") {
             Some(follows) => format!("{role}, {follows}"),
             None => role.to_owned(),

@@ -11,8 +11,8 @@ use crate::journal::list::Summary;
 use crate::member::follows_word;
 use crate::shards::list::DatasetView;
 use redoubt_client::{
-    Cell, CompactionStatus, Description, NodeStatus, ReplicaReport, Survey, VitalsByNode, Writer,
-    leader_among,
+    Cell, ClientError, CompactionStatus, Description, NodeStatus, Reason, ReplicaReport, Survey,
+    VitalsByNode, Writer, leader_among,
 };
 use redoubt_types::{Offset, WallTime};
 use redoubt_verdict::{Level, Verdict};
@@ -197,6 +197,9 @@ pub(crate) struct NodeView {
     pub(crate) is_open_to_all: bool,
     /// The reason that it did not answer.
     pub(crate) error: Option<String>,
+    /// Whether it has answered for another cluster.
+    #[serde(skip)]
+    pub(crate) is_foreign: bool,
 }
 
 /// The state of a node's disk. The counters start at zero when the node's process starts.
@@ -433,6 +436,13 @@ fn node((endpoint, status): &NodeResponse) -> NodeView {
         Err(e) => NodeView {
             endpoint,
             error: Some(cause_of(e)),
+            is_foreign: matches!(
+                e,
+                ClientError::Refused {
+                    reason: Reason::WrongCluster,
+                    ..
+                }
+            ),
             ..NodeView::default()
         },
         Ok(status) => NodeView {
@@ -453,6 +463,7 @@ fn node((endpoint, status): &NodeResponse) -> NodeView {
             follows: None,
             is_open_to_all: status.is_open_to_all,
             error: None,
+            is_foreign: false,
         },
     }
 }

@@ -59,7 +59,7 @@ pub use leader::leader_among;
 pub use member::{MemberChange, Replacing};
 pub use printable::{printable, printable_lines};
 pub use reason::Reason;
-pub use recovery::{OldQuorum, Recovery, RecoveryWatch, was_recovered_from};
+pub use recovery::{OldQuorum, Recovery, RecoveryWatch, TwoClusters, was_recovered_from};
 pub use redoubt_proto::settings::{
     FILE_BYTES_MAX as SETTINGS_FILE_BYTES_MAX, from_file as settings_from_file, to_file as settings_to_file,
 };

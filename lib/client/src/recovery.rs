@@ -5,10 +5,11 @@
 //!
 //! A named journal that was created again after the recovery has no such mark. The recovery of `default` then tells which nodes are old.
 
+mod awaited;
 mod quorum;
 mod watch;
 
-pub use quorum::OldQuorum;
+pub use quorum::{OldQuorum, TwoClusters};
 pub use watch::RecoveryWatch;
 
 use crate::client::{Client, ClientConfig};
@@ -136,10 +137,15 @@ impl Client {
 
     /// Returns a new client that lacks the old nodes of `recovery`, and is not bound to a cluster yet.
     pub fn without_old_nodes(&self, recovery: &Recovery) -> Client {
+        self.only_at(|endpoint| !recovery.is_old(endpoint))
+    }
+
+    /// Returns a new, unbound client of those endpoints that `keeps` accepts.
+    fn only_at(&self, keeps: impl Fn(&str) -> bool) -> Client {
         let nodes = &self.inner.nodes;
-        let endpoints = (0..nodes.len()).map(|node| nodes.endpoint(node).to_owned());
+        let endpoints = (0..nodes.len()).map(|node| nodes.endpoint(node));
         let config = ClientConfig {
-            endpoints: endpoints.filter(|at| !recovery.is_old(at)).collect(),
+            endpoints: endpoints.filter(|at| keeps(at)).map(str::to_owned).collect(),
             journal: self.inner.name.clone(),
             cluster: None,
         };

@@ -5,7 +5,7 @@ use futures_util::future::join;
 use futures_util::stream::{self, StreamExt};
 use redoubt_client::{
     Client, ClientError, ClosedCopies, JournalList, ListedJournal, NodeStatus, Reason, Recovery, Survey,
-    SurveyPace,
+    SurveyPace, TwoClusters,
 };
 use redoubt_env::Env;
 use redoubt_types::{ClusterId, JournalName, Offset};
@@ -25,6 +25,8 @@ pub struct Listing {
     pub recovery: Option<Recovery>,
     /// The cluster that the user has named. Then only its nodes count.
     pub cluster: Option<ClusterId>,
+    /// The recovery, if `cluster` has chosen in its place.
+    overruled: Option<Recovery>,
     closed: ClosedCopies,
 }
 
@@ -33,13 +35,16 @@ impl Listing {
     ///
     /// A client stays bound to the first cluster that it has seen, and that cluster may be gone. So a failure replaces `nodes`.
     pub async fn read(env: &Env, nodes: &mut Client, cluster: Option<ClusterId>) -> Listing {
-        let find_recovery = async {
-            match cluster {
-                Some(_) => None,
-                None => nodes.find_recovery(&JournalName::default()).await,
-            }
+        let default = JournalName::default();
+        let (mut list, found) = join(
+            nodes.journals_with_codes(Duration::ZERO),
+            nodes.find_recovery(&default),
+        )
+        .await;
+        let (recovery, overruled) = match cluster {
+            Some(_) => (None, found),
+            None => (found, None),
         };
-        let (mut list, recovery) = join(nodes.journals_with_codes(Duration::ZERO), find_recovery).await;
         if list.is_err() && cluster.is_none() && nodes.cluster().is_some() {
             *nodes = nodes.of_journal(nodes.journal());
         }
@@ -52,6 +57,7 @@ impl Listing {
         Listing {
             recovery,
             cluster,
+            overruled,
             ..Listing::from_list(env, recovered.as_ref().unwrap_or(nodes), list.ok()).await
         }
     }
@@ -117,25 +123,29 @@ pub async fn judge_all(
 /// Judges a journal from the answers in `survey`. It judges a recovered cluster, however many nodes the old one has. This function
 /// is pure.
 pub fn judge(journal: &JournalName, mut survey: Survey, listing: &Listing, needs: Needs<'_>) -> Judged {
-    let of_default = listing.recovery.as_ref();
+    let of_default = listing.recovery.as_ref().or(listing.overruled.as_ref());
     let recovery = Recovery::in_survey(&survey).or_else(|| of_default?.of_named_journal(&survey));
     // Either cluster may lack a named journal.
     let of_nodes = recovery.as_ref().or(of_default);
     let old_quorum = of_nodes.and_then(|recovery| recovery.old_quorum(&survey));
+    let two_clusters = TwoClusters::in_survey(&survey);
     let recovered = recovery.as_ref().map(|recovery| recovery.cluster);
     let foreign_nodes = exclude_foreign_nodes(&mut survey, listing.cluster.or(recovered));
     let mut facts = Facts::of(journal, &survey, listing.journals());
     (facts.recovery, facts.old_quorum) = (of_nodes, old_quorum.as_ref());
+    facts.two_clusters = two_clusters.as_ref();
     facts.closed = &listing.closed;
     facts.datasets = &listing.datasets;
     match needs {
         Needs::Standbys(count) => facts.standbys_min = count,
         Needs::Declared(cells, replay_settings) => facts.declare(cells, replay_settings),
     }
+    let split = recovery.as_ref().map(Recovery::to_string);
+    let split = split.or(two_clusters.as_ref().map(TwoClusters::to_string));
     Judged {
         journal: journal.clone(),
         verdict: Verdict::of(&facts),
-        foreign_nodes: recovery.as_ref().map(Recovery::to_string).or(foreign_nodes),
+        foreign_nodes: split.or(foreign_nodes),
         awaits_cells: awaits_cells(&facts),
         archived_end: archived_end(&facts),
         survey,

@@ -1,12 +1,12 @@
 //! Runs all checks of a journal in order, and combines their problems into the verdict.
 
-use crate::{Facts, Kind, Level, Problem, Verdict, cells, data, nodes, regions, shards};
+use crate::{Facts, Kind, Level, Problem, Verdict, cells, data, nodes, recovery, regions, shards};
 use std::cmp::Reverse;
 
 impl Verdict {
     /// Judges a journal.
     pub fn of(facts: &Facts<'_>) -> Verdict {
-        let mut problems = Vec::from_iter(nodes::old_cluster(facts));
+        let mut problems = Vec::new();
         // Only the leader knows the members' progress, the lease and the cells.
         match nodes::confirmed_leader(facts) {
             Some((leader, journal)) => {
@@ -23,6 +23,7 @@ impl Verdict {
             None => problems.extend(regions::without_quorum(facts, nodes::why_no_quorum(facts))),
         }
         problems.extend(nodes::own_problems(facts));
+        recovery::add_problem(facts, &mut problems);
         // The probe only sees the effect of these problems.
         if problems
             .iter()

@@ -6,6 +6,7 @@ mod data;
 mod lines;
 mod metrics;
 mod nodes;
+mod recovery;
 mod regions;
 mod shards;
 #[cfg(test)]
@@ -18,7 +19,8 @@ pub use metrics::add_metrics;
 pub use shards::DatasetFacts;
 
 use redoubt_client::{
-    ClientError, ClosedCopies, ListedJournal, NodeStatus, OldQuorum, Recovery, Survey, VitalsByNode,
+    ClientError, ClosedCopies, ListedJournal, NodeStatus, OldQuorum, Recovery, Survey, TwoClusters,
+    VitalsByNode,
 };
 use redoubt_types::warning::{RENEW_CERTIFICATE, Topic, Warning};
 use redoubt_types::{JournalName, RegionStatus, Unavailable, Vitals};
@@ -123,7 +125,7 @@ pub enum Kind {
     ReplayDown,
     /// A task of a program keeps failing.
     TaskFails,
-    /// Nodes still run the cluster from before a recovery.
+    /// After a recovery, nodes run a second cluster.
     OldCluster,
     /// The mirror lacks older writes, or copies nothing.
     MirrorLags,
@@ -211,6 +213,7 @@ impl Problem {
             Topic::Archive => Kind::ArchiveFails,
             Topic::LateArchive => Kind::ArchiveLate,
             Topic::Certificate => Kind::Certificate,
+            Topic::TwoClusters => Kind::OldCluster,
             _ => Kind::Setting,
         };
         let remedy = match (&*warning.remedy, kind) {
@@ -249,6 +252,8 @@ pub struct Facts<'a> {
     pub recovery: Option<&'a Recovery>,
     /// The state of that old cluster, if it has a quorum.
     pub old_quorum: Option<&'a OldQuorum>,
+    /// Two clusters that have a quorum, even if no mark tells which is the old one.
+    pub two_clusters: Option<&'a TwoClusters>,
 }
 
 impl<'a> Facts<'a> {
@@ -273,6 +278,7 @@ impl<'a> Facts<'a> {
             datasets: &[],
             recovery: None,
             old_quorum: None,
+            two_clusters: None,
         }
     }
 

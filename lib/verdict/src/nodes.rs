@@ -1,6 +1,6 @@
 //! Checks the quorum, the members, their disks and their certificates.
 
-use crate::{Facts, Kind, Level, Problem};
+use crate::{Facts, Kind, Problem};
 use redoubt_client::{ClientError, Description, Follows, Member, MemberStanding, NodeStatus, leader_among};
 use redoubt_types::warning::{Topic, rough_duration, split_remedy};
 use redoubt_types::{HostPort, Unavailable, Vitals};
@@ -15,40 +15,6 @@ const RECIPES: &str = "For hosts of `redoubt setup`, see docs/run/disasters.md."
 pub(crate) fn confirmed_leader<'a>(facts: &Facts<'a>) -> Option<(&'a NodeStatus, &'a Description)> {
     let leader = leader_among(facts.responses)?;
     Some((leader, leader.confirmed()?))
-}
-
-/// Reports nodes from before a recovery. If they have a quorum, the recovery may have been a mistake, so the remedy offers both clusters.
-pub(crate) fn old_cluster(facts: &Facts<'_>) -> Option<Problem> {
-    let nodes = facts.recovery?.old_nodes.join(", ");
-    let runs = format!("The old cluster from before the recovery still runs at {nodes}");
-    let message = format!("{runs}. A cell that reaches no recovered node may write there.");
-    let retire = |nodes: &str, command: &str| {
-        format!(
-            "redoubt-journal at {nodes}, and move each `--dir` away. Keep those directories, which may hold lost writes. \
-             Start each node on an empty directory, and run `redoubt member {command}` for it."
-        )
-    };
-    let restart =
-        format!("restart the proxy and replay of each cell that `redoubt status` does not show. {RECIPES}");
-    let keep_recovered = retire(&nodes, "add HOST:PORT");
-    let Some(old) = facts.old_quorum.filter(|old| !old.recovered_nodes.is_empty()) else {
-        let remedy = format!("Stop {keep_recovered} Then {restart}");
-        return Some(Problem::new(Kind::OldCluster, message, remedy));
-    };
-    let keep_old = retire(&old.recovered_nodes.join(", "), "replace NAME HOST:PORT");
-    let remedy = format!(
-        "Choose one cluster for all journals. If the recovery was a mistake, keep the old cluster: stop {keep_old} \
-         Otherwise keep the recovered cluster: stop {keep_recovered} After either choice, {restart}"
-    );
-    let mut problem = Problem::new(Kind::OldCluster, message, remedy);
-    if old.is_ahead {
-        problem.level = Level::Down;
-        problem.message = format!(
-            "{runs}. It has a quorum, and may have acknowledged writes that the recovered cluster lacks. A cell that reaches both \
-             clusters joins neither."
-        );
-    }
-    Some(problem)
 }
 
 pub(crate) fn why_no_quorum(facts: &Facts<'_>) -> Problem {

@@ -31,7 +31,8 @@ pub(crate) struct Context {
     pub(crate) fleet: Fleet,
     pub(crate) metrics: Metrics,
     /// Whether the latest verdicts show two clusters with a quorum. A client of the operator could then bind itself to either (H26).
-    pub(crate) has_two_clusters: watch::Sender<bool>,
+    /// `None` before the first verdicts.
+    pub(crate) has_two_clusters: watch::Sender<Option<bool>>,
     hosts: HostSites,
     /// The sites of the fleet that are Kubernetes clusters.
     clusters: Mutex<BTreeMap<String, Arc<KubernetesSite>>>,

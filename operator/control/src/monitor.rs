@@ -37,7 +37,7 @@ pub(crate) async fn run(context: Arc<Context>, active_store: ActiveStore) {
             let is_split = problems.any(|it| it.kind == Kind::OldCluster && it.level == Level::Down);
             context
                 .has_two_clusters
-                .send_if_modified(|was| std::mem::replace(was, is_split) != is_split);
+                .send_if_modified(|was| was.replace(is_split) != Some(is_split));
             // No operator takes the lease beside two clusters, so each one raises the alarms.
             let is_acting = is_split || active_store.borrow().is_some();
             for notice in alarms.update(context.env.now(), &verdicts, is_acting) {

@@ -125,7 +125,7 @@ async fn compete_for_lease(context: Arc<Context>, active_store: ActiveStore) {
 /// Waits until the verdicts show two clusters, or until they no longer do.
 async fn two_clusters(context: &Context, wanted: bool) {
     let mut shown = context.has_two_clusters.subscribe();
-    drop(shown.wait_for(|is_shown| *is_shown == wanted).await);
+    drop(shown.wait_for(|is_shown| *is_shown == Some(wanted)).await);
 }
 
 async fn acquire(context: &Context) -> Lease {
@@ -136,6 +136,7 @@ async fn acquire(context: &Context) -> Lease {
             let nodes = context
                 .client(redoubt_store::JOURNAL)
                 .map_err(|error| error.to_string())?;
+            two_clusters(context, false).await;
             let lease = Lease::acquire(&context.env, &nodes, &context.flags.name, context.flags.lease).await;
             lease.map_err(|error| error.to_string())
         };

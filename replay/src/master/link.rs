@@ -301,6 +301,9 @@ async fn save_lost_writes(
             download.run(address, conn, request.version.clone()).await;
             Err(LinkError::UsedForSave)
         }
+        Err(_) if redoubt_env::planted::on("h35_unsaved_replica_is_not_reported") => {
+            Err(LinkError::UsedForSave)
+        }
         Err(failure) => refuse(conn, &failure.why, failure.remedy).await,
     }
 }

@@ -130,6 +130,15 @@ impl NodeSet {
         running.map(|node| node.program().pid()).collect()
     }
 
+    /// Gives the nodes this process's planted bugs too, from their next start on.
+    pub fn inherit_planted_bugs(&mut self) {
+        let inherited = std::env::var("REDOUBT_PLANTED_BUGS").unwrap_or_default();
+        let variables = self.nodes.iter_mut().flat_map(|node| &mut node.env);
+        for (_, bugs) in variables.filter(|(name, _)| *name == "REDOUBT_PLANTED_BUGS") {
+            *bugs = format!("{bugs},{inherited}");
+        }
+    }
+
     /// Starts a node that is down.
     pub fn start_node(&mut self, node: usize) {
         let (metrics, peers) = (self.metrics_address(node), self.endpoints());

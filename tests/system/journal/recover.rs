@@ -5,14 +5,17 @@
 mod cells;
 mod lost_writes;
 mod old_cluster;
+mod two_writers;
 
 use crate::journal::membership::{Nodes, SOON, Writer, assert_holds, client_of, text};
 use redoubt_client::{Client, ClientConfig, ClientError, Reason};
 use redoubt_env::Env;
 use redoubt_tests::{
-    Program, certificate, eventually, find_in_dir, flip_bit, redoubt, succeeded, wait_for_log, words_of,
+    NodeSet, Program, certificate, eventually, find_in_dir, flip_bit, redoubt, succeeded, wait_for_log,
+    wait_until_confirmed, words_of,
 };
 use redoubt_types::JournalName;
+use std::path::Path;
 
 /// Runs `redoubt recover`. Returns the exit code and all output.
 async fn recover(nodes: &Nodes, names: &[&str], flags: &[&str]) -> (i32, String) {
@@ -23,6 +26,14 @@ async fn recover(nodes: &Nodes, names: &[&str], flags: &[&str]) -> (i32, String)
     let dirs: Vec<&str> = dirs.iter().map(String::as_str).collect();
     let (code, out, err) = redoubt(&[&["recover"], &dirs[..], flags].concat()).await;
     (code, out + &err)
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    let copied = std::process::Command::new("cp")
+        .arg("-r")
+        .args([from, to])
+        .status();
+    assert!(copied.unwrap().success());
 }
 
 const FORCE: [&str; 1] = ["--force-new-cluster"];
@@ -200,6 +211,19 @@ async fn a_recovery_is_refused_for_a_member_or_a_log_that_the_survivor_does_not_
     let (code, output) = recover(&nodes, &["n3"], &anyway).await;
     assert!(code == 1 && output.contains("still answers"), "{code}: {output}");
     nodes.kill("n4").await;
+    // An interrupted run has written only the new identity. The repeated run must refuse too.
+    copy_dir(&nodes.data("n3"), &nodes.data("done"));
+    assert_eq!(recover(&nodes, &["done"], &anyway).await.0, 0);
+    std::fs::copy(
+        nodes.data("done").join("identity"),
+        nodes.data("n3").join("identity"),
+    )
+    .unwrap();
+    nodes.start("n4", &first, &[]);
+    eventually("n4", SOON, || client.identify(&first)).await;
+    let (code, output) = recover(&nodes, &["n3"], &anyway).await;
+    assert!(code == 1 && output.contains("still answers"), "{code}: {output}");
+    nodes.kill("n4").await;
 
     // The damage makes the longer log look shorter.
     let (path, at) = find_in_dir(&nodes.data("n2"), text(3).as_bytes());
@@ -207,4 +231,33 @@ async fn a_recovery_is_refused_for_a_member_or_a_log_that_the_survivor_does_not_
     let (code, output) = recover(&nodes, &["n3", "n2"], &FORCE).await;
     let unknown = format!("{} may have more writes", nodes.data("n2").display());
     assert!(code == 1 && output.contains(&unknown), "{code}: {output}");
+}
+
+#[tokio::test]
+async fn copies_of_a_named_journal_that_cannot_be_compared_need_consent() {
+    let mut nodes = NodeSet::start("").await;
+    nodes.create(&["orders"]).await;
+    for node in [0, 1] {
+        wait_until_confirmed(&nodes.client_at(node, "orders"), nodes.address(node), SOON).await;
+    }
+    let copy = nodes.copy_dir(1, "orders").await;
+    nodes.kill_all().await;
+    // A run on the second directory was interrupted after its named journals.
+    let (first, second, done) = (nodes.data_dir(0), nodes.data_dir(1), nodes.dir().join("done"));
+    copy_dir(&second, &done);
+    succeeded(redoubt(&["recover", done.to_str().unwrap(), FORCE[0]]).await);
+    std::fs::remove_dir_all(&copy).unwrap();
+    std::fs::rename(done.join("journals").join(copy.file_name().unwrap()), &copy).unwrap();
+
+    let (code, _, err) = redoubt(&[
+        "recover",
+        first.to_str().unwrap(),
+        second.to_str().unwrap(),
+        FORCE[0],
+    ])
+    .await;
+    assert!(
+        code == 1 && err.contains("journal orders can't be compared"),
+        "{code}: {err}"
+    );
 }

@@ -126,6 +126,9 @@ impl Raft for Router {
             return repair.meet(request).await;
         }
         let open = open?;
+        if open.copy.journal().is_default() {
+            self.host.note_caller(&open.copy, request.get_ref());
+        }
         open.raft.meet(request).instrument(handle.span.clone()).await
     }
 }

@@ -32,7 +32,8 @@ impl Router {
         let (host, env, commits) = (&self.host, open.copy.env(), &open.copy.appends.durations);
         let mut vitals = host.disk_needs.vitals();
         let expiring = host.config.ports.reloads.expiry_warnings(&host.env);
-        let failing = warnings::of_copy(env);
+        let mut failing = warnings::of_copy(env);
+        failing.extend(host.other_cluster.warning());
         (vitals.certificate_warnings, vitals.warnings) = (texts(&expiring), texts(&failing));
         vitals.node_warnings = [expiring, failing].concat();
         vitals.replay_warnings = open.replica_reports.warnings(env);

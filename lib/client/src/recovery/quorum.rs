@@ -5,8 +5,67 @@
 
 use super::Recovery;
 use crate::status::Survey;
+use crate::types::Member;
+use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{ClusterId, Lineage, NodeId, Offset};
 use std::collections::BTreeSet;
+use std::fmt;
+
+/// Describes two clusters that both have a quorum, and that come from one cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TwoClusters([(ClusterId, Vec<String>); 2]);
+
+impl TwoClusters {
+    /// The steps that follow the choice of one cluster.
+    pub const AFTER_CHOICE: &str = "Restart the proxy and replay of each cell that `redoubt status` does not show. Correct their setting \
+        `cluster` first, if they have it. Then `redoubt restore --saved DIRECTORY --into redis://PROXY:PORT` brings back the writes in a \
+        renamed directory. See docs/run/disasters.md#two-writers.";
+
+    /// Finds two such clusters in the answers about one journal.
+    pub fn in_survey(survey: &Survey) -> Option<TwoClusters> {
+        TwoClusters::among(&View::all_in(survey))
+    }
+
+    fn among(all: &[View<'_>]) -> Option<TwoClusters> {
+        let working = || all.iter().filter(|view| view.has_quorum(all));
+        let is_rival = |one: &View<'_>, other: &View<'_>| {
+            !one.cluster.is_same_journal(other.cluster) && one.is_related_to(other)
+        };
+        let pair = working().find_map(|one| Some([one, working().find(|other| is_rival(one, other))?]))?;
+        Some(TwoClusters(pair.map(|view| {
+            let endpoints = view.peers(all).map(|peer| peer.endpoint.to_owned());
+            (view.cluster, endpoints.collect())
+        })))
+    }
+
+    /// Returns the remedy, whichever cluster is the recovered one.
+    pub fn remedy() -> String {
+        format!(
+            "Choose one cluster for all journals. Stop each redoubt-journal of the other cluster, rename its `--dir`, and start it on an \
+             empty directory. Run `redoubt member replace NAME HOST:PORT` for it if `redoubt member list` shows its name, and otherwise \
+             `redoubt member add HOST:PORT`. {}",
+            TwoClusters::AFTER_CHOICE
+        )
+    }
+
+    /// Returns the warning of a program that sees two clusters.
+    pub fn warning(cause: String) -> Warning {
+        Warning::new(Topic::TwoClusters, cause, TwoClusters::remedy())
+    }
+}
+
+impl fmt::Display for TwoClusters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [one, other] = self
+            .0
+            .each_ref()
+            .map(|(cluster, at)| format!("{cluster} (at {})", at.join(", ")));
+        write!(
+            f,
+            "after a recovery, the clusters {one} and {other} both have a quorum"
+        )
+    }
+}
 
 /// Describes an old cluster that has a quorum beside the recovered cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +83,7 @@ pub(super) struct View<'a> {
     pub(super) endpoint: &'a str,
     node: NodeId,
     cluster: ClusterId,
-    members: usize,
+    members: &'a [Member],
     confirmed: bool,
     lineage: &'a Lineage,
     tail: Offset,
@@ -39,7 +98,7 @@ impl<'a> View<'a> {
                 endpoint,
                 node: found.node,
                 cluster: found.cluster,
-                members: status.members.len(),
+                members: &status.members,
                 confirmed: found.confirmed,
                 lineage: &found.lineage,
                 tail: found.position.tail,
@@ -57,7 +116,16 @@ impl<'a> View<'a> {
     /// Whether this node's cluster has a quorum. A majority that answers counts too, because it may be in an election.
     fn has_quorum(&self, all: &[View<'a>]) -> bool {
         let answering = BTreeSet::from_iter(self.peers(all).map(|peer| peer.node));
-        self.confirmed || (self.members > 0 && 2 * answering.len() > self.members)
+        self.confirmed || (!self.members.is_empty() && 2 * answering.len() > self.members.len())
+    }
+
+    /// Whether a recovery may have made this node's cluster from that of `other`. A journal that was created again has no mark and another
+    /// origin. But the survivor keeps its node id, so both clusters list it. A stranger lists none of this cluster's members.
+    fn is_related_to(&self, other: &View<'_>) -> bool {
+        let is_recovered = self.lineage.recovered_in(self.cluster).is_some();
+        let is_shared = |member: &Member| other.members.iter().any(|it| it.node == member.node);
+        (is_recovered && self.lineage.steps().next() == other.lineage.steps().next())
+            || self.members.iter().any(is_shared)
     }
 
     /// Whether the journal of `other` has every byte of this node's journal.
@@ -93,27 +161,20 @@ impl Recovery {
     }
 }
 
-/// Returns two clusters that both have a quorum, and of which either may be the successor of the other. Call it only if the marks decide
-/// nothing. Clusters of different origins count only if `may_be_created_again`.
-pub(super) fn rivals<'a>(all: &[View<'a>], may_be_created_again: bool) -> Option<[ClusterId; 2]> {
-    let working = || all.iter().filter(|view| view.has_quorum(all));
-    working().find_map(|one| {
-        let is_recovered = one.lineage.recovered_in(one.cluster).is_some();
-        let is_related = |other: &View<'a>| {
-            may_be_created_again
-                || (is_recovered && one.lineage.steps().next() == other.lineage.steps().next())
-        };
-        let other =
-            working().find(|other| !other.cluster.is_same_journal(one.cluster) && is_related(other))?;
-        Some([one.cluster, other.cluster])
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::tests::{id, lineage};
     use super::*;
     use redoubt_types::{Epoch, LineageStep, ReplId};
+
+    fn members(nodes: &[u8]) -> &'static [Member] {
+        let member = |node: &u8| Member {
+            node: NodeId::new((*node).into()).unwrap(),
+            name: String::new(),
+            address: String::new(),
+        };
+        Vec::from_iter(nodes.iter().map(member)).leak()
+    }
 
     /// Returns a confirmed view of a cluster with three members.
     fn view<'a>(endpoint: &'a str, cluster: ClusterId, lineage: &'a Lineage, tail: u64) -> View<'a> {
@@ -121,7 +182,7 @@ mod tests {
             endpoint,
             node: NodeId::new(endpoint.as_bytes()[0].into()).unwrap(),
             cluster,
-            members: 3,
+            members: members(b"abc"),
             confirmed: true,
             lineage,
             tail: Offset::new(tail),
@@ -197,21 +258,32 @@ mod tests {
     }
 
     #[test]
-    fn h26_two_quorums_are_rivals_if_either_may_be_the_successor() {
+    fn h26_two_quorums_are_rivals_if_they_come_from_one_cluster() {
         let (shared, foreign) = (lineage(&[1, 2]), lineage(&[7]));
-        let (first, second) = (view("a", id(1, 2), &shared, 0), view("b", id(2, 2), &shared, 0));
-        let stranger = view("c", id(3, 99), &foreign, 0);
-        let rejoined = view("d", first.cluster.after_rejoins(1), &shared, 0);
-        assert_eq!(
-            rivals(&[first, second], false),
-            Some([first.cluster, second.cluster])
-        );
-        assert_eq!(rivals(&[first, unconfirmed(second)], true), None);
-        assert_eq!(rivals(&[first, stranger], false), None);
-        assert_eq!(
-            rivals(&[first, stranger], true),
-            Some([first.cluster, stranger.cluster])
-        );
-        assert_eq!(rivals(&[first, rejoined], true), None);
+        let first = view("a", id(1, 2), &shared, 0);
+        let beside = |cluster, lineage, nodes| View {
+            members: members(nodes),
+            ..view("d", cluster, lineage, 0)
+        };
+        let second = beside(id(2, 2), &shared, b"def");
+        for (other, expected, case) in [
+            (second, true, "two recoveries under one replid"),
+            (unconfirmed(second), false, "the other has no quorum"),
+            (beside(id(3, 99), &foreign, b"ade"), true, "created again"),
+            (beside(id(3, 99), &foreign, b"def"), false, "a stranger"),
+            (
+                beside(first.cluster.after_rejoins(1), &shared, b"abc"),
+                false,
+                "a rejoin",
+            ),
+        ] {
+            assert_eq!(TwoClusters::among(&[first, other]).is_some(), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_report_has_room_for_the_whole_remedy() {
+        let text = TwoClusters::warning("x".repeat(300)).to_string();
+        assert!(text.ends_with(TwoClusters::AFTER_CHOICE), "{text}");
     }
 }

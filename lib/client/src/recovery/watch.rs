@@ -1,13 +1,15 @@
 //! Chooses the cluster of a proxy or a replay, and tells the program when that choice no longer holds (H26).
 
 use super::Recovery;
-use super::quorum::{View, rivals};
+use super::awaited::Awaited;
+use super::quorum::{TwoClusters, View};
 use crate::client::{Client, ClientConfig, bound_clusters};
 use crate::types::Description;
+use futures_util::future::join_all;
 use redoubt_env::blocking::lock;
-use redoubt_env::{Env, ServiceState};
-use redoubt_types::{ClusterId, JournalName};
-use std::collections::BTreeSet;
+use redoubt_env::{Env, Retry, ServiceState, planted};
+use redoubt_types::{BootTime, ClusterId, JournalName, Unavailable};
+use std::path::Path;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -16,46 +18,70 @@ const EARLY_LOOK_EVERY: Duration = Duration::from_millis(200);
 const EARLY_FOR: Duration = Duration::from_secs(30);
 /// The pause between the looks of a program that can join no cluster yet.
 const CHOICE_LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How many other journals a starting program looks at together.
+const SURVEYS_MAX: usize = 16;
 
-/// Keeps a program that has no `cluster` setting out of the old cluster.
+/// Keeps a program that has no `cluster` setting out of the old cluster. Makes any program report two clusters that have a quorum.
 #[derive(Debug)]
 pub struct RecoveryWatch {
     client: Client,
     cluster: Option<ClusterId>,
+    /// Whether the user has named the cluster.
+    is_named: bool,
 }
 
 impl RecoveryWatch {
     /// Looks at all endpoints. A silent node delays this by a second.
     ///
-    /// If an old cluster has a quorum and later writes, this call waits until an administrator has chosen one cluster. It also waits if two
-    /// clusters have a quorum, and either may be the old one.
+    /// If an old cluster has a quorum and later writes in any journal, this call waits until an administrator has chosen one cluster. It
+    /// also waits if two clusters have a quorum, and either may be the old one.
     pub async fn begin(env: &Env, endpoints: &[String], journal: &JournalName) -> RecoveryWatch {
         let config = ClientConfig {
             endpoints: endpoints.to_vec(),
             journal: journal.clone(),
             cluster: None,
         };
-        let client = Client::new(env.clone(), config);
-        let cluster = wait_for_choice(&client).await;
-        lock(bound_clusters()).extend(cluster);
-        RecoveryWatch { client, cluster }
+        RecoveryWatch::begin_with(env, config, None).await
     }
 
-    /// Returns the recovered cluster that the program must use, if there is one.
+    /// Like [`RecoveryWatch::begin`], but returns at once if `config` names a cluster. A file in `dir` makes the wait outlast a restart.
+    pub async fn begin_with(env: &Env, mut config: ClientConfig, dir: Option<&Path>) -> RecoveryWatch {
+        let mut awaited = Awaited::read(env, dir, &config.journal, &config.endpoints);
+        let named = config.cluster.take();
+        let client = Client::new(env.clone(), config);
+        let cluster = match named {
+            Some(_) => named,
+            None => wait_for_choice(&client, &mut awaited).await,
+        };
+        awaited.forget();
+        lock(bound_clusters()).extend(cluster);
+        RecoveryWatch {
+            client,
+            cluster,
+            is_named: named.is_some(),
+        }
+    }
+
+    /// Returns the cluster that the program must use, if there is one.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.cluster
     }
 
     /// Waits until the endpoints show a rejoin, or a recovery whose cluster the program has not joined. The program may be bound to the old
-    /// cluster then, so it must start again.
+    /// cluster then, so it must start again. If the user has named the cluster, this call never returns.
     pub async fn wait_for_successor(&self) -> Recovery {
         let env = &self.client.inner.env;
-        let (began, mut lacks_answer) = (env.now(), true);
+        let (began, mut lacks_answer) = (env.now(), !self.is_named);
+        let mut split = env.retry();
         loop {
             let is_early = lacks_answer && env.now().since(began) < EARLY_FOR;
             env.sleep(if is_early { EARLY_LOOK_EVERY } else { LOOK_EVERY })
                 .await;
             let answers = self.client.describe_all(self.client.journal()).await;
+            self.report_two_clusters(&answers, &mut split).await;
+            if self.is_named {
+                continue;
+            }
             lacks_answer = answers.len() < self.client.nodes();
             // The program may have met the former id between two looks.
             let is_rejoin =
@@ -72,6 +98,22 @@ impl RecoveryWatch {
                 return recovery;
             }
         }
+    }
+
+    /// Lists a warning for the program's report while two clusters have a quorum.
+    async fn report_two_clusters(&self, answers: &Answers<'_>, split: &mut Retry) {
+        if are_of_one_journal(answers) {
+            return split.succeeded();
+        }
+        let Some(found) = TwoClusters::in_survey(&self.client.survey(self.client.journal()).await) else {
+            return split.succeeded();
+        };
+        // This fault does not end by itself, so list it at once.
+        split.waits(BootTime::default());
+        split.failed(
+            self.client.inner.env.now(),
+            TwoClusters::warning(found.to_string()),
+        );
     }
 
     /// Whether the program uses only the recovered cluster. It may have bound itself to that cluster before the old nodes returned.
@@ -94,27 +136,33 @@ enum Finding {
     Agreement,
     Recovery(Recovery),
     /// Several clusters answer, and no mark names a successor.
-    Undecided {
-        /// Whether only the journal `default` could tell, and no node has described it. A certificate may lack the right to read it.
-        lacks_default: bool,
-    },
+    Undecided,
+}
+
+fn are_of_one_journal(answers: &Answers<'_>) -> bool {
+    answers
+        .windows(2)
+        .all(|pair| pair[0].1.cluster.is_same_journal(pair[1].1.cluster))
 }
 
 async fn find(client: &Client, answers: &Answers<'_>) -> Finding {
     if let Some(recovery) = Recovery::in_answers(answers) {
         return Finding::Recovery(recovery);
     }
-    let copies = Vec::from_iter(answers.iter().map(|(at, found)| (*at, found.cluster)));
-    if copies.windows(2).all(|pair| pair[0].1.is_same_journal(pair[1].1)) {
+    if are_of_one_journal(answers) {
         return Finding::Agreement;
     }
     if client.journal().is_default() {
-        return Finding::Undecided { lacks_default: false };
+        return Finding::Undecided;
     }
-    let of_default = client.describe_all(&JournalName::default()).await;
-    let lacks_default = of_default.is_empty();
-    let recovery = Recovery::in_answers(&of_default).and_then(|recovery| recovery.among_copies(&copies));
-    recovery.map_or(Finding::Undecided { lacks_default }, Finding::Recovery)
+    if planted::on("h26_created_again_is_unrelated") {
+        return Finding::Agreement;
+    }
+    // A certificate may lack the right to read `default`.
+    let of_default = Recovery::in_answers(&client.describe_all(&JournalName::default()).await);
+    let copies = Vec::from_iter(answers.iter().map(|(at, found)| (*at, found.cluster)));
+    let recovery = of_default.and_then(|recovery| recovery.among_copies(&copies));
+    recovery.map_or(Finding::Undecided, Finding::Recovery)
 }
 
 /// The result of one look at all endpoints.
@@ -123,7 +171,7 @@ enum Choice {
     Join(Option<ClusterId>),
     /// The program may start, and must avoid the old cluster of this recovery.
     Leave(Recovery),
-    /// A node has described the journal, but has given no status.
+    /// A node has described the journal, but has given no status or no list of journals.
     LookAgain,
     /// An administrator must choose between two clusters, for this reason.
     Neither(String),
@@ -148,67 +196,91 @@ async fn choose(client: &Client, answers: &Answers<'_>) -> Choice {
             {
                 return Choice::LookAgain;
             }
-            if recovery.is_old_quorum_ahead(&views) == Some(true) {
-                return Choice::Neither(format!("{recovery}, with a quorum, and may have later writes"));
-            }
-            Choice::Leave(recovery)
-        }
-        Finding::Undecided { lacks_default } => {
-            let is_recovered = |found: &Description| found.lineage.recovered_in(found.cluster).is_some();
-            // A stranger at an endpoint must not delay the start.
-            if !lacks_default && !answers.iter().any(|(_, found)| is_recovered(found)) {
-                return Choice::Join(None);
-            }
-            let survey = client.survey(client.journal()).await;
-            match rivals(&View::all_in(&survey), lacks_default) {
-                Some([one, other]) => Choice::Neither(format!(
-                    "the clusters {one} and {other} both have a quorum, and either may be from before a recovery"
-                )),
-                None => Choice::Join(None),
+            match recovery.is_old_quorum_ahead(&views) {
+                None => Choice::Leave(recovery),
+                Some(_) if planted::on("h26_recovered_cluster_always_wins") => Choice::Leave(recovery),
+                Some(true) => {
+                    Choice::Neither(format!("{recovery}, with a quorum, and may have later writes"))
+                }
+                Some(false) if planted::on("h26_each_journal_chooses") => Choice::Leave(recovery),
+                Some(false) => {
+                    let answering = client.only_at(|endpoint| answers.iter().any(|(at, _)| *at == endpoint));
+                    choose_by_other_journals(&answering, recovery).await
+                }
             }
         }
+        Finding::Undecided => match TwoClusters::in_survey(&client.survey(client.journal()).await) {
+            Some(found) => Choice::Neither(format!("{found}, and either may be the old one")),
+            None => Choice::Join(None),
+        },
     }
 }
 
+/// Leaves the old quorum only if it has no later writes in any other journal that this program may read. The journals share their nodes,
+/// so an administrator can keep only one cluster for all of them.
+async fn choose_by_other_journals(client: &Client, recovery: Recovery) -> Choice {
+    let old = client.only_at(|endpoint| recovery.is_old(endpoint));
+    let Ok(list) = old.journals(Duration::ZERO).await else {
+        return Choice::LookAgain;
+    };
+    let names = list.journals.iter().map(|listed| &listed.name);
+    let others = Vec::from_iter(names.filter(|name| *name != client.journal()));
+    for names in others.chunks(SURVEYS_MAX) {
+        let surveys = join_all(Vec::from_iter(names.iter().map(|name| client.survey(name)))).await;
+        for (name, survey) in names.iter().zip(&surveys) {
+            // A lasting failure must not keep this program waiting, and the verdict names it.
+            let is_late = |(at, why): (&String, &Unavailable)| {
+                recovery.is_old(at) && (why.is_opening_by_itself() || *why == Unavailable::Other)
+            };
+            if survey.unavailable.iter().any(is_late) {
+                return Choice::LookAgain;
+            }
+            // The recovered cluster may lack the journal.
+            let of_journal = recovery.of_named_journal(survey);
+            let old_quorum = of_journal.as_ref().unwrap_or(&recovery).old_quorum(survey);
+            if old_quorum.is_some_and(|old| old.is_ahead) {
+                return Choice::Neither(format!(
+                    "{recovery}, with a quorum, and may have later writes in journal {name}"
+                ));
+            }
+        }
+    }
+    Choice::Leave(recovery)
+}
+
 /// Looks at the endpoints until the program may start. Returns the cluster that it must use, if there is one.
-async fn wait_for_choice(client: &Client) -> Option<ClusterId> {
-    let env = &client.inner.env;
-    // A node that falls silent is no choice: it may only be restarting, or cut off. So each of these must describe the journal again.
-    let (mut awaited, mut logged) = (BTreeSet::new(), String::new());
+async fn wait_for_choice(client: &Client, awaited: &mut Awaited) -> Option<ClusterId> {
+    let (env, mut logged) = (&client.inner.env, String::new());
     loop {
         let answers = client.first_descriptions(client.journal()).await;
-        let answering = BTreeSet::from_iter(answers.iter().map(|(at, _)| *at));
-        let why = match choose(client, &answers).await {
-            Choice::Join(_) | Choice::Leave(_) if !awaited.is_subset(&answering) => {
-                let silent = Vec::from_iter(awaited.difference(&answering).copied());
+        let answering = Vec::from_iter(answers.iter().map(|(at, _)| *at));
+        // A node that falls silent is no choice: it may only be restarting, or cut off.
+        let text = match (choose(client, &answers).await, awaited.why_wait(&answering)) {
+            (Choice::Neither(why), _) => {
+                awaited.add(&answering).await;
                 format!(
-                    "two clusters have answered, and the journal is now missing at {}",
-                    silent.join(", ")
+                    "{why}, so this program joins neither cluster. Choose one as docs/run/disasters.md#two-writers shows"
                 )
             }
-            Choice::Join(cluster) => return cluster,
-            Choice::Leave(recovery) => {
+            (_, Some(why)) => why,
+            (Choice::LookAgain, None) => {
+                "two clusters answer, and a node gives no status, so this program joins neither cluster yet"
+                    .to_owned()
+            }
+            (Choice::Join(cluster), None) => return cluster,
+            (Choice::Leave(recovery), None) => {
                 tracing::warn!(
                     "{recovery}: this program uses the recovered cluster, and `redoubt health` has the remedy"
                 );
                 return Some(recovery.cluster);
             }
-            Choice::LookAgain => "two clusters answer, and a node gives no status".to_owned(),
-            Choice::Neither(why) => {
-                awaited.extend(answering);
-                why
-            }
         };
-        if why != logged {
-            let text = format!(
-                "{why}, so this program joins neither cluster. Stop the nodes of one cluster as docs/run/recovery.md shows, and restart \
-                 this program"
-            );
+        if text != logged {
             tracing::warn!("{text}");
-            // A service manager would otherwise restart the program, which would then forget the awaited nodes.
+            // A service manager would otherwise restart the program again and again.
             env.notify_service_manager(ServiceState::Ready);
             env.notify_service_manager(ServiceState::Doing(&text));
-            logged = why;
+            logged = text;
         }
         env.sleep(CHOICE_LOOK_EVERY).await;
     }

@@ -1,7 +1,12 @@
-//! Runs the cells of the recovery tests. A cell has a password, knows all nodes, and knows no cluster id.
+//! Runs the cells of the recovery tests, and follows remedies. A cell has a password, knows all nodes, and knows no cluster id.
 
 use redis::aio::MultiplexedConnection;
-use redoubt_tests::{CellPlan, CellProcesses, eventually, try_connect_as, try_exec, words_of};
+use redoubt_tests::{
+    CellPlan, CellProcesses, NodeSet, ensure, eventually, redoubt, try_connect_as, try_exec, try_query,
+    wait_for_log, words_of,
+};
+use serde_json::Value;
+use std::path::Path;
 use std::time::Duration;
 
 pub(super) const SOON: Duration = Duration::from_secs(60);
@@ -43,4 +48,80 @@ pub(super) async fn direct(cell: &CellProcesses) -> MultiplexedConnection {
         try_connect_as(cell.server_port, "", PASSWORD)
     })
     .await
+}
+
+pub(super) async fn start_cell(nodes: &NodeSet, name: &str, journal: &str) -> CellProcesses {
+    let mut cell = prepare(CellPlan::new(name, &nodes.endpoints()).journal(journal));
+    cell.start().await;
+    cell
+}
+
+/// Waits until the cell's own server has exactly the keys `expected`.
+pub(super) async fn wait_for_keys(cell: &CellProcesses, expected: &[&str]) {
+    eventually("the keys", SOON, || async {
+        let mut conn = direct(cell).await;
+        let mut keys: Vec<String> = try_query(&mut conn, ("KEYS", "key-*")).await.unwrap_or_default();
+        keys.sort();
+        ensure(keys == expected, format!("{keys:?}"))
+    })
+    .await;
+}
+
+/// Waits until the kinds of the problems lack `absent` and include `present`. Returns the journal's view.
+pub(super) async fn wait_for_verdict(
+    endpoints: &str,
+    journal: &str,
+    present: &[&str],
+    absent: &[&str],
+) -> Value {
+    eventually("the verdict", SOON, || async {
+        let line = format!("health --endpoints {endpoints} --journal {journal} --output json");
+        let (_, out, _) = redoubt(&words_of(&line)).await;
+        let view = serde_json::from_str::<Value>(&out).unwrap()["journals"][0].take();
+        let problems = view["verdict"]["problems"].as_array().unwrap();
+        let has = |kind: &&str| problems.iter().any(|problem| problem["kind"] == **kind);
+        ensure(present.iter().all(has) && !absent.iter().any(has), out).map(|()| view.clone())
+    })
+    .await
+}
+
+/// Waits until the proxy and the replay both refuse to choose a cluster.
+pub(super) async fn wait_until_undecided(cell: &CellProcesses) {
+    for program in [&cell.proxy, &cell.replay] {
+        wait_for_log("joins neither cluster", SOON, || program.log()).await;
+    }
+}
+
+/// Waits until the proxy and the replay exit, and starts them again as a service manager would.
+pub(super) async fn restart_after_exit(cell: &mut CellProcesses) {
+    for program in [&mut cell.proxy, &mut cell.replay] {
+        assert_eq!(program.wait_for_exit(SOON).await.code(), Some(1));
+    }
+    cell.start_processes();
+}
+
+/// Moves a node's directory away, and starts the node on an empty one.
+pub(super) async fn empty_node(nodes: &mut NodeSet, node: usize) {
+    nodes.kill(node).await;
+    std::fs::rename(nodes.data_dir(node), nodes.dir().join(format!("old-{node}"))).unwrap();
+    nodes.start_node(node);
+    let (client, address) = (nodes.client_at(node, "default"), nodes.address(node));
+    eventually("the empty node", SOON, || client.identify(address)).await;
+}
+
+/// Merges the file or directory `saved` through the cell's proxy. Returns the exit code and both outputs.
+pub(super) async fn restore_saved(
+    nodes: &NodeSet,
+    cell: &CellProcesses,
+    saved: &Path,
+    flags: &str,
+) -> (i32, String, String) {
+    let line = format!(
+        "restore --saved {} --into redis://:{PASSWORD}@{} --dir {} --endpoints {} {flags}",
+        saved.display(),
+        cell.address(),
+        nodes.dir().display(),
+        nodes.endpoints()
+    );
+    redoubt(&words_of(line.trim_end())).await
 }

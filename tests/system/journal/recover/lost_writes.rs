@@ -223,3 +223,11 @@ async fn h35_a_standby_without_a_tcp_port_keeps_its_data_until_it_is_saved_by_ha
         2 + LOST_KEYS
     );
 }
+
+#[test]
+fn catches_h35_unsaved_replica_is_not_reported() {
+    redoubt_env::planted::assert_catches(
+        "h35_a_standby_without_a_tcp_port_keeps_its_data_until_it_is_saved_by_hand",
+        "h35_unsaved_replica_is_not_reported",
+    );
+}

@@ -3,66 +3,30 @@
 //!
 //! A test may take more than 10 s: it waits for several takeovers.
 
-use super::cells::{SOON, direct, kill_programs, prepare, write};
+use super::cells::{
+    SOON, empty_node, kill_programs, restart_after_exit, restore_saved, start_cell, wait_for_keys,
+    wait_for_verdict, wait_until_undecided, write,
+};
+use redoubt_env::planted::assert_catches;
 use redoubt_tests::{
-    CellPlan, CellProcesses, NodeSet, assert_contains, ensure, eventually, redoubt, succeeded, try_query,
-    wait_for_log, wait_until_confirmed, words_of,
+    NodeSet, assert_contains, eventually, redoubt, succeeded, wait_for_log, wait_until_confirmed,
 };
 use redoubt_types::JournalName;
-use serde_json::Value;
 
-async fn start_cell(nodes: &NodeSet, name: &str, journal: &str) -> CellProcesses {
-    let mut cell = prepare(CellPlan::new(name, &nodes.endpoints()).journal(journal));
-    cell.start().await;
-    cell
+#[test]
+fn catches_h26_recovered_cluster_always_wins() {
+    assert_catches(
+        "h26_a_recovery_by_mistake_takes_no_write_from_a_healthy_quorum",
+        "h26_recovered_cluster_always_wins",
+    );
 }
 
-/// Waits until the cell's own server has exactly the keys `expected`.
-async fn wait_for_keys(cell: &CellProcesses, expected: &[&str]) {
-    eventually("the keys", SOON, || async {
-        let mut conn = direct(cell).await;
-        let mut keys: Vec<String> = try_query(&mut conn, ("KEYS", "key-*")).await.unwrap_or_default();
-        keys.sort();
-        ensure(keys == expected, format!("{keys:?}"))
-    })
-    .await;
-}
-
-/// Waits until the kinds of the problems lack `absent` and include `present`. Returns the journal's view.
-async fn wait_for_verdict(endpoints: &str, journal: &str, present: &[&str], absent: &[&str]) -> Value {
-    eventually("the verdict", SOON, || async {
-        let line = format!("health --endpoints {endpoints} --journal {journal} --output json");
-        let (_, out, _) = redoubt(&words_of(&line)).await;
-        let view = serde_json::from_str::<Value>(&out).unwrap()["journals"][0].take();
-        let problems = view["verdict"]["problems"].as_array().unwrap();
-        let has = |kind: &&str| problems.iter().any(|problem| problem["kind"] == **kind);
-        ensure(present.iter().all(has) && !absent.iter().any(has), out).map(|()| view.clone())
-    })
-    .await
-}
-
-/// Waits until the proxy and the replay both refuse to choose a cluster.
-async fn wait_until_undecided(cell: &CellProcesses) {
-    for program in [&cell.proxy, &cell.replay] {
-        wait_for_log("joins neither cluster", SOON, || program.log()).await;
-    }
-}
-
-/// Waits until the proxy and the replay exit, and starts them again as a service manager would.
-async fn restart_after_exit(cell: &mut CellProcesses) {
-    for program in [&mut cell.proxy, &mut cell.replay] {
-        assert_eq!(program.wait_for_exit(SOON).await.code(), Some(1));
-    }
-    cell.start_processes();
-}
-
-/// Moves a node's directory away, and starts the node on an empty one.
-async fn empty_node(nodes: &mut NodeSet, node: usize) {
-    nodes.kill(node).await;
-    std::fs::rename(nodes.data_dir(node), nodes.dir().join(format!("old-{node}"))).unwrap();
-    nodes.start_node(node);
-    let (client, address) = (nodes.client_at(node, "default"), nodes.address(node));
-    eventually("the empty node", SOON, || client.identify(address)).await;
+#[test]
+fn catches_h26_created_again_is_unrelated() {
+    assert_catches(
+        "h26_a_named_journal_that_was_created_again_has_one_master",
+        "h26_created_again_is_unrelated",
+    );
 }
 
 #[tokio::test]
@@ -127,6 +91,7 @@ async fn h26_cells_and_commands_leave_the_old_cluster_for_the_recovered_one() {
         "{out}{err}"
     );
     assert_contains(&err, &[&old_nodes]);
+    assert!(!out.contains("unreachable"), "{out}");
     let (_, out, err) = redoubt(&["tail", "--endpoints", &endpoints]).await;
     assert_contains(&(out + &err), &["key-4", &old_nodes]);
     // The command looks for a journal of this name, and then for a dataset.
@@ -286,13 +251,25 @@ async fn h26_a_named_journal_that_was_created_again_has_one_master() {
     );
     wait_for_keys(&b, &["key-old"]).await;
 
-    // A cell that reaches only the old cluster joins it, and stops once it sees the journal that was created again.
+    // A cell that has seen only the old cluster joins it, and stops once it sees the journal that was created again.
     kill_programs(&mut b).await;
     nodes.kill(2).await;
+    for program in ["proxy", "replay"] {
+        std::fs::remove_file(b.dir().join(program).join("awaited-nodes-orders")).unwrap();
+    }
     b.start_processes();
     write(&b, "SET key-astray 1").await;
     nodes.start_node(2);
     restart_after_exit(&mut b).await;
     write(&a, "SET key-new 2").await;
     assert!(!a.proxy.has_ended() && !a.replay.has_ended());
+
+    // An old node's directory has the writes of the journal that was lost.
+    nodes.kill(0).await;
+    nodes.kill(1).await;
+    let old_dir = nodes.data_dir(0);
+    let (code, _, err) = restore_saved(&nodes, &a, &old_dir, "--journal orders").await;
+    assert!(code == 1 && err.contains("--to-offset 0"), "{err}");
+    succeeded(restore_saved(&nodes, &a, &old_dir, "--journal orders --to-offset 0").await);
+    wait_for_keys(&a, &["key-astray", "key-new", "key-old"]).await;
 }

@@ -41,7 +41,7 @@ async fn wait_for_health(region: &Region, text: &str) {
     .await;
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+pub(super) fn copy_folder(from: &Path, to: &Path) {
     assert!(
         std::process::Command::new("cp")
             .arg("-a")

@@ -40,14 +40,18 @@ async fn assert_refused(region: &Region, words: &str, cause: &str) {
 
 /// Waits until the verdict has exactly these kinds of problems. The tests have few nodes and cells, and no passwords.
 async fn wait_for_problems(region: &Region, kinds: &[&str]) {
+    wait_for_problems_except(region, kinds, &[]).await;
+}
+
+async fn wait_for_problems_except(region: &Region, kinds: &[&str], ignored: &[&str]) {
     eventually("the verdict", SOON, || async {
         let status: serde_json::Value =
             serde_json::from_str(&region.run("status --output json").await.1).unwrap();
         let problems = status["verdict"]["problems"].as_array().unwrap();
         let found = problems.iter().map(|problem| problem["kind"].as_str().unwrap());
-        let found = BTreeSet::from_iter(
-            found.filter(|kind| !["few_members", "few_standbys", "setting"].contains(kind)),
-        );
+        let found = BTreeSet::from_iter(found.filter(|kind| {
+            !["few_members", "few_standbys", "setting"].contains(kind) && !ignored.contains(kind)
+        }));
         ensure(found == kinds.iter().copied().collect(), format!("{problems:?}"))
     })
     .await;

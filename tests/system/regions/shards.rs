@@ -225,6 +225,24 @@ async fn a_lost_dataset_rejoins_with_the_new_sources_slots() {
 }
 
 #[tokio::test]
+async fn r15_a_promoted_dataset_gives_up_and_becomes_the_mirror_again() {
+    let Some((_link, [mut a, mut b])) = pair().await else {
+        return;
+    };
+    mirror_first_counts(&mut a, &mut b).await;
+    run(&a, "mirror remove --dataset d").await;
+    run(&b, "mirror promote --dataset d --accept-loss").await;
+    assert_eq!(count(&b, [1, 1, 2]).await, [2; 3]);
+    wait_for_problems(&a, &["two_writers"]).await;
+    let file = b.dir.join("saved").display().to_string();
+    run(&b, &format!("mirror rejoin --dataset d --give-up --save {file}")).await;
+    let saved = |shard| std::fs::read_to_string(format!("{file}.d-{shard}")).unwrap();
+    assert_eq!([1, 2].map(|shard| saved(shard).matches("INCR").count()), [2, 1]);
+    add_mirror(&a, &b).await;
+    wait_for_problems(&a, &[]).await;
+}
+
+#[tokio::test]
 async fn closed_slots_go_only_to_the_shard_that_has_their_keys() {
     let Some((_link, [mut a, mut b])) = regions(1).await else {
         return;

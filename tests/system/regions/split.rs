@@ -1,9 +1,13 @@
 //! Tests that two regions that have parted notice it, and that the verdicts' commands make them a pair again (R12, R15).
 
+use super::guards::copy_folder;
 use super::hazards::write;
-use super::{SOON, assert_refused, pair, saved_commands, wait_for_copy, wait_for_problems};
+use super::{SOON, assert_refused, pair, saved_commands, wait_for_copy, wait_for_problems_except};
+use futures_util::future::join_all;
 use redoubt_tests::regions::{CLIENTS, Link, Region};
-use redoubt_tests::{eventually, exec, read_journal_bytes, redoubt, succeeded, words_of};
+use redoubt_tests::{
+    ensure, eventually, exec, journal_client, read_journal_bytes, redoubt, succeeded, words_of,
+};
 
 /// Waits for a problem of this `kind`, and runs the command with this `index` in its remedy. Returns the values that the command has saved.
 async fn follow_remedy(region: &Region, kind: &str, index: usize) -> Vec<String> {
@@ -42,11 +46,13 @@ async fn follow_remedy(region: &Region, kind: &str, index: usize) -> Vec<String>
     Vec::from_iter(saved.into_iter().filter_map(|mut command| command.pop()))
 }
 
+/// Most of these tests write without a cell, so their sources have no writer in between.
+async fn wait_for_problems(region: &Region, kinds: &[&str]) {
+    wait_for_problems_except(region, kinds, &["no_writer"]).await;
+}
+
 async fn wait_for_both(regions: [&Region; 2], kinds: &[&str]) {
-    tokio::join!(
-        wait_for_problems(regions[0], kinds),
-        wait_for_problems(regions[1], kinds)
-    );
+    join_all(regions.map(|region| wait_for_problems(region, kinds))).await;
 }
 
 async fn assert_is_pair(regions: [&Region; 2]) {
@@ -57,11 +63,17 @@ async fn assert_is_pair(regions: [&Region; 2]) {
     );
 }
 
+/// Gives both journals their first write.
+async fn write_and_copy(source: &Region, mirror: &Region, value: &str) {
+    write(&source.client(), value, 1).await;
+    mirror
+        .wait_for("the write", |status| status.own.transactions == 1)
+        .await;
+}
+
 /// Cuts the link, and follows both verdicts' advice. Each region then takes a write.
 async fn part(link: &Link, a: &Region, b: &Region) {
-    write(&a.client(), "shared", 1).await;
-    b.wait_for("the write", |status| status.own.transactions == 1)
-        .await;
+    write_and_copy(a, b, "shared").await;
     link.set_cut(true);
     succeeded(a.run("mirror remove").await);
     succeeded(b.run("mirror promote --accept-loss").await);
@@ -70,7 +82,7 @@ async fn part(link: &Link, a: &Region, b: &Region) {
 }
 
 #[tokio::test]
-async fn r15_after_a_removal_and_a_promotion_one_command_saves_the_writes_and_ends_the_split() {
+async fn r15_one_command_saves_the_writes_and_ends_a_split() {
     let Some((link, [mut a, b])) = pair(1, [""; 2]).await else {
         return;
     };
@@ -123,35 +135,28 @@ async fn r15_a_promoted_region_with_cells_can_give_up() {
 
 #[tokio::test]
 async fn the_mirror_of_a_recovered_source_saves_its_writes_and_follows_that_source() {
-    let Some((_link, [mut a, b])) = pair(1, [""; 2]).await else {
+    let Some((_link, [mut a, b])) = pair(3, [""; 2]).await else {
         return;
     };
-    let data = write_and_restore(&mut a, &b).await;
-    succeeded(redoubt(&["recover", &data, "--force-new-cluster"]).await);
+    let data = |node: u16| a.dir.join(format!("node-{node}/data"));
+    let (survivor, lost) = (data(0), [1, 2].map(data));
+    eventually("the pair at the first node", SOON, || async {
+        let first = journal_client(&[a.address(7100)], "default");
+        let vitals = first.survey(first.journal()).await.vitals;
+        ensure(vitals.values().any(|it| it.region.is_some()), "not yet")
+    })
+    .await;
+    a.kill("node-0").await;
+    write_and_copy(&a, &b, "lost").await;
+    a.kill("node").await;
+    lost.iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+    succeeded(redoubt(&["recover", survivor.to_str().unwrap(), "--force-new-cluster"]).await);
     a.start_ended();
+    a.kill("node-1").await;
+    a.kill("node-2").await;
     wait_for_problems(&b, &["no_source"]).await;
     assert_eq!(follow_remedy(&a, "mirror_lags", 0).await, ["lost"]);
     assert_is_pair([&a, &b]).await;
-}
-
-/// Gives the mirror a write, and the stopped source its disk from before that write. Returns the source's folder.
-async fn write_and_restore(source: &mut Region, mirror: &Region) -> String {
-    let (data, snapshot) = (source.dir.join("node-0/data"), source.dir.join("snapshot"));
-    source.kill("node").await;
-    let copied = std::process::Command::new("cp")
-        .arg("-a")
-        .args([&data, &snapshot])
-        .status();
-    assert!(copied.unwrap().success());
-    source.start_ended();
-    write(&source.client(), "lost", 1).await;
-    mirror
-        .wait_for("the write", |status| status.own.transactions == 1)
-        .await;
-    source.kill("node").await;
-    std::fs::remove_dir_all(&data).unwrap();
-    std::fs::rename(&snapshot, &data).unwrap();
-    data.display().to_string()
 }
 
 #[tokio::test]
@@ -159,7 +164,14 @@ async fn r12_a_source_from_a_snapshot_that_has_written_past_its_mirror_is_notice
     let Some((_link, [mut a, mut b])) = pair(1, [""; 2]).await else {
         return;
     };
-    write_and_restore(&mut a, &b).await;
+    let (data, snapshot) = (a.dir.join("node-0/data"), a.dir.join("snapshot"));
+    a.kill("node").await;
+    copy_folder(&data, &snapshot);
+    a.start_ended();
+    write_and_copy(&a, &b, "lost").await;
+    a.kill("node").await;
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&snapshot, &data).unwrap();
     a.start_ended();
     // These writes add no replid, and one of them ends at the mirror's tail.
     write(&a.client(), "anew", 3).await;

@@ -61,7 +61,12 @@ pub(crate) async fn run(
                 scratch,
                 give_up,
                 ..
-            } => rejoin::run(&region, &save, give_up, scratch, timeout).await,
+            } => {
+                if give_up {
+                    dataset::refuse_single_shard(&region).await?;
+                }
+                rejoin::run(&region, &save, give_up, scratch, timeout).await
+            }
         };
     };
     let shards = Shards::find(&region, &name).await?;

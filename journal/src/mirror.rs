@@ -29,7 +29,7 @@ use crate::open_copy::OpenCopy;
 use copier::{CHECK_EVERY, Copier, Readings};
 use redoubt_env::blocking::lock;
 use redoubt_types::RegionRole;
-use remote::Remote;
+use remote::{Remote, on_heap};
 use slots::OtherShards;
 use std::convert::Infallible;
 use std::future::pending;
@@ -47,28 +47,33 @@ pub(crate) async fn run(open: &OpenCopy, remote: &Remote, other_shards: OtherSha
             record.partner.is_none().then_some(record.revision),
         )
     };
+    let rank_now = || copy.state().admission.region().rank;
     loop {
         let partner = partner_now();
         lock(&copy.consensus.link).begin(remote.endpoints.join(","), copy.env().now());
         let paired = async {
             let (Some(partner), _) = partner else {
-                Box::pin(async {
-                    tokio::join!(biased; twin::watch(copy, remote), split::watch(copy, remote))
-                })
-                .await;
+                tokio::join!(biased; on_heap(|| twin::watch(copy, remote)), on_heap(|| split::watch(copy, remote)));
                 return pending().await;
             };
             let (sender, readings) = watch::channel(None);
-            let tasks = async {
-                tokio::join!(
-                    poll::run(copy, remote, partner, sender),
-                    act(open, remote, other_shards, readings),
-                    split::watch(copy, remote)
-                )
-            };
-            Box::pin(tasks).await.0
+            let (never, ..) = tokio::join!(
+                on_heap(|| poll::run(copy, remote, partner, sender)),
+                on_heap(|| act(open, remote, other_shards, readings)),
+                on_heap(|| split::watch(copy, remote))
+            );
+            never
         };
-        let changed = async { while partner_now() == partner && revisions.changed().await.is_ok() {} };
+        let changed = async {
+            // GiveUp may lower the rank. An earlier reading with a higher rank must not undo that.
+            let mut rank = rank_now();
+            while partner_now() == partner && rank <= rank_now() {
+                rank = rank_now();
+                if revisions.changed().await.is_err() {
+                    break;
+                }
+            }
+        };
         tokio::select! {
             biased;
             () = changed => {}

@@ -304,9 +304,9 @@ impl Link {
         now.since(self.answered_at) > REACHES_WITHIN
     }
 
-    /// Whether a journal with another id than the partner's has answered the last request.
-    pub(crate) fn meets_other_journal(&self) -> bool {
-        self.error.as_deref() == Some(RegionStatus::OTHER_JOURNAL)
+    /// Whether the partner has not answered the last request.
+    pub(crate) const fn has_failed(&self) -> bool {
+        self.error.is_some()
     }
 
     /// Returns for how long this node has watched the other journal.

@@ -41,6 +41,29 @@ pub(super) async fn refuse_split(region: &Region) -> Result<(), Failure> {
     }
 }
 
+/// A shard that was added during a split has no counterpart. It would keep serving its slots after the other shards have given up.
+async fn refuse_unmirrored_slots(shard: &Region) -> Result<(), Failure> {
+    let RegionReading { status, slots, .. } = shard.read().await?;
+    match status.own.revision == 0 && !slots.slots.is_empty() {
+        true => Err(Failure::failed(format!(
+            "nothing was changed: this shard was never paired, and would keep serving. Run `redoubt shards remove {}`, which moves its keys to \
+             the other shards, and repeat this command",
+            shard.client.journal()
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// Refuses to give up a single shard, because only the command for the dataset checks the other shards.
+pub(super) async fn refuse_single_shard(region: &Region) -> Result<(), Failure> {
+    match split_shard_name(region.client.journal()) {
+        Some((name, _)) if region.read().await?.slots.revision > 0 => Err(Failure::failed(format!(
+            "a dataset's shards give up together: replace --journal by --dataset {name}"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Deletes the new journal `copy` after a refusal, unless a cell has found it. That cell would keep the deleted journal's cluster id (H26).
 /// Returns the end of the error message.
 async fn undo_creation(nodes: &Region, copy: &Region) -> Result<&'static str, Failure> {
@@ -231,6 +254,9 @@ impl Shards {
         scratch: &Scratch,
         timeout: Duration,
     ) -> Result<(), Failure> {
+        if give_up {
+            self.each(refuse_unmirrored_slots).await?;
+        }
         let file = |shard: &Region| rejoin::beside(path, &format!(".{}", shard.client.journal()));
         self.each(async |shard| {
             let seen = shard.read().await?;

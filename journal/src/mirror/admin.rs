@@ -1,6 +1,6 @@
 //! Checks an administrator's request against this journal, and against a new reading of the other one.
 
-use super::remote::{Remote, read};
+use super::remote::{Remote, on_heap, read};
 use super::{cells, fork, peers, split, status, switch};
 use crate::admission::{Admission, RegionChange};
 use crate::open_copy::OpenCopy;
@@ -134,10 +134,13 @@ pub(crate) async fn prepare(
 async fn ask_source(open: &OpenCopy, remote: &Remote, source: ClusterId) -> (Answer, bool) {
     let (copy, client) = (&open.copy, remote.client(&open.copy, source));
     let of_leader = read(&client, copy.consensus.cluster(), None);
-    let (of_leader, of_any_node) = tokio::join!(biased; of_leader, remote.ask_any_node(copy));
+    let (of_leader, of_any_node) = tokio::join!(biased; of_leader, on_heap(|| remote.ask_any_node(copy)));
     let is_recovered = of_any_node
         .as_ref()
         .is_some_and(|(id, state)| leading_rank(state).is_some() && !id.is_same_journal(source));
+    let has_other_id = of_any_node
+        .as_ref()
+        .is_some_and(|(id, _)| !id.is_same_journal(source));
     let has_diverged = lock(&copy.consensus.link)
         .last
         .as_ref()
@@ -149,6 +152,13 @@ async fn ask_source(open: &OpenCopy, remote: &Remote, source: ClusterId) -> (Ans
             .await
             .map_or(Answer::Silent, Answer::Indirect),
     };
+    // A recovered source that has ended the pair may still share the Sentinels' name.
+    if matches!(answer, Answer::Silent)
+        && has_other_id
+        && let Ok(Reading { state, .. }) = split::read_relative(copy, remote).await
+    {
+        return (Answer::Direct { state, has_diverged }, is_recovered);
+    }
     (answer, is_recovered)
 }
 
@@ -161,7 +171,7 @@ async fn prepare_promotion(
     let (copy, env) = (&open.copy, open.copy.env());
     let until = env.now().plus(NAMES_WAIT);
     loop {
-        let (answer, is_recovered) = ask_source(open, remote, source).await;
+        let (answer, is_recovered) = on_heap(|| ask_source(open, remote, source)).await;
         let (state, own) = (status::of(open).own, copy.state().admission.clone());
         if own.region().revision != revision {
             return Ok(Vec::new());

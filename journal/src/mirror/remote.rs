@@ -7,6 +7,7 @@ use redoubt_client::{Client, ClientConfig, Reason, RegionReading, WriterError};
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_types::{ClusterId, RegionState, RegionStatus};
+use std::pin::Pin;
 
 /// The other region's nodes.
 #[derive(Clone)]
@@ -51,6 +52,11 @@ impl Remote {
     }
 }
 
+/// Builds a large future in a stack frame of its own. Without optimization, the callers' copies of such futures overflow a thread's stack.
+pub(super) fn on_heap<F: Future>(build: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::pin(build())
+}
+
 /// Removes the partner from the other journal's `state`, unless it is the journal `own`.
 fn seen_by(own: Option<ClusterId>, mut state: RegionState) -> RegionState {
     let other = state
@@ -71,10 +77,10 @@ pub(super) async fn read(
     }
     let deadline = RegionStatus::SILENCE_MAX;
     let answer = match settings_after {
-        None => client.region(deadline).await,
-        Some(u64::MAX) => client.region_with_settings(u64::MAX, deadline).await,
+        None => on_heap(|| client.region(deadline)).await,
+        Some(u64::MAX) => on_heap(|| client.region_with_settings(u64::MAX, deadline)).await,
         // The settings may have megabytes.
-        Some(revision) => client.region_with_settings(revision, 4 * deadline).await,
+        Some(revision) => on_heap(|| client.region_with_settings(revision, 4 * deadline)).await,
     };
     let RegionReading {
         status,

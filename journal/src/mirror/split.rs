@@ -9,20 +9,26 @@
 //! administrator's requests, so it never fences this journal.
 
 use super::poll::read_and_compare;
-use super::remote::{Remote, read};
+use super::remote::{Remote, on_heap, read};
 use crate::admission::{Admission, RegionChange, RegionEntry};
 use crate::copy::JournalCopy;
 use crate::region_link::{Reading, Rival};
 use redoubt_client::Client;
 use redoubt_env::blocking::lock;
+use redoubt_types::Offset;
 use redoubt_types::RegionRole::{Source, Yielded};
-use redoubt_types::{Offset, RegionStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
 const ASK_EVERY: Duration = Duration::from_secs(1);
 /// Bounds the confirmation of two writers, and their report. The next reading waits for both.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn is_partner(own: &Admission, other: &Reading) -> bool {
+    own.region()
+        .partner
+        .is_some_and(|id| id.is_same_journal(other.cluster))
+}
 
 /// Whether `other` is the partner of `own`, or a relative.
 pub(super) fn is_related(own: &Admission, other: &Reading) -> bool {
@@ -50,11 +56,7 @@ pub(super) fn has_parted(own: &Admission, other: &Reading) -> bool {
 
 /// Whether both journals take writes, and only an administrator can end that.
 pub(super) fn is_rival(own: &Admission, other: &Reading) -> bool {
-    let is_partner = own
-        .region()
-        .partner
-        .is_some_and(|id| id.is_same_journal(other.cluster));
-    are_sources(own, other) && !has_parted(own, other) && !(is_partner && other.has_replaced(own))
+    are_sources(own, other) && !has_parted(own, other) && !(is_partner(own, other) && other.has_replaced(own))
 }
 
 /// Records whether `other` is a rival, and tells it so. This journal had `revision` before that reading.
@@ -81,7 +83,7 @@ pub(super) async fn look_for_rival(copy: &JournalCopy, client: &Client, other: &
     let own = copy.state().admission.clone();
     let state = lock(link).status(&own, env.now()).own;
     if let Some(cluster) = copy.consensus.cluster()
-        && let Err(why) = client.report_rival(cluster, &state, STEP_TIMEOUT).await
+        && let Err(why) = on_heap(|| client.report_rival(cluster, &state, STEP_TIMEOUT)).await
     {
         tracing::debug!("can't tell the other region that both regions take writes: {why}");
     }
@@ -95,13 +97,12 @@ pub(super) async fn watch(copy: &JournalCopy, remote: &Remote) {
         if record.partner.or(record.former_partner).is_none() {
             break;
         }
-        if record.partner.is_none() || lock(link).meets_other_journal() {
+        if record.partner.is_none() || lock(link).has_failed() {
             let any = client.get_or_insert_with(|| remote.client_of(copy, None));
             match read(any, copy.consensus.cluster(), None).await {
                 Ok(other) => record_relative(copy, any, other, record.revision).await,
                 // The client is bound to the first journal that has answered it.
-                Err(why) if why == RegionStatus::OTHER_JOURNAL => client = None,
-                Err(_) => {}
+                Err(_) => client = None,
             }
         }
         env.sleep(ASK_EVERY).await;
@@ -119,7 +120,7 @@ fn is_relative(copy: &JournalCopy, other: &Reading) -> bool {
 }
 
 async fn record_relative(copy: &JournalCopy, client: &Client, other: Reading, revision: u64) {
-    if !is_relative(copy, &other) {
+    if !is_relative(copy, &other) || is_partner(&copy.state().admission, &other) {
         return;
     }
     let other = Arc::new(other);
@@ -159,7 +160,7 @@ pub(super) async fn prepare_give_up(
 /// Returns the changes that fence `own` in favour of `other`. A journal that can follow `other` needs none.
 pub(super) fn give_up(own: &Admission, other: &Reading) -> Result<Vec<RegionChange>, String> {
     let (record, partner, role, rank) = (own.region(), other.cluster, other.state.role, other.state.rank);
-    let is_partner = record.partner.is_some_and(|id| id.is_same_journal(partner));
+    let is_partner = is_partner(own, other);
     if role != Source && (role != Yielded || record.role.leads()) {
         return Err(format!(
             "the other journal's role is {role}, so it can't replace this one: see `redoubt health`"
@@ -173,6 +174,14 @@ pub(super) fn give_up(own: &Admission, other: &Reading) -> Result<Vec<RegionChan
             vec![RegionChange::Pair { partner, source_rank }, fence]
         }
         role if role != Source && is_partner && rank >= record.rank && !other.has_diverged => Vec::new(),
+        // A fenced journal may be promoted, but this one has no dataset.
+        _ if own.awaits_first_base() => vec![
+            RegionChange::Unpair,
+            RegionChange::Pair {
+                partner,
+                source_rank: Some(rank),
+            },
+        ],
         _ => vec![RegionChange::GiveUp { partner, rank }],
     })
 }

@@ -235,11 +235,28 @@ async fn r15_a_promoted_dataset_gives_up_and_becomes_the_mirror_again() {
     assert_eq!(count(&b, [1, 1, 2]).await, [2; 3]);
     wait_for_problems(&a, &["two_writers"]).await;
     let file = b.dir.join("saved").display().to_string();
-    run(&b, &format!("mirror rejoin --dataset d --give-up --save {file}")).await;
+    let give_up = format!("mirror rejoin --give-up --save {file}");
+    assert_refused(&b, &give_up, "--dataset d").await;
+    run(&b, &format!("{give_up} --dataset d")).await;
     let saved = |shard| std::fs::read_to_string(format!("{file}.d-{shard}")).unwrap();
     assert_eq!([1, 2].map(|shard| saved(shard).matches("INCR").count()), [2, 1]);
     add_mirror(&a, &b).await;
     wait_for_problems(&a, &[]).await;
+}
+
+#[tokio::test]
+async fn r15_no_shard_gives_up_while_a_shard_without_a_counterpart_has_slots() {
+    let Some((_link, [mut a, _b])) = pair().await else {
+        return;
+    };
+    run(&a, "mirror remove --dataset d").await;
+    run(&a, "shards add d --shards 3 --no-rebalance --yes").await;
+    [1, 3].into_iter().for_each(|number| a.start_shard("d", number));
+    run(&a, "shards move d --slots 0 --to d-3 --yes").await;
+    let refused = a
+        .run_at_nodes("mirror rejoin --dataset d --give-up --save /dev/null")
+        .await;
+    assert_contains(&refused.2, &["nothing was changed", "redoubt shards remove d-3"]);
 }
 
 #[tokio::test]

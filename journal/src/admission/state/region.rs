@@ -243,6 +243,10 @@ impl Admission {
             self.region.rejoins += 1;
         }
         self.change_role(Mirror, self.region.rank);
+        // A leader of version 0.1.1 writes no note, so the note may belong to an earlier reset.
+        self.region
+            .catch_up_to
+            .take_if(|tail| base.is_some_and(|base| base.at() > *tail));
         self.region.stream_index = log_index + 1;
         self.region.captured = base.map(|base| base.captured).unwrap_or_default();
         lineage

@@ -17,11 +17,23 @@ pub(super) fn two_writers(facts: &Facts<'_>, leader: &NodeStatus) -> Option<Prob
     let of_leader = status_of(leader).map(|it| &it.own);
     let statuses = facts.statuses().filter_map(status_of);
     let mut current = statuses.filter(|it| of_leader.is_none_or(|own| own.revision == it.own.revision));
-    let (status, rival) = current.find_map(|it| Some((it, rival(it)?)))?;
-    let (run, order) = (Commands::new(facts, status), |it: &RegionState| {
-        (it.rank, it.tail)
-    });
-    let (loser, winner, kept) = match order(&status.own) < order(rival) {
+    let named = current.find_map(|it| Some((it, it.rival.as_ref()?)));
+    let (status, rival) = named.or_else(|| {
+        facts
+            .region_of(leader)
+            .and_then(|it| Some((it, unnamed_rival(it)?)))
+    })?;
+    let message = "Both regions take writes, and neither copies the other's.";
+    // The remote endpoints lead to a new mirror, so only the rival can act.
+    if status.answering_remote().is_some_and(|it| it.role != Source) {
+        let remedy = "A former mirror of this journal was promoted. Follow `redoubt health` in that region.";
+        return Some(Problem::new(Kind::TwoWriters, message, remedy));
+    }
+    // A journal that has a third journal as its partner may be unable to reach this one.
+    let has_other_partner = status.own.partner.is_some() && status.relative.is_some();
+    let own_order = (has_other_partner, status.own.rank, status.own.tail);
+    let run = Commands::new(facts, status);
+    let (loser, winner, kept) = match own_order < (rival.has_other_partner, rival.rank, rival.tail) {
         true => (Here, There, "the other"),
         false => (There, Here, "this"),
     };
@@ -32,21 +44,14 @@ pub(super) fn two_writers(facts: &Facts<'_>, leader: &NodeStatus) -> Option<Prob
         run.give_up(winner),
         run.keep_both()
     );
-    Some(Problem::new(
-        Kind::TwoWriters,
-        "Both regions take writes, and neither copies the other's.",
-        remedy,
-    ))
+    Some(Problem::new(Kind::TwoWriters, message, remedy))
 }
 
-fn rival(status: &RegionStatus) -> Option<&RegionState> {
-    // A node of version 0.1.1 names no rival.
+/// A leader of version 0.1.1 names no rival. A follower's own state may be outdated, so only a leader's reading counts.
+fn unnamed_rival(status: &RegionStatus) -> Option<&RegionState> {
     let has_left = |it: &&RegionState| it.role == Source && it.partner.is_none() && it.tail > Offset::ZERO;
     let serves = status.own.role == Source && !status.is_replaced;
-    status
-        .rival
-        .as_ref()
-        .or(status.answering_remote().filter(|_| serves).filter(has_left))
+    status.answering_remote().filter(|_| serves).filter(has_left)
 }
 
 /// Checks a journal that has a partner. The result replaces the pair's other problems, whose remedies would not work.

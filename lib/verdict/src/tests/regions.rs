@@ -199,6 +199,36 @@ fn two_writers_are_down_and_the_lower_rank_gives_up() {
 }
 
 #[test]
+fn a_follower_that_has_missed_the_last_removal_shows_no_split() {
+    let leave = |c: &mut Cluster| {
+        let former = c.pair((Source, 2), (Source, 0)).remote.as_mut().unwrap();
+        (former.partner, former.tail) = (None, Offset::new(1));
+    };
+    assert_finds(&[Kind::TwoWriters], "Both regions take writes", leave);
+    let verdict = after(|c| {
+        leave(c);
+        c.vitals(2).region = c.vitals(1).region.take();
+    });
+    assert_eq!(verdict, Verdict::default());
+}
+
+#[test]
+fn a_source_that_has_a_new_mirror_does_not_give_up() {
+    let of_former_mirror = first_step(|c| {
+        let status = c.pair((Source, 2), (Source, 0));
+        status.rival = status.remote.take();
+        status.rival.as_mut().unwrap().has_other_partner = true;
+    });
+    assert_eq!(
+        of_former_mirror,
+        Some(("rejoin --save FILE --give-up".to_owned(), false))
+    );
+    assert_finds(&[Kind::TwoWriters], "in that region", |c| {
+        c.pair((Source, 0), (Mirror, 0)).rival = Some(RegionState::default());
+    });
+}
+
+#[test]
 fn in_a_partition_each_verdict_warns_of_the_others_advice() {
     for (own, remote) in [(Source, Mirror), (Mirror, Source)] {
         assert_finds(&[Kind::RemoteSilent], "Follow only one of the two", |c| {

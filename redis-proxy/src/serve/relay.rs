@@ -27,7 +27,7 @@ use futures_util::future::{FusedFuture, FutureExt};
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, Retry, backoff, planted};
 use redoubt_resp::stream::encoded;
-use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, CONNECT_DEADLINE, DRAIN_CLIENTS_MAX};
+use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, DRAIN_CLIENTS_MAX};
 use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{ClusterId, HolderId, JournalName};
 use std::io;
@@ -49,6 +49,8 @@ const CONFIRMED: &[u8] = b"+SAME-JOURNAL\r\n";
 /// How long a cell of the journal `default` waits for an introduction on a new connection. After this time, the cell serves the connection
 /// as an ordinary client. A standby whose introduction arrives too late tries again.
 const INTRODUCTION_WAIT: Duration = Duration::from_millis(50);
+/// How long a connection to the serving cell may take. That cell can serve behind a link whose round trip takes a second.
+const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// The longest reply to `FORWARD_MARKER`.
 const REPLY_BYTES_MAX: usize = 1024;
 /// The size of a read from the serving cell.
@@ -260,7 +262,7 @@ pub(super) async fn reach(
     if location.borrow().may_be_gone(env.now()) {
         return Err(io::ErrorKind::Interrupted.into());
     }
-    let mut changes = location.clone();
+    let (mut changes, began) = (location.clone(), env.now());
     let reached = tokio::select! {
         biased;
         reached = connect_to_cell(env, options, location, peer, to) => reached,
@@ -271,6 +273,9 @@ pub(super) async fn reach(
     match &reached {
         Ok(_) => retry.succeeded(),
         Err(error) => {
+            if error.kind() == io::ErrorKind::TimedOut {
+                retry.waits(began);
+            }
             let cause = format!(
                 "this cell can't forward its clients to {} at {}: {error}",
                 to.cell, to.address
@@ -343,7 +348,7 @@ pub(super) async fn connect_to_cell(
         }
     };
     let connected = env.timeout(CONNECT_DEADLINE, connecting).await;
-    let mut conn = connected.map_err(io::Error::other)??;
+    let mut conn = connected.map_err(|late| io::Error::new(io::ErrorKind::TimedOut, late))??;
     if options.proxy_protocol || peer_port.is_some() {
         conn.write_all(proxy_header(peer).as_bytes()).await?;
     }

@@ -65,6 +65,8 @@ pub(crate) struct Monitor {
     pub(crate) acknowledgements: Shared<Vec<Duration>>,
     /// When each link that has become slow has had time for one round trip.
     pub(crate) slow_links_count_from: Shared<Duration>,
+    /// The time that the slow links add to a round trip now.
+    pub(crate) slow_round_trip: Shared<Duration>,
     /// Whether the checks need no more surveys.
     pub(crate) is_done: Shared<bool>,
 }
@@ -78,6 +80,7 @@ impl Monitor {
             write_every: Shared::new(WRITE_EVERY),
             acknowledgements: Shared::default(),
             slow_links_count_from: Shared::default(),
+            slow_round_trip: Shared::default(),
             is_done: Shared::default(),
         }
     }
@@ -96,6 +99,12 @@ impl Monitor {
                 Ok(())
             })
         });
+    }
+
+    /// Returns the time that the slow links add to the first write on a new connection. A standby needs a round trip each to connect to the
+    /// serving cell, to introduce itself and to forward the write, and the commit needs one more.
+    pub(crate) fn first_write_delay(&self) -> Duration {
+        4 * self.slow_round_trip.get()
     }
 
     /// Waits for a survey that begins after this call.
@@ -142,7 +151,7 @@ impl Monitor {
 
 /// Follows the remedies for a master that differed as a replica, and for the two retries that the programs limit on purpose: handovers of a
 /// faulty cell, and compactions.
-async fn follow_remedies(env: &Env, cluster: &Cluster, survey: &Survey) {
+pub(crate) async fn follow_remedies(env: &Env, cluster: &Cluster, survey: &Survey) {
     let is_held_back = |problem: &Problem| problem.remedy.contains("makes it hand over again");
     for journal in cluster.journals.get() {
         let name = &journal.name;

@@ -43,7 +43,9 @@ pub(crate) fn check_outage(cluster: &Cluster, writer: &Writer) {
         .iter()
         .rev()
         .take_while(|survey| survey.began >= failing_since + NOTICE_BOUND);
-    for survey in late.filter(|survey| survey.ended + WRITER_LAG <= now) {
+    // A write that began before the survey may still be on its way over a slow link.
+    let lag = WRITER_LAG + cluster.monitor.first_write_delay();
+    for survey in late.filter(|survey| survey.ended + lag <= now) {
         machine::count("a writer fails for 5 s");
         let is_well = |it: &&Journal| survey.is_well(&it.name) && !seems_unused(cluster, it, survey);
         if writer.journals.iter().all(is_well) {

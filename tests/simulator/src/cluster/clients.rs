@@ -243,10 +243,9 @@ impl Client {
     /// Sends pipelines of requests, until an error or a timeout.
     async fn send_requests(&mut self, mut connection: Connection) -> Result<(), Error> {
         // Once the faults end, a client soon leaves a cell that does not answer.
-        let longest = if *self.cluster.stage.borrow() == Stage::Faults {
-            16_000
-        } else {
-            3000
+        let longest = match *self.cluster.stage.borrow() {
+            Stage::Faults => 16_000,
+            _ => 3000 + 2 * self.cluster.monitor.first_write_delay().as_millis() as u64,
         };
         let (env, patience) = (self.env.clone(), self.random.millis(256..=longest));
         if self.random.one_in(4) {

@@ -171,12 +171,14 @@ impl Injection {
         self.restart_outages(2 * delay);
         let noticed_from = &self.cluster.monitor.slow_links_count_from;
         noticed_from.set(noticed_from.get().max(clock::now() + 2 * delay));
+        *self.cluster.monitor.slow_round_trip.lock() += 2 * delay;
         self.change_links(
             others,
             |link| link.extra_delay += delay,
             |link| link.extra_delay -= delay,
         )
         .await;
+        *self.cluster.monitor.slow_round_trip.lock() -= 2 * delay;
     }
 
     /// Resets about half of the host's connections. These may include the connections between its own programs.

@@ -10,6 +10,7 @@ pub(crate) mod clients;
 pub(crate) mod metadata;
 pub(crate) mod programs;
 mod readers;
+pub(crate) mod recover;
 mod register;
 mod restores;
 pub(crate) mod sentinel;
@@ -18,6 +19,8 @@ pub(crate) mod standby_clients;
 pub(crate) mod users;
 pub(crate) mod workers;
 
+use crate::administrator::Administrator;
+use crate::check::facts;
 use crate::check::history::History;
 use crate::check::record::Record;
 use crate::machine::disk::Disk;
@@ -174,11 +177,12 @@ impl Journal {
         (addresses(self.members), self.public_id())
     }
 
+    /// An administrator who may err changes the id unseen. So the clients of such a seed accept any cluster, as a command does.
     pub(crate) fn client_config(&self) -> ClientConfig {
         ClientConfig {
             endpoints: addresses(self.members),
             journal: self.name.clone(),
-            cluster: Some(self.public_id()),
+            cluster: (!facts::cluster().setup.has_administrator).then(|| self.public_id()),
         }
     }
 
@@ -253,6 +257,7 @@ pub(crate) struct Cluster {
     pub(crate) has_direct_role_changes: Shared<bool>,
     pub(crate) sharded: Shared<Option<&'static ShardedDataset>>,
     pub(crate) regions: Regions,
+    pub(crate) administrator: Administrator,
     pub(crate) monitor: Monitor,
     hosts: Shared<u8>,
 }
@@ -280,6 +285,7 @@ impl Cluster {
             has_direct_role_changes: Shared::default(),
             sharded: Shared::default(),
             regions: Regions::default(),
+            administrator: Administrator::default(),
             monitor: Monitor::new(),
             hosts: Shared::default(),
         })

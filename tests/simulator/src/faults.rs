@@ -2,6 +2,7 @@
 //!
 //! No fault breaks a condition of the guarantees. A fault that would do so, or that the configuration does not allow, is left out.
 
+mod administrator;
 mod bases;
 mod declaration;
 mod disks;
@@ -13,8 +14,9 @@ mod regions;
 mod servers;
 mod standbys;
 
-pub(crate) use hosts::run_ntp;
+pub(crate) use hosts::{power_off, run_ntp};
 
+use crate::administrator::mirror::Command;
 use crate::check::facts;
 use crate::cluster::service::Service;
 use crate::cluster::{Cell, Cluster, Journal, Node, ServerSetup, Stage};
@@ -139,7 +141,22 @@ pub(crate) async fn inject(cluster: &'static Cluster, fault: Fault) {
 
 impl Injection {
     async fn run(mut self) {
+        let may_err = self.cluster.setup.has_administrator;
         match self.fault.kind {
+            Kind::Recover if may_err => self.recover_in_place().await,
+            Kind::Switch if may_err => self.run_mirror_command(Command::Switch).await,
+            Kind::Promote if may_err => self.run_mirror_command(Command::Promote).await,
+            Kind::AddMirror => self.run_mirror_command(Command::Add).await,
+            Kind::RemoveMirror => self.run_mirror_command(Command::Remove).await,
+            Kind::Rejoin => {
+                let gives_up = self.random.one_in(2);
+                self.run_mirror_command(Command::Rejoin { gives_up }).await;
+            }
+            Kind::FollowRemedy => self.follow_remedy().await,
+            Kind::StopCells => self.make_region_unfit(false).await,
+            Kind::LimitMemory => self.make_region_unfit(true).await,
+            Kind::Snapshot => self.restore_snapshot().await,
+            Kind::LoseRegion => self.lose_region().await,
             Kind::Kill => self.kill().await,
             Kind::Stop => self.stop().await,
             Kind::Pause => self.pause().await,
@@ -195,6 +212,7 @@ impl Injection {
             Kind::ExtraReply => self.add_extra_reply(),
             Kind::PauseLeaders => self.pause_leaders().await,
             Kind::CutRegions => self.cut_regions().await,
+            Kind::CutNode => self.cut_node_from_other_region().await,
             Kind::RegionDown => self.cut_power_of_region().await,
             Kind::Switch => self.switch_regions().await,
             Kind::Promote => self.promote_region().await,

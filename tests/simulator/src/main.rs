@@ -5,6 +5,7 @@
     reason = "this program is the machine, and a panic is a finding"
 )]
 
+mod administrator;
 mod check;
 mod cluster;
 mod faults;

@@ -1,5 +1,6 @@
 //! Derives a simulation's configuration and faults from its seed. This module is pure.
 
+mod administrator;
 mod extras;
 mod focus;
 mod one_fault;
@@ -77,6 +78,8 @@ pub(crate) struct Setup {
     pub(crate) extras: Extras,
     /// With regions, each of them has `nodes` nodes and one journal with cells.
     pub(crate) regions: Option<RegionSetup>,
+    /// Whether an administrator handles disasters, also by mistake.
+    pub(crate) has_administrator: bool,
 }
 
 impl Setup {
@@ -130,6 +133,7 @@ impl Setup {
             standbys: Standbys::default(),
             extras: Extras::default(),
             regions: None,
+            has_administrator: false,
         }
     }
 }
@@ -224,6 +228,15 @@ pub(crate) enum Kind {
     RegionDown,
     Switch,
     Promote,
+    CutNode,
+    AddMirror,
+    RemoveMirror,
+    Rejoin,
+    FollowRemedy,
+    StopCells,
+    LimitMemory,
+    Snapshot,
+    LoseRegion,
 }
 
 impl Kind {
@@ -242,6 +255,7 @@ impl Kind {
                 | SlowDisk
                 | WipeDisk
                 | Recover
+                | CutNode
         )
     }
 }
@@ -411,7 +425,8 @@ fn is_tolerable(fault: &Fault, all: &[Fault], setup: &Setup) -> bool {
 
 /// Returns the configuration and the faults of `seed`.
 pub(crate) fn of(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
-    let (mut setup, mut faults) = regions::plan(seed, focus)
+    let (mut setup, mut faults) = administrator::plan(seed, focus)
+        .or_else(|| regions::plan(seed, focus))
         .or_else(|| one_fault::plan(seed, focus))
         .unwrap_or_else(|| with_many_faults(seed, focus));
     extras::adapt(seed, focus, &mut setup, &mut faults);

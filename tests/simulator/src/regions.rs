@@ -10,16 +10,12 @@ mod settings;
 mod shards;
 mod watch;
 
-use crate::check::facts;
 use crate::check::history::Token;
 use crate::cluster::admin::{DEADLINE, NAMED_JOURNAL, client_of, repeat};
 use crate::cluster::{Cluster, Journal, Node, Shared, addresses, leak};
 use crate::machine::network;
-use crate::machine::process::Main;
 use crate::plan::RegionSetup;
 use crate::shards::{DATASET, ShardedDataset, first_slots};
-use redoubt_client::RecoveryWatch;
-use redoubt_env::Env;
 use redoubt_shards::{Change, Slots, shard_name};
 use redoubt_types::{JournalName, RegionRole, RegionState};
 use std::collections::BTreeSet;
@@ -41,9 +37,9 @@ pub(crate) const PATHS: [&str; 11] = [
     HALF_MOVES,
     CLOSES_SLOTS,
 ];
-const SWITCHES: &str = "a source yields";
-const FORCES: &str = "a region is promoted by force";
-const REJOINS: &str = "a region rejoins";
+pub(crate) const SWITCHES: &str = "a source yields";
+pub(crate) const FORCES: &str = "a region is promoted by force";
+pub(crate) const REJOINS: &str = "a region rejoins";
 const SAVES_WRITES: &str = "a rejoin saves unmirrored writes";
 const SAVES_DATASET: &str = "a rejoin saves the whole dataset";
 const RESETS: &str = "a trim overtakes a mirror";
@@ -173,6 +169,11 @@ pub(crate) async fn create(cluster: &'static Cluster, setup: RegionSetup) {
             .of(1)
             .flat_map(|number| cluster.journal(number).cells.get()),
     );
+    if cluster.setup.has_administrator {
+        admin::pair(cluster).await;
+        cells.iter().for_each(|cell| cell.proxy.release());
+        return admin::wait_until_whole(cluster).await;
+    }
     if !setup.pairs_after.is_zero() {
         admin::keep_settings(cluster).await;
     }
@@ -187,22 +188,4 @@ pub(crate) async fn create(cluster: &'static Cluster, setup: RegionSetup) {
         false => cluster.spawn(settings::change(cluster)),
     }
     watch::start(cluster);
-}
-
-/// Ends a proxy or a replay without `--cluster` at a rejoin, as its `main.rs` does.
-pub(crate) fn until_rejoin(env: Env, journal: &Journal, main: Main) -> Main {
-    let setup = &facts::cluster().setup;
-    if setup.regions.is_none() || setup.pins_cluster {
-        return main;
-    }
-    let config = journal.client_config();
-    Box::pin(async move {
-        let watch = RecoveryWatch::begin(&env, &config.endpoints, &config.journal).await;
-        tokio::select! {
-            biased;
-            rejoin = watch.wait_for_successor() => tracing::info!("{rejoin}: the program exits"),
-            exit = main => exit?,
-        }
-        Ok(())
-    })
 }

@@ -6,7 +6,7 @@ use crate::machine::disk::Disk;
 use crate::machine::host::Host;
 use crate::machine::{self, clock, network, process, scheduler, trace};
 use crate::plan::{Fault, Setup};
-use crate::{check, faults, regions};
+use crate::{administrator, check, faults, regions};
 use futures_util::future::join_all;
 use redoubt_env::Env;
 use serde::{Deserialize, Serialize};
@@ -72,7 +72,9 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     let cluster = Cluster::new(env.clone(), setup);
     check::facts::watch(cluster);
     check::in_time(&env, "the cluster can't be created", cluster.create()).await;
-    if cluster.setup.regions.is_none() {
+    if cluster.setup.has_administrator {
+        administrator::start(cluster, &faults);
+    } else if cluster.setup.regions.is_none() {
         cluster.monitor.start(cluster);
         cluster.spawn(check::masters::watch(cluster));
     }
@@ -109,12 +111,15 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
         }
         check::verdict::check_return(cluster).await;
     };
-    if cluster.setup.regions.is_some() {
-        regions::check::all(cluster).await;
+    if cluster.setup.has_administrator {
+        administrator::check(cluster).await;
     } else {
-        tokio::join!(biased; check::all(cluster), verdict);
+        match cluster.setup.regions {
+            Some(_) => regions::check::all(cluster).await,
+            None => tokio::join!(biased; check::all(cluster), verdict).0,
+        }
+        check::planned::check_last_event(cluster).await;
     }
-    check::planned::check_last_event(cluster).await;
     for journal in cluster.journals.get() {
         (0..journal.history.lock().answered()).for_each(|_| machine::count(ANSWERED));
     }

@@ -37,6 +37,8 @@ struct Facts {
     synced: BTreeMap<(ClusterId, NodeId), Synced>,
     /// The journals that each process has opened.
     opened: BTreeMap<Pid, Vec<ClusterId>>,
+    /// The id with which the log of each recovered named journal began.
+    began_as: BTreeMap<ClusterId, ClusterId>,
     committed_bases: BTreeSet<BaseName>,
     /// The bases that faults have offered, and whether any offer had the right manifest and the right bytes.
     offered_bases: BTreeMap<BaseName, bool>,
@@ -76,6 +78,10 @@ pub(crate) fn committed_tail(journal: ClusterId) -> u64 {
 /// Returns the highest term in which a node has voted.
 pub(crate) fn highest_term() -> u64 {
     FACTS.with_borrow(|facts| facts.synced.values().map(|copy| copy.term).max().unwrap_or(0))
+}
+
+pub(crate) fn note_recovery(began_as: ClusterId, recovered: ClusterId) {
+    FACTS.with_borrow_mut(|facts| facts.began_as.insert(recovered, began_as));
 }
 
 pub(crate) fn note_offered_base(base: BaseName, is_right: bool) {
@@ -120,8 +126,9 @@ impl Facts {
             .opened
             .get(&process::current())
             .map_or(&[][..], |opened| opened);
-        opened
-            .first()
+        let named = opened.iter().find(|id| self.began_as.get(id) == Some(&journal));
+        named
+            .or(opened.first())
             .copied()
             .filter(|_| !opened.contains(&journal))
             .unwrap_or(journal)

@@ -225,6 +225,22 @@ impl History {
         self.writes.values().filter(is_answered).count() + self.reads.len()
     }
 
+    pub(crate) fn begun(&self) -> Vec<Token> {
+        self.writes.keys().copied().collect()
+    }
+
+    /// Returns each acknowledged write, with the times of its request and of its reply.
+    pub(crate) fn acknowledged(&self) -> Vec<(Token, Range<Duration>)> {
+        let writes = self
+            .writes
+            .iter()
+            .filter_map(|(token, write)| match write.outcome {
+                Outcome::Acknowledged { at, .. } => Some((*token, write.began..at)),
+                Outcome::Unknown | Outcome::Refused(_) => None,
+            });
+        writes.collect()
+    }
+
     /// Returns a write that began after `time` and was acknowledged.
     pub(crate) fn acknowledged_since(&self, time: Duration) -> Option<Token> {
         let mut later = self

@@ -209,7 +209,10 @@ pub(crate) fn is_checked(cluster: &Cluster, fault: &Fault) -> bool {
     };
     // The queue's clients would lengthen a timed outage. An operator may take a server for hung while it runs several scripts.
     let setup = &cluster.setup;
-    is_planned && setup.extras.outage_max.is_none() && !(setup.operators > 0 && setup.has_scripts)
+    is_planned
+        && setup.extras.outage_max.is_none()
+        && !setup.has_administrator
+        && !(setup.operators > 0 && setup.has_scripts)
 }
 
 /// Checks a planned fault, or gives up when another fault interferes. Call it when the faults' time begins.

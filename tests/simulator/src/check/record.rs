@@ -1,17 +1,22 @@
 //! Reads a journal while the faults go on, and keeps every byte. All copies of the journal are later compared with this record.
 
+use super::history::Token;
 use crate::cluster::Journal;
 use crate::cluster::admin::DEADLINE;
 use crate::simulation::fail;
-use redoubt_client::{Client, ClientError, TailError, TailEvent};
+use redoubt_client::{Client, ClientError, Description, TailError, TailEvent};
 use redoubt_env::Env;
-use redoubt_resp::stream::StreamScanner;
+use redoubt_resp::stream::{StreamScanner, commands};
 use redoubt_server_model::Dataset;
+use redoubt_shards::Slots;
 use redoubt_types::Db;
 use redoubt_types::WallTime;
 use redoubt_types::{Base, Offset};
+use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
+
+pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// A copy of a journal from the offset `start` on. `start` is 0, unless a trim has removed bytes that the reader had not read yet.
 #[derive(Default)]
@@ -94,6 +99,38 @@ pub(crate) async fn read_base(client: &Client, base: &Base) -> Result<(Dataset, 
         Dataset::from_rdb(&rdb)
             .unwrap_or_else(|why| fail(&format!("a base is no RDB: {}: {why}", base.name))),
     )
+}
+
+/// Returns the writes after `from`. If the journal has trimmed some of them, returns all its writes.
+pub(crate) async fn read_writes(
+    client: &Client,
+    journal: &Description,
+    from: Offset,
+) -> Result<BTreeSet<Token>, Failure> {
+    let mut writes = BTreeSet::new();
+    if let Some(base) = journal.base.as_ref().filter(|_| from < journal.beginning) {
+        let (dataset, _) = read_base(client, base).await?;
+        writes.extend(Token::listed_in(&dataset, Slots::all()));
+    }
+    let (mut tail, mut stream) = (client.tail_at_leader(from.max(journal.beginning)), Vec::new());
+    loop {
+        match tail.next().await? {
+            TailEvent::Entry(entry) => stream.extend_from_slice(&entry.bytes),
+            TailEvent::End => break,
+            TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
+        }
+    }
+    // A move's copy of a key must not excuse its loss.
+    let copies = commands(&stream)
+        .map_while(Result::ok)
+        .filter(|it| it.is("RESTORE"));
+    let copies =
+        Vec::from_iter(copies.map(|it| (it.raw.as_ptr().addr() - stream.as_ptr().addr(), it.raw.len())));
+    copies
+        .into_iter()
+        .for_each(|(at, len)| stream[at..at + len].fill(0));
+    writes.extend(Token::all_in(&stream));
+    Ok(writes)
 }
 
 /// Keeps the record of `journal` up to date.

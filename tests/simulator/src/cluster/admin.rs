@@ -51,8 +51,11 @@ impl Journal {
             if location != self.location() {
                 (client, location) = (self.client(&env), self.location());
             }
-            if let Ok(journal) = client.describe(Duration::from_millis(300)).await {
-                self.roles.set((journal.leader, journal.writer.holder_name));
+            match client.describe(Duration::from_millis(300)).await {
+                Ok(journal) => self.roles.set((journal.leader, journal.writer.holder_name)),
+                // The client has bound itself to a cluster, which may be gone.
+                Err(_) if self.client_config().cluster.is_none() => client = self.client(&env),
+                Err(_) => {}
             }
             env.sleep(RETRY_PAUSE).await;
         }
@@ -125,8 +128,7 @@ impl Cluster {
         repeat(&self.env, "describe the new journal", describe).await
     }
 
-    pub(crate) async fn delete_journal(&self, name: &JournalName) {
-        let client = self.journal(0).client(&self.env);
+    pub(crate) async fn delete_journal(&self, client: Client, name: &JournalName) {
         let delete = || async {
             let listing = client
                 .journals(DEADLINE)
@@ -143,8 +145,11 @@ impl Cluster {
         repeat(&self.env, "delete a journal", delete).await;
     }
 
-    /// Returns a client of the journal `default`. With regions, it is that of the first region.
+    /// Returns a client of the journal `default`. With regions, it is that of the first region. After a recovery, it is that of the kept cluster.
     fn nodes(&self) -> Client {
+        if let Some(kept) = crate::administrator::recovery::kept_nodes(self) {
+            return client_of(&self.env, kept, &JournalName::default());
+        }
         match self.setup.regions {
             None => self.journal(0).client(&self.env),
             Some(_) => client_of(&self.env, addresses(self.members()), &JournalName::default()),
@@ -200,8 +205,15 @@ impl Cluster {
 
     pub(crate) async fn add_member(&'static self) {
         let node = self.add_node();
+        self.admit(node).await;
+    }
+
+    /// Makes an empty node a member.
+    pub(crate) async fn admit(&self, node: Node) {
         let change = &MemberChange::Add(self.join(node).await);
-        self.members().lock().push(node);
+        if !self.members().lock().contains(&node) {
+            self.members().lock().push(node);
+        }
         self.change_members(|client| async move { client.change_member(change, DEADLINE).await })
             .await;
     }

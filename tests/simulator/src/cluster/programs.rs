@@ -8,10 +8,9 @@ use crate::machine::ChildProgram;
 use crate::machine::host::Host;
 use crate::machine::process::Main;
 use crate::plan::Setup;
-use crate::regions::until_rejoin;
 use clap::Parser;
 use redoubt_archive::ArchiveConfig;
-use redoubt_client::Client;
+use redoubt_client::{Client, ClientConfig, RecoveryWatch};
 use redoubt_env::Env;
 use redoubt_journal::compaction::CompactionThresholds;
 use redoubt_journal::config::{MetadataStore, NodeConfig};
@@ -79,6 +78,31 @@ fn until_stopped(stop: impl Future<Output = ()> + Send + 'static, main: Main) ->
             () = stop => Ok(()),
             exit = main => exit,
         }
+    })
+}
+
+/// Chooses the cluster of a proxy or a replay without `--cluster`, and ends the program at a rejoin or a recovery, as its `main.rs` does.
+fn in_chosen_cluster(
+    env: Env,
+    journal: &Journal,
+    main: impl FnOnce(Option<ClusterId>) -> Main + Send + 'static,
+) -> Main {
+    let setup = &facts::cluster().setup;
+    if setup.pins_cluster || (setup.regions.is_none() && !setup.has_administrator) {
+        return main(None);
+    }
+    let config = ClientConfig {
+        cluster: None,
+        ..journal.client_config()
+    };
+    Box::pin(async move {
+        let watch = RecoveryWatch::begin_with(&env, config, Some(Path::new(DIR))).await;
+        tokio::select! {
+            biased;
+            successor = watch.wait_for_successor() => tracing::info!("{successor}: the program exits"),
+            exit = main(watch.cluster()) => exit?,
+        }
+        Ok(())
     })
 }
 
@@ -197,9 +221,13 @@ impl Cluster {
         if self.awaits_adoption() {
             journal.cells.lock()[0].server_setup.set(ServerSetup::Adopted);
         }
-        self.spawn(record::follow(self.env.clone(), journal));
+        if !self.setup.has_administrator {
+            self.spawn(record::follow(self.env.clone(), journal));
+        }
         self.spawn(journal.follow_roles(self.env.clone()));
-        if !self.setup.is_sharded {
+        if self.setup.has_administrator {
+            crate::administrator::writes::add(self, journal);
+        } else if !self.setup.is_sharded {
             clients::add(self, journal);
         }
         if self.setup.has_archiver {
@@ -290,7 +318,7 @@ impl Cluster {
 
     fn run_replay(&self, launch: Launch, journal: &Journal) -> Main {
         launch.make_dir();
-        let config = redoubt_replay::Config {
+        let mut config = redoubt_replay::Config {
             listen: format!("{}:{REPLAY_PORT}", self.inner_ip(launch.service.host)),
             tls: None,
             access: Default::default(),
@@ -313,9 +341,14 @@ impl Cluster {
         };
         let mut options = redoubt_replay::Options::default();
         options.follow_leader = self.setup.standbys.follow_leader;
-        let replay = redoubt_replay::start(config, launch.env.clone(), options);
-        let main = Box::pin(async { replay.await.map_err(|error| error.to_string()) });
-        until_stopped(launch.stop, until_rejoin(launch.env, journal, main))
+        options.aside_dir = self.setup.has_administrator.then(|| DIR.into());
+        let env = launch.env.clone();
+        let main = in_chosen_cluster(launch.env, journal, move |chosen| {
+            config.cluster = config.cluster.or(chosen);
+            let replay = redoubt_replay::start(config, env, options);
+            Box::pin(async { replay.await.map_err(|error| error.to_string()) })
+        });
+        until_stopped(launch.stop, main)
     }
 
     fn run_proxy(
@@ -368,9 +401,12 @@ impl Cluster {
         };
         arguments.zone = self.zone_of(launch.service);
         arguments.shard_bus = setup.is_sharded.then(|| (inner, SHARD_BUS_PORT).into());
-        let proxy = redoubt_proxy::run_with(arguments, launch.env.clone(), launch.stop, Default::default());
-        let main = Box::pin(async { proxy.await.map_err(|error| error.to_string()) });
-        until_rejoin(launch.env, journal, main)
+        let env = launch.env.clone();
+        in_chosen_cluster(launch.env, journal, move |chosen| {
+            arguments.config.cluster = arguments.config.cluster.or(chosen);
+            let proxy = redoubt_proxy::run_with(arguments, env, launch.stop, Default::default());
+            Box::pin(async { proxy.await.map_err(|error| error.to_string()) })
+        })
     }
 
     fn run_archiver(&self, launch: Launch, journal: &Journal) -> Main {

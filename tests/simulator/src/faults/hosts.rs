@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The most that a clock drifts, in microseconds a second. The lease's margin allows two clocks to differ by 10 %.
 const DRIFT_MAX: i32 = 40_000;
 
-pub(super) fn power_off(cluster: &Cluster, host: Host) {
+pub(crate) fn power_off(cluster: &Cluster, host: Host) {
     host.power_off();
     for service in cluster.services_on(host) {
         service.kill();

@@ -1,16 +1,11 @@
 //! Injects an administrator's commands and mistakes.
 
 use super::{Injection, Target};
-use crate::check::durable;
 use crate::cluster::admin::DEADLINE;
-use crate::cluster::programs::{DIR, DISK_BYTES};
+use crate::cluster::recover::Guards;
 use crate::cluster::{Shared, leak};
-use crate::machine::{self, clock, process};
-use crate::simulation::fail;
-use redoubt_journal::recover::Survivor;
-use std::path::Path;
+use crate::machine::{self, clock};
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// How long a journal may still accept writes after its deletion. A write that begins later must not be acknowledged.
 const DELETION_BOUND: Duration = Duration::from_secs(30);
@@ -82,7 +77,9 @@ impl Injection {
         };
         self.begin(&format!("{} is deleted and created again", old.name));
         cluster.former_journals.lock().push(old);
-        cluster.delete_journal(&old.name).await;
+        cluster
+            .delete_journal(cluster.journal(0).client(&cluster.env), &old.name)
+            .await;
         old.history.lock().ended = Some(clock::now() + DELETION_BOUND);
         let new = cluster.create_named_journal().await;
         cluster.journals.lock()[1] = new;
@@ -104,42 +101,16 @@ impl Injection {
         self.begin(&format!("{} is recovered as a new cluster", node.name));
         let lost = old.members.get();
         lost.iter().for_each(|node| node.retire());
-        node.disk.get().mark_troubled();
-        // The command runs on a host that no fault hits.
-        let ((host, name), (done, recovered)) = (cluster.new_host("recover"), oneshot::channel());
-        process::start(&name, host, &node.disk.get(), |env, _| {
-            Box::pin(async move {
-                let recover = || {
-                    let survivor = Survivor::of(&env, Path::new(DIR), &mut drop).ok();
-                    // The administrator gives up the recovery if the node lacks the base.
-                    let survivor = survivor.filter(|survivor| survivor.lacks_base.is_none())?;
-                    Some((
-                        survivor.make_new_cluster(&env, Path::new(DIR), &node.address()),
-                        survivor,
-                    ))
-                };
-                let mut recovered = recover();
-                // A failed command may have changed the directory. Its error says to run it again.
-                while matches!(&recovered, Some((Err(error), _)) if format!("{error:?}").contains("No space"))
-                {
-                    node.disk.get().files.set_capacity(Some(DISK_BYTES));
-                    recovered = recover();
-                }
-                done.send(recovered)
-                    .map_err(|_| "the director is gone".to_owned())
-            })
-        });
-        match recovered.await.ok().flatten() {
-            Some((Ok(id), survivor)) => {
-                durable::allow_voters(1);
+        match cluster.make_new_cluster(node, Guards::Bases).await {
+            Some(recovered) => {
                 cluster.former_journals.lock().push(old);
                 let members = leak(Shared::new(vec![node]));
-                let new = cluster.add_journal((old.name.clone(), id), members, cluster.setup.cells[0]);
-                new.record.lock().inherited = Some(survivor.position.tail.get());
+                let new =
+                    cluster.add_journal((old.name.clone(), recovered.id), members, cluster.setup.cells[0]);
+                new.record.lock().inherited = Some(recovered.survivor.position.tail.get());
                 cluster.journals.set(vec![new]);
                 machine::count("a node is recovered");
             }
-            Some((Err(error), _)) => fail(&format!("a node can't be recovered: {error}")),
             None => tracing::info!("the recovery is given up"),
         }
         node.release();

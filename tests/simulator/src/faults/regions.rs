@@ -36,6 +36,15 @@ impl Injection {
             .await;
     }
 
+    pub(super) async fn cut_node_from_other_region(&self) {
+        let mut links = self.distant_links();
+        links.retain(|(from, to)| [*from, *to].contains(&self.host));
+        let (name, direction) = (&self.service.name, self.fault.direction);
+        self.begin(&format!("{name} is cut from the other region ({direction:?})"));
+        self.change(links, |link| link.cuts += 1, |link| link.cuts -= 1)
+            .await;
+    }
+
     pub(super) async fn cut_power_of_region(&self) {
         self.begin(&format!("region {} loses its power", self.fault.journal % 2));
         self.cut_power_of(&self.nodes_and_cells()).await;

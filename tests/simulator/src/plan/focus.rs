@@ -46,6 +46,7 @@ pub(crate) enum Setting {
     MinReplicas,
     OneFault,
     Regions,
+    Administrator,
 }
 
 pub(super) fn name_of(value: &impl ValueEnum) -> String {

@@ -21,7 +21,7 @@ pub(super) fn plan(seed: u64, focus: &[Focus]) -> Option<(Setup, Vec<Fault>)> {
     use Kind::*;
     let (mut random, (mut kinds, aims, script)) = (Random(seed), focus::split(focus));
     let mut named = kinds.iter().chain(script.iter().map(|fault| &fault.kind));
-    let is_implied = named.any(|kind| matches!(kind, Switch | Promote | CutRegions | RegionDown));
+    let is_implied = named.any(|kind| matches!(kind, Switch | Promote | CutRegions | CutNode | RegionDown));
     if !is_implied && !focus.contains(&Focus::Setting(Setting::Regions)) {
         return None;
     }
@@ -58,7 +58,7 @@ pub(super) fn plan(seed: u64, focus: &[Focus]) -> Option<(Setup, Vec<Fault>)> {
     Some((setup, faults))
 }
 
-fn draw_setup(random: &mut Random) -> Setup {
+pub(super) fn draw_setup(random: &mut Random) -> Setup {
     let usual = Setup::draw(random);
     Setup {
         regions: Some(RegionSetup {

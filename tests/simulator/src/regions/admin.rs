@@ -2,20 +2,16 @@
 
 use super::{FORCES, Fork, REJOINS, SAVES_DATASET, SAVES_WRITES, SWITCHES, may_trim, shards};
 use crate::check::history::Token;
-use crate::check::record::read_base;
+use crate::check::record::{Failure, read_writes};
 use crate::cluster::admin::{DEADLINE, repeat};
 use crate::cluster::{Cluster, Shared};
 use crate::machine::{self, clock};
 use crate::simulation::fail;
 use futures_util::future::join_all;
-use redoubt_client::{Client, RegionAction, RegionReading, TailEvent, WriterError};
-use redoubt_resp::stream::commands;
-use redoubt_shards::Slots;
+use redoubt_client::{Client, RegionAction, RegionReading, WriterError};
 use redoubt_types::{Offset, RegionRole};
 use std::collections::BTreeSet;
 use std::time::Duration;
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// How long a refused or unfinished switch is repeated.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -214,36 +210,17 @@ async fn save(
     seen: &RegionReading,
     fork: Offset,
 ) -> Result<BTreeSet<Token>, Failure> {
-    let (beginning, mut saved) = (seen.journal.beginning, BTreeSet::new());
-    if let Some(base) = seen.journal.base.as_ref().filter(|_| fork < beginning) {
+    let beginning = seen.journal.beginning;
+    if fork < beginning {
         if seen.status.own.tail.get() <= cluster.setup.retention.bytes && !cluster.regions.had_full_disk.get()
         {
             fail(&format!(
                 "unmirrored writes are trimmed: the fork is at {fork}, and the log begins at {beginning}"
             ));
         }
-        let (dataset, _) = read_base(client, base).await?;
-        saved.extend(Token::listed_in(&dataset, Slots::all()));
         machine::count(SAVES_DATASET);
     }
-    let (mut tail, mut stream) = (client.tail_at_leader(fork.max(beginning)), Vec::new());
-    loop {
-        match tail.next().await? {
-            TailEvent::Entry(entry) => stream.extend_from_slice(&entry.bytes),
-            TailEvent::End => break,
-            TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
-        }
-    }
-    // A move's copy of a key must not excuse its loss.
-    let copies = commands(&stream)
-        .map_while(Result::ok)
-        .filter(|it| it.is("RESTORE"));
-    let copies =
-        Vec::from_iter(copies.map(|it| (it.raw.as_ptr().addr() - stream.as_ptr().addr(), it.raw.len())));
-    copies
-        .into_iter()
-        .for_each(|(at, len)| stream[at..at + len].fill(0));
-    saved.extend(Token::all_in(&stream));
+    let saved = read_writes(client, &seen.journal, fork).await?;
     if !saved.is_empty() {
         machine::count(SAVES_WRITES);
     }

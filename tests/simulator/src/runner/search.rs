@@ -202,10 +202,9 @@ pub(super) fn run(args: &Args) -> bool {
     });
     println!("\n{:>10} {:>8}  path", "times", "seeds");
     let mut has_unreached_path = false;
-    let of_regions = crate::regions::PATHS
-        .iter()
-        .filter(|path| totals.counts.contains_key(**path));
-    for path in RARE_PATHS.iter().chain(of_regions) {
+    let focused = crate::regions::PATHS.iter().chain(&crate::administrator::PATHS);
+    let focused = focused.filter(|path| totals.counts.contains_key(**path));
+    for path in RARE_PATHS.iter().chain(focused) {
         let (sum, seeds) = totals.counts.get(*path).copied().unwrap_or_default();
         println!("{sum:>10} {seeds:>8}  {path}");
         has_unreached_path |= seeds == 0 && totals.seeds >= LONG_RUN_SEEDS && args.focus.is_empty();

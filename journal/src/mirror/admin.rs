@@ -7,6 +7,7 @@ use crate::open_copy::OpenCopy;
 use crate::region_link::{Reading, leading_rank};
 use redoubt_client::RegionAction;
 use redoubt_env::blocking::lock;
+use redoubt_env::planted;
 use redoubt_shards::SlotRecord;
 use redoubt_types::RegionRole::{Fenced, Joining, Mirror, Source};
 use redoubt_types::{ClusterId, RegionState, ReplId};
@@ -147,6 +148,7 @@ async fn ask_source(open: &OpenCopy, remote: &Remote, source: ClusterId) -> (Ans
         .is_some_and(|it| it.has_diverged);
     let answer = match (of_leader, of_any_node) {
         (Ok(Reading { state, .. }), _) => Answer::Direct { state, has_diverged },
+        _ if planted::on("r13_only_the_leaders_talk") => Answer::Silent,
         (Err(_), Some((id, state))) if id.is_same_journal(source) => Answer::Indirect(state),
         _ => peers::recent_answer(copy)
             .await

@@ -7,6 +7,7 @@ use crate::admission::{Admission, EventKind};
 use crate::region_link::Reading;
 use crate::reports::cells::{REPORT_FRESH_FOR, region_cell};
 use redoubt_client::{Client, leader_among};
+use redoubt_env::planted;
 use redoubt_resp::configuration::Difference;
 use redoubt_types::warning::fit;
 use redoubt_types::{RegionCell, RegionCells, Session};
@@ -27,13 +28,16 @@ pub(super) fn check_switch(own: &Admission, source: &RegionCells, mirror: &Readi
     if is_undo && writer.released && running.iter().any(|cell| !cell.server.is_empty()) {
         return Ok(());
     }
+    if writer.released && planted::on("switch_without_a_writer_needs_no_cell") {
+        return Ok(());
+    }
     if fit.is_empty() {
         return Err("no cell of the mirror can take over: see `redoubt health` in that region".to_owned());
     }
     if mirror.state.fit_cells == 0 {
         return Err("the mirror's journal is full: see `redoubt health` in that region".to_owned());
     }
-    if is_undo {
+    if is_undo || planted::on("r14_switch_ignores_settings") {
         return Ok(());
     }
     // If this leader has seen no master, a running cell shows the settings with which this region would serve.

@@ -9,6 +9,7 @@ use crate::copy::JournalCopy;
 use crate::region_link::REACHES_WITHIN;
 use futures_util::future::join_all;
 use redoubt_env::blocking::lock;
+use redoubt_env::planted;
 use redoubt_proto::region;
 use redoubt_proto::v1::{GetStatusRequest, reports_client::ReportsClient};
 use redoubt_types::limits::RPC_DEADLINE;
@@ -115,6 +116,9 @@ pub(crate) async fn would_be_cut_off(copy: &JournalCopy, to: u64) -> bool {
 
 /// Returns the views of the chosen peers that answer.
 async fn ask(copy: &JournalCopy, is_chosen: impl Fn(u64) -> bool) -> Vec<PeerView> {
+    if planted::on("r13_only_the_leaders_talk") {
+        return Vec::new();
+    }
     let chosen = Vec::from_iter(
         copy.consensus
             .other_members()

@@ -62,6 +62,9 @@ pub(super) async fn run(
 pub(super) async fn read_and_compare(copy: &JournalCopy, client: &Client) -> Result<Reading, String> {
     let before = Stream::of(&copy.state().admission);
     let mut reading = read(client, copy.consensus.cluster(), None).await?;
+    if redoubt_env::planted::on("r12_offsets_alone") {
+        return Ok(reading);
+    }
     let is_ahead_of_source = before.is_some_and(|own| reading.stream().lacks(&own));
     let is_known_to_mirror = reading.has_diverged && reading.state.partner.is_some();
     let is_behind_mirror = || reading.is_beyond(&copy.state().admission);

@@ -107,6 +107,12 @@ async fn the_lost_writes_come_back_and_later_writes_stay() {
         &["conflict: kept \"created\""],
     );
     assert_eq!(get(&mut client, "created").await, None);
+    // The lost write has deleted the key, and the journal has since written the fork's value again.
+    run_commands(&mut client, "SET deleted 1").await;
+    assert_contains(
+        &failed(forked.merge(&file, "").await),
+        &["conflict: kept \"deleted\""],
+    );
     let typo = failed(forked.merge(&file, "--replace --only-key btoh").await);
     assert_contains(&typo, &["no lost write of the key \"btoh\""]);
     succeeded(forked.merge(&file, "--replace").await);

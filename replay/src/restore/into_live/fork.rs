@@ -11,7 +11,7 @@
 //! A named fork may be wrong, so no message suggests one. With too early an offset, a key that was created before the real fork looks like a
 //! lost write. With too late an offset, the journal's own writes look like changes that the saved server has undone. `touched` guards both.
 
-use redoubt_types::{Lineage, Offset, ReplId};
+use redoubt_types::{ClusterId, Lineage, Offset, ReplId};
 
 /// The reason to believe in a fork.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +22,17 @@ pub(super) enum Evidence {
     NamedStart,
     /// The user has named any other offset.
     Named,
+}
+
+impl Evidence {
+    /// Distrusts a master's start after the recovery of the journal `cluster`. The recovery has split the history before that offset.
+    pub(super) fn after_recovery(self, fork: Offset, cluster: ClusterId, lineage: &Lineage) -> Evidence {
+        let recovered = lineage.recovered_in(cluster);
+        match recovered.and_then(|replid| lineage.end_of(&replid, fork)) {
+            Some(split) if self == Evidence::NamedStart && split < fork => Evidence::Named,
+            _ => self,
+        }
+    }
 }
 
 /// Returns the fork of the file `name`, which was saved at offset `at` under `replid`. `named` is the user's choice.
@@ -39,7 +50,7 @@ pub(super) fn of_file(
     let unknown = || {
         format!(
             "has the replication id {replid}, which the journal has never had, so it may be from another cluster or journal. If a \
-             recovery has split this journal, pass --saved the data directory of a node of the other cluster instead. Or pass --to-offset \
+             recovery has split this journal, pass --saved a file with `-after-` in its name, or the data directory of a node of the other cluster instead. Or pass --to-offset \
              with the offset from the line `the journal ends at offset …` of that `redoubt recover`"
         )
     };
@@ -144,6 +155,16 @@ mod tests {
                 .unwrap_err()
                 .contains("at offset 120")
         );
+    }
+
+    #[test]
+    fn a_masters_start_after_the_recovery_is_no_evidence() {
+        let (cluster, all) = (ClusterId::new([1; 16]), lineage(&STEPS));
+        let recovered = cluster.recovered_from(&lineage(&STEPS[..1]));
+        let evidence = |fork, cluster| Evidence::NamedStart.after_recovery(Offset::new(fork), cluster, &all);
+        assert_eq!(evidence(100, recovered), Evidence::NamedStart);
+        assert_eq!(evidence(200, recovered), Evidence::Named);
+        assert_eq!(evidence(200, cluster), Evidence::NamedStart);
     }
 
     #[test]

@@ -125,6 +125,8 @@ impl LiveRestore {
         self.check_one_database(changes.written.keys().chain(changes.deleted.keys()))?;
         if self.existing != Existing::Replace {
             progress("reading the journal's later writes".to_owned());
+            let (own, _) = self.describe_with_fork(journal, None).await?;
+            let evidence = evidence.after_recovery(fork, own.cluster, &own.lineage);
             changes.touched = touched::find(&env, journal, (&point, evidence), &changes).await?;
         }
         self.router.has_written = !self.options.is_dry_run;

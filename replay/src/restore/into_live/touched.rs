@@ -1,11 +1,10 @@
 //! Finds the changed keys that the journal has written too. Their values can't show that: a key that was created and deleted again looks
 //! unchanged, and a merge would bring it back.
 //!
-//! | the fork is | a conflict is a changed key that | because |
-//! |---|---|---|
-//! | proven | the fork lacked, and the journal has written since | other keys have a value to compare |
-//! | named, at a master's start | the journal has written since | the real fork may be later |
-//! | named, elsewhere | the kept history has ever written | the real fork may be earlier too |
+//! | the fork is | a conflict is a changed key that |
+//! |---|---|
+//! | proven, or named at a master's start | the journal has written since |
+//! | named elsewhere, so the real fork may be earlier | the journal has ever written. After a trim, that may be any key of the fork |
 //!
 //! Every argument of a command counts as a key. That can only add a conflict, and needs no table of commands.
 
@@ -28,17 +27,16 @@ pub(super) async fn find(
     (fork, evidence): (&RestorePoint, Evidence),
     changes: &Changes,
 ) -> Result<BTreeSet<KeyId>, MomentError> {
-    let is_proven = evidence == Evidence::Replids;
     let from = match evidence {
         Evidence::Named => oldest_position(journal).await?,
-        _ => fork.position,
+        Evidence::Replids | Evidence::NamedStart => fork.position,
     };
-    let written = changes
-        .written
-        .iter()
-        .filter(|(_, at_fork)| !is_proven || at_fork.is_none());
-    let deleted = changes.deleted.keys().filter(|_| !is_proven);
-    let mut scan = Scan::new(from.db, written.map(|(id, _)| id).chain(deleted));
+    let mut scan = Scan::new(from.db, changes.written.keys().chain(changes.deleted.keys()));
+    if evidence == Evidence::Named && from.at > Offset::ZERO {
+        let replaced = changes.written.iter().filter(|(_, at_fork)| at_fork.is_some());
+        let of_fork = replaced.map(|(id, _)| id).chain(changes.deleted.keys());
+        scan.touched.extend(of_fork.cloned());
+    }
     // The journal has grown while the datasets were built.
     let tail = journal.describe(JOURNAL_SILENCE_MAX).await?.position.tail;
     scan.read(env, journal, from.at, tail).await?;

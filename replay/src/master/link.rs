@@ -21,7 +21,7 @@ use redoubt_resp::psync::{
     HandshakeError, MasterHandshake, PsyncAnswer, PsyncAsk, PsyncRequest, ReplicaAcks, answer,
 };
 use redoubt_types::limits::{HANDSHAKE_REQUEST_BYTES_MAX, RPC_DEADLINE};
-use redoubt_types::{Lineage, LineageStep, Offset};
+use redoubt_types::{JournalName, Lineage, LineageStep, Offset};
 use std::future::pending;
 use std::io;
 use std::pin::pin;
@@ -291,7 +291,10 @@ async fn save_lost_writes(
         return Ok(());
     };
     let (lineage, position) = (&journal.lineage, (replid, held));
-    if !lineage.may_have_lost(journal.cluster, journal.position.tail, position) {
+    let may_have_lost = lineage.may_have_lost(journal.cluster, journal.position.tail, position)
+        || (is_foreign(&request.ask, lineage)
+            && await_with_keepalive(shared, conn, input, may_be_created_again(&shared.client)).await?);
+    if !may_have_lost {
         return Ok(());
     }
     let preparing = saver.prepare(&shared.env, address, position, handshake);
@@ -306,6 +309,22 @@ async fn save_lost_writes(
         }
         Err(failure) => refuse(conn, &failure.why, failure.remedy).await,
     }
+}
+
+/// Whether the journal is a named one on recovered nodes. The recovery may have lost a former journal of that name.
+async fn may_be_created_again(client: &Client) -> bool {
+    if client.journal().is_default() {
+        return false;
+    }
+    // A certificate may lack the right to read `default`.
+    let default = client.of_journal(&JournalName::default());
+    let described = default.describe(RPC_DEADLINE).await;
+    described.is_ok_and(|it| it.lineage.recovered_in(it.cluster).is_some())
+}
+
+/// Whether the replica has data that did not come from this journal.
+fn is_foreign(ask: &PsyncAsk, lineage: &Lineage) -> bool {
+    matches!(ask, PsyncAsk::Partial { replid, held } if *held > Offset::ZERO && lineage.steps().all(|step| step.replid != *replid))
 }
 
 /// Answers the PSYNC. After this, only the base of a full sync and the stream may be written.
@@ -408,9 +427,8 @@ async fn reply_to_psync<'a>(
 /// Warns when a full sync overwrites data that did not come from this journal. For example, the data may have come from a deleted journal
 /// that had the same name.
 fn warn_of_foreign_data(replica: &Replica, ask: &PsyncAsk, lineage: &Lineage) {
-    if let PsyncAsk::Partial { replid, held } = ask
-        && *held > Offset::ZERO
-        && lineage.steps().all(|step| step.replid != *replid)
+    if let PsyncAsk::Partial { replid, .. } = ask
+        && is_foreign(ask, lineage)
     {
         let (address, journal) = (&replica.address, replica.shared.client.journal());
         tracing::warn!(address, %replid, "the replica's data is not from journal {journal}: a full sync replaces it");

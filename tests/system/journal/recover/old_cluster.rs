@@ -198,6 +198,9 @@ async fn h26_a_named_journal_that_was_created_again_has_one_master() {
     eventually("a copy on each node", SOON, || nodes.all_copies_vote()).await;
     let mut b = start_cell(&nodes, "b", "orders").await;
     write(&b, "SET key-old 1").await;
+    let mut standby = start_cell(&nodes, "standby", "orders").await;
+    wait_for_keys(&standby, &["key-old"]).await;
+    kill_programs(&mut standby).await;
     kill_programs(&mut b).await;
     let copy = nodes.copy_dir(2, "orders").await;
     nodes.kill_all().await;
@@ -226,6 +229,12 @@ async fn h26_a_named_journal_that_was_created_again_has_one_master() {
     let mut a = start_cell(&nodes, "a", "orders").await;
     write(&a, "SET key-new 1").await;
     let created = nodes.client_at(2, "orders").describe(SOON).await.unwrap().cluster;
+
+    // A standby's server may have the only copy of the lost journal, so it is saved before its full sync.
+    standby.start_processes();
+    wait_for_keys(&standby, &["key-new"]).await;
+    assert_contains(&standby.replay.log(), &["restore --saved"]);
+    kill_programs(&mut standby).await;
 
     nodes.start_node(0);
     nodes.start_node(1);

@@ -175,6 +175,10 @@ fn few_standbys(facts: &Facts<'_>, fit: usize, unfit: usize) -> Problem {
 }
 
 /// A mirror needs a cell for the master too.
+/// After a recovery, a cell may wait for the old cluster, or for an administrator's choice. It then reports to no leader.
+const UNLISTED_CELL: &str =
+    "If `redoubt status` does not show a running cell, restart its proxy and replay, and follow their logs.";
+
 fn few_cells_in_mirror(facts: &Facts<'_>, cells: usize) -> Problem {
     let message = format!(
         "The mirror has {cells} of the {} cells that it needs as the source.",
@@ -184,7 +188,7 @@ fn few_cells_in_mirror(facts: &Facts<'_>, cells: usize) -> Problem {
 }
 
 fn few_cells(facts: &Facts<'_>, message: String, standbys: Option<usize>) -> Problem {
-    let mut remedy = format!("Start another cell: {}.", cell_programs(facts));
+    let mut remedy = format!("Start another cell: {}. {UNLISTED_CELL}", cell_programs(facts));
     if let Some(standbys) = standbys {
         remedy += &format!(" If you run fewer standbys on purpose, pass `--standbys {standbys}`.");
     }
@@ -268,7 +272,7 @@ fn writer_problem(
         return None;
     };
     let remedy = format!(
-        "Fix the other listed problems of the cells. If no cell runs, start one: {}. {} shows the last takeovers.",
+        "Fix the other listed problems of the cells. If no cell runs, start one: {}. {UNLISTED_CELL} {} shows the last takeovers.",
         cell_programs(facts),
         facts.command("events")
     );

@@ -1,6 +1,6 @@
 //! Checks for a second cluster after a recovery.
 
-use crate::{Facts, Kind, Level, Problem, nodes};
+use crate::{Facts, Kind, Level, Problem};
 use redoubt_client::TwoClusters;
 
 const CHOOSE_FIRST: &str =
@@ -11,7 +11,6 @@ pub(crate) fn add_problem(facts: &Facts<'_>, problems: &mut Vec<Problem>) {
     let reported = problems.iter().find(|it| it.kind == Kind::OldCluster).cloned();
     problems.retain(|it| it.kind != Kind::OldCluster);
     let Some(two) = old_quorum(facts).or_else(|| rivals(facts)).or(reported) else {
-        mention_waiting_cells(facts, problems);
         problems.splice(..0, old_nodes(facts));
         return;
     };
@@ -70,17 +69,6 @@ fn old_nodes(facts: &Facts<'_>) -> Option<Problem> {
         TwoClusters::AFTER_CHOICE
     );
     Some(Problem::new(Kind::OldCluster, message, remedy))
-}
-
-/// A cell that waits for a node of the other cluster reports to no leader.
-fn mention_waiting_cells(facts: &Facts<'_>, problems: &mut [Problem]) {
-    let leader = nodes::confirmed_leader(facts);
-    if leader.is_some_and(|(_, journal)| journal.lineage.recovered_in(journal.cluster).is_some())
-        && let Some(problem) = problems.iter_mut().find(|it| it.kind == Kind::NoWriter)
-    {
-        problem.remedy +=
-            " If the log of a proxy or replay says that it joins neither cluster, follow that line.";
-    }
 }
 
 fn runs_at(nodes: &str) -> String {

@@ -39,14 +39,16 @@ impl RegionReading {
     pub fn is_catching_up(&self) -> bool {
         let own = &self.status.own;
         let is_behind = match own.catch_up_to {
+            // The mirror may have been fenced since.
             Some(target) => own.tail < target,
             // Version 0.1.1 has reset the stream. A mirror gets the source's session before the bytes of that session.
-            None => {
+            None if own.role == RegionRole::Mirror => {
                 let session = self.journal.writer.session.as_ref();
                 session.is_some_and(|it| it.at > own.tail) || self.status.lag_bytes() > Some(0)
             }
+            None => false,
         };
-        own.role == RegionRole::Mirror && own.lag.is_none() && is_behind
+        own.lag.is_none() && is_behind
     }
 }
 

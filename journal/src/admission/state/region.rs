@@ -167,7 +167,7 @@ impl Admission {
         let record = &mut self.region;
         (record.revision, record.role, record.rank) = (record.revision + 1, role, rank);
         (record.wanted_base, record.forced_at) = (None, None);
-        if role != Mirror {
+        if !matches!(role, Mirror | Fenced) {
             record.catch_up_to = None;
         }
         if role == Source {

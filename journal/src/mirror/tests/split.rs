@@ -173,7 +173,9 @@ fn r17_a_mirror_stores_the_tail_that_it_must_reach() {
     let ((a, mut b), tail) = (pair(), Offset::new(500));
     assert!(b.commit(RegionChange::CatchUpTo(tail)));
     assert_eq!(b.reading().state.catch_up_to, Some(tail));
-    assert!(b.commit(RegionChange::Fence(4)) && b.commit(RegionChange::Rejoin) && b.reset(&a));
+    assert!(b.commit(RegionChange::Fence(4)));
+    assert_eq!(b.reading().state.catch_up_to, Some(tail));
+    assert!(b.commit(RegionChange::Rejoin) && b.reset(&a));
     assert_eq!(b.reading().state.catch_up_to, None);
 }
 

@@ -1,7 +1,7 @@
 //! Writes the `redoubt mirror` commands of the remedies. A command for the other region has that region's `--endpoints`.
 
 use crate::Facts;
-use redoubt_types::{RegionRole, RegionState, RegionStatus};
+use redoubt_types::{RegionState, RegionStatus};
 
 /// The region in which a command runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Commands {
 
     /// Promotes the journal that has this `state`.
     pub(super) fn promote(&self, side: Side, state: &RegionState) -> String {
-        match state.role == RegionRole::Mirror && state.catch_up_to > Some(state.tail) {
+        match state.catch_up_to > Some(state.tail) {
             true => self.at(side, "promote", " --accept-loss --accept-old-data"),
             false => self.at(side, "promote", " --accept-loss"),
         }

@@ -112,6 +112,13 @@ impl CellReports {
         planned.iter().flatten().any(|p| p.applies(epoch, now))
     }
 
+    fn drop_plan_of_silent_successor(&mut self, now: BootTime) {
+        self.catching_up.take_if(|(planned, _)| {
+            let report = self.cells.get(&planned.to.get());
+            report.is_none_or(|(_, at)| now.since(*at) > SUCCESSOR_SILENCE_MAX)
+        });
+    }
+
     /// Begins the planned handover, if `cell` is a new report of the successor, and shows that it has caught up in time. A report from
     /// before the request proves nothing, because the successor may have stopped since.
     fn begin_hand_over(&mut self, cell: &v1::Cell, now: BootTime) {
@@ -183,15 +190,19 @@ impl Cells {
         reports.details_of(cell)?.warning(Topic::Outage).cloned()
     }
 
-    /// Plans a handover for a writer that can't serve, unless one is planned already or no standby is fit. Returns the successor.
+    /// Plans a handover for a writer that can't serve, unless one is planned already or no standby is fit. Returns the successor. Such a
+    /// writer has no service to protect, so the successor's last report is enough.
     pub(crate) fn give_way(&self, writer: (Epoch, HolderId, Offset), now: BootTime) -> Option<v1::Cell> {
         let hands_over = lock(&self.0).hands_over(writer.0, now);
-        (!hands_over).then(|| self.plan(writer, None, now).ok())?
+        let successor = (!hands_over).then(|| self.plan(writer, None, now).ok())??;
+        lock(&self.0).begin_hand_over(&successor, now);
+        Some(successor)
     }
 
     /// Records a cell's report.
     pub(crate) fn put(&self, cell: v1::Cell, now: BootTime) {
         let mut reports = lock(&self.0);
+        reports.drop_plan_of_silent_successor(now);
         let reported_at = reports.time_of_report(cell.holder, now);
         // A restarted proxy has a new holder id, but belongs to the same cell. So the name and the address identify a cell.
         let is_same_cell = |old: &v1::Cell| (&old.name, &old.address) == (&cell.name, &cell.address);
@@ -201,10 +212,6 @@ impl Cells {
         reports.remember_settings(&cell, &cell.settings, reported_at);
         if reported_at == now {
             reports.begin_hand_over(&cell, now);
-        } else if now.since(reported_at) > SUCCESSOR_SILENCE_MAX {
-            reports
-                .catching_up
-                .take_if(|(planned, _)| planned.to.get() == cell.holder);
         }
         reports.cells.insert(cell.holder, (cell, reported_at));
         if reports.cells.len() > CELLS_MAX
@@ -538,9 +545,8 @@ mod tests {
         assert_eq!(cells.give_way(writer, at(0)), None);
         cells.put(cell(2, 50, ""), at(500));
         assert_eq!(cells.give_way(writer, at(500)).unwrap().holder, 2);
+        assert!(cells.must_hand_over(Epoch::FIRST, at(500)));
         assert_eq!(cells.give_way(writer, at(1000)), None);
-        cells.put(cell(2, 50, ""), at(1000));
-        assert!(cells.must_hand_over(Epoch::FIRST, at(1000)));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use redoubt_env::files::{Mode, read_small, remove_if_present};
 use redoubt_env::{Env, planted};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{
-    ClusterId, RegionRole, RunId, Setting, SettingName, Settings, SettingsTable, payload_crc,
+    ClusterId, RegionRole, RunId, Setting, SettingName, Settings, SettingsTable, WallTime, payload_crc,
 };
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -23,6 +23,8 @@ use std::sync::Mutex;
 
 /// The most users whose rules are remembered, besides `default`. Each new one rewrites the file.
 const USERS_MAX: usize = 256;
+/// A mirror copies the settings beside the stream. This bounds their delay, and the difference of two hosts' clocks.
+const MIRRORED_WITHIN_MS: u64 = 60_000;
 
 /// The earlier values of one cell's server.
 pub(super) struct Originals {
@@ -39,6 +41,8 @@ struct Record {
     cluster: Option<ClusterId>,
     /// A user that did not exist has no value.
     values: BTreeMap<SettingName, Option<Vec<u8>>>,
+    /// When the server got the first change of each name.
+    changed_at: BTreeMap<SettingName, WallTime>,
 }
 
 impl Record {
@@ -50,13 +54,14 @@ impl Record {
         })
     }
 
-    /// The file has a line with the run id and the cluster id, and then the format of `redoubt settings export`.
+    /// The file has a line with the run id, the cluster id and the time of each entry, and then the format of `redoubt settings export`.
     fn encode(&self) -> Vec<u8> {
         let mut settings = Settings::default();
         settings.entries.extend(self.entries());
         let cluster = self.cluster.map(|id| id.to_string()).unwrap_or_default();
+        let times = String::from_iter(self.changed_at.values().map(|at| format!(" {}", at.ms())));
         [
-            format!("{} {cluster}\n", self.run_id).into_bytes(),
+            format!("{} {cluster}{times}\n", self.run_id).into_bytes(),
             settings_to_file(&settings),
         ]
         .concat()
@@ -67,14 +72,24 @@ impl Record {
         let mut parts = file
             .strip_prefix(format!("{run_id} ").as_bytes())?
             .splitn(2, |b| *b == b'\n');
-        let cluster = std::str::from_utf8(parts.next()?).ok()?.parse().ok();
+        let mut words = std::str::from_utf8(parts.next()?).ok()?.split(' ');
+        let cluster = words.next()?.parse().ok();
         let entries = settings_from_file(parts.next()?).ok()?.entries;
-        let values = entries.into_iter().map(|it| (it.name, it.value)).collect();
+        let values = BTreeMap::from_iter(entries.into_iter().map(|it| (it.name, it.value)));
+        let time = |name: &SettingName| Some((name.clone(), WallTime::from_ms(words.next()?.parse().ok()?)));
         Some(Record {
             run_id,
             cluster,
+            changed_at: values.keys().map(time).collect::<Option<_>>()?,
             values,
         })
+    }
+
+    /// Whether the mirror had the first change of `name` before its promotion, which has kept the stream up to `kept_until`. If the source
+    /// lacks such a name, an administrator has removed it, and its earlier value may be a password that was revoked long ago.
+    fn was_mirrored(&self, name: &SettingName, kept_until: Option<WallTime>) -> bool {
+        let times = self.changed_at.get(name).zip(kept_until);
+        times.is_some_and(|(changed, kept)| changed.ms() + MIRRORED_WITHIN_MS < kept.ms())
     }
 
     /// Returns the names among `entries` whose earlier value is still needed. The journal itself deletes a created user in a rejoin.
@@ -114,6 +129,7 @@ impl Originals {
                 run_id,
                 cluster: None,
                 values: BTreeMap::new(),
+                changed_at: BTreeMap::new(),
             })
         }))
     }
@@ -143,6 +159,8 @@ impl Originals {
             let names = record.lacking(entries).into_iter();
             let values = Vec::from_iter(names.filter_map(|name| Some((name.clone(), earlier(name)?))));
             if !values.is_empty() {
+                let times = values.iter().map(|(name, _)| (name.clone(), self.env.wall()));
+                record.changed_at.extend(times);
                 record.values.extend(values);
                 record.cluster = record.cluster.or(self.client.cluster());
                 self.save(record);
@@ -203,10 +221,17 @@ impl Originals {
             seen.status.own.role == RegionRole::Joining
                 || cluster.is_some_and(|id| seen.journal.cluster.is_rejoin_of(id))
         });
-        if has_rejoined && !missing.is_empty() && !planted::on("rejoin_keeps_unmirrored_values") {
-            return Ok(missing);
+        let undoes = has_rejoined && kept.is_on() && !planted::on("rejoin_keeps_unmirrored_values");
+        let source = seen.as_ref().and_then(|it| it.status.remote.as_ref());
+        let kept_until = source.and_then(|it| it.forced_at).map(|(_, at)| at);
+        let (unmirrored, removed): (Vec<_>, Vec<_>) = self.with_record(run_id, |record| {
+            let is_unmirrored = |it: &Setting| undoes && !record.was_mirrored(&it.name, kept_until);
+            missing.into_iter().partition(is_unmirrored)
+        });
+        self.forget(run_id, &removed);
+        if !unmirrored.is_empty() {
+            return Ok(unmirrored);
         }
-        self.forget(run_id, &missing);
         if let Some(seen) =
             seen.filter(|it| it.status.own.lag.is_some() && it.settings_revision == kept.revision())
         {
@@ -225,6 +250,7 @@ impl Originals {
             self.with_record(run_id, |record| {
                 for entry in entries {
                     record.values.remove(&entry.name);
+                    record.changed_at.remove(&entry.name);
                 }
                 self.save(record);
             });
@@ -245,14 +271,27 @@ mod tests {
     }
 
     fn record() -> Record {
+        let values = BTreeMap::from([
+            (user("app", false).name, None),
+            (SettingName::Parameter("save".into()), Some(Vec::new())),
+        ]);
         Record {
             run_id: RunId::from_random([1; 20]),
             cluster: Some(ClusterId::new([2; 16])),
-            values: BTreeMap::from([
-                (user("app", false).name, None),
-                (SettingName::Parameter("save".into()), Some(Vec::new())),
-            ]),
+            changed_at: values
+                .keys()
+                .cloned()
+                .zip([1000, 2000].map(WallTime::from_ms))
+                .collect(),
+            values,
         }
+    }
+
+    #[test]
+    fn only_a_change_long_before_the_promotion_counts_as_mirrored() {
+        let name = user("app", false).name;
+        let was_mirrored = |ms: Option<u64>| record().was_mirrored(&name, ms.map(WallTime::from_ms));
+        assert!(was_mirrored(Some(3_600_000)) && !was_mirrored(Some(5000)) && !was_mirrored(None));
     }
 
     #[test]

@@ -12,8 +12,8 @@ use redoubt_resp::configuration::Difference;
 use redoubt_types::warning::fit;
 use redoubt_types::{RegionCell, RegionCells, Session};
 
-const NO_MASTER: &str = "no cell of this region has reported its settings, so the mirror's can't be compared. Start a cell here if none \
-                         runs, and repeat this command in a few seconds";
+const NO_MASTER: &str = "no cell of this region has reported its settings, so the mirror's can't be compared. Repeat this command in a \
+                         few seconds. If no cell can run here, stop this region's nodes, and run `redoubt mirror promote` at the mirror";
 
 /// Checks the cells before a switch from the source `own`, whose cells are `source`.
 pub(super) fn check_switch(own: &Admission, source: &RegionCells, mirror: &Reading) -> Result<(), String> {

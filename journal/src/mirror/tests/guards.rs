@@ -230,7 +230,7 @@ fn r14_a_switch_needs_the_masters_settings_at_each_fit_cell() {
     // A leader lacks the settings just after an election, or after a cell's start.
     assert_refused(check(&source, cell("")), "Repeat this command");
     let mut without_master = RegionCells::default();
-    assert_refused(check(&without_master, cell(usual)), "repeat this command");
+    assert_refused(check(&without_master, cell(usual)), "Repeat this command");
     without_master.running.push(cell(usual));
     assert_eq!(check(&without_master, cell(usual)), Ok(()));
     assert_refused(check(&without_master, cell("maxmemory=8")), "`maxmemory 8`");

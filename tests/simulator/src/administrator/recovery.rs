@@ -25,6 +25,9 @@ pub(super) const KEEPS_RECOVERED: &str = "the recovered cluster is kept";
 /// The old quorum elects a leader within this time.
 const ELECTION: Duration = Duration::from_secs(3);
 
+/// A node shows the last warning of a stopped replay for 10 s.
+const WARNINGS_LAST: Duration = Duration::from_secs(11);
+
 /// The true state of the other nodes, which the administrator takes for lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Others {
@@ -195,6 +198,9 @@ pub(super) async fn choose(cluster: &'static Cluster, keeps_old: bool, message: 
     let Recovered { kept, empty, .. } = cluster.administrator.recovery.get().unwrap_or_default();
     let mut old = cluster.members().get();
     old.retain(|node| !kept.contains(node) && !empty.contains(node) && message.contains(&node.address()));
+    if old.is_empty() {
+        fail(&format!("a verdict names a cluster that is gone: {message}"));
+    }
     let (winners, losers) = if keeps_old { (old, kept) } else { (kept, old) };
     tracing::info!(
         "the administrator keeps the {} cluster",
@@ -226,6 +232,7 @@ pub(super) async fn choose(cluster: &'static Cluster, keeps_old: bool, message: 
             cell.proxy.kill();
             cell.replay.kill();
         }
+        cluster.env.sleep(WARNINGS_LAST).await;
     })
     .await;
 }

@@ -114,6 +114,19 @@ fn a_rejoin_saves_the_writes_that_a_promotion_has_lost() {
 }
 
 #[test]
+fn the_remedies_end_a_split_of_two_regions() {
+    let focus = "cut-regions@leader,remove-mirror@leader,promote@leader";
+    let paths = ["a region gives up its writes", "a lost write is in a saved file"];
+    assert_reaches(&["0", "--focus", focus], &paths);
+}
+
+#[test]
+fn the_remedies_end_a_recovery_by_mistake() {
+    let paths = ["a node is recovered beside a healthy quorum", "cluster is kept"];
+    assert_reaches(&["0", "--focus", "administrator,recover"], &paths);
+}
+
+#[test]
 fn slots_move_under_faults() {
     let paths = [
         "a fault is injected",

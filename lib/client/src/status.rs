@@ -65,7 +65,8 @@ impl Client {
 
     async fn ask_all_nodes(&self, journal: &JournalName, wants_vitals: bool) -> Survey {
         let nodes = &self.inner.nodes;
-        let ask = |node| async move { (node, self.ask_node(node, journal, wants_vitals).await) };
+        // The answers are large. Unboxed, they would make the future of every caller about 100 KB.
+        let ask = |node| Box::pin(async move { (node, self.ask_node(node, journal, wants_vitals).await) });
         let mut asked = join_all((0..nodes.len()).map(ask)).await;
         let answers = || asked.iter().flat_map(|(_, answer)| answer);
         // A deposed leader still names itself, so look for a leader that has not been asked.

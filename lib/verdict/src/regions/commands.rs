@@ -81,7 +81,12 @@ impl Commands {
         self.at(side, "rejoin", " --save FILE")
     }
 
+    /// This command stops a region, so it never relies on the shell's default endpoints.
     pub(super) fn give_up(&self, side: Side) -> String {
-        self.at(side, "rejoin", " --save FILE --give-up")
+        let own = match side {
+            Side::Here => format!(" --endpoints {}", self.own_endpoints),
+            Side::There => String::new(),
+        };
+        self.at(side, "rejoin", &format!(" --save FILE --give-up{own}"))
     }
 }

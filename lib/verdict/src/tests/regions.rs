@@ -113,10 +113,11 @@ fn first_step(change: impl FnOnce(&mut Cluster)) -> Option<(String, bool)> {
         .split('`')
         .nth(1)?
         .strip_prefix("redoubt mirror ")?;
-    let words = command
-        .split(" --to ")
-        .next()?
-        .trim_end_matches(" --endpoints far:1");
+    let words = command.split(" --to ").next()?.split(" --endpoints ").next()?;
+    assert!(
+        command.contains(" --endpoints ") || !command.contains("--give-up"),
+        "{command}"
+    );
     Some((words.to_owned(), command.ends_with("--endpoints far:1")))
 }
 

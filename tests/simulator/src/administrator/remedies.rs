@@ -49,7 +49,11 @@ async fn follow(cluster: &'static Cluster, random: &mut Random, takes_for_lost: 
             recovery::add_empty_nodes(cluster).await;
         } else if let Some((problem, words)) = mirror_step(problems, takes_for_lost) {
             tracing::info!("REMEDY: {}", problem.remedy);
-            let region = number ^ usize::from(words.contains("--endpoints"));
+            let (endpoints, own) = (
+                words.split_once("--endpoints "),
+                journal.members.lock()[0].address(),
+            );
+            let region = number ^ usize::from(endpoints.is_some_and(|(_, list)| !list.contains(&own)));
             mirror::run(cluster, region, parse(words)).await;
         } else {
             monitor::follow_remedies(&cluster.env, cluster, &survey).await;

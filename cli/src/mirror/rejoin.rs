@@ -76,6 +76,8 @@ pub(super) async fn run(
         .as_ref()
         .is_some_and(|it| it.role == RegionRole::Source);
     if give_up {
+        // The region stops serving before its writes are saved.
+        SavedFile::open(region.env.files().as_ref(), path).map_err(Failure::at("write", path))?;
         let has_stopped = |status: &RegionStatus| status.own.role != RegionRole::Source;
         region.change(&seen, RegionAction::GiveUp, has_stopped).await?;
     } else if has_other_source {

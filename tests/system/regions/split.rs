@@ -93,6 +93,8 @@ async fn r15_one_command_saves_the_writes_and_ends_a_split() {
     a.start_ended();
     wait_for_both([&a, &b], &["two_writers"]).await;
     assert_refused(&a, "mirror rejoin --save /dev/null", "--give-up").await;
+    assert_refused(&a, "mirror rejoin --save /dev/null/file --give-up", "can't write").await;
+    wait_for_both([&a, &b], &["two_writers"]).await;
     assert_eq!(follow_remedy(&b, "two_writers", 0).await, ["east"]);
     assert_is_pair([&a, &b]).await;
 }

@@ -110,7 +110,7 @@ fn a_promoted_dataset_has_each_slot_with_its_keys() {
 #[test]
 fn a_rejoin_saves_the_writes_that_a_promotion_has_lost() {
     let paths = ["a region rejoins", "a rejoin saves unmirrored writes"];
-    assert_reaches(&["0", "--focus", "promote@leader"], &paths);
+    assert_reaches(&["2", "--focus", "promote@leader"], &paths);
 }
 
 #[test]

@@ -165,7 +165,13 @@ async fn remove(cluster: &Cluster, region: Region) -> Result<(), Failure> {
     let after = region.change(cluster, RegionAction::RemoveMirror).await?;
     machine::count(REMOVES);
     // The manual describes this way to two independent journals.
-    if has_left && region.state().role == Source && after.state().former_partner.is_none() {
+    let has_seen_that = region
+        .seen
+        .status
+        .remote
+        .as_ref()
+        .is_some_and(|it| it.partner.is_none());
+    if has_left && has_seen_that && region.state().role == Source && after.state().former_partner.is_none() {
         administrator.are_independent.set(true);
     }
     Ok(())

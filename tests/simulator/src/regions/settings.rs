@@ -1,5 +1,6 @@
 //! Changes users and a parameter in whichever region serves, and compares them in the end.
 
+use crate::cluster::admin::DEADLINE;
 use crate::cluster::clients::connect_to;
 use crate::cluster::programs::SERVER_PORT;
 use crate::cluster::users::{PARAMETER, call};
@@ -70,6 +71,10 @@ pub(super) async fn check(cluster: &Cluster) -> Result<(), String> {
         .users
         .get()
         .ok_or("a change of a setting gets no answer")?;
+    let stored = cluster.journal(0).client(env).settings(DEADLINE).await;
+    let stored = stored.map_err(|error| format!("the settings can't be read: {error}"))?;
+    // The model has no `CONFIG GET *`, so no proxy knows a parameter's first value. If a promotion has lost the first change, a server keeps it.
+    let has_one_value = regions.forks.lock().is_empty() || stored.entries.iter().any(|it| !it.name.is_user());
     let mut found = Vec::new();
     for cell in all_cells(cluster) {
         let users = cell.model.get().ok_or("a server has not started")?.passwords();
@@ -82,7 +87,7 @@ pub(super) async fn check(cluster: &Cluster) -> Result<(), String> {
         }
         let parameter = send(env, cell, SERVER_PORT, &format!("CONFIG GET {PARAMETER}")).await;
         let parameter = parameter.ok_or("a server does not answer")?;
-        found.push((&cell.name, (parameter, users)));
+        found.push((&cell.name, (has_one_value.then_some(parameter), users)));
     }
     found.dedup_by(|one, other| one.1 == other.1);
     match found.len() {

@@ -51,7 +51,7 @@ impl RegionRole {
     pub const fn why_read_only(self) -> Option<&'static str> {
         match self {
             RegionRole::Source => None,
-            RegionRole::Fenced => Some("this journal is fenced, because the other region was promoted"),
+            RegionRole::Fenced => Some("this journal is fenced, because the other region has replaced it"),
             _ => Some("this journal is a mirror, and the other region takes the writes"),
         }
     }

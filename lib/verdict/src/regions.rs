@@ -138,7 +138,8 @@ fn differing_cell(facts: &Facts<'_>, difference: &str) -> Problem {
 }
 
 fn fenced(run: &Commands) -> Problem {
-    let message = "The other region was promoted, so this journal takes no writes. It may have writes that the other region lacks.";
+    let message = "The other region was promoted, or this one has given up. So this journal takes no writes. It may have writes that the \
+                   other region lacks.";
     let remedy = format!(
         "Send the clients to the other region, and run {} here.",
         run.rejoin(Here)

@@ -87,7 +87,7 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
             plan.add_wait_reason(format!("can't read the state of its journal: {why}"))
         }
         JournalState::Found(journal) if journal.is_fenced => plan.add_wait_reason(
-            "it is fenced, because the other region was promoted: run `redoubt mirror rejoin`",
+            "it is fenced, because the other region has replaced it: run `redoubt mirror rejoin`",
         ),
         JournalState::Found(_) | JournalState::Unused => {}
     }

@@ -5,6 +5,7 @@
 //! removes the rest.
 
 mod due;
+pub(crate) mod history;
 pub(crate) mod leader;
 mod retention;
 mod schedule;

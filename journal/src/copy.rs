@@ -21,6 +21,7 @@ use crate::base::commit::{BaseCheckError, BaseChecker, BaseCommand, StreamPositi
 use crate::base::fetch::BaseFetcher;
 use crate::base::{BaseStore, ReadBaseError};
 use crate::catalog::Catalog;
+use crate::compaction::history::HistoryFetcher;
 use crate::compaction::leader::{Compaction, Routine};
 use crate::compaction::trim::Trimmer;
 use crate::compaction::{CompactionSchedule, Offer};
@@ -93,6 +94,7 @@ pub struct JournalCopy {
     checker: Arc<BaseChecker>,
     pub(crate) compaction: Compaction,
     pub(crate) fetcher: BaseFetcher,
+    history: HistoryFetcher,
     trimmer: Trimmer,
     repair: RepairTrigger,
     bootstrapping: tokio::sync::Mutex<()>,

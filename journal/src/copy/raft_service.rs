@@ -2,6 +2,7 @@
 
 use crate::copy::JournalCopy;
 use crate::raft::checkpoint::Checkpoint;
+use crate::raft::consensus::RaftRole;
 use crate::raft::disk_state::Condition;
 use crate::raft::read_index::read_raft_state;
 use crate::raft::state_machine::snapshot_of;
@@ -291,7 +292,15 @@ impl Raft for RaftService {
                 true => self.copy.vouch_for_first(&base),
                 false => self.copy.vouch_for(&base).await,
             };
-            vouched.map_err(|e| e.to_string())
+            vouched.map_err(|e| e.to_string())?;
+            // The leader makes a learner a voter only once it vouches. The member that it replaces may then go.
+            match self.copy.consensus.role() == RaftRole::Learner
+                && !request.adopts
+                && !self.copy.history.is_complete()
+            {
+                true => Err("this node still fetches the earlier bases, which restores need".to_owned()),
+                false => Ok(()),
+            }
         };
         Ok(Response::new(v1::RaftHoldsBaseResponse {
             refused: result.await.err(),

@@ -5,6 +5,7 @@ use crate::base::commit::BaseChecker;
 use crate::base::fetch::BaseFetcher;
 use crate::catalog::DEFAULT_NUMBER;
 use crate::compaction::CompactionThresholds;
+use crate::compaction::history::HistoryFetcher;
 use crate::compaction::leader::Compaction;
 use crate::compaction::trim::{Trimmer, roll_by_age};
 use crate::config::{CopyConfig, NodeConfig, NodeError};
@@ -205,6 +206,15 @@ impl JournalCopy {
                 bases: bases.clone(),
                 journal: journal.clone(),
                 archive: config.archive.clone(),
+            },
+            history: HistoryFetcher {
+                env: env.clone(),
+                consensus: consensus.clone(),
+                space: space.clone(),
+                bases: bases.clone(),
+                journal: journal.clone(),
+                retention: config.retention,
+                progress: Mutex::default(),
             },
             trimmer: Trimmer {
                 env: env.clone(),

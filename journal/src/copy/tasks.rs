@@ -106,6 +106,9 @@ impl JournalCopy {
             )),
             _ => self.fetcher.repair_bases().await,
         };
+        if fetched.is_ok() {
+            self.history.complete(&self.fetcher).await?;
+        }
         // Trim even if fetching or repairing has failed, because trimming may remove the cause. A base that can't be repaired may be
         // obsolete. An obsolete base may also occupy the space that the journal's current base needs.
         self.trimmer.trim_below_bases().await?;

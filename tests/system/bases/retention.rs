@@ -1,8 +1,9 @@
-//! Tests that a deleted value leaves the nodes' files, although nobody writes or asks for a compaction.
+//! Tests that a deleted value leaves the nodes' files, although nobody writes or asks for a compaction. Also tests that new
+//! nodes keep the history.
 
 use redoubt_tests::{
-    Cell, NodeSet, REDIS_SERVER, Random, connect, contains, ensure, eventually, exec, redoubt, summary,
-    tail_of, words_of,
+    Cell, DevCluster, NodeSet, Options, REDIS_SERVER, Random, connect, contains, ensure, eventually, exec,
+    redoubt, restore, succeeded, summary, tail_of, words_of,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -75,4 +76,51 @@ async fn a_deleted_value_leaves_every_file_of_a_quiet_journal() {
         assert_forgets_and_restores(&nodes, "default", Random::new(1, 0)),
         assert_forgets_and_restores(&nodes, "named", Random::new(1, 1)),
     );
+}
+
+#[test]
+fn catches_a_new_member_that_fetches_only_the_newest_base() {
+    redoubt_env::planted::assert_catches(
+        "a_moment_can_be_restored_after_each_node_is_replaced",
+        "new_member_lacks_earlier_bases",
+    );
+}
+
+#[tokio::test]
+async fn a_moment_can_be_restored_after_each_node_is_replaced() {
+    let options = Options::default()
+        .no_sync_delay()
+        .flags("journal", "--editlog-bytes=64KiB --retain-bytes=1MiB");
+    let mut cluster = DevCluster::start(options).await;
+    let mut conn = cluster.connect("proxy-1").await;
+    let mut write = async |count| {
+        for _ in 0..count {
+            exec(&mut conn, ("SET", "filler", "x".repeat(32 << 10))).await;
+        }
+        exec(&mut conn, ("SET", format!("after-{count}"), 1)).await;
+        tail_of(&cluster.journal(), SOON).await.to_string()
+    };
+    write(40).await;
+    cluster.compact().await;
+    eventually("a trim on each node", SOON, || async {
+        ensure(
+            cluster
+                .journal()
+                .bases()
+                .await
+                .is_ok_and(|(_, beginning)| beginning.get() > 0),
+            "not yet",
+        )
+    })
+    .await;
+    let moment = write(4).await;
+    write(5).await;
+    cluster.compact().await;
+    for node in ["journal-1", "journal-2", "journal-3"] {
+        cluster.wipe_and_replace(node).await;
+    }
+    let file = cluster.dir.join("moment.rdb");
+    succeeded(restore(&cluster, "--to-offset", &moment, &file).await);
+    assert_eq!(summary(&file).keys, 3);
+    cluster.down().await;
 }

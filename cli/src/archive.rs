@@ -4,14 +4,16 @@ mod list;
 mod open;
 mod variables;
 
-pub(crate) use list::list;
+pub(crate) use list::{count_settings, list};
 pub(crate) use open::{at, client, client_in, describe_all, read_variables, reader};
 
 use crate::args::Archived;
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use list::GapView;
+use redoubt_archive::{ArchiveError, CheckKind, JournalArchive};
 use redoubt_env::Env;
+use redoubt_types::ArchiveCheck;
 use serde::Serialize;
 
 /// The result of a verification. Offsets and sizes are in bytes.
@@ -40,7 +42,7 @@ pub(crate) async fn verify(env: &Env, args: Archived) -> Result<(), Failure> {
     let place = at(env, &args.url).map_err(unchecked)?;
     let archive = place.find(args.cluster, &args.journal).await;
     let archive = archive.map_err(|e| unchecked(e.into()))?;
-    let bar = output::progress_bar(&args.url);
+    let (began, bar) = (env.now(), output::progress_bar(&args.url));
     let read = redoubt_archive::verify(env, &archive, None, |bytes| {
         output::set_progress(&bar, bytes, bytes)
     })
@@ -50,6 +52,18 @@ pub(crate) async fn verify(env: &Env, args: Archived) -> Result<(), Failure> {
         Ok(found) => found,
         Err(error) => return Err(unchecked(open::with_choices(&place, args.cluster, error).await)),
     };
+    if found.spans == 0 && args.cluster.is_some() {
+        let empty = ArchiveError::Nothing(format!("{} for that cluster and journal", place.url()));
+        output::note(&open::with_choices(&place, args.cluster, empty).await.to_string());
+    }
+    if found.damage.is_empty()
+        && let Err(error) =
+            withdraw_damage(&archive, &found.to_check(env.wall(), env.now().since(began))).await
+    {
+        output::note(&format!(
+            "warning: the verdict may keep reporting earlier damage: {error}"
+        ));
+    }
     let checked = VerifyReport {
         journal: output::name_of(&args.journal),
         whole: found.damage.is_empty(),
@@ -83,5 +97,13 @@ pub(crate) async fn verify(env: &Env, args: Archived) -> Result<(), Failure> {
         Ok(())
     } else {
         Err(Failure::failed("the archive is damaged"))
+    }
+}
+
+/// Stores the result `intact` if the last stored verification has found damage. Otherwise the command leaves the archive unchanged.
+async fn withdraw_damage(archive: &JournalArchive, intact: &ArchiveCheck) -> Result<(), ArchiveError> {
+    match archive.last_check(CheckKind::Verification).await? {
+        Some(last) if last.failure.is_some() => archive.put_check(CheckKind::Verification, intact).await,
+        _ => Ok(()),
     }
 }

@@ -42,7 +42,8 @@ pub(crate) struct JournalHealth {
     pub(crate) view: View,
     /// The virtual IPs that the operator's declaration gives the journal.
     virtual_ips: Vec<IpAddr>,
-    /// The age of the oldest write that the archive lacks, or 0 if it lacks none. Null if there is no archive, or if the age is unknown.
+    /// The age of the oldest write that the archive can't restore, or 0 if there is none. Null if there is no archive, or if the age is
+    /// unknown.
     backup_age_ms: Option<u64>,
     #[serde(skip)]
     pub(crate) archived_end: Option<Offset>,
@@ -101,7 +102,8 @@ impl Survey {
     }
 }
 
-/// Reads the first entry that the journal's archive lacks, and returns its age in milliseconds.
+/// Reads the first entry that the journal's archive can't restore, and returns its age in milliseconds. If the nodes have trimmed that
+/// entry, it returns the age of the newest moment that can be restored.
 async fn backup_age(env: &Env, nodes: &Client, journal: &JournalHealth) -> Option<u64> {
     let name = JournalName::parse(journal.view.journal.as_ref()?).ok()?;
     let mut tail = nodes.of_journal(&name).tail(journal.archived_end?, false);
@@ -114,7 +116,8 @@ async fn backup_age(env: &Env, nodes: &Client, journal: &JournalHealth) -> Optio
             }
         }
     };
-    env.timeout(BACKUP_AGE_DEADLINE, first_entry).await.ok()?
+    let age = env.timeout(BACKUP_AGE_DEADLINE, first_entry).await.ok()?;
+    age.or_else(|| journal.view.archive.as_ref()?.restorable_age_ms)
 }
 
 /// # Errors
@@ -171,6 +174,14 @@ fn render(survey: &Survey) -> String {
     ]);
     table.add_rows(survey.journals.iter().map(row));
     let mut text = output::table(&table);
+    for view in survey.views() {
+        if let Some(drill) = view.drill() {
+            text.push_str(&format!(
+                "\n {}: the archive's drill {drill}",
+                view.journal.as_deref().unwrap_or_default()
+            ));
+        }
+    }
     // A lost node is a problem of every journal, so equal problems are printed once.
     let mut problems = Vec::<(&redoubt_verdict::Problem, Vec<&str>)>::new();
     for view in survey.views() {

@@ -18,6 +18,7 @@ mod compact;
 mod connect;
 mod declared;
 mod dev;
+mod drill;
 mod duration;
 mod election;
 mod events;
@@ -147,6 +148,7 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
         Command::Archive { command } => match command {
             ArchiveCommand::List(of) => archive::list(env, of).await,
             ArchiveCommand::Verify(of) => archive::verify(env, of).await,
+            ArchiveCommand::Drill(args) => drill::run(env, args).await,
         },
         Command::Operator { arguments } => Err(operator::execute(&arguments)),
         Command::Certs(certs) => certs::issue_and_revoke(env, &certs),

@@ -1,5 +1,6 @@
 //! `redoubt status`: shows the verdict, nodes, leader, tail, writer, session and replicas.
 
+mod archive;
 mod region;
 mod table;
 mod view;

@@ -10480,6 +10480,37 @@ pub struct Vitals {
     /// Replaces `region` for a source without a mirror, while its former partner takes writes too.
     #[prost(message, optional, tag = "13")]
     pub unpaired_region: ::core::option::Option<RegionStatus>,
+    /// The latest facts that replays reported about the journal's archive within the last 10 s.
+    #[prost(message, optional, tag = "14")]
+    pub archive: ::core::option::Option<ArchiveStatus>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchiveStatus {
+    /// The time of the newest moment that can be restored. Absent if there is none.
+    #[prost(uint64, optional, tag = "1")]
+    pub restorable_until_wall_ms: ::core::option::Option<u64>,
+    /// The result of the last drill.
+    #[prost(message, optional, tag = "2")]
+    pub drill: ::core::option::Option<ArchiveCheck>,
+}
+/// The result of a drill, or of a verification of the whole archive. The archive stores it too (docs/internals/disk-format.md).
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchiveCheck {
+    #[prost(uint64, tag = "1")]
+    pub ended_wall_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub duration_ms: u64,
+    /// The end of the archived stream that the check read.
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
+    /// The number of keys that a drill has restored.
+    #[prost(uint64, tag = "4")]
+    pub keys: u64,
+    /// A human-readable clause that says why the check has failed. Absent if it has passed. At most 1,024 bytes.
+    #[prost(string, optional, tag = "5")]
+    pub failure: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A problem that a program has found.
 #[non_exhaustive]
@@ -10586,6 +10617,9 @@ pub struct ReportReplayRequest {
     /// `report.warnings` has their texts.
     #[prost(message, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<Warning>,
+    /// Present if the report is about an archive.
+    #[prost(message, optional, tag = "3")]
+    pub archive: ::core::option::Option<ArchiveStatus>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10720,6 +10754,10 @@ pub enum WarningTopic {
     Setting = 11,
     /// After a recovery, two clusters have a quorum.
     TwoClusters = 12,
+    /// An archive can't restore some moments that it has stored.
+    DamagedArchive = 13,
+    /// An archive's last drill has failed, or a scheduled one can't run.
+    Drill = 14,
 }
 impl WarningTopic {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -10741,6 +10779,8 @@ impl WarningTopic {
             Self::Certificate => "WARNING_TOPIC_CERTIFICATE",
             Self::Setting => "WARNING_TOPIC_SETTING",
             Self::TwoClusters => "WARNING_TOPIC_TWO_CLUSTERS",
+            Self::DamagedArchive => "WARNING_TOPIC_DAMAGED_ARCHIVE",
+            Self::Drill => "WARNING_TOPIC_DRILL",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -10759,6 +10799,8 @@ impl WarningTopic {
             "WARNING_TOPIC_CERTIFICATE" => Some(Self::Certificate),
             "WARNING_TOPIC_SETTING" => Some(Self::Setting),
             "WARNING_TOPIC_TWO_CLUSTERS" => Some(Self::TwoClusters),
+            "WARNING_TOPIC_DAMAGED_ARCHIVE" => Some(Self::DamagedArchive),
+            "WARNING_TOPIC_DRILL" => Some(Self::Drill),
             _ => None,
         }
     }

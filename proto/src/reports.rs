@@ -1,8 +1,10 @@
-//! Converts warnings, a cell's details and a node's vitals to and from their messages.
+//! Converts warnings, a cell's details, an archive's status and a node's vitals to and from their messages.
 
 use crate::{InvalidField, region, v1};
 use redoubt_types::warning::{Topic, Warning, fill_for_older_peer, fit};
-use redoubt_types::{CellDetails, HolderId, ServerCondition, Vitals, WallTime};
+use redoubt_types::{
+    ArchiveCheck, ArchiveStatus, CellDetails, HolderId, Offset, ServerCondition, Vitals, WallTime,
+};
 use std::time::Duration;
 
 /// The leader keeps each cell's version, and sends them all in the metadata of the older method `Status`.
@@ -10,7 +12,7 @@ const VERSION_BYTES_MAX: usize = 64;
 /// A node keeps this many warnings of one program.
 const WARNINGS_MAX: usize = 32;
 
-const TOPICS: [(Topic, v1::WarningTopic); 12] = [
+const TOPICS: [(Topic, v1::WarningTopic); 14] = [
     (Topic::Outage, v1::WarningTopic::Outage),
     (Topic::WritesFail, v1::WarningTopic::WritesFail),
     (Topic::Refusals, v1::WarningTopic::Refusals),
@@ -23,6 +25,8 @@ const TOPICS: [(Topic, v1::WarningTopic); 12] = [
     (Topic::Certificate, v1::WarningTopic::Certificate),
     (Topic::Setting, v1::WarningTopic::Setting),
     (Topic::TwoClusters, v1::WarningTopic::TwoClusters),
+    (Topic::DamagedArchive, v1::WarningTopic::DamagedArchive),
+    (Topic::Drill, v1::WarningTopic::Drill),
 ];
 
 /// A condition's index is its number in the schema.
@@ -96,6 +100,44 @@ pub fn details_from(m: v1::CellDetails) -> CellDetails {
     details
 }
 
+/// Converts the result of an archive's check to its message.
+pub fn archive_check_to(check: &ArchiveCheck) -> v1::ArchiveCheck {
+    v1::ArchiveCheck {
+        ended_wall_ms: check.ended.ms(),
+        duration_ms: check.duration.as_millis() as u64,
+        end: check.end.get(),
+        keys: check.keys,
+        failure: check.failure.as_deref().map(fit),
+    }
+}
+
+/// Converts a message to the result of an archive's check.
+pub fn archive_check_from(m: v1::ArchiveCheck) -> ArchiveCheck {
+    let mut check = ArchiveCheck::default();
+    check.ended = WallTime::from_ms(m.ended_wall_ms);
+    check.duration = Duration::from_millis(m.duration_ms);
+    check.end = Offset::new(m.end);
+    check.keys = m.keys;
+    check.failure = m.failure.as_deref().map(fit);
+    check
+}
+
+/// Converts an archive's status to its message.
+pub fn archive_to(status: &ArchiveStatus) -> v1::ArchiveStatus {
+    v1::ArchiveStatus {
+        restorable_until_wall_ms: status.restorable_until.map(WallTime::ms),
+        drill: status.drill.as_ref().map(archive_check_to),
+    }
+}
+
+/// Converts a message to an archive's status.
+pub fn archive_from(m: v1::ArchiveStatus) -> ArchiveStatus {
+    let mut status = ArchiveStatus::default();
+    status.restorable_until = m.restorable_until_wall_ms.map(WallTime::from_ms);
+    status.drill = m.drill.map(archive_check_from);
+    status
+}
+
 /// Converts a node's vitals to their message.
 pub fn vitals_to(vitals: Vitals) -> v1::Vitals {
     let cells = vitals.cells.iter();
@@ -117,6 +159,7 @@ pub fn vitals_to(vitals: Vitals) -> v1::Vitals {
         region: vitals.region.as_ref().map(region::to_wire),
         unpaired_region: vitals.unpaired_region.as_ref().map(region::to_wire),
         compaction_obstacle: vitals.compaction_obstacle.as_ref().map(warning_to),
+        archive: vitals.archive.as_ref().map(archive_to),
     }
 }
 
@@ -143,5 +186,6 @@ pub fn vitals_from(m: v1::Vitals) -> Result<Vitals, InvalidField> {
     vitals.region = m.region.map(region::from_wire).transpose()?;
     vitals.unpaired_region = m.unpaired_region.map(region::from_wire).transpose()?;
     vitals.compaction_obstacle = m.compaction_obstacle.map(warning_from);
+    vitals.archive = m.archive.map(archive_from);
     Ok(vitals)
 }

@@ -26,7 +26,7 @@ pub fn write(metadata: &mut MetadataMap, mut vitals: Vitals) {
     let mut wire = vitals_to(vitals);
     wire.warnings.clear();
     wire.replay_warnings.clear();
-    wire.compaction_obstacle = None;
+    (wire.compaction_obstacle, wire.archive) = (None, None);
     wire.cells.values_mut().for_each(|cell| cell.warnings.clear());
     metadata.insert_bin(RESPONSE_KEY, MetadataValue::from_bytes(&wire.encode_to_vec()));
 }

@@ -122,7 +122,7 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
         .as_ref()
         .map_or("replay-1".to_owned(), |t| format!("into-{}", t.address()));
     let client_files = flags.replica_tls.client_files();
-    let mut options = Options::default();
+    let (scratch, mut options) = (flags.compaction.scratch(), Options::default());
     options.replica_password_file = flags.compaction.replica_password_file.clone();
     options.follow_leader = flags.follow_leader;
     let aside_dir = flags.aside_dir.or(flags.compaction.compact_dir.clone());
@@ -160,7 +160,7 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
         let begun = RecoveryWatch::begin_with(&env, nodes, options.aside_dir.as_deref()).await;
         config.cluster = watch.insert(begun).cluster();
     }
-    let _archiving = flags.archiving.start(&config, &env)?;
+    let _archiving = flags.archiving.start(&config, scratch, &env)?;
     if let Some(target) = target {
         return flags.into.run(target, config, env).await;
     }

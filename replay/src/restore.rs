@@ -5,6 +5,7 @@
 //! loads the RDB, it keeps those keys until its master deletes them. If a master loads the RDB, it drops them at once.
 
 mod dataset;
+pub mod drill;
 pub mod into_live;
 pub(crate) mod point;
 pub mod sharded;

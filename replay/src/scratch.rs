@@ -7,6 +7,7 @@ mod ahead;
 mod configuration;
 mod content;
 mod fingerprint;
+pub(crate) mod memory;
 
 pub(crate) use content::{RdbContent, difference, uncompared_warning};
 pub(crate) use fingerprint::Fingerprint;
@@ -82,6 +83,24 @@ pub(crate) enum ScratchError {
     Content(#[from] ContentError),
     #[error("the scratch server's RDB does not match the stream that it received: {0}")]
     Rdb(String),
+}
+
+impl ScratchError {
+    /// Whether another host could succeed with the same journal.
+    pub(crate) fn is_about_this_host(&self) -> bool {
+        use ScratchError::{Directory, Ended, Full, Listen, Server, Start, Unfit, Unreadable};
+        matches!(
+            self,
+            Directory { .. }
+                | Full(_)
+                | Start { .. }
+                | Ended { .. }
+                | Listen(_)
+                | Server(ServerError::Call(_))
+                | Unfit(_)
+                | Unreadable { .. }
+        )
+    }
 }
 
 fn log_suffix(log: &str) -> String {
@@ -175,6 +194,8 @@ impl Process {
             program: config.server.clone(),
             source,
         })?;
+        // Otherwise the kernel would kill the largest process, which is usually a cell's server.
+        child.prefer_for_oom_kill();
         Ok(Process { child, dir })
     }
 

@@ -1,6 +1,7 @@
 //! Tests compaction, archives and restores.
 
 mod archive;
+mod archive_checks;
 mod archive_list;
 mod compaction;
 mod restore;

@@ -190,15 +190,11 @@ async fn read(archive: &JournalArchive) -> Result<(ArchiveListing, WallTime), Ar
             last.end.at
         ));
     }
-    let settings = archive.settings().await;
+    let settings = found.settings(archive).await;
     if let Err(e) = &settings {
         warnings.push(format!("can't read the users and parameters: {e}"));
     }
-    let count = |settings: &Settings, is_user: bool| {
-        let present = settings.entries.iter().filter(|entry| entry.value.is_some());
-        let present = present.filter(|entry| entry.name != Lines::setting_name());
-        present.filter(|entry| entry.name.is_user() == is_user).count()
-    };
+    let counts = settings.as_ref().ok().map(count_settings);
     let listed = ArchiveListing {
         journal: output::name_of(&last.journal),
         cluster: last.cluster.to_string(),
@@ -210,11 +206,19 @@ async fn read(archive: &JournalArchive) -> Result<(ArchiveListing, WallTime), Ar
         gaps: last.gaps.iter().map(GapView::from).collect(),
         bases: found.bases.iter().map(BaseView::from).collect(),
         since: timestamp::format(found.since(archive).await?),
-        users: settings.as_ref().ok().map(|settings| count(settings, true)),
-        parameters: settings.as_ref().ok().map(|settings| count(settings, false)),
+        users: counts.map(|(users, _)| users),
+        parameters: counts.map(|(_, parameters)| parameters),
         warnings,
     };
     Ok((listed, last.captured))
+}
+
+/// Returns the numbers of users and of parameters.
+pub(crate) fn count_settings(settings: &Settings) -> (usize, usize) {
+    let present = settings.entries.iter().filter(|entry| entry.value.is_some());
+    let present = present.filter(|entry| entry.name != Lines::setting_name());
+    let users = present.clone().filter(|entry| entry.name.is_user()).count();
+    (users, present.count() - users)
 }
 
 fn print(journal: &JournalName, listed: &ArchiveListing, age: Duration) {

@@ -18,7 +18,7 @@ const HOST_VARIABLES: &str = "/etc/redoubt/archive.env";
 /// The largest file of variables.
 const VARIABLES_BYTES_MAX: usize = 1024 * 1024;
 
-/// Returns the archives at `url`, for reading. If the environment has no variable of that store, the host's file gives them.
+/// Returns the archives at `url`, for reading. If the environment has no variable that the store's client reads, the host's file gives them.
 ///
 /// # Errors
 /// When the URL or the host's file is invalid, or `url` is a directory that does not exist.
@@ -56,14 +56,16 @@ fn host_variables(
     let Some(prefix) = Archive::variable_prefix(url) else {
         return Ok(None);
     };
-    if environment.iter().any(|name| name.starts_with(prefix)) {
-        return Ok(None);
-    }
-    match env.files().open(file, Mode::Read) {
-        Ok(_) => read_variables(env, file).map(Some),
-        Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
+    let own = environment.iter().find(|name| Archive::reads_variable(url, name));
+    match (env.files().open(file, Mode::Read), own) {
+        (Ok(_), None) => read_variables(env, file).map(Some),
+        (Ok(_), Some(name)) => {
+            NOTED.call_once(|| output::note(&format!("{name} is set, so {} is not read", file.display())));
+            Ok(None)
+        }
+        (Err(e), _) if e.kind() == ErrorKind::NotFound || own.is_some() => Ok(None),
         // The machine's role may be enough, so this is no error.
-        Err(e) => {
+        (Err(e), _) => {
             let file = file.display();
             let note = format!(
                 "can't read {file}: {e}. If the store needs it, run as root or set the {prefix}* variables"
@@ -158,7 +160,13 @@ mod tests {
 
         small_files::replace(&**env.files(), &file, b"AWS_REGION=moon\n").unwrap();
         let variables = vec![("AWS_REGION".to_owned(), "moon".to_owned())];
-        assert_eq!(read("s3://bucket", "GOOGLE_X").unwrap(), Some(variables));
+        for unread in ["GOOGLE_SERVICE_ACCOUNT", "AWS_PROFILE", "AWS_PAGER"] {
+            assert_eq!(
+                read("s3://bucket", unread).unwrap().as_ref(),
+                Some(&variables),
+                "{unread}"
+            );
+        }
         assert_eq!(read("s3://bucket", "AWS_ACCESS_KEY_ID").unwrap(), None);
 
         small_files::replace(&**env.files(), &file, b"A=b\nhunter2\n").unwrap();

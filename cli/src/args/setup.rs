@@ -19,8 +19,14 @@ pub(crate) struct Setup {
     /// A file with the store's address and credentials, in lines such as AWS_ACCESS_KEY_ID=….
     #[arg(long, value_name = "FILE")]
     pub(crate) archive_env: Option<PathBuf>,
+    /// How long the archive keeps old writes. `all` deletes nothing, for a key that may not delete [default: 30d].
+    #[arg(long, value_name = "DURATION|all")]
+    pub(crate) archive_keep: Option<String>,
+    /// Let a replay restore the archive in a scratch server this often, such as 7d. The verdict shows the result [default: never].
+    #[arg(long, value_name = "DURATION|never")]
+    pub(crate) drill_every: Option<String>,
     /// Keep no backup.
-    #[arg(long, conflicts_with_all = ["archive", "archive_env"])]
+    #[arg(long, conflicts_with_all = ["archive", "archive_env", "archive_keep", "drill_every"])]
     pub(crate) no_archive: bool,
     /// Run a cell only on the first N hosts [default: on all].
     #[arg(long, value_name = "N")]
@@ -72,7 +78,7 @@ pub(crate) struct Setup {
         conflicts_with_all = [
             "dir", "hosts", "archive", "archive_env", "no_archive", "cells", "server", "sentinel_master", "plain", "no_plain",
             "password_file", "user", "no_password", "adopt", "mirror_of", "renew", "server_config", "change_password",
-            "drop_old_password",
+            "drop_old_password", "archive_keep", "drill_every",
         ]
     )]
     pub(crate) install: Option<PathBuf>,

@@ -20,6 +20,12 @@ pub(super) struct Choices {
     /// How many of the first hosts run a cell. `None` means all.
     cells: Option<usize>,
     pub(super) archive: Option<String>,
+    /// The period for `archive-keep`, or `all`. `None` means the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    archive_keep: Option<String>,
+    /// The period for `archive-drill-every`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) drill_every: Option<String>,
     pub(super) server: String,
     pub(super) sentinel_master: String,
     pub(super) plain: bool,
@@ -87,6 +93,9 @@ impl Choices {
             .clone()
             .or(choices.archive)
             .filter(|_| !args.no_archive);
+        choices.archive_keep = args.archive_keep.clone().or(choices.archive_keep);
+        let drill_every = args.drill_every.clone().or(choices.drill_every);
+        choices.drill_every = drill_every.filter(|every| every != "never");
         choices.server = args.server.clone().unwrap_or(choices.server);
         choices.sentinel_master = args.sentinel_master.clone().unwrap_or(choices.sentinel_master);
         choices.plain = (choices.plain || args.plain) && !args.no_plain;
@@ -134,6 +143,21 @@ impl Choices {
                 "--archive-env needs an object store: add --archive s3://bucket/path, or leave it out"
                     .to_owned(),
             );
+        }
+        if self.archive.is_none() && (args.archive_keep.is_some() || args.drill_every.is_some()) {
+            return Err(
+                "--archive-keep and --drill-every need an archive: add --archive URL, or leave them out"
+                    .to_owned(),
+            );
+        }
+        for (flag, period) in [
+            ("--archive-keep", self.archive_keep()),
+            ("--drill-every", self.drill_every.as_deref()),
+        ] {
+            period
+                .map(redoubt_config::duration)
+                .transpose()
+                .map_err(|why| format!("{flag}: {why}"))?;
         }
         let stores = "s3://bucket/path, gs://bucket/path, az://container/path";
         match (self.archive_directory(), &self.archive) {
@@ -231,6 +255,11 @@ impl Choices {
 
     pub(super) fn has_object_store(&self) -> bool {
         self.archive.is_some() && self.archive_directory().is_none()
+    }
+
+    /// Returns the period for which the archive keeps old writes, or `None` if it keeps all.
+    pub(super) fn archive_keep(&self) -> Option<&str> {
+        Some(self.archive_keep.as_deref().unwrap_or("30d")).filter(|period| *period != "all")
     }
 
     /// Returns the archive's path, if the archive is a directory.

@@ -308,11 +308,14 @@ fn replay_table(choices: &Choices, host: &Host, cell: &Description) -> Vec<Strin
         key("metrics", &wildcard(host, REPLAY_METRICS_PORT)),
     ];
     if let Some(url) = &choices.archive {
-        table.extend([
-            key("archive", url),
-            key("archive-every", "5s"),
-            key("archive-keep", "30d"),
-        ]);
+        table.extend([key("archive", url), key("archive-every", "5s")]);
+        table.extend(choices.archive_keep().map(|period| key("archive-keep", period)));
+        table.extend(
+            choices
+                .drill_every
+                .as_ref()
+                .map(|period| key("archive-drill-every", period)),
+        );
     }
     table
 }

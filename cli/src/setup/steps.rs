@@ -32,12 +32,15 @@ pub(super) fn after_writing(
         listed(&choices.hosts),
         listed(choices.cells())
     );
+    let kept = choices.archive_keep().map_or("all writes".to_owned(), |period| {
+        format!("the writes of the last {period}")
+    });
     text += &match (choices.archive_directory(), &choices.archive) {
         (Some(archive), _) => format!(
-            "The archive keeps 30 days. All hosts must share {archive}: mount one file system there, such as NFS, and give the user \
+            "The archive keeps {kept}. All hosts must share {archive}: mount one file system there, such as NFS, and give the user \
              redoubt the same id on all hosts.\n"
         ),
-        (None, Some(_)) => "The archive keeps 30 days.\n".to_owned(),
+        (None, Some(_)) => format!("The archive keeps {kept}.\n"),
         (None, None) => "There is no archive, so the loss of all hosts loses the data.\n".to_owned(),
     };
     if choices.user.is_none() {

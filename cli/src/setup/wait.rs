@@ -142,7 +142,7 @@ impl<'a> Watch<'a> {
             match self.choices.archive.is_none() || is_archived {
                 true => Ok(survey.level),
                 false => Err(
-                    "\n  The archive has no object yet. Read `journalctl --unit redoubt-replay`.".to_owned(),
+                    "\n  The archive can restore nothing yet. A large base takes time. Read `journalctl --unit redoubt-replay`.".to_owned(),
                 ),
             }
         };

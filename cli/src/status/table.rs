@@ -101,6 +101,9 @@ fn head(view: &View, columns: Option<u16>) -> String {
     if let Some(region) = &view.region {
         table.add_row(["region", &region.summary]);
     }
+    if let Some(drill) = view.drill() {
+        table.add_row(["drill", drill]);
+    }
     // The nodes that answered may not know the current leader.
     let no_leader = if view.cluster.is_some() {
         "unknown"

@@ -3,6 +3,7 @@
 //! This module is pure. Each node describes the journal, and the descriptions may disagree. The view prefers a description that a quorum
 //! has confirmed. Among equally confirmed descriptions, it prefers the leader's.
 
+use super::archive::ArchiveView;
 use super::region::RegionView;
 use crate::connect::NodeResponse;
 use crate::duration::ms;
@@ -14,7 +15,7 @@ use redoubt_client::{
     Cell, ClientError, CompactionStatus, Description, NodeStatus, Reason, ReplicaReport, Survey,
     VitalsByNode, Writer, leader_among,
 };
-use redoubt_types::{Offset, WallTime};
+use redoubt_types::{ArchiveStatus, Offset, WallTime};
 use redoubt_verdict::{Level, Verdict};
 use serde::Serialize;
 use std::time::Duration;
@@ -63,6 +64,9 @@ pub(crate) struct View {
     pub(crate) replicas: Vec<ReplicaView>,
     /// Unsafe settings of replays. Each sentence begins with the replay's name.
     pub(crate) replay_warnings: Vec<String>,
+    /// Absent unless a replay reports an archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) archive: Option<ArchiveView>,
     /// The base from which the editlogs continue, or null if there is none.
     pub(crate) base: Option<BaseView>,
     /// The compaction state that the leader reports, or null if no node reports one.
@@ -262,10 +266,21 @@ impl View {
         view.replay_warnings = statuses.iter().flat_map(|s| s.replay_warnings.clone()).collect();
         view.replay_warnings.sort();
         view.replay_warnings.dedup();
+        let archives = statuses
+            .iter()
+            .filter_map(|s| survey.vitals.get(&s.identity.node)?.archive.clone());
+        view.archive = archives
+            .reduce(ArchiveStatus::merge)
+            .map(|status| ArchiveView::of(status, now));
         view.cells = cells(&statuses, &survey.vitals, &view);
         view.base = base(&statuses, now);
         view.compaction = statuses.iter().find_map(|s| s.fold.as_ref()).map(compaction_view);
         view
+    }
+
+    /// Describes the archive's last drill.
+    pub(crate) fn drill(&self) -> Option<&str> {
+        Some(&self.archive.as_ref()?.drill.as_ref()?.summary)
     }
 
     /// Returns the name of the cell that serves. A mirror has its role there.

@@ -5,8 +5,8 @@ use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_env::net::{host_of, is_loopback};
 use redoubt_proto::v1;
-use redoubt_types::BootTime;
 use redoubt_types::warning::{Warning, fill_for_older_peer};
+use redoubt_types::{ArchiveStatus, BootTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -32,6 +32,7 @@ struct Report {
     received_at: BootTime,
     request: v1::ReportReplicasRequest,
     warnings: Vec<Warning>,
+    archive: Option<ArchiveStatus>,
 }
 
 impl Report {
@@ -45,7 +46,13 @@ impl Report {
 pub(crate) struct ReplicaReports(Mutex<BTreeMap<String, Report>>);
 
 impl ReplicaReports {
-    pub(crate) fn put(&self, env: &Env, request: v1::ReportReplicasRequest, mut warnings: Vec<Warning>) {
+    pub(crate) fn put(
+        &self,
+        env: &Env,
+        request: v1::ReportReplicasRequest,
+        mut warnings: Vec<Warning>,
+        archive: Option<ArchiveStatus>,
+    ) {
         fill_for_older_peer(&mut warnings, &request.warnings);
         let mut reports = lock(&self.0);
         let received_at = env.now();
@@ -55,6 +62,7 @@ impl ReplicaReports {
                 received_at,
                 request,
                 warnings,
+                archive,
             },
         );
         if reports.len() > REPLAYS_MAX
@@ -100,6 +108,15 @@ impl ReplicaReports {
         let named =
             fresh.flat_map(|(replay, report)| report.warnings.iter().map(|it| (replay.clone(), it.clone())));
         named.collect()
+    }
+
+    /// Returns the latest facts that replays reported recently about the archive.
+    pub(crate) fn archive(&self, env: &Env) -> Option<ArchiveStatus> {
+        let (reports, now) = (lock(&self.0), env.now());
+        let fresh = reports.values().filter(|report| report.is_fresh(now));
+        fresh
+            .filter_map(|report| report.archive.clone())
+            .reduce(ArchiveStatus::merge)
     }
 
     /// Returns those warnings as the replays have worded them, each after its replay's name.

@@ -241,6 +241,7 @@ impl OpenCopy {
         &self,
         r: v1::ReportReplicasRequest,
         warnings: Vec<Warning>,
+        archive: Option<redoubt_types::ArchiveStatus>,
     ) -> v1::ReportReplicasResponse {
         let refused = self.check(&r.cluster_id, &r.journal);
         let refused = refused.and_then(|()| check_report(&r).map_err(invalid)).err();
@@ -257,7 +258,7 @@ impl OpenCopy {
             let reported = r.replicas.iter().map(|replica| &replica.address);
             let reported = reported.filter(|a| schedule.differing().any(|d| d == *a));
             differing.extend(reported.cloned());
-            self.replica_reports.put(env, r, warnings);
+            self.replica_reports.put(env, r, warnings, archive);
             upstreams = crate::reports::replicas::upstreams(self.cells.all(env.now()));
         }
         v1::ReportReplicasResponse {

@@ -2,10 +2,10 @@
 
 use crate::limits::{LIST_EVERY, REQUESTS_AT_ONCE};
 use crate::span::{Place, Span};
-use crate::store::{ArchiveError, JournalArchive};
+use crate::store::{ArchiveError, BaseObjects, JournalArchive};
 use futures_util::future::try_join_all;
 use redoubt_env::{Env, Task};
-use redoubt_types::{Base, BaseName, Offset, WallTime};
+use redoubt_types::{Base, BaseName, Offset, Settings, WallTime};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -31,12 +31,12 @@ impl Contents {
     /// # Errors
     /// When the archive is empty or can't be read.
     pub async fn list(archive: &JournalArchive) -> Result<Self, ArchiveError> {
-        let spans = archive.spans(None).await?;
-        let (Some(first), Some(last)) = (spans.first(), spans.last()) else {
+        let mut spans = archive.spans(None).await?;
+        let (Some((first, oldest)), Some(last)) = (archive.first_span(&spans).await?, spans.last()) else {
             return Err(archive.empty_error());
         };
-        let beginning = archive.span(*first).await?.start;
-        let last = archive.span(*last).await?;
+        let (beginning, last) = (oldest.start, archive.span(*last).await?);
+        let spans = spans.split_off(&first);
         let bases = bases(archive, &beginning, &last, &[]).await?;
         Ok(Contents {
             spans,
@@ -55,12 +55,27 @@ impl Contents {
         archive.first_capture(first).await
     }
 
+    /// Reads the newest users and parameters.
+    ///
+    /// # Errors
+    /// When the store fails, or their object is damaged or lost.
+    pub async fn settings(&self, archive: &JournalArchive) -> Result<Settings, ArchiveError> {
+        archive
+            .settings_as_of(self.spans.last().copied().unwrap_or_default())
+            .await
+    }
+
     /// Returns the offset of the newest base, if the archived stream ends before it. No restore can use such a base.
     ///
     /// # Errors
     /// When the store fails.
     pub async fn base_after_end(&self, archive: &JournalArchive) -> Result<Option<Offset>, ArchiveError> {
-        let newest = archive.base_names().await?.0.iter().map(|name| name.at).max();
+        let newest = archive
+            .base_objects(self.last.end.at)
+            .await?
+            .manifests
+            .last()
+            .map(|name| name.at);
         // The stream may have grown since it was listed, and a base may have followed it.
         let later = archive.spans(self.spans.last().copied()).await?;
         Ok(newest.filter(|at| *at > self.last.end.at && later.is_empty()))
@@ -119,19 +134,24 @@ async fn bases(
     last: &Span,
     cached: &[Base],
 ) -> Result<Vec<Base>, ArchiveError> {
-    let mut names = Vec::from_iter(archive.base_names().await?.0);
-    names.retain(|name| name.at >= beginning.at && last.reaches(name.at));
+    let listed = archive.base_objects(beginning.at).await?;
+    let names = Vec::from_iter(listed.complete().filter(|name| last.reaches(name.at)));
     let mut bases = Vec::new();
     for names in names.chunks(REQUESTS_AT_ONCE) {
-        let reads = Vec::from_iter(names.iter().map(|name| base(archive, *name, cached)));
-        bases.extend(try_join_all(reads).await?);
+        let reads = Vec::from_iter(names.iter().map(|name| base(archive, *name, &listed, cached)));
+        bases.extend(try_join_all(reads).await?.into_iter().flatten());
     }
     Ok(bases)
 }
 
-async fn base(archive: &JournalArchive, name: BaseName, cached: &[Base]) -> Result<Base, ArchiveError> {
-    if let Some(base) = cached.iter().find(|base| base.name == name) {
-        return Ok(base.clone());
+async fn base(
+    archive: &JournalArchive,
+    name: BaseName,
+    listed: &BaseObjects,
+    cached: &[Base],
+) -> Result<Option<Base>, ArchiveError> {
+    match cached.iter().find(|base| base.name == name) {
+        Some(base) => Ok(Some(base.clone())),
+        None => archive.usable_base(name, listed).await,
     }
-    archive.base(&name).await
 }

@@ -10,9 +10,9 @@ use crate::convert;
 use crate::span::{Piece, Span};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use redoubt_proto::{InvalidField, v1};
+use redoubt_proto::{InvalidField, reports, v1};
 use redoubt_shards::{Shard, wire};
-use redoubt_types::{Base, BaseChecksum, Offset, WallTime, payload_crc};
+use redoubt_types::{ArchiveCheck, Base, BaseChecksum, Offset, WallTime, payload_crc};
 
 /// The format's version.
 const VERSION: u32 = 1;
@@ -48,6 +48,12 @@ const PIECE: ObjectKind = ObjectKind {
 /// A base's manifest.
 const BASE: ObjectKind = ObjectKind {
     magic: b"redoubtB",
+    newest_version: VERSION,
+};
+
+/// The result of a drill or a verification.
+const CHECK: ObjectKind = ObjectKind {
+    magic: b"redoubtR",
     newest_version: VERSION,
 };
 
@@ -88,11 +94,22 @@ impl From<prost::DecodeError> for FormatError {
     }
 }
 
-/// Follows the `ArchivedSpan` in the header of a shard's span. The record and the bytes that it describes are thus stored in one step (S16).
+/// The facts that a span's header has besides its `ArchivedSpan`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Extras {
+    /// The slot record, if the journal is a shard. The record and the bytes that it describes are stored in one step (S16).
+    pub(crate) shard: Option<Shard>,
+    /// The revision of the users and parameters that the archive should have by now. A reader thus notices their loss.
+    pub(crate) settings_revision: u64,
+}
+
+/// Follows the `ArchivedSpan` in a span's header.
 #[derive(Message)]
-struct ShardHeader {
+struct ExtraFields {
     #[prost(message, optional, tag = "20")]
     shard: Option<v1::Shard>,
+    #[prost(uint64, tag = "21")]
+    settings_revision: u64,
 }
 
 /// A decoded object of the stream.
@@ -125,14 +142,14 @@ pub(crate) fn put_entry(entry: &v1::TailEntry, entries: &mut BytesMut) {
 }
 
 /// Encodes an object with the header `span`, and returns it in parts. `entries` is empty if the span is in pieces.
-pub(crate) fn seal_span(span: &Span, shard: Option<&Shard>, entries: Bytes) -> [Bytes; 3] {
+pub(crate) fn seal_span(span: &Span, extras: &Extras, entries: Bytes) -> [Bytes; 3] {
     let is_whole = span.pieces.is_empty();
     let version = if is_whole { VERSION } else { VERSION_IN_PIECES };
-    let shard = shard.map(wire::shard_to);
-    let header = [
-        convert::span(span).encode_to_vec(),
-        ShardHeader { shard }.encode_to_vec(),
-    ];
+    let extras = ExtraFields {
+        shard: extras.shard.as_ref().map(wire::shard_to),
+        settings_revision: extras.settings_revision,
+    };
+    let header = [convert::span(span).encode_to_vec(), extras.encode_to_vec()];
     seal(SPAN, version, &header.concat(), entries)
 }
 
@@ -145,6 +162,16 @@ pub(crate) fn seal_piece(piece: &Piece, entries: Bytes) -> [Bytes; 3] {
 pub(crate) fn seal_base(base: &Base) -> [Bytes; 3] {
     let manifest = redoubt_proto::base(base).encode_to_vec();
     seal(BASE, VERSION, &manifest, Bytes::new())
+}
+
+/// Encodes the object that holds the result of a check.
+pub(crate) fn seal_check(check: &ArchiveCheck) -> [Bytes; 3] {
+    seal(
+        CHECK,
+        VERSION,
+        &reports::archive_check_to(check).encode_to_vec(),
+        Bytes::new(),
+    )
 }
 
 fn seal(kind: ObjectKind, version: u32, message: &[u8], entries: Bytes) -> [Bytes; 3] {
@@ -168,9 +195,9 @@ pub(crate) fn decode_span_header(bytes: &[u8]) -> Result<Span, FormatError> {
     Ok(convert::span_from(&v1::ArchivedSpan::decode(message)?)?)
 }
 
-/// Like [`decode_span_header`], but returns the slot record.
-pub(crate) fn decode_shard_header(bytes: &[u8]) -> Result<Option<Shard>, FormatError> {
-    shard_in(head(SPAN, bytes)?.0)
+/// Like [`decode_span_header`], but returns the header's further facts.
+pub(crate) fn decode_extras(bytes: &[u8]) -> Result<Extras, FormatError> {
+    extras_in(head(SPAN, bytes)?.0)
 }
 
 /// Like [`decode_span_header`], but returns the time of the first entry. No checksum covers that entry alone, so the time is only for
@@ -194,12 +221,16 @@ pub(crate) fn decode_first_capture(bytes: &[u8]) -> Result<WallTime, FormatError
     Ok(first.map_or(span.captured, |entry| WallTime::from_ms(entry.captured_wall_ms)))
 }
 
-fn shard_in(message: &[u8]) -> Result<Option<Shard>, FormatError> {
+fn extras_in(message: &[u8]) -> Result<Extras, FormatError> {
     let invalid = || FormatError::Invalid("its record of the shard's hash slots is invalid".to_owned());
-    let shard = ShardHeader::decode(message)?.shard;
-    shard
-        .map(|shard| wire::shard_from(shard).ok_or_else(invalid))
-        .transpose()
+    let fields = ExtraFields::decode(message)?;
+    let shard = fields
+        .shard
+        .map(|shard| wire::shard_from(shard).ok_or_else(invalid));
+    Ok(Extras {
+        shard: shard.transpose()?,
+        settings_revision: fields.settings_revision,
+    })
 }
 
 /// Decodes a whole object of the stream.
@@ -214,7 +245,7 @@ pub(crate) fn open_span(object: &Bytes) -> Result<StreamChunk, FormatError> {
         let reason = "it holds no entry, or names pieces as well";
         return Err(FormatError::Invalid(reason.to_owned()));
     }
-    let shard = shard_in(message)?;
+    let shard = extras_in(message)?.shard;
     Ok(StreamChunk { span, shard, entries })
 }
 
@@ -255,6 +286,16 @@ pub(crate) fn open_base(object: &Bytes) -> Result<Base, FormatError> {
         ));
     }
     Ok(redoubt_proto::base_from(&v1::Base::decode(message)?)?)
+}
+
+/// Decodes the result of a check.
+///
+/// # Errors
+/// When the object is invalid or damaged.
+pub(crate) fn open_check(object: &Bytes) -> Result<ArchiveCheck, FormatError> {
+    Ok(reports::archive_check_from(v1::ArchiveCheck::decode(
+        open(CHECK, object)?.0,
+    )?))
 }
 
 /// Returns the header's message and the position of the first byte after the header.

@@ -9,7 +9,9 @@
 
 mod contents;
 mod convert;
+mod fault;
 mod format;
+mod inspect;
 mod limits;
 mod serve;
 mod span;
@@ -27,7 +29,7 @@ pub use format::FormatError;
 pub use limits::{SPAN_AGE_MAX, SPAN_BYTES, VERIFY_BYTES_PER_SECOND};
 pub use serve::{ENDPOINT, serve};
 pub use span::{Gap, Piece, Place, Span};
-pub use store::{Archive, ArchiveError, JournalArchive, Overview};
+pub use store::{Archive, ArchiveError, CheckKind, JournalArchive, Overview};
 pub use verify::{Verified, verify};
 pub use write::{ArchiveConfig, write};
 

@@ -33,6 +33,8 @@ pub(crate) const RESPONSE_SILENCE_MAX: Duration = Duration::from_secs(30);
 pub(crate) const UPLOAD_GRACE: Duration = Duration::from_secs(60);
 /// The slowest supported connection, in bytes per second. One part takes about ten minutes at this rate.
 pub(crate) const BYTES_PER_SECOND_MIN: usize = 32 * 1024;
+/// How often a failed request is retried.
+pub(crate) const RETRIES_MAX: usize = 10;
 /// How long a failed request is retried. The request is signed only once, so the retries must end before the signature expires after 15
 /// minutes.
 pub(crate) const RETRY_MAX: Duration = Duration::from_secs(600);
@@ -44,6 +46,8 @@ pub(crate) const STANDBY_PAUSE: Duration = Duration::from_secs(15);
 pub(crate) const BASE_CHUNK_DEADLINE: Duration = Duration::from_secs(40);
 /// The pause after a failure of the store or the journal.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// The same after the beginning of a journal with an empty archive has moved.
+pub(crate) const NEW_BEGINNING_PAUSE: Duration = Duration::from_secs(1);
 /// How long the store may take to answer the first trial of a write.
 pub(crate) const FIRST_TRIAL_DEADLINE: Duration = Duration::from_secs(5);
 /// How often the writer tries a write to a directory.
@@ -69,6 +73,16 @@ pub(crate) const BASE_SPACING: Duration = Duration::from_secs(600);
 pub(crate) const BASE_SPACING_BYTES: u64 = 1024 * 1024 * 1024;
 /// This many bases are archived without any spacing, so that the result of `redoubt compact` arrives at once.
 pub(crate) const BASE_BURST: u32 = 5;
+/// The writer inspects the store once in this many upload intervals.
+pub(crate) const INSPECT_INTERVALS: u32 = 12;
+/// The longest pause between two inspections of a short stream.
+pub(crate) const INSPECT_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// A store lists this many objects in one request. Each further page after the newest base adds one pause between two inspections.
+pub(crate) const PAGE_OBJECTS: usize = 1000;
+/// The most pauses between two inspections.
+pub(crate) const INSPECT_PAUSES_MAX: usize = 12;
+/// A writer looks this many times in each period whether a verification is due.
+pub(crate) const VERIFY_LOOKS: u32 = 24;
 /// How often the writer reports the archive's progress.
 pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// An archive is late if it lacks a write after this many upload intervals plus [`LATE_GRACE`]. A writer that loses every race learns of a

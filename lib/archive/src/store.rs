@@ -3,29 +3,35 @@
 //! An object that holds a part of the journal's stream is called a *span*. A span's name is the offset at which the archive ended before
 //! the span was written. The next span therefore has only one possible name, and only one of several concurrent writers can create it. As a
 //! result, the spans form one sequence even if different writers wrote them. A span that is too large for one object keeps its entries in
-//! further objects, called *pieces*. A base's manifest is written after its RDB, so a partial base is never visible.
+//! further objects, called *pieces*.
 //!
 //! This module only handles the objects. It never talks to the journal's nodes.
 
 mod access;
+mod bases;
+mod checks;
+pub(crate) mod connection;
 mod find;
 mod location;
+mod probe;
 mod settings;
 
+pub(crate) use bases::BaseObjects;
+pub use checks::CheckKind;
 pub use find::Overview;
 
-use crate::format::{self, FormatError, StreamChunk};
-use crate::limits::{HEADER_BYTES, PART_BYTES, PARTS_AT_ONCE, PARTS_MAX, READ_BYTES};
+use crate::fault::{self, StoreFault};
+use crate::format::{self, Extras, FormatError, StreamChunk};
+use crate::limits::{HEADER_BYTES, READ_BYTES};
 use crate::span::{Piece, Span};
 use bytes::{Bytes, BytesMut};
-use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
+use connection::Connection;
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use object_store::path::Path;
-use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, PutPayload, WriteMultipart};
-use redoubt_shards::Shard;
-use redoubt_types::{Base, BaseName, ClusterId, JournalName, Offset, WallTime};
+use object_store::{GetOptions, GetRange, ObjectStoreExt, PutMode, PutPayload};
+use redoubt_types::{ClusterId, JournalName, Offset, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
-use std::pin::pin;
 use std::sync::Arc;
 
 /// Why an archive can't be read or written. Cheap to clone.
@@ -39,8 +45,8 @@ pub enum ArchiveError {
         /// A description of the fault.
         why: String,
     },
-    /// The store failed.
-    #[error("can't {doing}: {source}")]
+    /// The store failed. The text names the kind of the failure, and has the store's own message.
+    #[error("can't {doing}: {}", fault::describe(.source))]
     Store {
         /// The failed operation, as verb and object.
         doing: String,
@@ -66,11 +72,19 @@ pub enum ArchiveError {
 impl ArchiveError {
     /// Whether the object does not exist.
     pub(crate) fn is_not_found(&self) -> bool {
-        matches!(self, ArchiveError::Store { source, .. } if matches!(**source, object_store::Error::NotFound { .. }))
+        matches!(self, ArchiveError::Store { source, .. } if fault::is_missing_object(source))
+    }
+
+    /// Returns the kind of the store's failure, if this is one.
+    pub(crate) fn fault(&self) -> Option<StoreFault> {
+        match self {
+            ArchiveError::Store { source, .. } => Some(StoreFault::of(source)),
+            _ => None,
+        }
     }
 
     /// Whether the error means a damaged or missing object, as opposed to a failure of the store.
-    pub(crate) fn is_damage(&self) -> bool {
+    pub fn is_damage(&self) -> bool {
         matches!(self, ArchiveError::Object { .. }) || self.is_not_found()
     }
 }
@@ -95,7 +109,7 @@ fn format_error(path: &Path, source: FormatError) -> ArchiveError {
 #[derive(Clone, Debug)]
 pub struct Archive {
     url: String,
-    store: Arc<dyn ObjectStore>,
+    store: Connection,
     root: Path,
     directory: Option<std::path::PathBuf>,
 }
@@ -110,7 +124,8 @@ impl Archive {
             pieces: directory.clone().join("pieces"),
             bases: directory.clone().join("bases"),
             settings: directory.clone().join("settings"),
-            probe: directory.join("once"),
+            directory,
+            lists_in_order: self.directory.is_none() && !self.url.contains("--x-s3"),
         }
     }
 }
@@ -118,13 +133,15 @@ impl Archive {
 /// The archive of one journal. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct JournalArchive {
-    store: Arc<dyn ObjectStore>,
+    store: Connection,
     spans: Path,
     pieces: Path,
     bases: Path,
     settings: Path,
-    /// The object that tests whether the store refuses to create an object twice.
-    probe: Path,
+    /// The folder that holds all objects.
+    directory: Path,
+    /// False for a file system, and for a directory bucket of S3, whose name ends with `--x-s3`.
+    lists_in_order: bool,
 }
 
 /// Whether a write may replace an existing object.
@@ -136,9 +153,10 @@ pub(crate) enum PutPolicy {
     Overwrite,
 }
 
-/// The name suffixes of a base's manifest and of its RDB.
-const MANIFEST: &str = ".base";
-const RDB: &str = ".rdb";
+/// Returns the path of the object in `dir` that is named after `number`.
+fn numbered_path(dir: &Path, number: u64) -> Path {
+    dir.clone().join(format!("{number:020}"))
+}
 
 impl JournalArchive {
     /// Returns the error for an empty archive.
@@ -147,30 +165,66 @@ impl JournalArchive {
     }
 
     fn span_path(&self, name: Offset) -> Path {
-        self.spans.clone().join(format!("{:020}", name.get()))
+        numbered_path(&self.spans, name.get())
     }
 
-    fn base_path(&self, name: &BaseName, suffix: &str) -> Path {
-        let name = format!("{:020}-{:016x}{suffix}", name.at.get(), name.checksum);
-        self.bases.clone().join(name)
-    }
-
-    /// Lists the names of the objects in `dir`. With `after`, it lists only the objects whose paths sort after it.
-    async fn names(&self, dir: &Path, after: Option<Path>) -> Result<Vec<String>, ArchiveError> {
-        let listed = match after {
+    /// Lists the names and sizes of the objects in `dir`. With `after`, it lists only the names that sort after that number.
+    async fn list(&self, dir: &Path, after: Option<u64>) -> Result<Vec<(String, u64)>, ArchiveError> {
+        let after = after.map(|number| numbered_path(dir, number));
+        let listed = match &after {
             None => self.store.list(Some(dir)),
-            Some(after) => self.store.list_with_offset(Some(dir), &after),
+            Some(after) => self.store.list_with_offset(Some(dir), after),
         };
-        let names = listed.try_filter_map(|object| ready(Ok(object.location.filename().map(str::to_owned))));
-        names.try_collect().await.map_err(list_error(dir))
+        // Some stores ignore the offset.
+        let later = listed.try_filter(|object| ready(Some(&object.location) > after.as_ref()));
+        let named = later.try_filter_map(|object| {
+            ready(Ok(object
+                .location
+                .filename()
+                .map(|name| (name.to_owned(), object.size))))
+        });
+        named.try_collect().await.map_err(list_error(dir))
+    }
+
+    /// Like [`JournalArchive::list`], for objects that are named after a number.
+    async fn numbered(&self, dir: &Path, after: Option<u64>) -> Result<BTreeMap<u64, u64>, ArchiveError> {
+        let listed = self.list(dir, after).await?.into_iter();
+        Ok(listed
+            .filter_map(|(name, bytes)| Some((name.parse().ok()?, bytes)))
+            .collect())
     }
 
     /// Lists the names of the stream's objects. With `after`, it lists only later names.
     pub(crate) async fn spans(&self, after: Option<Offset>) -> Result<BTreeSet<Offset>, ArchiveError> {
-        let after = after.map(|after| self.span_path(after));
-        let names = self.names(&self.spans, after).await?;
-        let offsets = names.iter().filter_map(|name| name.parse().ok());
-        Ok(offsets.map(Offset::new).collect())
+        let names = self.numbered(&self.spans, after.map(Offset::get)).await?;
+        Ok(names.into_keys().map(Offset::new).collect())
+    }
+
+    /// Lists the names and sizes of the stream's objects from the name `first` on.
+    pub(crate) async fn span_sizes(&self, first: Offset) -> Result<BTreeMap<Offset, u64>, ArchiveError> {
+        let sizes = self.numbered(&self.spans, first.get().checked_sub(1)).await?;
+        Ok(sizes
+            .into_iter()
+            .map(|(name, bytes)| (Offset::new(name), bytes))
+            .collect())
+    }
+
+    /// Lists the names of the stream's objects up to the name `last`, and asks for no needless page.
+    pub(crate) async fn spans_up_to(&self, last: Offset) -> Result<BTreeSet<Offset>, ArchiveError> {
+        let (mut listed, mut names) = (self.store.list(Some(&self.spans)), BTreeSet::new());
+        while let Some(object) = listed.try_next().await.map_err(list_error(&self.spans))? {
+            match object
+                .location
+                .filename()
+                .and_then(|name| name.parse().ok())
+                .map(Offset::new)
+            {
+                Some(name) if name <= last => drop(names.insert(name)),
+                Some(_) if self.lists_in_order => break,
+                _ => {}
+            }
+        }
+        Ok(names)
     }
 
     /// Reads the header of an object.
@@ -178,9 +232,23 @@ impl JournalArchive {
         self.header(name, format::decode_span_header).await
     }
 
-    /// Reads the slot record in the header of an object. It is valid for all bytes up to that object's end.
-    pub(crate) async fn shard(&self, name: Offset) -> Result<Option<Shard>, ArchiveError> {
-        self.header(name, format::decode_shard_header).await
+    /// Reads the first readable header among `names`. Damage to the oldest objects must not keep a restore from later moments.
+    pub(crate) async fn first_span(
+        &self,
+        names: &BTreeSet<Offset>,
+    ) -> Result<Option<(Offset, Span)>, ArchiveError> {
+        for name in names {
+            match self.span(*name).await {
+                Err(error) if error.is_damage() && Some(name) != names.last() => {}
+                read => return Ok(Some((*name, read?))),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads the further facts in the header of an object.
+    pub(crate) async fn extras(&self, name: Offset) -> Result<Extras, ArchiveError> {
+        self.header(name, format::decode_extras).await
     }
 
     /// Reads the time of an object's first entry, without the rest of the object.
@@ -196,8 +264,11 @@ impl JournalArchive {
         let path = self.span_path(name);
         let mut wanted = HEADER_BYTES;
         loop {
-            let bytes = self.store.get_range(&path, 0..wanted).await;
-            let bytes = bytes.map_err(store_error(format!("read {path}")))?;
+            let bytes = match self.store.get_range(&path, 0..wanted).await {
+                Ok(bytes) => bytes,
+                Err(e) if !fault::is_missing_object(&e) && is_empty(&self.store, &path).await => Bytes::new(),
+                Err(e) => return Err(store_error(format!("read {path}"))(e)),
+            };
             match decode(&bytes) {
                 // Read again only if the object may be longer than the bytes received.
                 Err(FormatError::Short { wanted: more, .. }) if bytes.len() as u64 == wanted => {
@@ -247,8 +318,7 @@ impl JournalArchive {
                 };
                 let read = match store.get_opts(&path, options).await {
                     Ok(read) => read,
-                    // A store refuses a range request on an empty object. Return no bytes, so that the caller reports damage.
-                    Err(_) if from == 0 && store.head(&path).await.is_ok_and(|meta| meta.size == 0) => {
+                    Err(_) if from == 0 && is_empty(&store, &path).await => {
                         return Ok(None);
                     }
                     Err(e) => return Err(store_error(format!("read {path}"))(e)),
@@ -279,35 +349,12 @@ impl JournalArchive {
             PutPolicy::CreateOnly => PutMode::Create,
             PutPolicy::Overwrite => PutMode::Overwrite,
         };
-        match self.store.put_opts(path, payload, mode.into()).await {
-            Ok(_) => Ok(true),
+        match self.store.put(path, payload, mode).await {
+            Ok(()) => Ok(true),
             // A store reports every conflict in this way, even if it has refused to overwrite.
             Err(object_store::Error::AlreadyExists { .. }) if put == PutPolicy::CreateOnly => Ok(false),
             Err(e) => Err(store_error(format!("write {path}"))(e)),
         }
-    }
-
-    /// Whether the store honours [`PutPolicy::CreateOnly`]. Finds out by trying to create an object that already exists.
-    pub(crate) async fn can_put_once(&self) -> Result<bool, ArchiveError> {
-        if self.put_probe(PutPolicy::CreateOnly).await.is_err() {
-            // Some stores refuse conditional writes but accept all others.
-            return self.put_probe(PutPolicy::Overwrite).await.map(|_| false);
-        }
-        Ok(!self.put_probe(PutPolicy::CreateOnly).await?)
-    }
-
-    /// Tries whether the store accepts a write. It writes only the object of [`JournalArchive::can_put_once`]. A store checks the right
-    /// to write before it finds that this object exists.
-    pub(crate) async fn try_write(&self) -> Result<(), ArchiveError> {
-        if self.put_probe(PutPolicy::CreateOnly).await.is_err() {
-            self.put_probe(PutPolicy::Overwrite).await?;
-        }
-        Ok(())
-    }
-
-    async fn put_probe(&self, policy: PutPolicy) -> Result<bool, ArchiveError> {
-        let text = b"Whoever archives here makes sure that this can't be written twice.\n";
-        self.put(&self.probe, &[Bytes::from_static(text)], policy).await
     }
 
     /// Writes a piece of the span `name`. The piece's first entry begins at `start`. `writer` is a number that is unique to this attempt to
@@ -322,10 +369,16 @@ impl JournalArchive {
             name: format!("{:020}-{writer:016x}-{:020}", name.get(), start.get()),
             start,
         };
-        let path = self.pieces.clone().join(piece.name.as_str());
-        self.put(&path, &format::seal_piece(&piece, entries), PutPolicy::Overwrite)
-            .await?;
+        self.put_named_piece(&piece, entries).await?;
         Ok(piece)
+    }
+
+    /// Writes a piece whose name is known.
+    pub(crate) async fn put_named_piece(&self, piece: &Piece, entries: Bytes) -> Result<(), ArchiveError> {
+        let path = self.pieces.clone().join(piece.name.as_str());
+        self.put(&path, &format::seal_piece(piece, entries), PutPolicy::Overwrite)
+            .await
+            .map(drop)
     }
 
     /// Lists the pieces of the spans from `first` on, grouped by span name. Includes pieces whose span was never written.
@@ -333,11 +386,9 @@ impl JournalArchive {
         &self,
         first: Offset,
     ) -> Result<BTreeMap<Offset, BTreeSet<String>>, ArchiveError> {
-        // The listing returns only names that sort after `before`. Each piece of `first` has a name that starts with `before` and is
-        // longer, so the listing includes all these pieces.
-        let before = self.pieces.clone().join(format!("{:020}", first.get()));
         let mut pieces = BTreeMap::<_, BTreeSet<_>>::new();
-        for name in self.names(&self.pieces, Some(before)).await? {
+        // Each name begins with its span's name and is longer, so it sorts after that number.
+        for (name, _) in self.list(&self.pieces, Some(first.get())).await? {
             if let Some(span) = name.split('-').next().and_then(|span| span.parse::<u64>().ok()) {
                 pieces.entry(Offset::new(span)).or_default().insert(name);
             }
@@ -362,92 +413,9 @@ impl JournalArchive {
             Err(e) => Err(store_error(format!("remove {path}"))(e)),
         }
     }
-
-    /// Returns two sets: the complete bases, and the RDBs that have no manifest because their upload is running or has failed.
-    pub(crate) async fn base_names(&self) -> Result<(BTreeSet<BaseName>, BTreeSet<BaseName>), ArchiveError> {
-        let listed = self.names(&self.bases, None).await?;
-        let names = |suffix: &str| -> BTreeSet<BaseName> {
-            let stems = listed.iter().filter_map(|name| name.strip_suffix(suffix));
-            stems.filter_map(base_name).collect()
-        };
-        let complete = names(MANIFEST);
-        let without_manifest = names(RDB).difference(&complete).copied().collect();
-        Ok((complete, without_manifest))
-    }
-
-    /// Reads a base's manifest.
-    pub(crate) async fn base(&self, name: &BaseName) -> Result<Base, ArchiveError> {
-        let path = self.base_path(name, MANIFEST);
-        let base = format::open_base(&self.read_object(&path).await?).map_err(|e| format_error(&path, e))?;
-        if base.name != *name {
-            let error = FormatError::Invalid(format!("it describes another base, {}", base.name));
-            return Err(format_error(&path, error));
-        }
-        Ok(base)
-    }
-
-    /// Streams a base's RDB from byte `from`, in chunks as they arrive. Does not check the bytes against the manifest.
-    ///
-    /// # Errors
-    /// When the store fails, or the archive has no such base.
-    pub async fn rdb(
-        &self,
-        name: &BaseName,
-        from: u64,
-    ) -> Result<BoxStream<'static, Result<Bytes, ArchiveError>>, ArchiveError> {
-        let mut chunks = self.stream_bytes(self.base_path(name, RDB), from);
-        // Read the first chunk now, to find out whether the RDB exists.
-        let first = chunks.try_next().await?;
-        Ok(stream::iter(first.map(Ok)).chain(chunks).boxed())
-    }
-
-    /// Writes a base: its RDB, then its manifest.
-    ///
-    /// # Errors
-    /// When `rdb` or the store fails. No manifest is written if `rdb` fails.
-    pub(crate) async fn put_base<E: From<ArchiveError>>(
-        &self,
-        base: &Base,
-        rdb: impl Stream<Item = Result<Bytes, E>> + Send,
-    ) -> Result<(), E> {
-        let path = self.base_path(&base.name, RDB);
-        let store = |e| store_error(format!("write {path}"))(e);
-        let upload = self.store.put_multipart(&path).await.map_err(store)?;
-        let part = usize::try_from(base.bytes / PARTS_MAX).unwrap_or(usize::MAX);
-        let mut upload = WriteMultipart::new_with_chunk_size(upload, part.max(PART_BYTES));
-        let mut rdb = pin!(rdb);
-        while let Some(bytes) = rdb.next().await {
-            match bytes {
-                Ok(bytes) => {
-                    upload.wait_for_capacity(PARTS_AT_ONCE).await.map_err(store)?;
-                    upload.put(bytes);
-                }
-                Err(e) => {
-                    // If the abort fails too, the store's lifecycle rules must remove the uploaded parts.
-                    let _abort_result = upload.abort().await;
-                    return Err(e);
-                }
-            }
-        }
-        upload.finish().await.map_err(store)?;
-        let path = self.base_path(&base.name, MANIFEST);
-        let manifest: PutPayload = format::seal_base(base).into_iter().collect();
-        let put = self.store.put(&path, manifest).await;
-        put.map_err(store_error(format!("write {path}")))?;
-        Ok(())
-    }
-
-    /// Removes a base. The manifest goes first, so that no reader starts on an RDB that is being removed.
-    pub(crate) async fn remove_base(&self, name: &BaseName) -> Result<(), ArchiveError> {
-        self.remove(self.base_path(name, MANIFEST)).await?;
-        self.remove(self.base_path(name, RDB)).await
-    }
 }
 
-fn base_name(name: &str) -> Option<BaseName> {
-    let (at, checksum) = name.split_once('-')?;
-    Some(BaseName {
-        at: Offset::new(at.parse().ok()?),
-        checksum: u64::from_str_radix(checksum, 16).ok()?,
-    })
+/// A store refuses a range request on an empty object. Such an object is damaged, and the store has not failed.
+async fn is_empty(store: &Connection, path: &Path) -> bool {
+    store.head(path).await.is_ok_and(|meta| meta.size == 0)
 }

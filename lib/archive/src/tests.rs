@@ -6,8 +6,10 @@
 )]
 
 mod listing;
+mod losses;
 mod mock_s3;
 
+use crate::format::Extras;
 use crate::store::PutPolicy;
 use crate::write::batch::SpanBuilder;
 use crate::{
@@ -133,7 +135,7 @@ pub(crate) fn entries(seed: &[(u8, u16)]) -> Vec<TailedEntry> {
 pub(crate) fn gathered(entries: &[TailedEntry]) -> (Span, Bytes) {
     let mut builder = SpanBuilder::new(Place::BEGINNING, WallTime::default());
     for entry in entries {
-        builder.push(entry).unwrap();
+        builder.push_until(entry, None).unwrap();
     }
     finish(builder)
 }
@@ -157,7 +159,7 @@ pub(crate) async fn source(seed: &[(u8, u16)]) -> (tempfile::TempDir, JournalArc
 
 /// Writes an object under `name`. No object may have that name yet.
 async fn put(archive: &JournalArchive, name: Offset, (span, entries): (Span, Bytes)) {
-    let object = format::seal_span(&span, None, entries);
+    let object = format::seal_span(&span, &Extras::default(), entries);
     let created = archive.put_span(name, &object, PutPolicy::CreateOnly).await;
     assert!(created.unwrap());
 }
@@ -168,7 +170,16 @@ async fn in_time<T>(future: impl Future<Output = T>) -> T {
 
 /// Starts a writer that copies the journal of `env` into `dir`.
 fn start_writer(env: &Env, dir: &tempfile::TempDir, name: &str, bytes_max: usize) -> Task<Infallible> {
-    let config = ArchiveConfig {
+    env.spawn(write(
+        env.clone(),
+        client(env),
+        archive_in(dir),
+        config(name, bytes_max),
+    ))
+}
+
+fn config(name: &str, bytes_max: usize) -> ArchiveConfig {
+    ArchiveConfig {
         endpoints: vec![ENDPOINT.to_owned()],
         journal: JournalName::default(),
         name: name.to_owned(),
@@ -176,8 +187,7 @@ fn start_writer(env: &Env, dir: &tempfile::TempDir, name: &str, bytes_max: usize
         age_max: Duration::from_millis(20),
         keep: None,
         verify_every: None,
-    };
-    env.spawn(write(env.clone(), client(env), archive_in(dir), config))
+    }
 }
 
 fn empty() -> (tempfile::TempDir, JournalArchive) {
@@ -215,6 +225,11 @@ pub(crate) fn seed(transactions: usize) -> Vec<(u8, u16)> {
     (0..transactions)
         .map(|i| ((i * 37 % 251) as u8, (i * 101 % 700) as u16))
         .collect()
+}
+
+async fn base_offsets(archive: &JournalArchive) -> Vec<Offset> {
+    let listed = archive.base_objects(Offset::ZERO).await.unwrap();
+    Vec::from_iter(listed.complete().map(|name| name.at))
 }
 
 async fn verified(archive: &JournalArchive) -> Verified {
@@ -271,7 +286,11 @@ async fn s16_a_slot_record_counts_only_for_the_stream_before_it() {
         tail: span.end.at,
     };
     let (_dir, archive) = empty();
-    let object = format::seal_span(&span, Some(&shard), bytes);
+    let extras = Extras {
+        shard: Some(shard.clone()),
+        ..Extras::default()
+    };
+    let object = format::seal_span(&span, &extras, bytes);
     archive
         .put_span(Offset::ZERO, &object, PutPolicy::CreateOnly)
         .await
@@ -285,7 +304,7 @@ async fn s16_a_slot_record_counts_only_for_the_stream_before_it() {
 
     // A replay of an earlier release continues the archive.
     let mut builder = SpanBuilder::new(span.end, span.captured);
-    builder.push(&entries[1]).unwrap();
+    builder.push_until(&entries[1], None).unwrap();
     let mut next = finish(builder);
     next.0.journal = journal.clone();
     put(&archive, span.end.at, next).await;
@@ -318,9 +337,9 @@ async fn race(bytes_max: usize) -> Verified {
     let orphan = (Offset::ZERO, Bytes::from_static(b"x"));
     copy.put_piece(Offset::ZERO, 7, orphan).await.unwrap();
     let writers = ["a", "b", "c"].map(|name| start_writer(&env, &dir, name, bytes_max));
+    let newest_end = async || crate::Contents::list(&copy).await.unwrap().last.end.at;
     let done = async {
-        while copy.spans(None).await.unwrap().is_empty() || verified(&copy).await.end < journal.position.tail
-        {
+        while copy.spans(None).await.unwrap().is_empty() || newest_end().await < journal.position.tail {
             env.sleep(Duration::from_millis(50)).await;
         }
     };
@@ -370,7 +389,7 @@ fn objects(entries: &[TailedEntry]) -> Vec<(Span, Bytes)> {
     let mut objects = Vec::new();
     let mut builder = SpanBuilder::new(Place::BEGINNING, WallTime::default());
     for entry in entries {
-        builder.push(entry).unwrap();
+        builder.push_until(entry, None).unwrap();
         if builder.bytes() > 3000 && builder.ends_at_boundary() {
             let (span, sealed) = finish(builder);
             builder = SpanBuilder::new(span.end, entry.captured);
@@ -416,7 +435,7 @@ async fn bytes_trimmed_before_archiving_are_reported_as_a_gap() {
         if let Some((base, rdb)) = base {
             archive.put_base(&base, rdb_stream(rdb)).await.unwrap();
         }
-        let bases = archive.base_names().await.unwrap().0.len();
+        let bases = base_offsets(&archive).await.len();
         let env = serve(&Env::real(), archive).await.unwrap();
         let _writer = start_writer(&env, &copied_to, "a", 3000);
         let done = async {
@@ -465,7 +484,7 @@ async fn of_many_close_bases_only_the_first_and_the_newest_are_archived() {
     let env = serve(&Env::real(), archive).await.unwrap();
     let (dir, copy) = empty();
     let _writer = start_writer(&env, &dir, "a", 3000);
-    let copied = async || Vec::from_iter(copy.base_names().await.unwrap().0.iter().map(|name| name.at));
+    let copied = async || base_offsets(&copy).await;
     let done = async {
         while copied().await.last() != expected.last() {
             env.sleep(Duration::from_millis(50)).await;

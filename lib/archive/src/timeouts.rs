@@ -24,6 +24,8 @@ pub(crate) struct TimeoutConnector {
     pub(crate) upload_grace: Duration,
     /// The slowest supported connection, in bytes per second.
     pub(crate) bytes_per_second_min: usize,
+    /// How often the client repeats a failed request.
+    pub(crate) retries_max: usize,
 }
 
 impl HttpConnector for TimeoutConnector {

@@ -1,10 +1,10 @@
 //! Turns an archive's URL or path into an object store.
 
-use crate::limits::{BYTES_PER_SECOND_MIN, RESPONSE_SILENCE_MAX, RETRY_MAX, UPLOAD_GRACE};
+use crate::limits::{BYTES_PER_SECOND_MIN, RESPONSE_SILENCE_MAX, RETRIES_MAX, RETRY_MAX, UPLOAD_GRACE};
 use crate::timeouts::TimeoutConnector;
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ClientOptions, ObjectStore, ObjectStoreScheme, RetryConfig, parse_url_opts};
@@ -22,6 +22,7 @@ const SECRET_WORDS: [&str; 3] = ["KEY", "SECRET", "TOKEN"];
 macro_rules! store {
     ($builder:ty, $url:expr, $variables:expr, $connector:expr) => {{
         let retry = RetryConfig {
+            max_retries: $connector.retries_max,
             retry_timeout: RETRY_MAX,
             ..RetryConfig::default()
         };
@@ -66,6 +67,17 @@ pub(crate) fn variable_prefix(text: &str) -> Option<&'static str> {
     }
 }
 
+/// Whether the store whose variables begin with `prefix` reads the variable `name`.
+pub(crate) fn is_known_variable(prefix: &str, name: &str) -> bool {
+    let key = name.to_ascii_lowercase();
+    name.starts_with(prefix)
+        && match prefix {
+            "AWS_" => key.parse::<AmazonS3ConfigKey>().is_ok(),
+            "AZURE_" => key.parse::<AzureConfigKey>().is_ok(),
+            _ => key.parse::<GoogleConfigKey>().is_ok(),
+        }
+}
+
 /// Returns the environment variables of this process.
 pub(crate) fn process_variables() -> Vec<(String, String)> {
     std::env::vars_os()
@@ -94,6 +106,7 @@ pub(crate) fn parse_location(
         silence_max: RESPONSE_SILENCE_MAX,
         upload_grace: UPLOAD_GRACE,
         bytes_per_second_min: BYTES_PER_SECOND_MIN,
+        retries_max: RETRIES_MAX,
     };
     let store = store_at(&url, &scheme, variables.clone(), connector);
     Ok((store.map_err(|why| without_secrets(why, &variables))?, root))

@@ -6,9 +6,12 @@
 //! - each base has the same chain (the running checksum of the stream), transaction count and database as the stream has at the base's
 //!   offset;
 //! - the stream reaches every base, and each RDB matches its manifest;
+//! - a base lets a restore reach the newest moment, and the users and parameters are there;
 //! - a shard's newest object has a slot record that is valid for the whole stream.
 
 use crate::format::StreamChunk;
+use crate::inspect::Inspector;
+use crate::inspect::chain::Hole;
 use crate::span::{Gap, Place};
 use crate::store::{ArchiveError, JournalArchive};
 use futures_util::TryStreamExt;
@@ -16,9 +19,10 @@ use redoubt_env::{Env, RateLimit};
 use redoubt_proto::v1;
 use redoubt_rdb::RdbReader;
 use redoubt_resp::stream::StreamScanner;
-use redoubt_types::{Base, BaseChecksum, Chain, Offset, payload_crc};
+use redoubt_types::{ArchiveCheck, Base, BaseChecksum, Chain, Offset, WallTime, payload_crc};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 /// The result of a verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,6 +43,19 @@ pub struct Verified {
     pub damage: Vec<String>,
 }
 
+impl Verified {
+    /// Returns the result as the archive stores it.
+    pub fn to_check(&self, ended: WallTime, duration: Duration) -> ArchiveCheck {
+        let mut check = ArchiveCheck::default();
+        (check.ended, check.duration, check.end) = (ended, duration, self.end);
+        check.failure = self.damage.first().map(|first| match self.damage.len() {
+            1 => first.clone(),
+            count => format!("the first of {count} findings: {first}"),
+        });
+        check
+    }
+}
+
 /// Verifies the whole archive, reading at most `rate` bytes per second. Calls `on_progress` with the number of bytes read so far.
 ///
 /// # Errors
@@ -49,6 +66,16 @@ pub async fn verify(
     rate: Option<NonZeroU64>,
     on_progress: impl FnMut(u64) + Send,
 ) -> Result<Verified, ArchiveError> {
+    Ok(verify_with_holes(env, archive, rate, on_progress).await?.0)
+}
+
+/// Like [`verify`], but also returns the objects that are missing within the stream.
+pub(crate) async fn verify_with_holes(
+    env: &Env,
+    archive: &JournalArchive,
+    rate: Option<NonZeroU64>,
+    on_progress: impl FnMut(u64) + Send,
+) -> Result<(Verified, Vec<Hole>), ArchiveError> {
     let mut verifier = Verifier {
         env,
         limit: RateLimit::new(rate, env.now()),
@@ -56,14 +83,13 @@ pub async fn verify(
         archive,
         found: Verified::default(),
         bases: BTreeMap::new(),
+        holes: Vec::new(),
     };
     verifier.load_manifests().await?;
     verifier.check_stream().await?;
     verifier.check_rdbs().await?;
-    if let Err(error) = archive.settings().await {
-        verifier.record_damage(error)?;
-    }
-    Ok(verifier.found)
+    verifier.check_newest_moment().await?;
+    Ok((verifier.found, verifier.holes))
 }
 
 struct Verifier<'a, F> {
@@ -74,6 +100,7 @@ struct Verifier<'a, F> {
     found: Verified,
     /// The bases with readable manifests, by offset.
     bases: BTreeMap<Offset, Vec<Base>>,
+    holes: Vec<Hole>,
 }
 
 impl<F: FnMut(u64) + Send> Verifier<'_, F> {
@@ -96,9 +123,11 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
     }
 
     async fn load_manifests(&mut self) -> Result<(), ArchiveError> {
-        for name in self.archive.base_names().await?.0 {
+        for name in self.archive.base_objects(Offset::ZERO).await?.manifests {
             match self.archive.base(&name).await {
                 Ok(base) => self.bases.entry(base.at()).or_default().push(base),
+                // The base has expired since the listing.
+                Err(e) if e.is_not_found() => {}
                 Err(e) => self.record_damage(e)?,
             }
         }
@@ -111,7 +140,11 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
         let mut position: Option<Place> = None;
         let mut slot_record_end = None;
         for (i, name) in names.iter().enumerate() {
-            if let Some(position) = position.filter(|position| position.at != *name) {
+            // An object that was uploaded again may overlap the next one.
+            let overlaps = position.take_if(|position| position.at > *name).is_some();
+            if let Some(position) = position.filter(|position| position.at < *name) {
+                let after = Some(names[i - 1]);
+                self.holes.push(Hole::Stream { after, until: *name });
                 let problem = format!(
                     "an object is missing: the archived stream ends at offset {}, and continues only at {name}",
                     position.at
@@ -121,8 +154,12 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
             let chunk = match self.archive.read_chunk(*name, *name).await {
                 Ok(chunk) => chunk,
                 // A writer may have removed an expired object since the listing.
-                Err(e) if e.is_not_found() && self.has_expired(*name).await? => continue,
+                Err(e) if e.is_not_found() && self.has_expired(*name).await? => {
+                    position = None;
+                    continue;
+                }
                 Err(e) => {
+                    self.holes.extend(e.is_not_found().then_some(Hole::Pieces(*name)));
                     self.record_damage(e)?;
                     position = None;
                     continue;
@@ -137,8 +174,8 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
                 from: *name,
                 to: start.at,
             };
-            let is_contiguous =
-                position.is_none_or(|position| position == start) && (i == 0 || start.at == *name);
+            let is_contiguous = position.is_none_or(|position| position == start || position.at < *name)
+                && (i == 0 || overlaps || start.at == *name);
             if !is_contiguous && !chunk.span.gaps.contains(&gap) {
                 let problem = format!("the object {name} does not begin where the one before it ends");
                 self.found.damage.push(problem);
@@ -175,8 +212,28 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
     /// Whether the missing object `name` was removed because it expired. The object counts as expired if only newer objects remain in the
     /// archive.
     async fn has_expired(&self, name: Offset) -> Result<bool, ArchiveError> {
-        let names = self.archive.spans(None).await?;
-        Ok(names.first().is_some_and(|first| *first > name))
+        Ok(self.archive.spans_up_to(name).await?.is_empty())
+    }
+
+    /// Checks that a restore of the newest moment has its base, its users and its parameters.
+    async fn check_newest_moment(&mut self) -> Result<(), ArchiveError> {
+        let Some(newest) = self.archive.spans(None).await?.pop_last() else {
+            self.found
+                .damage
+                .push("the archive is empty, so nothing can be restored".to_owned());
+            return Ok(());
+        };
+        // Other damage would be named twice.
+        if self.found.damage.is_empty() {
+            let found = Inspector::new(self.archive.clone())
+                .inspect(self.found.end)
+                .await?;
+            self.found.damage.extend(found.obstacle());
+        }
+        match self.archive.settings_as_of(newest).await {
+            Err(error) if !self.found.damage.contains(&error.to_string()) => self.record_damage(error),
+            _ => Ok(()),
+        }
     }
 
     /// Checks a stream object, and returns the problem if there is one. If the object is stored in several pieces, the function reads one
@@ -200,7 +257,10 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
             chunk = match self.archive.read_chunk(name, position.at).await {
                 Ok(chunk) => chunk,
                 Err(e) if e.is_not_found() && self.has_expired(name).await? => return Ok(None),
-                Err(e) if e.is_damage() => return Ok(Some(e.to_string())),
+                Err(e) if e.is_damage() => {
+                    self.holes.extend(e.is_not_found().then_some(Hole::Pieces(name)));
+                    return Ok(Some(e.to_string()));
+                }
                 Err(e) => return Err(e),
             };
         }
@@ -252,7 +312,14 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
             match self.check_rdb(&base).await {
                 Ok(None) => {}
                 Ok(Some(problem)) => self.found.damage.push(format!("base {}: {problem}", base.name)),
-                Err(e) if e.is_not_found() && !self.archive.base_names().await?.0.contains(&base.name) => {}
+                Err(e)
+                    if e.is_not_found()
+                        && !self
+                            .archive
+                            .base_objects(base.at())
+                            .await?
+                            .manifests
+                            .contains(&base.name) => {}
                 Err(e) => self.record_damage(e)?,
             }
         }

@@ -1,5 +1,5 @@
-//! Copies the journal into an archive continuously. This module writes the stream and schedules verification. [`bases`] copies bases and
-//! removes expired objects.
+//! Copies the journal into an archive continuously. This module writes the stream, and starts the other tasks. [`bases`] copies bases,
+//! inspects the store and removes expired objects.
 //!
 //! The stream is stored as a sequence of objects, called *spans*. A span that is too large keeps its entries in further objects, called
 //! *pieces*. Each writer of the archive runs in a replay process.
@@ -10,80 +10,37 @@
 
 mod bases;
 pub(crate) mod batch;
+mod checks;
 mod job;
 mod next;
 mod next_base;
+mod refill;
 mod report;
 mod settings;
 mod trouble;
+mod upload;
 
 pub use job::ArchiveConfig;
 
-use crate::format;
 use crate::limits::{
-    CONFIRM_DEADLINE, GAP_WAIT_MAX, OVERDUE_AGE_MAX, PIECE_SPANS, RETRY_PAUSE, STANDBY_PAUSE,
-    VERIFY_BYTES_PER_SECOND,
+    CONFIRM_DEADLINE, GAP_WAIT_MAX, NEW_BEGINNING_PAUSE, OVERDUE_AGE_MAX, RETRY_PAUSE, STANDBY_PAUSE,
 };
-use crate::span::{Piece, Span};
-use crate::store::{Archive, ArchiveError, JournalArchive, PutPolicy};
-use crate::verify::verify;
-use crate::write::batch::{GatherError, SpanBuilder};
+use crate::store::{Archive, ArchiveError, PutPolicy};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use job::Job;
+use job::{Job, WriteError, WriterProgress};
 use next::NextSpan;
-use redoubt_client::{
-    Client, ClientConfig, ClientError, Description, ReplicaReport, TailError, TailEvent, Tailer, WriterError,
-};
-use redoubt_env::Env;
+use redoubt_client::{Client, ClientConfig, Description, ReplicaReport, TailError};
 use redoubt_env::net::BoxFuture;
+use redoubt_env::{Env, planted};
 use redoubt_shards::Shard;
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{BootTime, ClusterId, Offset};
+use redoubt_types::{BootTime, Offset};
+use report::STANDBY;
 use std::convert::Infallible;
-use std::num::NonZeroU64;
-use std::time::Duration;
 use tokio::sync::watch;
 use trouble::Trouble;
-
-/// Why archiving is interrupted.
-#[derive(Debug, thiserror::Error)]
-enum WriteError {
-    #[error(transparent)]
-    Archive(#[from] ArchiveError),
-    #[error("can't query the journal: {0}")]
-    Journal(#[from] ClientError),
-    #[error("can't read the journal's stream: {0}")]
-    Tail(#[from] TailError),
-    #[error("can't read from the journal which hash slots this shard owns: {0}")]
-    SlotRecord(#[from] WriterError),
-    #[error(transparent)]
-    Gather(#[from] GatherError),
-    #[error(
-        "archiving can't continue: the journal begins at offset {0}, after the archive's end, and no node holds a base to continue from"
-    )]
-    NoBase(Offset),
-    #[error(
-        "the reachable nodes have trimmed writes that are not archived yet; waiting for the other nodes, which may still have them"
-    )]
-    Trimmed,
-}
-
-/// The state that `redoubt status` shows while this replay leaves the archive to another replay.
-const STANDBY: &str = "standby";
-
-/// The writer's progress.
-#[derive(Clone, Debug, Default)]
-struct WriterProgress {
-    /// The newest object's header.
-    last: Option<Span>,
-    /// Whether archiving is failing. The log has the reason.
-    failing: bool,
-    /// Whether this writer waits because another replay may be writing the archive.
-    standby: bool,
-    /// Whether the store has no conditional writes. Other replays then stand by only while this writer reports itself.
-    needs_single_writer: bool,
-}
+use upload::Goal;
 
 /// Archives the journal of `client` until the future is dropped. Logs every failure and retries. The future is boxed so that only this
 /// crate compiles it.
@@ -107,25 +64,26 @@ async fn write_for_ever(env: Env, client: Client, archive: Archive, config: Arch
     let url = archive.url().to_owned();
     let archive = archive.journal_archive(cluster, &config.journal);
     tracing::info!(url = url.as_str(), %cluster, "archiving the journal");
-    let state = watch::Sender::new(WriterProgress::default());
     let job = Job {
         env: env.clone(),
         client,
+        cluster,
         archive,
         url,
         config,
+        progress: watch::Sender::default(),
+        condition: watch::Sender::default(),
     };
-    let _bases = env.spawn(bases::archive_bases(job.clone(), state.subscribe()));
+    let _bases = env.spawn(bases::archive_bases(job.clone()));
     let _settings = env.spawn(settings::archive_settings(job.clone()));
     let _trying = env.spawn(trouble::try_store(job.clone()));
-    let verify = |every| env.spawn(verify_periodically(env.clone(), job.archive.clone(), every));
+    let _results = env.spawn(checks::follow_results(job.clone()));
+    let verify = |every| env.spawn(checks::verify_periodically(job.clone(), every));
     let _verifying = job.config.verify_every.map(verify);
-    let _reporting = env.spawn(report::run(job.clone(), state.subscribe()));
+    let _reporting = env.spawn(report::run(job.clone()));
     let writer = ArchiveWriter {
         trouble: Trouble::new(&job),
         job,
-        cluster,
-        state,
         newest: None,
         lost_last_race: false,
         trimmed_since: None,
@@ -138,8 +96,6 @@ async fn write_for_ever(env: Env, client: Client, archive: Archive, config: Arch
 
 struct ArchiveWriter {
     job: Job,
-    cluster: ClusterId,
-    state: watch::Sender<WriterProgress>,
     trouble: Trouble,
     /// The name of the newest known object.
     newest: Option<Offset>,
@@ -160,9 +116,22 @@ impl ArchiveWriter {
         let mut last_logged = String::new();
         loop {
             let Err(error) = self.write().await;
+            // An empty journal begins at a later offset after an adoption, and gets another lineage when it becomes a mirror.
+            let is_empty = self.job.progress.borrow().last.is_none();
+            if matches!(
+                error,
+                WriteError::Tail(
+                    TailError::BeforeBeginning { .. } | TailError::Forked { at: Offset::ZERO, .. }
+                )
+            ) && is_empty
+            {
+                tracing::info!("the journal has a new beginning, at which its archive begins too");
+                self.job.env.sleep(NEW_BEGINNING_PAUSE).await;
+                continue;
+            }
             // Log once per reason, not once per attempt.
             let text = error.to_string();
-            if text != last_logged || !self.state.borrow().failing {
+            if text != last_logged || !self.job.progress.borrow().failing {
                 tracing::error!(
                     "archiving failed, and is retried (see `redoubt health` for the remedy): {text}"
                 );
@@ -172,10 +141,8 @@ impl ArchiveWriter {
                 WriteError::Archive(error) => self.store_failed(&error),
                 // An election causes these. If they last, the archive becomes late.
                 WriteError::Journal(_) | WriteError::SlotRecord(_) => {}
-                // An empty journal gets another lineage when it becomes a mirror.
-                WriteError::Tail(TailError::Forked { at: Offset::ZERO, .. }) => {}
                 _ => {
-                    self.state.send_modify(|state| state.failing = true);
+                    self.job.progress.send_modify(|state| state.failing = true);
                     self.trouble.journal_failed(text).await;
                 }
             }
@@ -188,7 +155,7 @@ impl ArchiveWriter {
         loop {
             let next = self.find_next_span().await?;
             self.remove_orphaned_pieces(next.name).await?;
-            if self.state.borrow().failing && self.is_tail(next.start.at).await {
+            if self.job.progress.borrow().failing && self.is_tail(next.start.at).await {
                 self.succeeded();
             }
             self.write_until_race_lost(next, put).await?;
@@ -203,12 +170,13 @@ impl ArchiveWriter {
     }
 
     fn store_failed(&mut self, error: &ArchiveError) {
-        self.state.send_modify(|state| state.failing = true);
-        self.trouble.store_failed(error);
+        self.job.progress.send_modify(|state| state.failing = true);
+        self.trouble.upload_failed(error);
     }
 
     fn succeeded(&mut self) {
-        self.state
+        self.job
+            .progress
             .send_if_modified(|state| std::mem::take(&mut state.failing));
         self.trouble.succeeded();
     }
@@ -225,10 +193,11 @@ impl ArchiveWriter {
                 "the object store ignores conditional writes (If-None-Match), so only one replay archives there at a time, and the others stand \
                  by (docs/guides/archive.md)"
             );
-            self.state
+            self.job
+                .progress
                 .send_modify(|state| (state.standby, state.needs_single_writer) = (true, true));
             self.stand_by().await;
-            self.state.send_modify(|state| state.standby = false);
+            self.job.progress.send_modify(|state| state.standby = false);
             PutPolicy::Overwrite
         };
         self.put = Some(put);
@@ -274,10 +243,19 @@ impl ArchiveWriter {
             match self.job.archive.span(name).await {
                 Ok(span) => pieces.retain(|name| span.pieces.iter().all(|piece| piece.name != *name)),
                 Err(e) if e.is_not_found() => {}
+                Err(e) if e.is_damage() => continue,
                 Err(e) => return Err(e.into()),
             }
             for name in pieces {
-                self.job.archive.remove_piece(&name).await?;
+                match self.job.archive.remove_piece(&name).await {
+                    Ok(()) => {}
+                    Err(e) if planted::on("archive_needs_to_delete") => return Err(e.into()),
+                    // A backup is safer with a key that can't delete. An orphan costs only space.
+                    Err(e) => {
+                        tracing::info!("the archive keeps an unused object: {e}");
+                        break;
+                    }
+                }
             }
         }
         self.swept_to = self.swept_to.max(end);
@@ -289,7 +267,7 @@ impl ArchiveWriter {
         if let Some(newest) = self.job.archive.spans(self.newest).await?.last() {
             let last = self.job.archive.span(*newest).await?;
             self.newest = Some(*newest);
-            self.state.send_modify(|state| state.last = Some(last));
+            self.job.progress.send_modify(|state| state.last = Some(last));
         }
         let (next, have_all_answered) = self.choose().await?;
         if next.leaves_gap() {
@@ -303,7 +281,7 @@ impl ArchiveWriter {
                 return Err(WriteError::Trimmed);
             }
             // An empty archive may begin anywhere, as it does after an adoption.
-            if self.state.borrow().last.is_some() {
+            if self.job.progress.borrow().last.is_some() {
                 tracing::error!(
                     archived_until = %next.name,
                     goes_on_from = %next.start.at,
@@ -321,7 +299,7 @@ impl ArchiveWriter {
     async fn choose(&self) -> Result<(NextSpan, bool), WriteError> {
         let (listed, nodes) = join(self.job.client.bases(), self.describe_nodes()).await;
         let (bases, lowest_beginning) = listed?;
-        let last = self.state.borrow().last.clone();
+        let last = self.job.progress.borrow().last.clone();
         let end = last.as_ref().map_or(Offset::ZERO, |last| last.end.at);
         let logs = nodes.iter().map(|node| node.beginning..node.position.tail);
         let beginning = next::usable_beginning(logs, end).unwrap_or(lowest_beginning);
@@ -367,7 +345,7 @@ impl ArchiveWriter {
     async fn write_until_race_lost(&mut self, mut next: NextSpan, put: PutPolicy) -> Result<(), WriteError> {
         let mut tail = self.job.client.tail(next.start.at, true);
         loop {
-            let Some((gathered, pieces)) = self.gather(&mut tail, &next).await? else {
+            let Some(gathered) = upload::gather(&self.job, &mut tail, &next, self.goal()).await? else {
                 self.lost_last_race = true;
                 return Ok(());
             };
@@ -379,23 +357,10 @@ impl ArchiveWriter {
                 self.lost_last_race = true;
                 return Ok(());
             }
-            // A restore needs to know which server version wrote the stream. Record the newest session, or else the last known session.
-            let journal = self.job.client.describe(RPC_DEADLINE).await.ok();
-            let Some(lineage) = tail.lineage() else {
+            let Some(lineage) = tail.lineage().cloned() else {
                 continue;
             };
-            let span = Span {
-                cluster: self.cluster,
-                journal: self.job.config.journal.clone(),
-                start: gathered.start,
-                end: gathered.end,
-                captured: gathered.captured,
-                lineage: lineage.clone(),
-                session: journal.and_then(|j| j.writer.session).or(next.session),
-                gaps: next.gaps,
-                pieces,
-            };
-            let object = format::seal_span(&span, shard.as_ref(), gathered.finish());
+            let (span, object) = upload::seal(&self.job, lineage, &next, gathered, shard).await;
             self.lost_last_race = !self.put_with_retry(next.name, &object, put).await?;
             if self.lost_last_race {
                 return Ok(());
@@ -404,7 +369,7 @@ impl ArchiveWriter {
             self.newest = Some(next.name);
             next = NextSpan::after(&span);
             self.trouble.succeeded();
-            self.state.send_replace(WriterProgress {
+            self.job.progress.send_replace(WriterProgress {
                 last: Some(span),
                 ..WriterProgress::default()
             });
@@ -424,11 +389,15 @@ impl ArchiveWriter {
 
     /// Whether another writer has overwritten the newest object. If so, the next listing looks for the newest object again.
     async fn is_overwritten(&mut self) -> Result<bool, WriteError> {
-        let last = self.state.borrow().last.clone();
+        let last = self.job.progress.borrow().last.clone();
         let Some((newest, last)) = self.newest.zip(last) else {
             return Ok(false);
         };
-        let is_overwritten = self.job.archive.span(newest).await? != last;
+        let is_overwritten = match self.job.archive.span(newest).await {
+            // The inspection uploads a lost object again.
+            Err(e) if e.is_not_found() => false,
+            stored => stored? != last,
+        };
         if is_overwritten {
             self.newest = None;
         }
@@ -457,13 +426,8 @@ impl ArchiveWriter {
         }
     }
 
-    /// Gathers enough entries for a span. If the entries grow too large for one object, writes them as pieces while it gathers. Returns
-    /// `None` if another writer wins the race meanwhile.
-    async fn gather(
-        &self,
-        tail: &mut Tailer,
-        next: &NextSpan,
-    ) -> Result<Option<(SpanBuilder, Vec<Piece>)>, WriteError> {
+    /// Returns the limits of the next object.
+    fn goal(&self) -> Goal {
         let (mut bytes_max, mut age_max) = (self.job.config.bytes_max, self.job.config.age_max);
         if self.lost_last_race {
             // Raise this writer's size and age limits. The other writer then finishes each object first, and keeps winning for as long as
@@ -471,74 +435,14 @@ impl ArchiveWriter {
             bytes_max += bytes_max / 4;
             age_max += age_max / 4;
         }
-        if self.state.borrow().failing {
+        if self.job.progress.borrow().failing {
             // The entries are overdue, and only a write shows that the failure has ended.
             age_max = age_max.min(OVERDUE_AGE_MAX);
         }
-        let mut builder = SpanBuilder::new(next.start, next.captured);
-        let (writer, mut pieces) = (self.job.env.random_nonzero(), Vec::new());
-        let piece_bytes = PIECE_SPANS * self.job.config.bytes_max;
-        let mut due = None;
-        loop {
-            let event = match due {
-                Some(due_at) if builder.ends_at_boundary() => {
-                    let remaining = BootTime::since(due_at, self.job.env.now());
-                    if remaining.is_zero() || builder.bytes() >= bytes_max {
-                        if !pieces.is_empty() {
-                            let piece = builder.take_piece();
-                            pieces.push(self.job.archive.put_piece(next.name, writer, piece).await?);
-                        }
-                        return Ok(Some((builder, pieces)));
-                    }
-                    match self.job.env.timeout(remaining, tail.next()).await {
-                        // Archive the gathered bytes before the gap. The tail returns its error again for the next span.
-                        Ok(Err(TailError::BeforeBeginning { .. })) => {
-                            due = Some(self.job.env.now());
-                            continue;
-                        }
-                        Ok(event) => event?,
-                        Err(_due) => continue,
-                    }
-                }
-                _ => tail.next().await?,
-            };
-            if let TailEvent::Entry(entry) = event {
-                builder.push(&entry)?;
-                due.get_or_insert_with(|| self.job.env.now().plus(age_max));
-                if builder.overflows(piece_bytes) {
-                    let piece = builder.take_piece();
-                    pieces.push(self.job.archive.put_piece(next.name, writer, piece).await?);
-                    if !self.job.archive.spans(self.newest).await?.is_empty() {
-                        return Ok(None);
-                    }
-                }
-            }
+        Goal::Newest {
+            bytes_max,
+            age_max,
+            after: self.newest,
         }
-    }
-}
-
-/// Verifies the whole archive periodically and logs the result.
-async fn verify_periodically(env: Env, archive: JournalArchive, every: Duration) {
-    // Run the first verification early. Otherwise a replay that restarts every day would never verify the archive.
-    env.sleep(every / 24).await;
-    let rate = NonZeroU64::new(VERIFY_BYTES_PER_SECOND);
-    loop {
-        match verify(&env, &archive, rate, |_| ()).await {
-            Ok(found) if found.damage.is_empty() => tracing::info!(
-                bytes = found.bytes,
-                bases = found.bases,
-                until = %found.end,
-                "the archive was verified, and is intact"
-            ),
-            Ok(found) => {
-                for problem in &found.damage {
-                    tracing::error!(
-                        "the archive is damaged: {problem}. Restore that object from a copy, or archive to a new place"
-                    );
-                }
-            }
-            Err(e) => tracing::warn!("the archive could not be verified: {e}"),
-        }
-        env.sleep(every).await;
     }
 }

@@ -232,6 +232,12 @@ fn member_standing(s: &v1::MemberStanding) -> Result<MemberStanding, InvalidFiel
 
 pub(crate) fn printable_vitals(mut vitals: Vitals) -> Vitals {
     let mut texts = Vec::from_iter(vitals.certificate_warnings.iter_mut().chain(&mut vitals.warnings));
+    texts.extend(
+        vitals
+            .archive
+            .as_mut()
+            .and_then(|it| it.drill.as_mut()?.failure.as_mut()),
+    );
     let mut warnings = Vec::from_iter(&mut vitals.node_warnings);
     warnings.extend(&mut vitals.compaction_obstacle);
     warnings.extend(vitals.cells.values_mut().flat_map(|cell| &mut cell.warnings));

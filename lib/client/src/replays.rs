@@ -7,6 +7,7 @@ use futures_util::future::{TryFutureExt, join_all};
 use redoubt_env::Env;
 use redoubt_env::files::read_small;
 use redoubt_proto::{reports, v1};
+use redoubt_types::ArchiveStatus;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Warning, texts};
 use std::path::Path;
@@ -54,6 +55,30 @@ impl Client {
         differing: &[String],
         warnings: &[Warning],
     ) -> ReplayResponse {
+        self.send_report(replay, replicas, differing, warnings, None)
+            .await
+    }
+
+    /// Like [`Client::report_as_replay`], for a replay's archive.
+    pub async fn report_archive(
+        &self,
+        replay: &str,
+        progress: ReplicaReport,
+        status: &ArchiveStatus,
+        warnings: &[Warning],
+    ) {
+        self.send_report(replay, &[progress], &[], warnings, Some(status))
+            .await;
+    }
+
+    async fn send_report(
+        &self,
+        replay: &str,
+        replicas: &[ReplicaReport],
+        differing: &[String],
+        warnings: &[Warning],
+        archive: Option<&ArchiveStatus>,
+    ) -> ReplayResponse {
         let nodes = &self.inner.nodes;
         let now = self.inner.env.now();
         let report = &v1::ReportReplicasRequest {
@@ -72,6 +97,7 @@ impl Client {
                 let (mut service, mut journal) = (nodes.reports(node)?, nodes.journal(node)?);
                 let mut request = v1::ReportReplayRequest::default();
                 (request.report, request.warnings) = (Some(report.clone()), reports::warnings_to(warnings));
+                request.archive = archive.map(reports::archive_to);
                 let rpc = service.report_replay(request);
                 let rpc = rpc.map_ok(|response| response.map(|it| it.response.unwrap_or_default()));
                 let older_rpc = journal.report_replicas(report.clone());

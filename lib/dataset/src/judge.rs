@@ -102,7 +102,7 @@ pub struct Judged {
     pub foreign_nodes: Option<String>,
     /// Whether the verdict may be too good, because a new leader has not heard all cells yet.
     pub awaits_cells: bool,
-    /// The offset up to which the journal is archived, if a replay reports an archive.
+    /// The offset up to which the archive can restore the journal, if a replay reports an archive.
     pub archived_end: Option<Offset>,
 }
 

@@ -47,6 +47,16 @@ impl Child {
         self.pid
     }
 
+    /// Asks the kernel to kill this process first if memory runs out. A system without that setting ignores the request.
+    pub fn prefer_for_oom_kill(&self) {
+        if self.process.is_some() {
+            drop(std::fs::write(
+                format!("/proc/{}/oom_score_adj", self.pid),
+                "1000",
+            ));
+        }
+    }
+
     /// Whether the process has ended.
     pub fn has_ended(&mut self) -> bool {
         match &mut self.process {

@@ -5,6 +5,7 @@
 //! - A missing value is `None`, never zero.
 //! - Ranges are half-open, and a name that ends in `_end` denotes an exclusive bound.
 
+mod archive;
 mod base;
 mod chain;
 mod clock;
@@ -27,6 +28,7 @@ mod zone;
 
 mod compat;
 
+pub use archive::{ArchiveCheck, ArchiveStatus};
 pub use base::{Base, BaseChecksum, BaseName};
 pub use chain::{Chain, payload_crc};
 pub use clock::BootTime;

@@ -1,7 +1,7 @@
 //! Defines the measurements that a node reports beside its status.
 
 use crate::warning::Warning;
-use crate::{CellDetails, HolderId, RegionStatus};
+use crate::{ArchiveStatus, CellDetails, HolderId, RegionStatus};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -35,4 +35,6 @@ pub struct Vitals {
     pub replay_warnings: Vec<(String, Warning)>,
     /// The leader's reason why no replay can compact. A node of version 0.1.1 sends only its text, in its status.
     pub compaction_obstacle: Option<Warning>,
+    /// The state of the journal's archive, if a replay reports one.
+    pub archive: Option<ArchiveStatus>,
 }

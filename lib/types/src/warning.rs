@@ -51,10 +51,14 @@ pub enum Topic {
     Setting,
     /// After a recovery, two clusters have a quorum.
     TwoClusters,
+    /// An archive can't restore some moments that it has stored.
+    DamagedArchive,
+    /// An archive's last drill has failed, or a scheduled one can't run.
+    Drill,
 }
 
 /// Each topic's code, and the words that begin its cause.
-const TOPICS: [(Topic, &str, &str); 11] = [
+const TOPICS: [(Topic, &str, &str); 13] = [
     (Topic::Outage, " [outage]", "clients are not served: "),
     (Topic::WritesFail, " [writes-fail]", "writes fail: "),
     (Topic::Refusals, " [refusals]", "some commands are refused: "),
@@ -70,6 +74,12 @@ const TOPICS: [(Topic, &str, &str); 11] = [
         " [two-clusters]",
         "two clusters may take writes: ",
     ),
+    (
+        Topic::DamagedArchive,
+        " [damaged-archive]",
+        "the archive is damaged: ",
+    ),
+    (Topic::Drill, " [drill]", "the archive's drill fails: "),
 ];
 
 impl Topic {

@@ -135,7 +135,7 @@ fn is_archived(report: &ReplicaReport) -> bool {
     report.state.starts_with("archive")
 }
 
-/// Returns the offset up to which the journal is archived, if a replay reports an archive.
+/// Returns the offset up to which the archive can restore the journal, if a replay reports an archive.
 pub fn archived_end(facts: &Facts<'_>) -> Option<Offset> {
     archive_reports(facts).map(|(_, report)| report.acked).max()
 }
@@ -149,7 +149,7 @@ fn archive_problems(facts: &Facts<'_>, writer: &Writer) -> Vec<Problem> {
     }
     let problem = |(replay, url): (&str, &String)| {
         let message = format!("Replay {replay} can't write the archive {url}.");
-        let remedy = "Give redoubt-replay write access to the archive, or change its `archive` setting and restart it.";
+        let remedy = "Run `journalctl --unit 'redoubt-replay*'` on that replay's host, and mend the cause after `archiving failed`.";
         Problem::new(Kind::ArchiveFails, message, remedy)
     };
     let mut problems = Vec::from_iter(failing.into_iter().map(problem));

@@ -137,6 +137,10 @@ pub enum Kind {
     NoSource,
     /// Both regions take writes.
     TwoWriters,
+    /// The archive can't restore some moments that it has stored.
+    ArchiveDamaged,
+    /// The archive's last drill has failed, or a scheduled one can't run.
+    DrillFails,
 }
 
 impl Kind {
@@ -212,6 +216,8 @@ impl Problem {
             Topic::Compaction => Kind::CompactionFails,
             Topic::Archive => Kind::ArchiveFails,
             Topic::LateArchive => Kind::ArchiveLate,
+            Topic::DamagedArchive => Kind::ArchiveDamaged,
+            Topic::Drill => Kind::DrillFails,
             Topic::Certificate => Kind::Certificate,
             Topic::TwoClusters => Kind::OldCluster,
             _ => Kind::Setting,

@@ -7,7 +7,8 @@ use redoubt_archive::{
 use redoubt_client::{Client, ClientConfig};
 use redoubt_config::duration;
 use redoubt_env::{Env, Task};
-use redoubt_replay::Config;
+use redoubt_replay::restore::drill::drill_periodically;
+use redoubt_replay::{Config, ScratchConfig};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -28,6 +29,10 @@ pub(crate) struct ArchiveFlags {
     /// Time between checks of the whole archive. 0s turns them off.
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1d")]
     archive_verify_every: Duration,
+    /// Time between drills, such as 7d. A drill restores the archive's newest moment in a scratch server, which needs memory for a copy
+    /// of the dataset. There are none by default.
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "archive")]
+    archive_drill_every: Option<Duration>,
     /// Read the journal from this archive instead of from the nodes.
     #[arg(long, value_name = "URL", conflicts_with = "archive")]
     from_archive: Option<String>,
@@ -52,10 +57,15 @@ impl ArchiveFlags {
         serve(&env, journal_archive).await
     }
 
-    /// Starts archiving the journal, if configured. Dropping the returned task stops it.
-    pub(crate) fn start(&self, config: &Config, env: &Env) -> Result<Option<Task<Infallible>>, ArchiveError> {
+    /// Starts archiving the journal and drilling the archive, if configured. Dropping the returned tasks stops both.
+    pub(crate) fn start(
+        &self,
+        config: &Config,
+        scratch: ScratchConfig,
+        env: &Env,
+    ) -> Result<Vec<Task<Infallible>>, ArchiveError> {
         let Some(url) = &self.archive else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
         let archive = Archive::at(url)?;
         let client = ClientConfig {
@@ -73,7 +83,15 @@ impl ArchiveFlags {
             verify_every: Some(self.archive_verify_every).filter(|every| !every.is_zero()),
         };
         let client = Client::new(env.clone(), client);
-        Ok(Some(env.spawn(write(env.clone(), client, archive, archiving))))
+        let drill = |every| drill_periodically(env.clone(), client.clone(), archive.clone(), scratch, every);
+        let drilling = self
+            .archive_drill_every
+            .filter(|every| !every.is_zero())
+            .map(drill);
+        let tasks = [write(env.clone(), client, archive, archiving)]
+            .into_iter()
+            .chain(drilling);
+        Ok(tasks.map(|task| env.spawn(task)).collect())
     }
 }
 

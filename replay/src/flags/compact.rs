@@ -50,6 +50,15 @@ pub(crate) struct CompactionFlags {
 }
 
 impl CompactionFlags {
+    /// Returns the settings of the scratch servers, for compactions and drills.
+    pub(crate) fn scratch(&self) -> ScratchConfig {
+        ScratchConfig {
+            server: self.redis_server.clone(),
+            modules: self.redis_module.clone(),
+            dir: self.compact_dir.clone().unwrap_or_else(std::env::temp_dir),
+        }
+    }
+
     /// Returns the compaction settings, or `None` if compaction is off. `tls` is for connections to replicas.
     pub(crate) fn config(
         self,
@@ -59,7 +68,7 @@ impl CompactionFlags {
         if self.compact == Switch::Off {
             return Ok(None);
         }
-        let mut auth = None;
+        let (scratch, mut auth) = (self.scratch(), None);
         if let Some(file) = self.replica_password_file {
             let password = read_password(env.files().as_ref(), &file);
             let password =
@@ -68,11 +77,7 @@ impl CompactionFlags {
             auth = Some(Auth { user, password });
         }
         Ok(Some(CompactionConfig {
-            scratch: ScratchConfig {
-                server: self.redis_server,
-                modules: self.redis_module,
-                dir: self.compact_dir.unwrap_or_else(std::env::temp_dir),
-            },
+            scratch,
             bytes_per_second_max: self.compact_bytes_per_second.and_then(NonZeroU64::new),
             auth,
             tls,

@@ -21,7 +21,12 @@ fn options(url: &str) -> Options {
 }
 
 /// Waits until the archive reaches `offset` and has at least `bases` bases. Returns the output of `redoubt archive list`.
-async fn wait_for_archive(cluster: &DevCluster, url: &str, offset: u64, bases: usize) -> serde_json::Value {
+pub(super) async fn wait_for_archive(
+    cluster: &DevCluster,
+    url: &str,
+    offset: u64,
+    bases: usize,
+) -> serde_json::Value {
     eventually("an archive of all that was written", SOON, || async {
         let (code, out, err) = cluster
             .redoubt(&["archive", "list", url, "--output", "json"])
@@ -199,8 +204,8 @@ async fn a_store_without_conditional_writes_has_a_single_writer() {
 }
 
 #[tokio::test]
-async fn an_archive_in_s3_is_written_and_read() {
-    let (_s3, env) = s3(&[]).await;
+async fn an_archive_in_a_bucket_with_amazons_object_lock_is_written_and_read() {
+    let (_s3, env) = s3(&["locked"]).await;
     let url = "s3://archive/redis/one";
     let options = Options { env, ..options(url) };
     let mut cluster = DevCluster::start(options).await;
@@ -225,7 +230,7 @@ async fn an_archive_in_s3_is_written_and_read() {
 }
 
 /// Returns all files below `dir` that hold archived data.
-fn files(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn files(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().path());
     let mut files: Vec<_> = entries
         .flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] })

@@ -635,3 +635,22 @@ fn a_mirror_gets_its_sources_logins_and_both_regions_learn_of_each_other() {
     desk.setup("east --mirror-of none");
     assert!(!desk.read("east/a/redoubt.toml").contains("remote-"));
 }
+
+#[test]
+fn the_archives_period_and_drills_are_chosen_and_remembered() {
+    let (desk, config) = (Desk::new(), "prod/192.0.2.1/redoubt.toml");
+    desk.assert_refused(
+        &format!("prod {HOSTS} --archive /backup --drill-every weekly"),
+        "--drill-every",
+    );
+    desk.setup(&format!("prod {HOSTS} --archive /backup --drill-every 7d"));
+    assert_contains(
+        &desk.read(config),
+        &["archive-keep = \"30d\"", "archive-drill-every = \"7d\""],
+    );
+    succeeded(desk.try_run(&format!("redoubt-replay --check-config --config {config}")));
+    assert_contains(&desk.setup("prod --archive-keep all"), &["keeps all writes"]);
+    assert!(desk.read(config).contains("archive-drill-every") && !desk.read(config).contains("archive-keep"));
+    desk.setup("prod --drill-every never");
+    assert!(!desk.read(config).contains("archive-drill-every"));
+}

@@ -41,6 +41,7 @@ export function verdict(name, view) {
         html("p", { class: "note" }, isMirror && level === "degraded" ? "This mirror needs your attention." : MEANINGS[level])),
       html("dl", {},
         ...region ? [fact("Role", region.role), fact("Mirror's lag", region.lag_ms == null ? null : `${(region.lag_ms / 1000).toFixed(1)} s`)] : [],
+        ...view.archive ? [fact("Archive's drill", view.archive.drill?.summary ?? "none yet")] : [],
         fact("Epoch", view.epoch?.toString()),
         fact("Transactions", view.txid == null ? null : count(view.txid)),
         fact(view.confirmed ? "Tail" : "Tail, unconfirmed", view.tail == null ? null : size(view.tail)))),

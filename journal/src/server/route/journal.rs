@@ -212,7 +212,11 @@ impl Journal for Router {
         request: Request<v1::ReportReplicasRequest>,
     ) -> RpcResult<v1::ReportReplicasResponse> {
         let open = self.copy_for(&request, |r| &r.journal).await?;
-        respond(&open, open.report_replicas(request.into_inner(), Vec::new())).await
+        respond(
+            &open,
+            open.report_replicas(request.into_inner(), Vec::new(), None),
+        )
+        .await
     }
 
     async fn get_base(&self, request: Request<v1::GetBaseRequest>) -> RpcResult<Self::GetBaseStream> {

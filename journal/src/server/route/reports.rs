@@ -37,6 +37,7 @@ impl Router {
         (vitals.certificate_warnings, vitals.warnings) = (texts(&expiring), texts(&failing));
         vitals.node_warnings = [expiring, failing].concat();
         vitals.replay_warnings = open.replica_reports.warnings(env);
+        vitals.archive = open.replica_reports.archive(env);
         vitals.commits = commits.count();
         vitals.commit_time = Duration::from_secs_f64(commits.sum());
         // The node may have become the leader while it answered.
@@ -103,8 +104,11 @@ impl Reports for Router {
             Ok(report) => {
                 let request = Request::from_parts(metadata, extensions, report);
                 let open = self.copy_for(&request, |r| &r.journal).await?;
-                let recording =
-                    open.report_replicas(request.into_inner(), reports::warnings_from(r.warnings));
+                let (warnings, archive) = (
+                    reports::warnings_from(r.warnings),
+                    r.archive.map(reports::archive_from),
+                );
+                let recording = open.report_replicas(request.into_inner(), warnings, archive);
                 response.response = Some(recording.instrument(open.span.clone()).await);
             }
             Err(missing) => response.response.get_or_insert_default().refused = Some(invalid(missing)),

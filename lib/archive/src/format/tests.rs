@@ -8,7 +8,7 @@ fn concat_parts(parts: &[Bytes]) -> Bytes {
 
 fn object(seed: &[(u8, u16)]) -> (Span, Vec<v1::TailEntry>, Bytes) {
     let (span, sealed) = gathered(&entries(seed));
-    let object = concat_parts(&seal_span(&span, None, sealed));
+    let object = concat_parts(&seal_span(&span, &Extras::default(), sealed));
     let entries = open_span(&object).unwrap().entries;
     (span, entries, object)
 }

@@ -130,7 +130,7 @@ impl Settings for ArchiveService {
         let r = request.get_ref();
         let read = async {
             self.check_target(&r.cluster_id, &r.journal)?;
-            Ok(self.view.archive.settings().await?)
+            Ok(self.view.contents().settings(&self.view.archive).await?)
         };
         let read = read.await;
         let newer = read

@@ -14,7 +14,7 @@ impl Shards for ArchiveService {
         let read = async {
             self.check_target(&r.cluster_id, &r.journal)?;
             let newest = self.view.contents().spans.last().copied().unwrap_or_default();
-            Ok(self.view.archive.shard(newest).await?)
+            Ok(self.view.archive.extras(newest).await?.shard)
         };
         let (shard, refused) = match read.await {
             Ok(shard) => (shard.as_ref().map(wire::shard_to), None),

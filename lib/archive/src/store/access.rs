@@ -1,7 +1,7 @@
 //! Tries a store's credentials before any cluster uses them.
 
 use super::{Archive, ArchiveError, list_error, store_error};
-use object_store::{ObjectStoreExt, PutPayload};
+use object_store::{ObjectStoreExt, PutMode, PutPayload};
 
 impl Archive {
     /// Checks that this place can be listed and written. It writes one small object outside every cluster's archive, and removes it.
@@ -12,8 +12,15 @@ impl Archive {
         let listed = self.store.list_with_delimiter(Some(&self.root)).await;
         listed.map_err(list_error(&self.url))?;
         let path = self.root.clone().join("access-test");
-        let written = self.store.put(&path, PutPayload::from_static(b"test")).await;
-        written.map_err(store_error(format!("write {path}")))?;
+        let written = self
+            .store
+            .put(&path, PutPayload::from_static(b"test"), PutMode::Overwrite)
+            .await;
+        match written {
+            // An immutable bucket keeps the object of an earlier check.
+            Ok(()) | Err(object_store::Error::AlreadyExists { .. }) => {}
+            Err(error) => return Err(store_error(format!("write {path}"))(error)),
+        }
         // Another host may have removed the object already. Archiving also works without the right to delete.
         drop(self.store.delete(&path).await);
         Ok(())

@@ -190,11 +190,11 @@ impl JournalArchive {
     /// Returns `None` if the archive has no stream yet.
     async fn overview(&self) -> Result<Option<Overview>, ArchiveError> {
         let spans = self.spans(None).await?;
-        let (Some(first), Some(last)) = (spans.first(), spans.last()) else {
+        let (Some((first, _)), Some(last)) = (self.first_span(&spans).await?, spans.last()) else {
             return Ok(None);
         };
         Ok(Some(Overview {
-            since: self.first_capture(*first).await?,
+            since: self.first_capture(first).await?,
             last: self.span(*last).await?,
         }))
     }

@@ -1,87 +1,158 @@
-//! Copies bases into an archive, and removes expired objects from it. A *base* is an RDB file with the whole dataset at one offset.
+//! Keeps the archive's newest moment restorable: inspects the store, uploads lost objects again, and copies bases. It also removes expired
+//! objects. A *base* is an RDB file with the whole dataset at one offset.
 
-use super::WriterProgress;
-use super::job::Job;
+use super::job::{Job, Shortfall, WriteError};
 use super::next_base::ArchivedBases;
+use super::refill::refill;
 use super::trouble::Trouble;
-use crate::limits::{BASE_CHUNK_DEADLINE, BASES_EVERY, BASES_PAUSE_MIN};
+use crate::inspect::Inspector;
+use crate::inspect::chain::Findings;
+use crate::limits::{
+    BASE_CHUNK_DEADLINE, BASES_EVERY, BASES_PAUSE_MIN, INSPECT_PAUSES_MAX, PAGE_OBJECTS, REQUESTS_AT_ONCE,
+};
 use crate::span::Span;
 use crate::store::ArchiveError;
+use futures_util::future::try_join_all;
 use futures_util::stream;
-use redoubt_client::ClientError;
-use redoubt_types::{Base, Offset};
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-use tokio::sync::watch;
-
-/// Why copying bases or removing objects failed.
-#[derive(Debug, thiserror::Error)]
-enum BaseArchiverError {
-    #[error(transparent)]
-    Archive(#[from] ArchiveError),
-    #[error("can't read the journal's bases: {0}")]
-    Journal(#[from] ClientError),
-}
+use redoubt_env::planted;
+use redoubt_types::{Base, BootTime, Offset};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The state of the task that maintains the archive's bases.
 struct BaseArchiver {
     job: Job,
+    inspector: Inspector,
     archived: ArchivedBases,
-    /// The start of the archived stream at the first listing. `None` before that listing.
+    /// The start of the stream that bases are copied for. `None` until the archive's bases have been listed.
     beginning: Option<Offset>,
     /// The objects before this offset have been removed.
     removed_to: Offset,
+    /// The time of the next inspection, and the number of gaps at the last one. `None` before the first.
+    inspected: Option<(BootTime, usize)>,
+    removal: Trouble,
 }
 
 /// Archives the bases that [`ArchivedBases::next_to_copy`] chooses. Also removes the objects that are not needed for a restore within the
 /// retention period `keep`. Runs for ever.
-pub(super) async fn archive_bases(job: Job, mut state: watch::Receiver<WriterProgress>) {
-    let mut trouble = Trouble::new(&job);
+pub(super) async fn archive_bases(job: Job) {
+    let (mut inspection, mut copying) = (Trouble::new(&job), Trouble::new(&job));
+    let mut progress = job.progress.subscribe();
     let mut archiver = BaseArchiver {
         job: job.clone(),
+        inspector: Inspector::new(job.archive.clone()),
         archived: ArchivedBases {
             bases: BTreeMap::new(),
             keep: job.config.keep,
         },
         beginning: None,
         removed_to: Offset::ZERO,
+        inspected: None,
+        removal: Trouble::new(&job),
     };
+    let mut has_copied = false;
     loop {
-        let last = state.borrow_and_update().last.clone();
+        let last = progress.borrow_and_update().last.clone();
         if let Some(last) = last {
-            match archiver.update(&last).await {
-                Ok(was_due) => {
-                    trouble.succeeded();
-                    if was_due {
-                        continue;
-                    }
-                }
-                Err(BaseArchiverError::Archive(error)) => trouble.store_failed(error),
-                Err(error) => trouble.journal_failed(error.to_string()).await,
+            if archiver.is_inspection_due(&last, has_copied) {
+                inspection.record(archiver.inspect(&last).await).await;
             }
-            job.env.sleep(BASES_PAUSE_MIN).await;
+            has_copied = copying
+                .record(archiver.update(&last).await)
+                .await
+                .unwrap_or(false);
+            if has_copied {
+                continue;
+            }
+            job.env.sleep(BASES_PAUSE_MIN.min(job.inspection_pause())).await;
         }
         // Check again even if no object was written, because the journal may have a new base.
-        let _changed = job.env.timeout(BASES_EVERY, state.changed()).await;
+        let _changed = job
+            .env
+            .timeout(BASES_EVERY.min(job.inspection_pause()), progress.changed())
+            .await;
     }
 }
 
 impl BaseArchiver {
+    fn is_inspection_due(&self, last: &Span, has_copied: bool) -> bool {
+        let is_due = |(at, gaps)| self.job.env.now() >= at || gaps != last.gaps.len();
+        let may_be_mended = has_copied && self.job.condition.borrow().shortfall.is_some();
+        (self.inspected.is_none_or(is_due) || may_be_mended) && !planted::on("archive_trusts_its_memory")
+    }
+
+    /// Looks at the store, and uploads the lost parts of the stream again. Only a whole archive loses its expired objects.
+    async fn inspect(&mut self, last: &Span) -> Result<(), WriteError> {
+        let mut found = self.inspector.inspect(last.end.at).await?;
+        if !found.is_whole() {
+            // Another writer may have added a base between two listings, and removed the objects before it.
+            found = self.inspector.inspect(last.end.at).await?;
+        }
+        self.show(&found);
+        let pauses = self
+            .inspector
+            .objects()
+            .div_ceil(PAGE_OBJECTS)
+            .clamp(1, INSPECT_PAUSES_MAX);
+        let next = self
+            .job
+            .env
+            .now()
+            .plus(self.job.inspection_pause() * pauses as u32);
+        self.inspected = Some((next, last.gaps.len()));
+        if self.archived.bases.keys().next_back().map(|name| name.at) > found.base {
+            self.list_archived().await?;
+        }
+        if found.is_whole() {
+            self.remove_expired().await;
+            return Ok(());
+        }
+        let refilled = refill(&self.job, &found.holes, found.base).await;
+        if !found.holes.is_empty() {
+            found = self.inspector.inspect(last.end.at).await?;
+            self.show(&found);
+        }
+        if !found.is_whole() {
+            // The first base within the unbroken stream is due at once.
+            self.list_archived().await?;
+            self.beginning = Some(found.unbroken_from);
+        }
+        refilled
+    }
+
+    fn show(&self, found: &Findings) {
+        // An archive that begins late, as after an adoption, gets its first base only after its first object.
+        let is_new = self.inspected.is_none() && found.base.is_none() && found.holes.is_empty();
+        let shortfall = found.obstacle().map(|obstacle| Shortfall {
+            restorable: found.restorable,
+            obstacle: (!is_new).then_some(obstacle),
+        });
+        self.job.condition.send_modify(|condition| {
+            (condition.shortfall, condition.base) = (shortfall, found.base);
+            condition.inspections += 1;
+        });
+    }
+
     /// Copies at most one base, because the nodes may remove the others meanwhile. Returns whether a base was due.
-    async fn update(&mut self, last: &Span) -> Result<bool, BaseArchiverError> {
+    async fn update(&mut self, last: &Span) -> Result<bool, WriteError> {
         let beginning = self.beginning().await?;
         let (held, _) = self.job.client.bases().await?;
-        let now = self.job.env.wall();
-        let mut due = self.archived.next_to_copy(&held, beginning, last, now);
-        if due.is_some() {
+        let (now, failed_at) = (self.job.env.wall(), self.job.condition.borrow().failed_at());
+        // After a failed check, the first later base is due at once. That base makes new writes restorable, whatever the cause was.
+        let next = |archived: &ArchivedBases| {
+            let from = |beginning| archived.next_to_copy(&held, beginning, last, now);
+            from(beginning).or_else(|| from(failed_at?.max(beginning)))
+        };
+        let mut due = next(&self.archived);
+        let was_due = due.is_some();
+        if was_due {
             // Another writer may have copied a base.
             self.list_archived().await?;
-            due = self.archived.next_to_copy(&held, beginning, last, now);
+            due = next(&self.archived);
         }
         if let Some(base) = due {
             match self.copy(base).await {
                 Ok(()) => drop(self.archived.bases.insert(base.name, base.clone())),
-                Err(error @ BaseArchiverError::Archive(_)) => return Err(error),
+                Err(error @ WriteError::Archive(_)) => return Err(error),
                 Err(error) => {
                     if self.job.client.bases().await?.0.contains(base) {
                         return Err(error);
@@ -90,75 +161,93 @@ impl BaseArchiver {
                 }
             }
         }
-        let from = self.archived.needed_from(now);
-        if from > self.removed_to {
-            self.remove_before(from).await?;
-            self.removed_to = from;
-        }
-        Ok(due.is_some())
+        Ok(was_due)
     }
 
     /// Returns the start of the archived stream. The first call also lists the archive's bases.
-    async fn beginning(&mut self) -> Result<Offset, BaseArchiverError> {
+    async fn beginning(&mut self) -> Result<Offset, WriteError> {
         if let Some(beginning) = self.beginning {
             return Ok(beginning);
         }
         self.list_archived().await?;
-        let beginning = match self.job.archive.spans(None).await?.first() {
-            Some(first) => self.job.archive.span(*first).await?.start.at,
-            None => Offset::ZERO,
-        };
+        let first = self
+            .job
+            .archive
+            .first_span(&self.job.archive.spans(None).await?)
+            .await?;
+        let beginning = first.map_or(Offset::ZERO, |(_, span)| span.start.at);
         self.beginning = Some(beginning);
         Ok(beginning)
     }
 
-    async fn list_archived(&mut self) -> Result<(), BaseArchiverError> {
-        let (complete, _) = self.job.archive.base_names().await?;
-        let bases = &mut self.archived.bases;
-        bases.retain(|name, _| complete.contains(name));
-        for name in complete {
-            if let Entry::Vacant(entry) = bases.entry(name) {
-                entry.insert(self.job.archive.base(&name).await?);
-            }
+    async fn list_archived(&mut self) -> Result<(), WriteError> {
+        let (archive, bases) = (&self.job.archive, &mut self.archived.bases);
+        let listed = archive.base_objects(Offset::ZERO).await?;
+        bases.retain(|name, base| listed.manifests.contains(name) && listed.has_rdb(base));
+        let unread = Vec::from_iter(listed.complete().filter(|name| !bases.contains_key(name)));
+        for names in unread.chunks(REQUESTS_AT_ONCE) {
+            let reads = Vec::from_iter(names.iter().map(|name| archive.usable_base(*name, &listed)));
+            bases.extend(
+                try_join_all(reads)
+                    .await?
+                    .into_iter()
+                    .flatten()
+                    .map(|base| (base.name, base)),
+            );
         }
         Ok(())
     }
 
-    async fn copy(&self, base: &Base) -> Result<(), BaseArchiverError> {
+    async fn copy(&self, base: &Base) -> Result<(), WriteError> {
         let reader = self.job.client.read_base(base, 0, BASE_CHUNK_DEADLINE);
         let rdb = stream::try_unfold(reader, |mut reader| async {
             let chunk = reader.next().await?;
-            Ok::<_, BaseArchiverError>(chunk.map(|chunk| (chunk, reader)))
+            Ok::<_, WriteError>(chunk.map(|chunk| (chunk, reader)))
         });
         self.job.archive.put_base(base, rdb).await?;
         tracing::info!(base = %base.name, bytes = base.bytes, "archived a base");
         Ok(())
     }
 
-    async fn remove_before(&self, from: Offset) -> Result<(), BaseArchiverError> {
-        let (complete, without_manifest) = self.job.archive.base_names().await?;
-        let names = complete.iter().chain(&without_manifest);
-        for name in names.filter(|name| name.at < from) {
+    async fn remove_expired(&mut self) {
+        let from = self.archived.needed_from(self.job.env.wall());
+        if from <= self.removed_to {
+            return;
+        }
+        match self.remove_before(from).await {
+            Ok(()) => self.removal.succeeded(),
+            Err(error) => self.removal.removal_failed(&error),
+        }
+    }
+
+    async fn remove_before(&mut self, from: Offset) -> Result<(), ArchiveError> {
+        let listed = self.job.archive.base_objects(Offset::ZERO).await?;
+        if !listed.complete().any(|name| name.at == from) {
+            // The base is lost, so the moments after it still need the earlier objects.
+            self.archived.bases.retain(|name, _| name.at != from);
+            return Ok(());
+        }
+        let names = BTreeSet::from_iter(listed.manifests.iter().chain(listed.rdbs.keys()));
+        for name in Vec::from_iter(names.into_iter().filter(|name| name.at < from)) {
             self.job.archive.remove_base(name).await?;
         }
         // Each object is named after its start offset, so an object ends where the next object begins. Remove the oldest object first, so
         // that a crash leaves a contiguous stream.
-        let spans: Vec<_> = self.job.archive.spans(None).await?.into_iter().collect();
-        let removed = spans.iter().skip(1).take_while(|end| **end <= from).count();
+        let spans = Vec::from_iter(self.job.archive.spans_up_to(from).await?);
+        let removed = spans.len().saturating_sub(1);
         for name in &spans[..removed] {
             self.job.archive.remove_span(*name).await?;
         }
         // A large span of the stream is stored in several objects, called pieces. Remove only the pieces of the spans that were just
         // removed. The first remaining span still needs its pieces.
-        let Some(&first) = spans.get(removed) else {
-            return Ok(());
-        };
+        let first = spans.last().copied().unwrap_or_default();
         for (_, pieces) in self.job.archive.pieces(Offset::ZERO).await?.range(..first) {
             for piece in pieces {
                 self.job.archive.remove_piece(piece).await?;
             }
         }
         tracing::info!(before = %from, objects = removed, "removed expired objects from the archive");
+        self.removed_to = from;
         Ok(())
     }
 }

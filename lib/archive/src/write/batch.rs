@@ -92,11 +92,15 @@ impl SpanBuilder {
         (from, std::mem::take(&mut self.entries).freeze())
     }
 
-    /// Adds the next entry.
+    /// Adds the next entry, but no byte from offset `until` on.
     ///
     /// # Errors
     /// When the entry does not continue the stream or can't be parsed. Everything gathered must then be discarded.
-    pub(crate) fn push(&mut self, entry: &TailedEntry) -> Result<(), GatherError> {
+    pub(crate) fn push_until(
+        &mut self,
+        entry: &TailedEntry,
+        until: Option<Offset>,
+    ) -> Result<(), GatherError> {
         let before = self.end;
         if entry.start != before.at {
             return Err(GatherError::NotContiguous {
@@ -104,18 +108,21 @@ impl SpanBuilder {
                 expected: before.at,
             });
         }
-        let at = before.at.advance(entry.bytes.len() as u64);
-        let chain = before.chain.extend(&entry.bytes);
-        if chain != entry.chain_end {
+        let entry_end = before.at.advance(entry.bytes.len() as u64);
+        let at = until.map_or(entry_end, |until| until.clamp(before.at, entry_end));
+        let bytes = entry.bytes.slice(..at.since(before.at).unwrap_or(0) as usize);
+        let chain = before.chain.extend(&bytes);
+        let entry_chain = chain.extend(&entry.bytes[bytes.len()..]);
+        if entry_chain != entry.chain_end {
             return Err(GatherError::Forked {
-                at,
+                at: entry_end,
                 journal: entry.chain_end,
-                archive: chain,
+                archive: entry_chain,
             });
         }
         let (db, at_transaction_start) = (self.scanner.db(), self.scanner.at_boundary());
         let mut transactions = 0;
-        self.scanner.scan(&entry.bytes, |_| transactions += 1)?;
+        self.scanner.scan(&bytes, |_| transactions += 1)?;
         self.end = Place {
             at,
             chain,
@@ -129,8 +136,8 @@ impl SpanBuilder {
                 replid: entry.replid.to_string(),
                 start: entry.start.get(),
                 chain: before.chain.get(),
-                payload: entry.bytes.clone(),
-                payload_crc: payload_crc(&entry.bytes),
+                payload_crc: payload_crc(&bytes),
+                payload: bytes,
                 captured_wall_ms: entry.captured.ms(),
             }),
             first_txid: before.groups + 1,

@@ -63,6 +63,34 @@ impl NextSpan {
         Some(next)
     }
 
+    /// Chooses the first object for a hole that ends at `until`. `before` is the object before the hole, and `archived` is the offset of the
+    /// archive's newest base. The other arguments are those of [`NextSpan::choose`]. Returns `None` if an upload is impossible or needless.
+    pub(super) fn for_hole(
+        (before, until): (Option<&Span>, Offset),
+        archived: Option<Offset>,
+        beginning: Offset,
+        bases: &[Base],
+    ) -> Option<Self> {
+        if let Some(before) = before.filter(|before| before.end.at >= beginning) {
+            return Some(NextSpan::after(before)).filter(|next| next.name < until);
+        }
+        // A bucket's expiry rule may have removed the older objects on purpose. So upload only the stream that the newest moment needs.
+        let usable = || bases.iter().filter(|base| base.at() >= beginning);
+        let Some(base) = usable()
+            .find(|base| Some(base.at()) == archived)
+            .or(usable().next_back())
+        else {
+            return (beginning == Offset::ZERO).then(NextSpan::first);
+        };
+        let next = NextSpan {
+            name: base.at(),
+            start: Place::at_base(base),
+            captured: base.captured,
+            ..before.map_or_else(NextSpan::first, NextSpan::after)
+        };
+        (next.name < until).then_some(next)
+    }
+
     /// Whether the bytes between the archive's end and this object will never be archived.
     pub(super) fn leaves_gap(&self) -> bool {
         self.start.at != self.name
@@ -92,6 +120,24 @@ mod tests {
         assert_eq!(next.gaps, []);
         let first = NextSpan::choose(None, Offset::ZERO, &[base(50)]).unwrap();
         assert_eq!((first.name, first.start), (Offset::ZERO, Place::BEGINNING));
+    }
+
+    #[test]
+    fn a_hole_is_filled_from_its_start_or_else_from_a_base() {
+        let (before, bases) = (span(0, 100), [base(120), base(150)]);
+        let start = |before, archived: Option<u64>, beginning, bases| {
+            let hole = (before, Offset::new(200));
+            let next = NextSpan::for_hole(hole, archived.map(Offset::new), Offset::new(beginning), bases);
+            next.inspect(|next| assert!(!next.leaves_gap()))
+                .map(|next| next.name.get())
+        };
+        assert_eq!(start(Some(&before), None, 100, &bases[..]), Some(100));
+        assert_eq!(start(Some(&before), None, 110, &bases), Some(150));
+        assert_eq!(start(None, Some(120), 0, &bases), Some(120));
+        assert_eq!(start(None, None, 0, &[]), Some(0));
+        assert_eq!(start(None, None, 160, &bases), None);
+        let after_hole = [base(200)];
+        assert_eq!(start(None, None, 0, &after_hole), None, "that base is enough");
     }
 
     #[test]

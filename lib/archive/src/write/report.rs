@@ -1,17 +1,19 @@
-//! Reports the archive's progress to the nodes, so that `redoubt status` lists it with the replicas. Warns if the archive is late.
+//! Reports the archive's progress to the nodes, so that `redoubt status` lists it with the replicas. Warns if the archive is late or
+//! damaged, or if its drill has failed.
 
-use super::job::Job;
-use super::{STANDBY, WriterProgress};
+use super::job::{Condition, Job, WriterProgress};
 use crate::limits::{LATE_GRACE, LATE_INTERVALS, LATE_SAMPLES, REPORT_EVERY};
 use redoubt_client::ReplicaReport;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning, rough_duration};
-use redoubt_types::{BootTime, Offset};
+use redoubt_types::{ArchiveStatus, BootTime, Offset};
 use std::collections::VecDeque;
 use std::time::Duration;
-use tokio::sync::watch;
 
-pub(super) async fn run(job: Job, state: watch::Receiver<WriterProgress>) {
+/// The state that `redoubt status` shows while this replay leaves the archive to another replay.
+pub(super) const STANDBY: &str = "standby";
+
+pub(super) async fn run(job: Job) {
     let (env, client, config) = (&job.env, &job.client, &job.config);
     let mut deadlines = Deadlines::new(config.age_max);
     let mut sampled_at = env.now_for_monitoring();
@@ -24,10 +26,13 @@ pub(super) async fn run(job: Job, state: watch::Receiver<WriterProgress>) {
                 deadlines.tails.push_back((now, journal.position.tail));
             }
         }
-        let progress = state.borrow().clone();
-        let warning = deadlines.warning(&progress, now);
+        let (progress, condition) = (job.progress.borrow().clone(), job.condition.borrow().clone());
+        let mut warnings = Vec::from_iter(deadlines.warning(&progress, now));
+        warnings.extend(warnings_about(&job, &condition));
         let (failing, standby) = (progress.failing, progress.standby);
-        let must_show = failing || progress.needs_single_writer || warning.is_some();
+        let must_show = failing || progress.needs_single_writer || !warnings.is_empty();
+        let newest = progress.last.as_ref().map(|last| (last.end.at, last.captured));
+        let restorable = condition.restorable(newest);
         let (at, replid, gaps) = match progress.last {
             Some(last) => (last.end.at, last.lineage.last().replid, last.gaps.len()),
             // The archive is still empty, but the status or another replay needs the report.
@@ -37,9 +42,9 @@ pub(super) async fn run(job: Job, state: watch::Receiver<WriterProgress>) {
             },
             None => continue,
         };
-        let reports = [ReplicaReport {
+        let report = ReplicaReport {
             address: job.url.clone(),
-            acked: at,
+            acked: restorable.map_or(Offset::ZERO, |(at, _)| at),
             sent: at,
             replid,
             state: match (failing, gaps) {
@@ -50,10 +55,55 @@ pub(super) async fn run(job: Job, state: watch::Receiver<WriterProgress>) {
                 (false, gaps) => format!("archive with {gaps} gaps"),
             },
             full_syncs: 0,
-        }];
-        let reporting = client.report_as_replay(&config.name, &reports, &[], warning.as_slice());
+        };
+        let mut status = ArchiveStatus::default();
+        (status.restorable_until, status.drill) = (restorable.map(|(_, time)| time), condition.drill);
+        let reporting = client.report_archive(&config.name, report, &status, &warnings);
         let _timed_out = env.timeout(RPC_DEADLINE, reporting).await;
     }
+}
+
+/// Returns the warnings about the results of the inspection, the verification and the drill.
+fn warnings_about(job: &Job, condition: &Condition) -> Vec<Warning> {
+    let url = &job.url;
+    let command = |name: &str| {
+        format!(
+            "`redoubt archive {name} {url} --journal {} --cluster {}`",
+            job.config.journal, job.cluster
+        )
+    };
+    let mut warnings = Vec::new();
+    if let Some(obstacle) = condition.shortfall.as_ref().and_then(|it| it.obstacle.as_ref()) {
+        let remedy = "The replay uploads the missing objects again. If this problem stays, write a key, and run `redoubt compact`. If a \
+                      lifecycle rule of the bucket removes the objects, let it keep them for longer.";
+        warnings.push(Warning::new(
+            Topic::DamagedArchive,
+            format!("{url}: {obstacle}"),
+            remedy,
+        ));
+    }
+    if let Some(damage) = condition.verification.as_ref().and_then(|it| it.failure.as_ref()) {
+        let remedy = format!(
+            "Run `redoubt compact`, so that new writes can be restored. Put an intact copy of that object back, such as an earlier \
+             version in the bucket. Then run {}, which lists all damage, and ends this problem if it finds none. Without a copy, set the \
+             replays' `archive` to a new place, restart them, and keep the old place for earlier moments.",
+            command("verify")
+        );
+        warnings.push(Warning::new(
+            Topic::DamagedArchive,
+            format!("{url}: {damage}"),
+            remedy,
+        ));
+    }
+    if let Some(failure) = condition.drill.as_ref().and_then(|it| it.failure.as_ref()) {
+        let remedy = format!(
+            "Run `redoubt compact`, and wait until `redoubt archive list` shows the new base. Then run {}, whose result replaces this \
+             one. If the dataset needs a module, add `--redis-module PATH` to that command.",
+            command("drill")
+        );
+        warnings.push(Warning::new(Topic::Drill, format!("{url}: {failure}"), remedy));
+    }
+    warnings
 }
 
 /// Compares the archive with earlier tails of the journal. This needs no other host's clock, and works while an upload hangs.

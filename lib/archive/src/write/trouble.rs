@@ -1,11 +1,13 @@
 //! Tries the store before a write is due, and turns the failures of the archive's loops into warnings for the replay's report.
 
-use super::job::Job;
+use super::job::{Job, WriteError};
+use crate::fault::StoreFault;
 use crate::limits::{FIRST_TRIAL_DEADLINE, TRIAL_DIRECTORY_EVERY, TRIAL_RETRY_EVERY, TRIAL_STORE_EVERY};
+use crate::store::{Archive, ArchiveError};
 use redoubt_env::Retry;
+use redoubt_types::BootTime;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning};
-use std::fmt::Display;
 use std::pin::pin;
 
 /// The failures of one loop that writes the archive.
@@ -22,9 +24,38 @@ impl Trouble {
         }
     }
 
-    /// Records a failure of the store.
-    pub(super) fn store_failed(&mut self, error: impl Display) {
-        self.retry.failed(self.job.env.now(), self.store_warning(error));
+    /// Records the result of one round, and returns its value.
+    pub(super) async fn record<T>(&mut self, result: Result<T, WriteError>) -> Option<T> {
+        match &result {
+            Ok(_) => self.succeeded(),
+            Err(WriteError::Archive(error)) => self.store_failed("", error),
+            Err(error) => self.journal_failed(error.to_string()).await,
+        }
+        result.ok()
+    }
+
+    /// Records a failure of the store. The warning has the words of `effect` before the error.
+    pub(super) fn store_failed(&mut self, effect: &str, error: &ArchiveError) {
+        let warning = self.store_warning(error.fault(), &format!("{effect}{error}"));
+        self.retry.failed(self.job.env.now(), warning);
+    }
+
+    /// Records that the stream can't be written. The report shows that at once, so its cause must not wait for a second failure.
+    pub(super) fn upload_failed(&mut self, error: &ArchiveError) {
+        self.retry.waits(BootTime::default());
+        self.store_failed("", error);
+    }
+
+    /// Records that expired objects can't be removed.
+    pub(super) fn removal_failed(&mut self, error: &ArchiveError) {
+        let remedy = "Allow redoubt-replay to delete objects there. Or remove `archive-keep` from its settings, and restart it. For \
+                      hosts of `redoubt setup`, run that command with `--archive-keep all`, and install the folders again.";
+        let cause = format!(
+            "{}: new writes are archived, but expired objects stay: {error}",
+            self.job.url
+        );
+        self.retry
+            .failed(self.job.env.now(), Warning::new(Topic::Archive, cause, remedy));
     }
 
     /// Records that the journal could not be read. This counts only if the journal has a quorum, because an election is no fault of the
@@ -43,25 +74,51 @@ impl Trouble {
         self.retry.succeeded();
     }
 
-    fn store_warning(&self, error: impl Display) -> Warning {
-        let mend = match self.job.url.split_once("://").map(|(scheme, _)| scheme) {
-            _ if is_directory(&self.job.url) => {
-                "Allow the system user that runs redoubt-replay to write that directory, and free space on its disk."
-            }
-            Some("gs") => {
-                "Set `GOOGLE_SERVICE_ACCOUNT` of redoubt-replay to an account that may write there, and restart the replay."
-            }
-            Some("az" | "azure" | "abfs" | "abfss" | "adl") => {
-                "Set `AZURE_STORAGE_ACCOUNT_NAME` and `AZURE_STORAGE_ACCOUNT_KEY` of redoubt-replay to an account that may write there, \
-                 and restart the replay."
-            }
-            _ => {
-                "Set `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` of redoubt-replay to a key that may write there, set `AWS_REGION` \
-                 and `AWS_ENDPOINT_URL` to the bucket's, and restart the replay."
-            }
-        };
-        let remedy = format!("{mend} Or set the replay's `archive` to another place, and restart it.");
-        Warning::new(Topic::Archive, format!("{}: {error}", self.job.url), remedy)
+    /// `fault` is `None` if an object is damaged.
+    fn store_warning(&self, fault: Option<StoreFault>, cause: &str) -> Warning {
+        let url = &self.job.url;
+        let remedy = format!(
+            "{} Or set the replay's `archive` to another place, and restart it.",
+            remedy(url, fault)
+        );
+        Warning::new(Topic::Archive, format!("{url}: {cause}"), remedy)
+    }
+}
+
+fn remedy(url: &str, fault: Option<StoreFault>) -> String {
+    let (address, key) = match Archive::variable_prefix(url) {
+        Some("GOOGLE_") => ("`archive`", "`GOOGLE_SERVICE_ACCOUNT`"),
+        Some("AZURE_") => ("`AZURE_STORAGE_ACCOUNT_NAME`", "`AZURE_STORAGE_ACCOUNT_KEY`"),
+        _ => (
+            "`AWS_REGION` and `AWS_ENDPOINT_URL`",
+            "`AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`",
+        ),
+    };
+    match (fault, is_directory(url)) {
+        (None, _) => "Put an intact copy of that object back, or remove it.".to_owned(),
+        (Some(StoreFault::Full), _) => {
+            "Free space there, or raise its quota. The replay's `archive-keep` removes old objects."
+                .to_owned()
+        }
+        (Some(StoreFault::Slow), _) => {
+            "Lower the store's other load, and check the network between this host and the store.".to_owned()
+        }
+        (Some(StoreFault::Unsupported), _) => {
+            "Enable the feature that the store's message names, or upgrade the store.".to_owned()
+        }
+        (Some(StoreFault::Denied), true) => {
+            "Allow the system user that runs redoubt-replay to write that directory.".to_owned()
+        }
+        (Some(StoreFault::Unreachable), true) => {
+            "Mount that directory's file system again, and check its disk.".to_owned()
+        }
+        (Some(StoreFault::Denied), false) => format!(
+            "Set {key} of redoubt-replay to a key that may list, read and write there, check {address}, and restart the replay."
+        ),
+        (Some(StoreFault::Unreachable), false) => format!(
+            "Start the store, and check that the bucket exists and that this host reaches it. If {address} of redoubt-replay is wrong, or \
+             {key} is missing, correct that and restart the replay."
+        ),
     }
 }
 
@@ -78,7 +135,10 @@ pub(super) async fn try_store(job: Job) {
     let mut tried = match env.timeout(FIRST_TRIAL_DEADLINE, &mut first).await {
         Ok(tried) => tried,
         Err(_) => {
-            let silent = trouble.store_warning("the archive's store does not answer");
+            let silent = trouble.store_warning(
+                Some(StoreFault::Unreachable),
+                "the store is unreachable: it does not answer",
+            );
             trouble.retry.failed(started_at, silent.clone());
             trouble.retry.failed(env.now(), silent);
             first.await
@@ -92,7 +152,7 @@ pub(super) async fn try_store(job: Job) {
         };
         match tried {
             Ok(()) => trouble.succeeded(),
-            Err(error) => trouble.store_failed(error),
+            Err(error) => trouble.store_failed("", &error),
         }
         env.sleep(pause).await;
         tried = archive.try_write().await;

@@ -28,3 +28,5 @@ run '--from-archive'
 is later redis-cli -h 10.0.0.9 get key
 run 'archive verify'
 printed 'from offset 0 to [1-9]'
+run 'archive drill'
+printed 'restored 3 keys'

@@ -148,6 +148,11 @@ async fn the_lines_that_must_match_reach_standbys_compactions_and_restores() {
             .await,
         LINES
     );
+    let log = std::fs::read_to_string(journal.dir.path().join("replay.log")).unwrap();
+    assert!(
+        !log.contains("archiving failed"),
+        "the adoption has raised a false alarm: {log}"
+    );
     let restore = |target: &Server| {
         format!(
             "restore --archive {archive} --latest --replace --into redis://{}",

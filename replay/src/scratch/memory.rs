@@ -1,0 +1,121 @@
+//! Tells whether a scratch server leaves enough memory to the other programs of its host and its cgroups.
+
+use redoubt_env::Env;
+use redoubt_env::files::read_small;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// This part of the host's memory, and of each cgroup's limit, stays free.
+const RESERVE_DIVISOR: u64 = 10;
+/// A server loads less than 100 MB in this time.
+const CHECK_EVERY: Duration = Duration::from_millis(50);
+const FILE_BYTES_MAX: usize = 64 * 1024;
+
+/// The mount point of the cgroups, and the names of a cgroup's limit, its usage, and the cache that the kernel can free at once.
+const CGROUP_V2: [&str; 4] = ["/sys/fs/cgroup", "memory.max", "memory.current", "inactive_file"];
+const CGROUP_V1: [&str; 4] = [
+    "/sys/fs/cgroup/memory",
+    "memory.limit_in_bytes",
+    "memory.usage_in_bytes",
+    "total_inactive_file",
+];
+
+/// Whether `bytes` more would leave the reserve free. That counts as true on a system that does not tell.
+pub(crate) fn has_room_for(env: &Env, bytes: u64) -> bool {
+    let read = |path: &Path| String::from_utf8(read_small(&**env.files(), path, FILE_BYTES_MAX).ok()?).ok();
+    room(&read).is_none_or(|room| room > bytes)
+}
+
+/// Returns once the reserve is no longer free.
+pub(crate) async fn wait_for_shortage(env: &Env) {
+    while has_room_for(env, 0) {
+        env.sleep(CHECK_EVERY).await;
+    }
+}
+
+/// Returns the fewest free bytes beyond the reserve, of the host and of this process's cgroups. `read` returns a file's text.
+fn room(read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let host = read(Path::new("/proc/meminfo")).and_then(|text| {
+        let (total, free) = (field(&text, "MemTotal:")?, field(&text, "MemAvailable:")?);
+        Some(1024 * free.saturating_sub(total / RESERVE_DIVISOR))
+    });
+    let memberships = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    let in_cgroups = memberships
+        .lines()
+        .flat_map(cgroups)
+        .filter_map(|(dir, [_, limit, usage, cache])| {
+            let number = |name| read(&dir.join(name))?.trim().parse::<u64>().ok();
+            let (limit, cache) = (number(limit)?, field(&read(&dir.join("memory.stat"))?, cache)?);
+            Some((limit - limit / RESERVE_DIVISOR).saturating_sub(number(usage)?.saturating_sub(cache)))
+        });
+    in_cgroups.chain(host).min()
+}
+
+/// Returns the memory cgroup that a line of /proc/self/cgroup names, and its ancestors. In a container, only the topmost may exist.
+fn cgroups(line: &str) -> Vec<(PathBuf, [&'static str; 4])> {
+    let (names, path) = match Vec::from_iter(line.splitn(3, ':'))[..] {
+        [_, "", path] => (CGROUP_V2, path),
+        [_, controllers, path] if controllers.split(',').any(|name| name == "memory") => (CGROUP_V1, path),
+        _ => return Vec::new(),
+    };
+    let dirs = Path::new(path.trim_start_matches('/')).ancestors();
+    Vec::from_iter(dirs.map(|dir| (Path::new(names[0]).join(dir), names)))
+}
+
+/// Returns the number after the word `name` at the start of a line.
+fn field(text: &str, name: &str) -> Option<u64> {
+    let mut lines = text.lines().map(str::split_whitespace);
+    lines.find_map(|mut words| {
+        words
+            .next()
+            .filter(|first| *first == name)
+            .and(words.next()?.parse().ok())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn room_with(files: &[(&str, &str)]) -> Option<u64> {
+        room(&|path| {
+            files
+                .iter()
+                .find(|(name, _)| Path::new(name) == path)
+                .map(|(_, text)| (*text).to_owned())
+        })
+    }
+
+    #[test]
+    fn the_tightest_of_the_host_and_the_cgroups_counts() {
+        let host = (
+            "/proc/meminfo",
+            "MemTotal:  1000 kB\nMemFree: 1 kB\nMemAvailable:  300 kB\n",
+        );
+        assert_eq!(room_with(&[]), None);
+        assert_eq!(room_with(&[host]), Some(200 * 1024));
+        let slice = [
+            host,
+            ("/proc/self/cgroup", "0::/slice/unit\n"),
+            ("/sys/fs/cgroup/slice/unit/memory.max", "max\n"),
+            ("/sys/fs/cgroup/slice/memory.max", "1000\n"),
+            ("/sys/fs/cgroup/slice/memory.current", "950\n"),
+            (
+                "/sys/fs/cgroup/slice/memory.stat",
+                "active_file 5\ninactive_file 250\n",
+            ),
+        ];
+        assert_eq!(room_with(&slice), Some(200));
+        let container = [
+            host,
+            ("/proc/self/cgroup", "3:cpu:/docker/1\n4:memory:/docker/1\n"),
+            ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "1000\n"),
+            ("/sys/fs/cgroup/memory/memory.usage_in_bytes", "950\n"),
+            (
+                "/sys/fs/cgroup/memory/memory.stat",
+                "inactive_file 500\ntotal_inactive_file 10\n",
+            ),
+        ];
+        assert_eq!(room_with(&container), Some(0));
+    }
+}

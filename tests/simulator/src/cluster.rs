@@ -245,6 +245,8 @@ pub(crate) struct Cluster {
     pub(crate) damaged: Shared<Option<Node>>,
     /// The paths of the files that have rotted. No file rots twice, because a node that loses both copies of its vote must be replaced.
     pub(crate) rotted: Shared<Vec<PathBuf>>,
+    /// Whether a disk has been short of space, which overrides the retention.
+    pub(crate) had_short_disk: Shared<bool>,
     /// The number of faults that wait for their end.
     pub(crate) lasting_faults: Shared<u32>,
     /// When each fault began and ended, by its number. The end is `Duration::MAX` while the fault lasts.
@@ -280,6 +282,7 @@ impl Cluster {
             admin: tokio::sync::Mutex::default(),
             damaged: Shared::default(),
             rotted: Shared::default(),
+            had_short_disk: Shared::default(),
             lasting_faults: Shared::default(),
             fault_times: Shared::default(),
             has_direct_role_changes: Shared::default(),

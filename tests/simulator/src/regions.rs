@@ -63,8 +63,6 @@ pub(crate) struct Regions {
     whole_since: Shared<Option<Duration>>,
     /// The slots that the last promotion has left without an owner.
     closed: Shared<Slots>,
-    /// Whether a disk has been short of space, which overrides the retention.
-    pub(crate) had_full_disk: Shared<bool>,
     forks: Shared<Vec<Fork>>,
     /// The users whose creation was acknowledged, with the time of the request. `None` until their client has finished.
     users: Shared<Option<Vec<(Duration, String)>>>,
@@ -115,7 +113,7 @@ impl Regions {
 /// Whether a node may have trimmed a stream that the other region lacks. The bases count towards the limit too.
 fn may_trim(cluster: &Cluster) -> bool {
     let is_large = |state: &RegionState| 2 * state.tail.get() + (1 << 20) > cluster.setup.retention.bytes;
-    cluster.regions.had_full_disk.get() || cluster.regions.states.lock().iter().any(is_large)
+    cluster.had_short_disk.get() || cluster.regions.states.lock().iter().any(is_large)
 }
 
 /// Starts both regions. The journals are paired while the faults go on.

@@ -5,12 +5,14 @@ use super::record::read_base;
 use super::{SETTLE_BOUND, eventually, in_time};
 use crate::cluster::admin::DEADLINE;
 use crate::cluster::adoption::{ADOPTED_LIST, ADOPTED_USER};
+use crate::cluster::bucket::LOSES_OBJECTS;
 use crate::cluster::clients::QUEUE;
 use crate::cluster::sentinel::master_named_by;
 use crate::cluster::users::repeat_unanswered;
 use crate::cluster::{Cell, Cluster, Journal, Node};
 use crate::machine;
 use crate::simulation::fail;
+use redoubt_archive::Contents;
 use redoubt_client::{Client, ClientConfig, TailEvent};
 use redoubt_env::Env;
 use redoubt_server_model::Dataset;
@@ -75,7 +77,7 @@ pub(super) async fn archiver_waits_before_a_gap(client: &Client) -> bool {
     let beginnings = || statuses().filter_map(|status| Some(status.description.as_ref()?.beginning));
     let partly_trimmed = beginnings().min()..beginnings().max();
     let mut reports = statuses().flat_map(|status| &status.replicas);
-    reports.any(|(_, report, _)| report.state == "failing" && partly_trimmed.contains(&Some(report.acked)))
+    reports.any(|(_, report, _)| report.state == "failing" && partly_trimmed.contains(&Some(report.sent)))
 }
 
 fn check_history(journal: &Journal, tail: u64) {
@@ -249,17 +251,30 @@ async fn check_archive(cluster: &Cluster, journal: &Journal, tail: u64) -> Resul
         cluster.archive.journal_archive(journal.id, &journal.name),
     );
     let unreadable = |error| format!("the archive can't be read: {error}");
-    let verified = redoubt_archive::verify(env, &archive, None, drop)
-        .await
-        .map_err(unreadable)?;
-    if let Some(damage) = verified.damage.first() {
-        fail(&format!("the archive is damaged: {damage}"));
+    let contents = Contents::list(&archive).await.map_err(unreadable)?;
+    let end = contents.last.end.at;
+    if end.get() < tail {
+        return Err(format!("the archive does not catch up: it is at {end} of {tail}"));
     }
-    if verified.end.get() < tail {
-        return Err(format!(
-            "the archive does not catch up: it is at {} of {tail}",
-            verified.end
-        ));
+    if let Some(obstacle) = contents.obstacle(&archive).await.map_err(unreadable)? {
+        return Err(format!("the archive does not restore: {obstacle}"));
+    }
+    let kept = journal.client(env).settings(DEADLINE).await;
+    if contents.settings(&archive).await.ok()
+        != Some(kept.map_err(|error| format!("the settings can't be read: {error}"))?)
+    {
+        return Err("the archive does not restore: it lacks the users".to_owned());
+    }
+    // After a loss, only the newest moment must be restorable.
+    let has_lost = machine::counts().contains_key(LOSES_OBJECTS);
+    if !has_lost {
+        let verified = redoubt_archive::verify(env, &archive, None, drop).await;
+        if let Some(damage) = verified.map_err(unreadable)?.damage.first() {
+            fail(&format!("the archive is damaged: {damage}"));
+        }
+        if machine::counts().contains_key("a lost object is uploaded again") {
+            fail("the archive had a hole, although the store has lost nothing");
+        }
     }
     let served = redoubt_archive::serve(env, archive).await.map_err(unreadable)?;
     let config = ClientConfig {
@@ -267,15 +282,16 @@ async fn check_archive(cluster: &Cluster, journal: &Journal, tail: u64) -> Resul
         ..journal.client_config()
     };
     let client = Client::new(served, config);
-    let described = client.describe(DEADLINE).await;
-    let beginning = described
-        .map_err(|error| format!("the archive can't be read: {error}"))?
-        .beginning;
-    // The nodes may trim the journal while the archiver is down. The archive then has a gap, and reports it.
-    let from = verified
-        .gaps
-        .last()
-        .map_or(beginning, |gap| gap.to.max(beginning));
+    let from = match has_lost {
+        true => contents.bases.last().map_or(Offset::ZERO, |base| base.at()),
+        // The nodes may trim the journal while the archiver is down. The archive then has a gap, and reports it.
+        false => contents
+            .last
+            .gaps
+            .last()
+            .map_or(Offset::ZERO, |gap| gap.to)
+            .max(contents.beginning.at),
+    };
     if compare_stream(env, &client, journal, "the archive", from).await? < tail {
         return Err("the archive does not catch up: its stream ends early".to_owned());
     }

@@ -158,7 +158,7 @@ pub(crate) async fn check_return(cluster: &Cluster) {
             if archiver_waits_before_a_gap(&journal.client(&cluster.env)).await
                 && let Some(problems) = problems.get_mut(&journal.name)
             {
-                problems.retain(|problem| problem.kind != Kind::ArchiveFails);
+                problems.retain(|problem| !matches!(problem.kind, Kind::ArchiveFails | Kind::ArchiveDamaged));
             }
         }
         match problems.iter().find(|(_, problems)| !problems.is_empty()) {

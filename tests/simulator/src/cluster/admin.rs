@@ -203,11 +203,6 @@ impl Cluster {
             .await;
     }
 
-    pub(crate) async fn add_member(&'static self) {
-        let node = self.add_node();
-        self.admit(node).await;
-    }
-
     /// Makes an empty node a member.
     pub(crate) async fn admit(&self, node: Node) {
         let change = &MemberChange::Add(self.join(node).await);

@@ -26,6 +26,7 @@ async fn wipe_and_replace(cluster: &Cluster, node: Node, meanwhile: impl Future<
     meanwhile.await;
     cluster.replace_member(node).await;
     cluster.damaged.set(None);
+    crate::check::retention::check_new_member(cluster, node).await;
 }
 
 /// Replaces `node` once a repair reports that the records which it needs have been trimmed. The manual demands this replacement.
@@ -126,7 +127,7 @@ impl Injection {
         let names = Vec::from_iter(nodes.iter().map(|node| node.name.as_str())).join(", ");
         self.begin(&format!("only {free} bytes are free on {names}"));
         nodes.iter().for_each(|node| node.disk.get().mark_troubled());
-        self.cluster.regions.had_full_disk.set(true);
+        self.cluster.had_short_disk.set(true);
         let disks = Vec::from_iter(nodes.iter().map(|node| node.disk.get().files));
         disks
             .iter()

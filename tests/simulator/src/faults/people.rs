@@ -1,6 +1,7 @@
 //! Injects an administrator's commands and mistakes.
 
 use super::{Injection, Target};
+use crate::check::retention::check_new_member;
 use crate::cluster::admin::DEADLINE;
 use crate::cluster::recover::Guards;
 use crate::cluster::{Shared, leak};
@@ -43,7 +44,9 @@ impl Injection {
         let _admin = self.cluster.admin.lock().await;
         if self.cluster.members().lock().len() < MEMBERS_MAX {
             self.begin("a member is added");
-            self.cluster.add_member().await;
+            let node = self.cluster.add_node();
+            self.cluster.admit(node).await;
+            check_new_member(self.cluster, node).await;
             machine::count("a member is added");
         }
     }

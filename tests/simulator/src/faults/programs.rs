@@ -43,7 +43,13 @@ impl Injection {
         self.begin(&format!("the object store has {trouble:?}"));
         let troubles = &self.cluster.bucket.troubles;
         troubles.lock().push(trouble);
+        if self.random.one_in(2) {
+            self.cluster.bucket.lose_objects(&mut self.random).await;
+        }
         self.last().await;
+        if self.random.one_in(4) {
+            self.cluster.bucket.lose_objects(&mut self.random).await;
+        }
         troubles.lock().retain(|other| *other != trouble);
     }
 }

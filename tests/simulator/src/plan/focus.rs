@@ -47,6 +47,7 @@ pub(crate) enum Setting {
     OneFault,
     Regions,
     Administrator,
+    ShortHistory,
 }
 
 pub(super) fn name_of(value: &impl ValueEnum) -> String {
@@ -125,6 +126,15 @@ impl Focus {
                 (setup.editlog_bytes, setup.merge_bytes, setup.value_bytes_max) =
                     (32 * KIB, 128 * KIB, 32 * KIB);
                 (setup.retention, setup.scrub_every) = (Retention::default(), Duration::from_secs(4));
+            }
+            // The nodes soon trim, and then always keep an earlier base.
+            Focus::Setting(Setting::ShortHistory) => {
+                (setup.duration, setup.value_bytes_max) = (Duration::from_secs(20), 4 * KIB);
+                (setup.editlog_bytes, setup.merge_bytes) = (32 * KIB, 0);
+                setup.retention = Retention {
+                    age: Duration::from_secs(5),
+                    bytes: 8 * KIB * KIB,
+                };
             }
             Focus::Kind(Corrupt) => setup.value_bytes_max = setup.value_bytes_max.max(100 * KIB),
             // Most editlogs then begin inside a transaction, and each base allows a trim.

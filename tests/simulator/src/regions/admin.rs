@@ -212,8 +212,7 @@ async fn save(
 ) -> Result<BTreeSet<Token>, Failure> {
     let beginning = seen.journal.beginning;
     if fork < beginning {
-        if seen.status.own.tail.get() <= cluster.setup.retention.bytes && !cluster.regions.had_full_disk.get()
-        {
+        if seen.status.own.tail.get() <= cluster.setup.retention.bytes && !cluster.had_short_disk.get() {
             fail(&format!(
                 "unmirrored writes are trimmed: the fork is at {fork}, and the log begins at {beginning}"
             ));

@@ -9,7 +9,7 @@ LONG_RUN = $(NEW_SEEDS) REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACK
 .PHONY: sentinel-clients replica-readers cluster-clients rolling-clients planned-events three-hosts from-sentinel examples day regions
 .PHONY: ui-check nightly release simulator simulate simulate-planted record-planted compare hunt outages remedies memory-limits
 .PHONY: server-faults calm hosts client-mode folds adoption configurations journals shards operator members handovers kubernetes
-.PHONY: record-greetings fuzz
+.PHONY: record-greetings fuzz stores
 
 compare hunt outages hosts journals: export PROXY_THREADS := $(PROXY_THREADS)
 journals shards: export NODE_THREADS := $(NODE_THREADS)
@@ -155,6 +155,11 @@ outages: servers release
 help.remedies = cause each kind of problem, and follow its printed remedy
 remedies: servers versions nextest test-build
 	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all -E 'binary(=remedies) & not test(/^(server_faults|calm)::/)'
+
+help.stores = the archive in MinIO and Azurite, with a wrong key, a key that can't delete and a restart of the store; needs Node.js
+stores: servers minio clients nextest test-build
+	@$(FETCH) azurite-blob
+	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all -E 'test(/^bases::archive_stores::/)'
 
 help.memory-limits = count the keys that Redoubt and a stock master keep under each eviction policy and three limits (5 GiB of memory)
 memory-limits: servers nextest test-build

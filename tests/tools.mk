@@ -1,13 +1,13 @@
 # Fetches or installs the programs that other targets need. The Makefile includes this file.
 
 .PHONY: system-tools system-packages nextest ruff cxx twemproxy servers networks etcd prometheus api-server versions debian schemas
-.PHONY: clients
+.PHONY: clients minio
 
 # Installs the missing system packages of $(1). A package that starts a service must be unpacked with $(FETCH) instead.
 install = tests/install-packages $(1)
 
 # Everything that `make test-system` needs besides the build.
-system-tools: system-packages servers nextest networks versions clients debian schemas api-server prometheus
+system-tools: system-packages servers nextest networks versions clients debian schemas api-server prometheus minio
 
 # Lists all missing packages at once, before any target installs its own.
 system-packages:
@@ -42,6 +42,10 @@ etcd:
 
 prometheus:
 	@$(FETCH) prometheus
+
+# A real S3 server, and its client.
+minio:
+	@$(FETCH) minio mc
 
 # A Kubernetes API server with its controller manager: from conda-forge, or built with Go.
 api-server: etcd

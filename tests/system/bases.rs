@@ -3,6 +3,7 @@
 mod archive;
 mod archive_checks;
 mod archive_list;
+mod archive_stores;
 mod compaction;
 mod restore;
 mod restore_into_live;

@@ -186,7 +186,10 @@ fn a_move_that_waits_for_the_targets_clock_is_reported() {
 /// Two wiped nodes are replaced, and all members trim the archiver's next bytes. An archiver that goes on waiting fails the seed.
 #[test]
 fn an_archiver_does_not_wait_for_former_members() {
-    let trace = assert_reaches(&["8000025"], &["an archive is compared"]);
+    let trace = assert_reaches(
+        &["14", "--focus", "object-store,wipe-disk"],
+        &["an archive is compared"],
+    );
     assert!(trace.contains("waiting for the other nodes"), "{trace}");
 }
 

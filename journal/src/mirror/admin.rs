@@ -103,7 +103,7 @@ pub(crate) async fn prepare(
         RegionAction::AddMirror(mirror) => add_mirror(&own, mirror, &reading, only_check).map(|it| vec![it]),
         RegionAction::RejoinAt(saved_from) => {
             check_rejoin(&own, &reading)?;
-            match fork::find(copy, &client, &own, &reading).await? < saved_from {
+            match fork::find(copy, remote, &own, &reading).await? < saved_from {
                 true => Err("the source lacks more writes than were saved".to_owned()),
                 false => Ok(vec![RegionChange::Rejoin]),
             }

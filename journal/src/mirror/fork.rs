@@ -3,11 +3,12 @@
 //! A source whose disks came back from a snapshot may write other bytes under a replid that the mirror knows. Once it has passed the
 //! mirror's tail, neither the lineages nor the tails show that.
 
+use super::remote::Remote;
 use crate::admission::Admission;
 use crate::base::commit::BaseCheckError;
 use crate::copy::JournalCopy;
 use crate::region_link::Reading;
-use redoubt_client::{Client, TailEvent};
+use redoubt_client::TailEvent;
 use redoubt_env::blocking::lock;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{Chain, Offset};
@@ -15,7 +16,7 @@ use redoubt_types::{Chain, Offset};
 /// Returns whether the stream of `other` has `chain` at the offset `at`.
 async fn has_chain(
     copy: &JournalCopy,
-    client: &Client,
+    remote: &Remote,
     other: &Reading,
     (at, chain): (Offset, Chain),
 ) -> Result<bool, String> {
@@ -23,7 +24,8 @@ async fn has_chain(
         return Ok((at, chain) == (other.state.tail, other.tail_chain));
     }
     let compare = async {
-        let mut tailer = client.tail_at_leader(at);
+        // The pair knows the partner by its first cluster id. Each rejoin gives it another, and a tail needs the current one.
+        let mut tailer = remote.client(copy, other.cluster).tail_at_leader(at);
         loop {
             match tailer.next().await.map_err(|error| error.to_string())? {
                 TailEvent::Entry(entry) => return Ok(chain.extend(&entry.bytes) == entry.chain_end),
@@ -37,7 +39,7 @@ async fn has_chain(
 }
 
 /// Whether this mirror's copier has met other bytes at the `source`, and the chains at this mirror's tail are not known to agree.
-pub(super) async fn has_other_bytes(copy: &JournalCopy, client: &Client, source: &Reading) -> bool {
+pub(super) async fn has_other_bytes(copy: &JournalCopy, remote: &Remote, source: &Reading) -> bool {
     let (revision, position) = {
         let own = &copy.state().admission;
         (own.region().revision, own.position())
@@ -47,7 +49,7 @@ pub(super) async fn has_other_bytes(copy: &JournalCopy, client: &Client, source:
         return false;
     }
     // The copier may only have had the fragments of a transaction that the source has dropped.
-    let agrees = has_chain(copy, client, source, (position.tail, position.tail_chain)).await == Ok(true);
+    let agrees = has_chain(copy, remote, source, (position.tail, position.tail_chain)).await == Ok(true);
     if agrees {
         lock(link).other_bytes_at = None;
     }
@@ -60,7 +62,7 @@ pub(super) async fn has_other_bytes(copy: &JournalCopy, client: &Client, source:
 /// little. Only the lineages count at an offset that a journal has trimmed.
 pub(super) async fn find(
     copy: &JournalCopy,
-    client: &Client,
+    remote: &Remote,
     own: &Admission,
     source: &Reading,
 ) -> Result<Offset, String> {
@@ -68,7 +70,7 @@ pub(super) async fn find(
     let mut fork = source.shared_end(own).unwrap_or(Offset::ZERO);
     while fork > Offset::ZERO && fork >= source.beginning {
         let agrees = match copy.standpoint(fork).await {
-            Ok(at) => has_chain(copy, client, source, (fork, at.chain))
+            Ok(at) => has_chain(copy, remote, source, (fork, at.chain))
                 .await
                 .map_err(unknown)?,
             Err(BaseCheckError::Trimmed { .. }) => true,

@@ -27,7 +27,7 @@ pub(super) async fn run(
     loop {
         let asked_at = env.now();
         let revision = copy.state().admission.region().revision;
-        let is_urgent = match read_and_compare(copy, &client).await.map(Arc::new) {
+        let is_urgent = match read_and_compare(copy, remote, &client).await.map(Arc::new) {
             Ok(reading) => {
                 lock(link).record_answer(&copy.state().admission, reading.clone(), asked_at, env.now());
                 let leader = reading.leader.clone();
@@ -59,7 +59,11 @@ pub(super) async fn run(
 }
 
 /// Reads the other journal, and compares the mirror's stream with a later state of the source's.
-pub(super) async fn read_and_compare(copy: &JournalCopy, client: &Client) -> Result<Reading, String> {
+pub(super) async fn read_and_compare(
+    copy: &JournalCopy,
+    remote: &Remote,
+    client: &Client,
+) -> Result<Reading, String> {
     let before = Stream::of(&copy.state().admission);
     let mut reading = read(client, copy.consensus.cluster(), None).await?;
     if redoubt_env::planted::on("r12_offsets_alone") {
@@ -75,6 +79,6 @@ pub(super) async fn read_and_compare(copy: &JournalCopy, client: &Client) -> Res
             && is_behind_mirror()
             && copy.confirm().await.is_ok()
             && is_behind_mirror())
-        || fork::has_other_bytes(copy, client, &reading).await;
+        || fork::has_other_bytes(copy, remote, &reading).await;
     Ok(reading)
 }

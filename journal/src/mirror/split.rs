@@ -141,7 +141,7 @@ async fn record_relative(copy: &JournalCopy, client: &Client, other: Reading, re
 
 /// Returns a new reading of the partner or of a relative.
 pub(super) async fn read_relative(copy: &JournalCopy, remote: &Remote) -> Result<Reading, String> {
-    let other = read_and_compare(copy, &remote.client_of(copy, None)).await;
+    let other = read_and_compare(copy, remote, &remote.client_of(copy, None)).await;
     let other = other.map_err(|why| format!("the other region does not answer: {why}"))?;
     match is_relative(copy, &other) {
         true => Ok(other),

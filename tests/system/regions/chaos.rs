@@ -227,7 +227,8 @@ async fn every_write_of_a_lost_region_is_kept_or_saved() {
         return;
     };
     let (mut source, mut saved) = (0, BTreeSet::new());
-    for round in 0..env_number("REGIONS_DISASTERS").unwrap_or(1) {
+    // In the second round, the source is a journal that has rejoined.
+    for round in 0..env_number("REGIONS_DISASTERS").unwrap_or(2) {
         link.set_cut(true);
         load.wait_for_writes(source).await;
         // Otherwise the region is only cut off, and keeps acknowledging writes.

@@ -197,7 +197,14 @@ pub(super) fn on_surviving_servers(cluster: &Cluster) -> BTreeSet<Token> {
 pub(super) async fn choose(cluster: &'static Cluster, keeps_old: bool, message: &str) {
     let Recovered { kept, empty, .. } = cluster.administrator.recovery.get().unwrap_or_default();
     let mut old = cluster.members().get();
-    old.retain(|node| !kept.contains(node) && !empty.contains(node) && message.contains(&node.address()));
+    old.retain(|node| !kept.contains(node) && !empty.contains(node));
+    // An old node's own warning names that node's whole cluster, and the address of a recovered node.
+    if !old
+        .iter()
+        .any(|node| message.starts_with(&format!("Node {}:", node.name)))
+    {
+        old.retain(|node| message.contains(&node.address()));
+    }
     if old.is_empty() {
         fail(&format!("a verdict names a cluster that is gone: {message}"));
     }

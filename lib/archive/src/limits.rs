@@ -44,6 +44,8 @@ pub(crate) const RETRY_MAX: Duration = Duration::from_secs(600);
 pub(crate) const STANDBY_PAUSE: Duration = Duration::from_secs(15);
 /// How long to keep asking the journal's nodes for the next chunk of a base.
 pub(crate) const BASE_CHUNK_DEADLINE: Duration = Duration::from_secs(40);
+/// After this wait for a chunk, the writer asks whether any node still holds the base.
+pub(crate) const BASE_STALL: Duration = Duration::from_secs(5);
 /// The pause after a failure of the store or the journal.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// The same after the beginning of a journal with an empty archive has moved.

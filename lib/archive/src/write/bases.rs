@@ -8,15 +8,18 @@ use super::trouble::Trouble;
 use crate::inspect::Inspector;
 use crate::inspect::chain::Findings;
 use crate::limits::{
-    BASE_CHUNK_DEADLINE, BASES_EVERY, BASES_PAUSE_MIN, INSPECT_PAUSES_MAX, PAGE_OBJECTS, REQUESTS_AT_ONCE,
+    BASE_CHUNK_DEADLINE, BASE_STALL, BASES_EVERY, BASES_PAUSE_MIN, INSPECT_PAUSES_MAX, PAGE_OBJECTS,
+    REQUESTS_AT_ONCE,
 };
 use crate::span::Span;
 use crate::store::ArchiveError;
 use futures_util::future::try_join_all;
 use futures_util::stream;
+use redoubt_client::ClientError;
 use redoubt_env::planted;
 use redoubt_types::{Base, BootTime, Offset};
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 
 /// The state of the task that maintains the archive's bases.
 struct BaseArchiver {
@@ -201,12 +204,32 @@ impl BaseArchiver {
     async fn copy(&self, base: &Base) -> Result<(), WriteError> {
         let reader = self.job.client.read_base(base, 0, BASE_CHUNK_DEADLINE);
         let rdb = stream::try_unfold(reader, |mut reader| async {
-            let chunk = reader.next().await?;
+            let chunk = self.unless_removed(base, reader.next()).await?;
             Ok::<_, WriteError>(chunk.map(|chunk| (chunk, reader)))
         });
         self.job.archive.put_base(base, rdb).await?;
         tracing::info!(base = %base.name, bytes = base.bytes, "archived a base");
         Ok(())
+    }
+
+    /// Waits for a read of `base`. Gives up if the read stalls and no node holds the base, because a newer base must then be copied.
+    async fn unless_removed<T>(
+        &self,
+        base: &Base,
+        read: impl Future<Output = Result<T, ClientError>>,
+    ) -> Result<T, ClientError> {
+        let mut read = pin!(read);
+        loop {
+            if let Ok(result) = self.job.env.timeout(BASE_STALL, &mut read).await {
+                return result;
+            }
+            if matches!(self.job.client.bases().await, Ok((held, _)) if !held.contains(base)) {
+                return Err(ClientError::Unavailable(format!(
+                    "no node holds base {}",
+                    base.name
+                )));
+            }
+        }
     }
 
     async fn remove_expired(&mut self) {

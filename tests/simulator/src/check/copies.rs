@@ -64,8 +64,10 @@ pub(crate) async fn check(cluster: &Cluster, journal: &Journal) {
             }
         };
         if eventually(env, SETTLE_BOUND, is_delayed).await {
-            env.sleep(GAP_WAIT).await;
-            eventually(env, SETTLE_BOUND, || check_archive(cluster, journal, tail)).await;
+            eventually(env, GAP_WAIT + SETTLE_BOUND, || {
+                check_archive(cluster, journal, tail)
+            })
+            .await;
         }
     }
 }

@@ -181,6 +181,7 @@ async fn confirmed_report(
     // The reports count only if the same node still leads.
     (journal.node == node).then_some(LeaderReport {
         leader: node,
+        is_just_recovered: journal.lineage.recovered_in(cluster) == Some(journal.lineage.last().replid),
         writer: journal.writer,
         cells: status.cells,
         vitals,

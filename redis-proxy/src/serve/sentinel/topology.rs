@@ -39,6 +39,8 @@ const REMOTE_MASTER_AGE_MAX: Duration = Duration::from_secs(15);
 pub(super) struct LeaderReport {
     pub(super) leader: NodeId,
     pub(super) writer: Writer,
+    /// Whether no cell has been promoted since a recovery. The last writer then belongs to the old cluster, and may still serve there (H26).
+    pub(super) is_just_recovered: bool,
     /// Each cell's last report, and its age.
     pub(super) cells: Vec<(Cell, Duration)>,
     /// The leader's vitals, which have the cells' details.
@@ -207,7 +209,10 @@ impl Topology {
         self.cells.clone_from(&report.cells);
         // A Sentinel that starts while no cell serves names the last writer, as the other Sentinels do. A mirror's last writer served before
         // a switch, so it is not the last master.
-        if self.master.is_none() && report.region().is_none_or(|it| it.own.role.leads()) {
+        if self.master.is_none()
+            && !report.is_just_recovered
+            && report.region().is_none_or(|it| it.own.role.leads())
+        {
             let epoch = report.writer.epoch.map_or(0, |epoch| epoch.get());
             self.master = Master::of_writer(&report.writer, now).filter(|master| master.epoch <= epoch);
         }

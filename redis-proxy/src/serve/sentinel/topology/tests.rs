@@ -60,6 +60,7 @@ impl History {
         let mut history = History {
             topology: Topology::new("a:3".to_owned()),
             report: LeaderReport {
+                is_just_recovered: false,
                 leader: NodeId::new(1).unwrap(),
                 writer: writer(1, 'a'),
                 cells: vec![(cell('a'), Duration::ZERO), (cell('b'), Duration::ZERO)],
@@ -124,6 +125,22 @@ impl History {
 }
 
 const NOTHING: [&str; 0] = [];
+
+#[test]
+fn h26_a_new_sentinel_does_not_name_the_writer_from_before_a_recovery() {
+    for is_just_recovered in [false, true] {
+        let mut history = History::new();
+        history.topology = Topology::new("b:3".to_owned());
+        (history.report.writer.released, history.report.is_just_recovered) = (true, is_just_recovered);
+        history.poll(1);
+        assert_eq!(
+            history.topology.view(PortKind::Plain).master.is_none(),
+            is_just_recovered
+        );
+        history.push(writer(2, 'b'));
+        assert_eq!(history.topology.view(PortKind::Plain).epoch, 2);
+    }
+}
 
 #[test]
 fn former_master_is_a_down_replica_until_it_catches_up() {

@@ -50,8 +50,8 @@ pub(crate) struct Administrator {
     disturbances: Shared<(u32, Duration)>,
     /// Whether a command has had a flag that accepts a loss.
     has_consented: Shared<bool>,
-    /// Whether a region has left its pair. Nothing fences the other region then.
-    has_removed: Shared<bool>,
+    /// Whether nothing fences a second writer. A region has left its pair, or the recovered node's log had no lineage to mark.
+    lacks_fence: Shared<bool>,
     /// Whether the administrator has made two independent journals on purpose.
     pub(crate) are_independent: Shared<bool>,
     /// The writes in the files that the commands have saved.
@@ -127,7 +127,18 @@ pub(crate) async fn check(cluster: &'static Cluster) {
     }
     let until = clock::now() + REMEDIES_BOUND;
     let followed = env.timeout(REMEDIES_BOUND + SETTLE_BOUND, async {
-        while let Err(why) = remedies::follow_after_faults(cluster, &mut random).await {
+        // A verdict may take some seconds to show two writers. The monitor checks that time.
+        let unless_two = |()| {
+            if watch::has_two_writers(cluster) {
+                Err("two writers go on".to_owned())
+            } else {
+                Ok(())
+            }
+        };
+        while let Err(why) = remedies::follow_after_faults(cluster, &mut random)
+            .await
+            .and_then(unless_two)
+        {
             if clock::now() > until {
                 fail(&format!("the remedies do not lead to well: {why}"));
             }

@@ -159,7 +159,7 @@ async fn remove(cluster: &Cluster, region: Region) -> Result<(), Failure> {
         return Ok(());
     }
     let administrator = &cluster.administrator;
-    administrator.has_removed.set(true);
+    administrator.lacks_fence.set(true);
     let other = Region::read(cluster, 1 - region.number).await;
     let has_left = other.is_ok_and(|it| it.state().role == Source && it.state().partner.is_none());
     let after = region.change(cluster, RegionAction::RemoveMirror).await?;

@@ -130,6 +130,7 @@ async fn follow_the_manual(
         ));
     }
     cluster.administrator.has_consented.set(true);
+    *cluster.administrator.lacks_fence.lock() |= recovered.survivor.began_as.is_none();
     machine::count("a node is recovered");
     let missed = |name: &JournalName| writes::acknowledged(cluster, name, (stopped_at, Duration::MAX));
     update(cluster, |it| {

@@ -38,7 +38,7 @@ async fn watch(env: &Env, cluster: &Cluster, journal: &Journal) {
             one_writer_at = clock::now();
         }
         let lasted = || clock::now().saturating_sub(one_writer_at.max(calm_since(cluster)));
-        if lasted() > FENCE_BOUND && !cluster.administrator.has_removed.get() {
+        if lasted() > FENCE_BOUND && !cluster.administrator.lacks_fence.get() {
             fail(&format!(
                 "two writers go on: those of {name}, for {:.1?}",
                 lasted()
@@ -52,7 +52,7 @@ async fn watch(env: &Env, cluster: &Cluster, journal: &Journal) {
         let has_ended = lasted() <= NOTICE_BOUND || cluster.admin.try_lock().is_err();
         match problems.iter().any(|problem| problem.level == Level::Down) {
             true => machine::count(TWO_WRITERS),
-            false if has_ended => {}
+            false if has_ended || has_just_ended(env, cluster, journal).await => {}
             false => fail(&format!(
                 "two writers stay unnoticed: {} says {}",
                 journal.members.lock()[0].name,
@@ -62,11 +62,22 @@ async fn watch(env: &Env, cluster: &Cluster, journal: &Journal) {
     }
 }
 
+/// A master still counts as a writer for a moment after its last acknowledgement.
+async fn has_just_ended(env: &Env, cluster: &Cluster, journal: &Journal) -> bool {
+    env.sleep(writes::RECENT).await;
+    writes::writers(cluster, &journal.name).len() < 2
+}
+
 /// Keeps the administrator from ending a split before its checks are due.
 pub(super) async fn wait_for_a_verdict_on_two_writers(cluster: &Cluster) {
     cluster.env.sleep(NOTICE_BOUND / 2).await;
-    let has_two = |(_, journal): (usize, &Journal)| writes::writers(cluster, &journal.name).len() > 1;
-    if journals(cluster).into_iter().any(has_two) {
+    if has_two_writers(cluster) {
         cluster.env.sleep(FENCE_BOUND).await;
     }
+}
+
+/// Whether a journal has two writers that the administrator does not want.
+pub(super) fn has_two_writers(cluster: &Cluster) -> bool {
+    let has_two = |(_, journal): (usize, &Journal)| writes::writers(cluster, &journal.name).len() > 1;
+    !cluster.administrator.are_independent.get() && journals(cluster).into_iter().any(has_two)
 }

@@ -23,7 +23,7 @@ pub(super) const SAVED: &str = "a lost write is in a saved file";
 
 const LIST: List = List(0, 0);
 /// A master that has acknowledged a write within this time counts as a writer.
-const RECENT: Duration = Duration::from_secs(2);
+pub(super) const RECENT: Duration = Duration::from_secs(2);
 
 /// Starts a client for each cell of `journal`.
 pub(crate) fn add(cluster: &'static Cluster, journal: &'static Journal) {

@@ -107,7 +107,12 @@ pub(crate) async fn check_last_event(cluster: &'static Cluster) {
             );
             queue.closed_at.set(None);
             cause_event(cluster, journal, serving, event, &mut random).await;
-            wait_until(cluster, || queue.closed_at.get().is_some()).await;
+            // A client that got `-BUSY` has left by itself, so the event may find none to close.
+            let until = clock::now() + DRAIN_MAX;
+            wait_until(cluster, || {
+                queue.closed_at.get().is_some() || (has_script && clock::now() > until)
+            })
+            .await;
         };
         tokio::join!(biased; script, strike);
     };

@@ -77,6 +77,7 @@ impl Injection {
             return;
         }
         self.begin(&format!("{} gets a write directly", cell.server.name));
+        let process = cell.server.pid();
         let read_only = |value| ["CONFIG", "SET", "replica-read-only", value];
         self.send_to_server(&[&read_only("no"), &["RPUSH", STRAY, "element"], &read_only("yes")])
             .await;
@@ -95,7 +96,8 @@ impl Injection {
             bases.dedup();
             cluster.env.sleep(Duration::from_millis(500)).await;
         }
-        if has_stray() || is_pending {
+        // A server that has ended may have left the key in its RDB file.
+        if has_stray() || is_pending || cell.server.pid() != process {
             if bases.len() == 3 && self.journal.cells.lock().len() == 2 && machine::counts()[INJECTED] == 1 {
                 fail(&format!(
                     "a compaction overlooks a difference: {} has a stray key",

@@ -9,11 +9,13 @@ use crate::{small_files, timestamp};
 use actions::Actions;
 use redoubt_client::{Client, ClientError, EventKind, JournalEvent};
 use redoubt_env::Env;
+use redoubt_resp::compatibility::is_older;
 use redoubt_security::{Caller, ClusterTls, Role};
 use redoubt_types::WallTime;
 use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_verdict::product_and_version;
 use serde::Serialize;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 /// After a request to a node fails, the command waits this long before it asks another node.
@@ -59,8 +61,12 @@ struct EventView {
     message: String,
 }
 
-/// Returns an event's name, the cell that caused it, and a sentence that describes it.
-pub(crate) fn describe_event(kind: &EventKind) -> (&'static str, Option<&str>, String) {
+/// Returns an event's name, the cell that caused it, and a sentence that describes it. `last_server` is the last master's server in the
+/// earlier events, and is updated.
+pub(crate) fn describe_event<'a>(
+    kind: &'a EventKind,
+    last_server: &mut String,
+) -> (&'static str, Option<&'a str>, String) {
     match kind {
         EventKind::Acquired {
             cell,
@@ -82,7 +88,15 @@ pub(crate) fn describe_event(kind: &EventKind) -> (&'static str, Option<&str>, S
             goes_on,
         } => {
             let verb = if *goes_on { "continues with" } else { "promotes" };
-            ("serves", Some(cell), format!("{cell} {verb} {server}"))
+            let former = std::mem::replace(last_server, server.clone());
+            let remark = match is_older(&former, server) {
+                true => format!(
+                    ": it is newer than {}, which can no longer take over",
+                    product_and_version(&former)
+                ),
+                false => String::new(),
+            };
+            ("serves", Some(cell), format!("{cell} {verb} {server}{remark}"))
         }
         EventKind::Base(bytes) => ("base", None, format!("a new base was stored ({bytes} bytes)")),
         EventKind::Adopted => (
@@ -98,8 +112,8 @@ pub(crate) fn describe_event(kind: &EventKind) -> (&'static str, Option<&str>, S
     }
 }
 
-fn line(journal: Option<String>, event: &JournalEvent, output: Output) -> String {
-    let (name, cell, message) = describe_event(&event.what);
+fn line(journal: Option<String>, event: &JournalEvent, last_server: &mut String, output: Output) -> String {
+    let (name, cell, message) = describe_event(&event.what, last_server);
     let epoch = event.epoch.map(|e| e.get());
     match output {
         Output::Table => {
@@ -185,7 +199,7 @@ async fn print_events(
     actions: &Actions,
 ) -> Result<(), Failure> {
     let (last, has_received_event) = (Cell::new(0), Cell::new(false));
-    let bases = Cell::new(BaseCount::default());
+    let (bases, last_server) = (Cell::new(BaseCount::default()), RefCell::default());
     let print = |event: JournalEvent| {
         last.set(event.number);
         has_received_event.set(true);
@@ -199,7 +213,12 @@ async fn print_events(
                 return true;
             }
         }
-        output::line(&line(output::name_of(client.journal()), &event, output));
+        output::line(&line(
+            output::name_of(client.journal()),
+            &event,
+            &mut last_server.borrow_mut(),
+            output,
+        ));
         true
     };
     let failure = |error| Failure::from_client_error("can't read the events", &error);

@@ -7,9 +7,10 @@ use crate::leader::{Leader, LeaderView, SETTINGS_WAIT, SILENT_PROXY, reason_of};
 use crate::output;
 use redoubt_client::{Cell, Client, Writer, WriterError};
 use redoubt_env::Env;
+use redoubt_resp::compatibility::is_older;
 use redoubt_resp::configuration::{Difference, Lines};
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_verdict::hand_over_refusal;
+use redoubt_verdict::{hand_over_refusal, product_and_version};
 use std::time::Duration;
 
 /// How long the command waits for the handover. A handover completes or expires well before this limit.
@@ -99,6 +100,7 @@ impl Handover<'_> {
                             "  {} hands over to {}",
                             self.before.holder_name, next.name
                         ));
+                        self.note_if_one_way(&next);
                         return Ok(next);
                     }
                     Err(WriterError::Refused { message, .. }) => Failure::failed(message),
@@ -115,6 +117,20 @@ impl Handover<'_> {
                 return Err(refused);
             }
             env.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn note_if_one_way(&self, next: &Cell) {
+        if let Some(master) = self
+            .before
+            .session
+            .as_ref()
+            .filter(|it| is_older(&it.server, &next.server))
+        {
+            let [old, new] = [&master.server, &next.server].map(|server| product_and_version(server));
+            output::note(&format!(
+                "  this handover is one-way: once {new} has served, no {old} can take over"
+            ));
         }
     }
 

@@ -92,7 +92,7 @@ async fn the_leader_shows_an_obstacle_only_while_no_replay_can_compact() {
         );
         let deadline = Duration::from_secs(30);
         let sending = client.report_compaction("a", holder, (0, false), (&report, obstacle), &[], deadline);
-        assert!(!sending.await.unwrap());
+        assert!(!sending.await.unwrap().is_assigned);
     };
     let offer_as_older_replay = async |holder, state: v1::FoldState, text: String| {
         let offer = v1::OfferFoldRequest {

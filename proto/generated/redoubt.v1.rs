@@ -10644,6 +10644,9 @@ pub struct ReportCompactionRequest {
 pub struct ReportCompactionResponse {
     #[prost(message, optional, tag = "1")]
     pub response: ::core::option::Option<OfferFoldResponse>,
+    /// The journal needs a compaction because a disk or its quota is short of space.
+    #[prost(bool, tag = "2")]
+    pub needs_space: bool,
 }
 /// Why a node's copy of a journal is closed. Treat an unknown value as a failed copy.
 #[non_exhaustive]
@@ -10758,6 +10761,8 @@ pub enum WarningTopic {
     DamagedArchive = 13,
     /// An archive's last drill has failed, or a scheduled one can't run.
     Drill = 14,
+    /// A replay does not compact, because the master's older server could not load its base.
+    Upgrade = 15,
 }
 impl WarningTopic {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -10781,6 +10786,7 @@ impl WarningTopic {
             Self::TwoClusters => "WARNING_TOPIC_TWO_CLUSTERS",
             Self::DamagedArchive => "WARNING_TOPIC_DAMAGED_ARCHIVE",
             Self::Drill => "WARNING_TOPIC_DRILL",
+            Self::Upgrade => "WARNING_TOPIC_UPGRADE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -10801,6 +10807,7 @@ impl WarningTopic {
             "WARNING_TOPIC_TWO_CLUSTERS" => Some(Self::TwoClusters),
             "WARNING_TOPIC_DAMAGED_ARCHIVE" => Some(Self::DamagedArchive),
             "WARNING_TOPIC_DRILL" => Some(Self::Drill),
+            "WARNING_TOPIC_UPGRADE" => Some(Self::Upgrade),
             _ => None,
         }
     }

@@ -12,7 +12,7 @@ const VERSION_BYTES_MAX: usize = 64;
 /// A node keeps this many warnings of one program.
 const WARNINGS_MAX: usize = 32;
 
-const TOPICS: [(Topic, v1::WarningTopic); 14] = [
+const TOPICS: [(Topic, v1::WarningTopic); 15] = [
     (Topic::Outage, v1::WarningTopic::Outage),
     (Topic::WritesFail, v1::WarningTopic::WritesFail),
     (Topic::Refusals, v1::WarningTopic::Refusals),
@@ -27,6 +27,7 @@ const TOPICS: [(Topic, v1::WarningTopic); 14] = [
     (Topic::TwoClusters, v1::WarningTopic::TwoClusters),
     (Topic::DamagedArchive, v1::WarningTopic::DamagedArchive),
     (Topic::Drill, v1::WarningTopic::Drill),
+    (Topic::Upgrade, v1::WarningTopic::Upgrade),
 ];
 
 /// A condition's index is its number in the schema.

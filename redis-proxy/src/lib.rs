@@ -78,6 +78,7 @@ async fn run_until(
     let env = env.with_threads("clients", config.threads()).await;
     let env = env.map_err(|e| Error::Config(format!("--threads: can't start a thread for clients: {e}")))?;
     let upstream = config.reloaded_upstream(&env, &reloads).map_err(Error::Config)?;
+    let upstream = upstream.allowing(&arguments.allow_subcommand);
     let ports = Ports::open(&env, &mut config, reloads).await?;
     tracing::info!(
         upstream = upstream.address(),

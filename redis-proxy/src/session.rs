@@ -110,7 +110,7 @@ impl Session {
             epoch,
             replid,
             run_id,
-            peers: Peers::new(upstream.own_user()),
+            peers: Peers::of(&upstream),
             upstream,
             pressure: Pressure::new(uncommitted_max, hold.committed()),
             clean: CleanReads::new(hold.committed()),

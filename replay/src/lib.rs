@@ -16,7 +16,6 @@ mod compact;
 mod config;
 mod error;
 mod feed;
-mod keyspace;
 mod master;
 mod metrics;
 mod rebuild;

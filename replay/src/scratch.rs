@@ -1,16 +1,21 @@
 //! Runs a scratch server: a temporary stock server that is fed the journal up to one offset and then writes its RDB.
 //!
-//! The server listens only on a socket in its own directory, which only this process's user may enter. A directory is in use as long as its
-//! lock is held. If a replay is killed, the next replay removes its leftover server and directory ([`remove_orphans`]).
+//! The server listens only on a socket in its own directory, which only this process's user may enter.
 
 mod ahead;
 mod configuration;
 mod content;
+mod digests;
+mod directory;
 mod fingerprint;
+mod loaded;
 pub(crate) mod memory;
 
 pub(crate) use content::{RdbContent, difference, uncompared_warning};
+pub(crate) use digests::difference_by_server;
+pub(crate) use directory::{WorkDir, remove_orphans};
 pub(crate) use fingerprint::Fingerprint;
+pub(crate) use loaded::LoadedRdb;
 
 use crate::config::{
     SCRATCH_FREE_BYTES_MIN, SCRATCH_POLL_EVERY, SCRATCH_SAVE_DEADLINE, SCRATCH_START_DEADLINE, ScratchConfig,
@@ -22,22 +27,19 @@ use crate::source::{HistoryError, StreamPosition};
 use configuration::MasterConfiguration;
 use content::ContentError;
 use redoubt_client::{Client, Description};
-use redoubt_env::files::{DirLock, Files, write_private};
+use redoubt_env::files::write_private;
 use redoubt_env::net::UNIX;
-use redoubt_env::{Child, Env};
-use redoubt_rdb::{RdbError, Summary, reads_files_of};
+use redoubt_env::{Child, Env, planted};
+use redoubt_rdb::Summary;
 use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_resp::configuration::Lines;
 use redoubt_resp::info::ServerInfo;
 use redoubt_types::{Base, Offset, ReplId};
-use rustix::process::{Pid, Signal, kill_process};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// The prefix of a scratch directory's name.
-const PREFIX: &str = "redoubt-scratch-";
 /// The server's RDB, in its directory.
 const RDB: &str = "dump.rdb";
 /// The server's socket, in its directory.
@@ -46,8 +48,6 @@ const SOCKET: &str = "socket";
 const LINES: &str = "server.conf";
 /// The server's log, in its directory.
 const LOG: &str = "server.log";
-/// The number of attempts to remove the directory of a server that is exiting.
-const REMOVALS_MAX: u32 = 50;
 /// The number of databases to configure if the master's number of databases is unknown. The value is high, because a SELECT of a missing
 /// database would fail silently in the stream (H17).
 const DATABASES: u64 = 1024;
@@ -69,8 +69,6 @@ pub(crate) enum ScratchError {
     Server(#[from] ServerError),
     #[error("the scratch server is incompatible with this journal: {0}; see --redis-server")]
     Unfit(String),
-    #[error("can't read the RDB files that {program} writes: {source}")]
-    Unreadable { program: PathBuf, source: RdbError },
     #[error(
         "{0} commands of the journal failed on the scratch server: it may lack a module, or the new name of a renamed command"
     )]
@@ -88,7 +86,7 @@ pub(crate) enum ScratchError {
 impl ScratchError {
     /// Whether another host could succeed with the same journal.
     pub(crate) fn is_about_this_host(&self) -> bool {
-        use ScratchError::{Directory, Ended, Full, Listen, Server, Start, Unfit, Unreadable};
+        use ScratchError::{Directory, Ended, Full, Listen, Server, Start, Unfit};
         matches!(
             self,
             Directory { .. }
@@ -98,7 +96,6 @@ impl ScratchError {
                 | Listen(_)
                 | Server(ServerError::Call(_))
                 | Unfit(_)
-                | Unreadable { .. }
         )
     }
 }
@@ -120,6 +117,7 @@ pub(crate) fn writer_of(journal: &Description) -> Option<ServerCapabilities> {
 pub(crate) struct ServerProgram {
     pub(crate) identity: ServerInfo,
     modules: Vec<(String, u64)>,
+    pub(crate) rdb_version: u32,
 }
 
 impl ServerProgram {
@@ -151,6 +149,15 @@ impl ServerProgram {
             .passes_over(&writer)
             .map_or(Ok(()), |why| Err(ScratchError::Unfit(why)))
     }
+
+    /// Returns the name of the last master's server, if that server may be unable to load this program's bases (H24).
+    pub(crate) fn outdates(&self, journal: &Description) -> Option<String> {
+        // An adopted server has made the first base, before it serves the journal.
+        let master =
+            writer_of(journal).or_else(|| ServerCapabilities::parse(&journal.base.as_ref()?.server))?;
+        let is_outdated = master.may_refuse_rdb_of(&self.identity, self.rdb_version);
+        (is_outdated && !planted::on("h24_newer_replay_compacts")).then(|| master.name())
+    }
 }
 
 /// Checks that the disk of the scratch servers is not full. The size of the next RDB is unknown.
@@ -178,7 +185,7 @@ impl Process {
         config: &ScratchConfig,
         databases: u64,
         renames: &Lines,
-        rdb: Option<&Path>,
+        (rdb, arguments): (Option<&Path>, &[&str]),
     ) -> Result<Self, ScratchError> {
         let dir = WorkDir::create(env, &config.dir).map_err(|source| ScratchError::Directory {
             dir: config.dir.clone(),
@@ -189,7 +196,9 @@ impl Process {
         let file = (!renames.is_empty()).then_some(LINES);
         let write = |file| write_private(&dir.path.join(file), renames.to_string().as_bytes());
         let written = linked.and_then(|()| file.map_or(Ok(()), write));
-        let started = written.and_then(|()| Child::start(command(config, &dir.path, file, databases)));
+        let mut command = command(config, &dir.path, file, databases);
+        command.args(arguments);
+        let started = written.and_then(|()| Child::start(command));
         let child = started.map_err(|source| ScratchError::Start {
             program: config.server.clone(),
             source,
@@ -228,6 +237,8 @@ pub(crate) struct Saved {
     /// The replid under which the server was fed.
     pub(crate) replid: ReplId,
     pub(crate) position: StreamPosition,
+    /// The number of keys, as the server counts them.
+    keys: u64,
     /// How long the server needed to load the base and to save, without the stream between them.
     pub(crate) dataset_time: Duration,
 }
@@ -262,22 +273,22 @@ impl Scratch {
         Ok((scratch, program))
     }
 
-    /// Starts an empty server, waits until it replies, and checks that we can read its RDB format.
+    /// Starts an empty server, and waits until it replies.
     async fn launch(
         env: &Env,
         config: &ScratchConfig,
         databases: u64,
         renames: &Lines,
     ) -> Result<(Self, ServerProgram), ScratchError> {
-        let mut process = Process::spawn(env, config, databases, renames, None)?;
+        let mut process = Process::spawn(env, config, databases, renames, (None, &[]))?;
         let mut server = process.wait_for_connection(config).await?;
         let (identity, modules) = server.identity().await?;
-        let dump = server.function_dump().await?;
-        reads_files_of(&dump).map_err(|source| ScratchError::Unreadable {
-            program: config.server.clone(),
-            source,
-        })?;
-        Ok((Scratch { process, server }, ServerProgram { identity, modules }))
+        let program = ServerProgram {
+            identity,
+            modules,
+            rdb_version: server.rdb_version().await?,
+        };
+        Ok((Scratch { process, server }, program))
     }
 
     /// Starts a server from the file `rdb`, or else empty, and waits until it has loaded. The file must be below the directory of `config`.
@@ -289,7 +300,16 @@ impl Scratch {
         config: &ScratchConfig,
         rdb: Option<&Path>,
     ) -> Result<Self, ScratchError> {
-        let mut process = Process::spawn(env, config, DATABASES, &Lines::default(), rdb)?;
+        Self::load_with(env, config, rdb, &[]).await
+    }
+
+    async fn load_with(
+        env: &Env,
+        config: &ScratchConfig,
+        rdb: Option<&Path>,
+        arguments: &[&str],
+    ) -> Result<Self, ScratchError> {
+        let mut process = Process::spawn(env, config, DATABASES, &Lines::default(), (rdb, arguments))?;
         let until = env.now().plus(SCRATCH_SAVE_DEADLINE);
         loop {
             let mut server = process.wait_for_connection(config).await?;
@@ -340,6 +360,7 @@ impl Scratch {
         Ok(Saved {
             replid,
             position,
+            keys: server.keys().await?,
             dataset_time: env.now().since(began).saturating_sub(stream_time),
         })
     }
@@ -352,8 +373,11 @@ impl Scratch {
     ) -> Result<RdbContent, ScratchError> {
         progress("checking the scratch server's RDB".to_owned());
         let read = content::read(&self.process.dir.env, self.rdb());
-        let content = tokio::join!(self.process.child.kill(), read).1?;
+        let mut content = tokio::join!(self.process.child.kill(), read).1?;
         check(&content.summary, saved.replid, &saved.position)?;
+        if content.unparsed.is_some() {
+            content.summary.keys = saved.keys;
+        }
         Ok(content)
     }
 
@@ -416,90 +440,6 @@ fn absolute_path(path: &Path) -> PathBuf {
     } else {
         path.to_owned()
     }
-}
-
-/// A private, locked directory. Dropping it removes the directory.
-pub(crate) struct WorkDir {
-    pub(crate) env: Env,
-    pub(crate) path: PathBuf,
-    _lock: Box<dyn DirLock>,
-}
-
-impl WorkDir {
-    /// Creates a new directory below `parent`.
-    pub(crate) fn create(env: &Env, parent: &Path) -> io::Result<Self> {
-        let files = env.files();
-        loop {
-            let path = parent.join(format!("{PREFIX}{:016x}", env.random_nonzero()));
-            files.create_dir(&path)?;
-            let lock = files.lock_dir(&path);
-            let lock = lock.and_then(|lock| files.make_private(&path).map(|()| lock));
-            let env = env.clone();
-            match lock.inspect_err(|_| remove(&env, &path)) {
-                // Another process has taken the unlocked directory for an orphan.
-                Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::WouldBlock) => {}
-                lock => return lock.map(|_lock| WorkDir { env, path, _lock }),
-            }
-        }
-    }
-}
-
-impl Drop for WorkDir {
-    fn drop(&mut self) {
-        remove(&self.env, &self.path);
-    }
-}
-
-/// Removes a directory and its contents. It retries, because a server that was just killed may still create a file.
-fn remove(env: &Env, dir: &Path) {
-    for _ in 0..REMOVALS_MAX {
-        match env.files().remove_dir(dir) {
-            Err(e) if e.kind() == ErrorKind::DirectoryNotEmpty => {}
-            Err(e) if e.kind() == ErrorKind::NotFound => return,
-            Err(e) => {
-                return tracing::warn!(dir = %dir.display(), "can't remove a scratch server's directory: {e}");
-            }
-            Ok(()) => return,
-        }
-    }
-}
-
-/// Kills the scratch servers below `dir` whose replay is gone, and removes their directories.
-pub(crate) fn remove_orphans(env: &Env, dir: &Path) {
-    let names = env.files().list(dir).unwrap_or_default();
-    for name in names.iter().filter(|n| n.starts_with(PREFIX)) {
-        let dir = dir.join(name);
-        match env.files().lock_dir(&dir) {
-            Ok(_lock) => {
-                for pid in processes_in(env.files().as_ref(), &dir) {
-                    tracing::info!(
-                        pid,
-                        "killing a scratch server that an earlier replay left running"
-                    );
-                    if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-                        // The process may have just exited.
-                        let _gone = kill_process(pid, Signal::KILL);
-                    }
-                }
-                remove(env, &dir);
-            }
-            Err(e) if e.kind() == ErrorKind::WouldBlock => {}
-            Err(e) => {
-                tracing::warn!(dir = %dir.display(), "can't check whether a scratch server's directory is still in use: {e}")
-            }
-        }
-    }
-}
-
-/// Returns the processes whose working directory is `dir`.
-fn processes_in(files: &dyn Files, dir: &Path) -> Vec<u32> {
-    let Ok(dir) = std::fs::canonicalize(dir) else {
-        return Vec::new();
-    };
-    let pids = files.list(Path::new("/proc")).unwrap_or_default();
-    let pids = pids.iter().filter_map(|name| name.parse::<u32>().ok());
-    pids.filter(|pid| std::fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd == dir))
-        .collect()
 }
 
 /// Returns the line of the server's log that refuses an RDB, or else the last line.

@@ -1,9 +1,9 @@
 //! Queries and controls a stock server over one RESP connection. The replay sends the journal's data to that server.
 
 use crate::config::{SERVER_DEADLINE, SERVER_REPLY_BYTES_MAX};
-use crate::keyspace::keys_by_db;
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, TlsNet};
+use redoubt_rdb::split_dump;
 use redoubt_resp::command_table::CommandTable;
 use redoubt_resp::info::{
     InfoError, ReplicationInfo, ServerInfo, parse_info, parse_replication, parse_server,
@@ -64,6 +64,12 @@ impl ServerConnection {
         Ok(ServerConnection(server.with_reply_limit(SERVER_REPLY_BYTES_MAX)))
     }
 
+    /// Returns the connection, for calls with large replies that may take up to `deadline`.
+    pub(crate) fn without_limits(mut self, deadline: Duration) -> Server {
+        self.0.deadline = deadline;
+        self.0.with_reply_limit(usize::MAX)
+    }
+
     /// Returns the IP address at which the server sees this program. The server can connect back to that address, unless there is address
     /// translation in between.
     pub(crate) async fn local_address(&mut self) -> Result<String, ServerError> {
@@ -81,7 +87,7 @@ impl ServerConnection {
         let text = &self.0.info(&[]).await?;
         let server = parse_server(text)?;
         let replication = parse_replication(text)?;
-        let keys = keys_by_db(parse_info(text)).map(|(_, keys)| keys).sum();
+        let keys = parse_info(text).keys();
         // A server before 7.0 has no functions, and a loading server does not list them. Neither is a valid target anyway.
         let listable = server.version >= (7, 0, 0) && !server.loading;
         let functions = if listable { self.functions().await? } else { 0 };
@@ -157,10 +163,16 @@ impl ServerConnection {
         Ok((parse_server(text)?, parse_info(text).modules()))
     }
 
-    /// Returns the reply to `FUNCTION DUMP`, which shows the version of the server's RDB format.
-    pub(crate) async fn function_dump(&mut self) -> Result<Vec<u8>, ServerError> {
+    /// Returns the version of the server's RDB format. The reply to `FUNCTION DUMP` names it, even if the server has no functions.
+    pub(crate) async fn rdb_version(&mut self) -> Result<u32, ServerError> {
         let reply = self.0.call(&["FUNCTION", "DUMP"]).await?;
-        Ok(reply.as_bytes().unwrap_or_default().to_vec())
+        let dump = reply.as_bytes().and_then(split_dump);
+        Ok(dump.ok_or_else(|| unexpected("FUNCTION DUMP"))?.1)
+    }
+
+    /// Returns the number of keys in all databases, including the expired ones.
+    pub(crate) async fn keys(&mut self) -> Result<u64, ServerError> {
+        Ok(parse_info(&self.0.info(&["keyspace"]).await?).keys())
     }
 
     /// Loads a function library. Returns the server's reason if it refuses the library.
@@ -178,7 +190,7 @@ impl ServerConnection {
     }
 }
 
-fn unexpected(command: &str) -> CallError {
+pub(crate) fn unexpected(command: &str) -> CallError {
     let command = command.to_owned();
     CallError::Unexpected { command }
 }

@@ -247,26 +247,16 @@ async fn an_unsafe_setting_is_named_with_the_flags_that_end_it() {
 #[ignore = "it needs another server version"]
 async fn a_half_finished_upgrade_is_named_with_its_next_step() {
     let mut deployment = Deployment::start(Mode::Plain, CellOptions::default()).await;
-    let upgrade = async |deployment: &mut Deployment, cell: usize| {
-        let cell = &mut deployment.cells[cell];
-        cell.server.kill().await;
-        let program = stock_server("redis-8.8.0").display().to_string();
-        let args = std::mem::take(&mut cell.server.args);
-        cell.server = redoubt_tests::sharded::Process::new(&program, "", cell.dir().join("server.log"));
-        cell.server.args = args;
-        cell.server.start();
-        cell.replay.set_flag("--redis-server", program);
-        cell.replay.restart().await;
-    };
+    let program = stock_server("redis-8.8.0");
     let (first, second) = (deployment.serving().await, deployment.standby().await);
-    upgrade(&mut deployment, second).await;
+    deployment.cells[second].restart_with_server(&program).await;
     let problem = deployment.wait_for("versions_differ", "8.8.0").await;
     deployment.run(problem.quoted("redoubt")).await;
     problem.advises(&format!(
-        "restart the server of cell {} as redis 8.8.0",
+        "upgrade the server of cell {}",
         deployment.cells[first].name
     ));
-    upgrade(&mut deployment, first).await;
+    deployment.cells[first].restart_with_server(&program).await;
     deployment.wait_until_well().await;
 }
 

@@ -10,6 +10,7 @@ mod idle_clients;
 mod lease;
 mod lineage;
 mod min_replicas;
+mod next_server;
 mod nodes;
 mod restart;
 mod retry;

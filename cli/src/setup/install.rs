@@ -183,13 +183,13 @@ async fn join(
         }
     }
     if let Some(before) = before {
-        let level = watch.until_as_well_as(before, started).await?;
+        let (level, upgrade) = watch.until_as_well_as(before, started).await?;
         let remark = match watch.cells_may_differ && level > before {
             true => " The cells differ until every host has its new folder.",
             false => "",
         };
         return Ok(format!(
-            "The new files are in use, and the verdict is {level}.{remark}"
+            "The new files are in use, and the verdict is {level}.{remark}{upgrade}"
         ));
     }
     if let Some((old, first)) = choices.adopt.as_ref().zip(choices.hosts.first())

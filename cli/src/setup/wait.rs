@@ -13,8 +13,9 @@ use crate::failure::{Failure, cause_of};
 use crate::health::Survey;
 use redoubt_client::{Client, Follows, NodeStatus, leader_among};
 use redoubt_env::Env;
+use redoubt_resp::compatibility::is_older;
 use redoubt_types::{BootTime, ClusterId, JournalName, Unavailable};
-use redoubt_verdict::{Kind, Level};
+use redoubt_verdict::{Kind, Level, Problem, product_and_version};
 use std::time::Duration;
 
 const TAKEOVER_MAX: Duration = Duration::from_secs(4);
@@ -150,17 +151,28 @@ impl<'a> Watch<'a> {
     }
 
     /// Waits until this host does its part again, and the verdict is no worse than `before`. Its units run since `started`. Returns the
-    /// verdict's level.
-    pub(super) async fn until_as_well_as(&self, before: Level, started: BootTime) -> Result<Level, Failure> {
+    /// verdict's level, and the progress of an upgrade of the servers, which is otherwise empty.
+    pub(super) async fn until_as_well_as(
+        &self,
+        before: Level,
+        started: BootTime,
+    ) -> Result<(Level, String), Failure> {
         let ask = async || {
-            let elapsed = self.env.now().since(started);
-            let is_back =
-                leader_among(&self.responses().await).is_some_and(|leader| self.is_back(leader, elapsed));
+            let (elapsed, responses) = (self.env.now().since(started), self.responses().await);
+            let leader = leader_among(&responses);
+            if let Some(failure) = leader.and_then(|leader| self.older_server(leader, elapsed)) {
+                return Ok(Err(failure));
+            }
+            let is_back = leader.is_some_and(|leader| self.is_back(leader, elapsed));
             // The verdict comes second, so that it includes the reports that show this host as back.
             let survey = self.survey().await;
-            let is_expected = self.cells_may_differ && survey.level == Level::Degraded;
+            let problems = survey.views().flat_map(|view| &view.verdict.problems);
+            let (upgrade, others): (Vec<_>, Vec<_>) =
+                problems.partition(|it| it.kind == Kind::VersionsDiffer);
+            let is_expected = survey.level == Level::Degraded
+                && (self.cells_may_differ || (!upgrade.is_empty() && others.is_empty()));
             match (survey.level <= before || is_expected) && (is_back || before == Level::Down) {
-                true => Ok(survey.level),
+                true => Ok(Ok((survey.level, describe_all(upgrade)))),
                 false if is_back => Err(describe(&survey)),
                 false => Err(format!(
                     "\n  The node or the cell of {} has not caught up.{}",
@@ -169,7 +181,22 @@ impl<'a> Watch<'a> {
                 )),
             }
         };
-        self.repeat("the deployment is not as well as before", ask).await
+        self.repeat("the deployment is not as well as before", ask)
+            .await?
+    }
+
+    /// Returns a failure if this host's server can't follow the last master. Waiting would not help.
+    fn older_server(&self, leader: &NodeStatus, elapsed: Duration) -> Option<Failure> {
+        let master = &leader.description.as_ref()?.writer.session.as_ref()?.server;
+        let mut reports = leader.cells.iter();
+        let (cell, _) = reports.find(|(cell, age)| {
+            cell.name == self.host.as_str() && *age < elapsed && is_older(&cell.server, master)
+        })?;
+        let [own, master] = [&cell.server, master].map(|server| product_and_version(server));
+        Some(Failure::failed(format!(
+            "this host is installed, but its {own} can't take over from {master}, which has served. Run `redoubt setup DIR --server PATH` \
+             with that or a newer server, and install the new folder"
+        )))
     }
 
     /// Whether the node follows and the cell is fit. A report that is older than `elapsed` may come from a stopped process.
@@ -219,6 +246,12 @@ impl<'a> Watch<'a> {
 }
 
 fn describe(survey: &Survey) -> String {
-    let problems = survey.views().flat_map(|view| &view.verdict.problems);
-    String::from_iter(problems.map(|problem| format!("\n  {}\n    {}", problem.message, problem.remedy)))
+    describe_all(survey.views().flat_map(|view| &view.verdict.problems))
+}
+
+fn describe_all<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> String {
+    let lines = problems
+        .into_iter()
+        .map(|problem| format!("\n  {}\n    {}", problem.message, problem.remedy));
+    lines.collect()
 }

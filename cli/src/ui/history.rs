@@ -15,9 +15,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(super) async fn poll(env: Env, journal: Client, results: Results<Value>) {
     loop {
         // Ask for all events each time, because the numbers restart if the journal is created again. A node keeps only a thousand.
-        let mut events = Vec::new();
+        let (mut events, mut last_server) = (Vec::new(), String::new());
         let reading = journal.events(0, false, |event| {
-            events.push(event_json(&event));
+            events.push(event_json(&event, &mut last_server));
             true
         });
         let (read, bases) = tokio::join!(env.timeout(RPC_DEADLINE * 3, reading), journal.bases());
@@ -29,8 +29,8 @@ pub(super) async fn poll(env: Env, journal: Client, results: Results<Value>) {
     }
 }
 
-fn event_json(event: &JournalEvent) -> Value {
-    let (kind, cell, message) = describe_event(&event.what);
+fn event_json(event: &JournalEvent, last_server: &mut String) -> Value {
+    let (kind, cell, message) = describe_event(&event.what, last_server);
     let (at_ms, epoch) = (event.at.ms(), event.epoch.map(|epoch| epoch.get()));
     json!({ "number": event.number, "at_ms": at_ms, "epoch": epoch, "kind": kind, "cell": cell, "message": message })
 }

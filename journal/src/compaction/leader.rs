@@ -191,6 +191,16 @@ impl Compaction {
         }
     }
 
+    /// Whether a disk or the quota is short of space, and a compaction would free some.
+    pub(crate) fn needs_space(&self) -> bool {
+        let (bytes, editlogs) = self.space.since_base();
+        // The log is stored in files called editlogs. The variable `editlogs` is an estimate: the size of the stream after the base,
+        // divided by the size of one file. The estimate leaves out lease renewals, which take space in the files but are not part of the
+        // stream. So also check how many files the storage really has.
+        let would_free_editlogs = editlogs > 0 || self.space.storage.starts().len() > 2;
+        would_free_editlogs && self.space.should_compact_for_space(bytes)
+    }
+
     /// Records a replay's offer to compact, and returns whether the compaction is assigned to that replay.
     ///
     /// # Errors
@@ -198,13 +208,8 @@ impl Compaction {
     pub(crate) fn hear_offer(&self, offer: Offer, routine: Routine) -> Result<bool, ProposeError> {
         self.consensus.leading()?;
         let (bytes, editlogs) = self.space.since_base();
-        // The log is stored in files called editlogs. The variable `editlogs` is an estimate: the size of the stream after the base,
-        // divided by the size of one file. The estimate leaves out lease renewals, which take space in the files but are not part of the
-        // stream. So also check how many files the storage really has.
-        let would_free_editlogs = editlogs > 0 || self.space.storage.starts().len() > 2;
-        let due = self.is_routinely_due(routine)
-            || self.thresholds.is_due(bytes, editlogs)
-            || (would_free_editlogs && self.space.should_compact_for_space(bytes));
+        let due =
+            self.is_routinely_due(routine) || self.thresholds.is_due(bytes, editlogs) || self.needs_space();
         let mut schedule = self.schedule();
         if bytes == 0 {
             schedule.cancel_request();

@@ -3,6 +3,8 @@
 //! No guarantee depends on this module, because the log decides which cell may write. This module only gives one cell priority: the cell
 //! that an administrator named, or else the cell whose server is nearest to the journal's tail. A read replica always reports
 //! itself as unfit, so it never gets priority.
+//!
+//! A cell with a *newer* server than the last master's comes last, because the older servers could not take over from it (H17).
 
 mod regions;
 
@@ -13,7 +15,9 @@ use crate::admission::WriterState;
 use crate::election::nearness::Location;
 use redoubt_env::blocking::lock;
 use redoubt_env::net::host_of;
+use redoubt_env::planted;
 use redoubt_proto::v1;
+use redoubt_resp::compatibility::is_older;
 use redoubt_types::warning::{Topic, Warning, with_remedy};
 use redoubt_types::{BootTime, CellDetails, Epoch, HolderId, Offset, WallTime, Zone};
 use std::collections::BTreeMap;
@@ -80,6 +84,8 @@ struct CellReports {
     free: Option<(Epoch, BootTime)>,
     /// The latest report that a holder has stopped serving: the epoch, the holder, and the time at which it stopped, by its own wall clock.
     ended: Option<((Epoch, HolderId), WallTime)>,
+    /// The description of the last master's server.
+    last_server: String,
 }
 
 impl CellReports {
@@ -99,6 +105,10 @@ impl CellReports {
 
     fn details_of(&self, cell: &v1::Cell) -> Option<&CellDetails> {
         self.details.get(&HolderId::new(cell.holder)?)
+    }
+
+    fn is_newer(&self, cell: &v1::Cell) -> bool {
+        is_older(&self.last_server, &cell.server) && !planted::on("h17_newer_server_takes_over_at_once")
     }
 
     fn is_read_replica(&self, cell: &v1::Cell) -> bool {
@@ -197,6 +207,11 @@ impl Cells {
         let successor = (!hands_over).then(|| self.plan(writer, None, now).ok())??;
         lock(&self.0).begin_hand_over(&successor, now);
         Some(successor)
+    }
+
+    /// Records the description of the last master's server.
+    pub(crate) fn record_last_server(&self, server: &str) {
+        server.clone_into(&mut lock(&self.0).last_server);
     }
 
     /// Records a cell's report.
@@ -309,7 +324,8 @@ impl Cells {
         let candidates = others
             .iter()
             .filter(|(cell, at)| why_unfit(cell, from).is_empty() && now.since(*at) < REPORT_FRESH_FOR);
-        let Some((chosen, _)) = candidates.max_by_key(|(cell, _)| cell.offset) else {
+        let Some((chosen, _)) = candidates.max_by_key(|(cell, _)| (!reports.is_newer(cell), cell.offset))
+        else {
             let reasons = others
                 .iter()
                 .map(|(cell, at)| match now.since(*at) < REPORT_FRESH_FOR {
@@ -381,288 +397,31 @@ impl Cells {
         }
         // If this leader has no report from the claimant, there is no offset to compare, so the claimant does not wait. Such a claimant
         // may not be a cell at all (the operator is one example), and then has no server that could lag.
-        let claimant_offset = reports.cells.get(&claimant.get())?.0.offset;
+        let (own, _) = reports.cells.get(&claimant.get())?;
+        let (offset, is_newer) = (own.offset, reports.is_newer(own));
         let known = reports.free.filter(|(known, _)| *known == epoch);
         let (_, since) = *reports.free.insert(known.unwrap_or((epoch, now)));
-        let until = since.plus(NEAREST_CELL_HEAD_START);
-        let is_nearer = |(cell, at): &(v1::Cell, BootTime)| {
+        let mut rivals = reports.cells.values().filter_map(|(cell, at)| {
             // Ignore the last writer. Its server may report an offset beyond the tail, but those extra bytes are not in the journal.
-            cell.holder != claimant.get()
+            let could_win = cell.holder != claimant.get()
                 && cell.holder != writer.holder.get()
                 && why_unfit(cell, writer.holder).is_empty()
-                && now.since(*at) < REPORT_FRESH_FOR
-                && cell.offset > claimant_offset
+                && now.since(*at) < REPORT_FRESH_FOR;
+            could_win.then_some(cell)
+        });
+        // A new leader may not have heard of an older cell yet. And a writer whose lease has lapsed may only have been delayed.
+        let may_miss_cells = now.since(reports.term.1) < FIRST_REPORTS_WITHIN || !writer.released;
+        let head_start = if is_newer && (may_miss_cells || rivals.clone().any(|cell| !reports.is_newer(cell)))
+        {
+            writer.lease
+        } else if rivals.any(|cell| cell.offset > offset && reports.is_newer(cell) == is_newer) {
+            NEAREST_CELL_HEAD_START
+        } else {
+            return None;
         };
-        (now < until && reports.cells.values().any(is_nearer)).then(|| until.since(now))
+        Some(since.plus(head_start).since(now)).filter(|wait| !wait.is_zero())
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn at(ms: u64) -> BootTime {
-        BootTime::new(Duration::from_millis(ms))
-    }
-
-    fn cell(holder: u64, offset: u64, unfit: &str) -> v1::Cell {
-        v1::Cell {
-            name: format!("cell-{holder}"),
-            holder,
-            offset,
-            unfit: unfit.to_owned(),
-            ..Default::default()
-        }
-    }
-
-    fn id(n: u64) -> HolderId {
-        HolderId::new(n).unwrap()
-    }
-
-    fn writer(epoch: Epoch) -> WriterState {
-        WriterState {
-            epoch,
-            holder: id(1),
-            name: String::new(),
-            since: WallTime::default(),
-            lease: Duration::ZERO,
-            released: true,
-            renewed_wall: WallTime::default(),
-        }
-    }
-
-    /// Returns how long the cell `claimant` must wait for the first epoch's lease, if it asks at the time `ms`.
-    fn wait_of(cells: &Cells, claimant: u64, ms: u64) -> Option<Duration> {
-        cells.must_wait_for(id(claimant), &writer(Epoch::FIRST), at(ms))
-    }
-
-    #[test]
-    fn only_the_holder_can_report_when_its_epoch_ended() {
-        let (cells, end) = (Cells::default(), WallTime::from_ms(5));
-        cells.record_end(Epoch::FIRST, id(2), end);
-        assert_eq!(cells.end_time(Epoch::FIRST, id(1)), None);
-        cells.record_end(Epoch::FIRST, id(1), end);
-        assert_eq!(cells.end_time(Epoch::FIRST, id(1)), Some(end));
-    }
-
-    #[test]
-    fn a_handover_goes_to_the_named_cell_or_else_the_nearest() {
-        let cells = Cells::default();
-        let now = (Epoch::FIRST, id(1), Offset::new(50));
-        let why = cells.plan(now, None, at(0)).unwrap_err();
-        assert!(why.contains("no other cell"), "{why}");
-        for (holder, offset, unfit) in [(1, 90, ""), (2, 50, ""), (3, 80, ""), (4, 99, "its link is down")] {
-            cells.put(cell(holder, offset, unfit), at(0));
-        }
-        assert_eq!(cells.plan(now, None, at(10)).unwrap().holder, 3);
-        assert_eq!(cells.plan(now, Some("cell-2"), at(10)).unwrap().holder, 2);
-        let why = cells.plan(now, Some("cell-4"), at(10)).unwrap_err();
-        assert!(why.contains("its link is down"), "{why}");
-        let why = cells.plan(now, Some("cell-9"), at(10)).unwrap_err();
-        assert!(why.contains("cell-3"), "{why}");
-        cells.put(cell(2, 50, ""), at(20));
-        assert!(
-            cells.must_hand_over(Epoch::FIRST, at(20)) && !cells.must_hand_over(Epoch::FIRST.next(), at(20))
-        );
-        assert_eq!(wait_of(&cells, 2, 20), None);
-        assert!(wait_of(&cells, 1, 20).is_some());
-        assert!(wait_of(&cells, 3, 20).is_some());
-        // The handover expires, because the named cell may have died.
-        assert!(!cells.must_hand_over(Epoch::FIRST, at(6000)));
-        assert_eq!(wait_of(&cells, 1, 6000), None);
-    }
-
-    #[test]
-    fn a_silent_former_writer_is_unfit_and_has_no_priority() {
-        let (cells, now) = (Cells::default(), (Epoch::FIRST.next(), id(1), Offset::new(50)));
-        let mut former = cell(2, 90, "");
-        former.upstream.get_or_insert_default().is_master = true;
-        cells.put(former, at(0));
-        let why = cells.plan(now, None, at(1600)).unwrap_err();
-        assert!(why.contains("since it was the writer"), "{why}");
-        cells.put(cell(3, 50, ""), at(1600));
-        assert_eq!(wait_of(&cells, 3, 1600), None);
-        let unfit_beside = |writer| {
-            cells
-                .all_beside(Some(id(writer)), at(1600))
-                .remove(0)
-                .cell
-                .unwrap()
-                .unfit
-        };
-        assert!(unfit_beside(1).contains("since it was the writer"));
-        assert_eq!(unfit_beside(2), "");
-        assert_eq!(cells.plan(now, None, at(1600)).unwrap().holder, 3);
-    }
-
-    #[test]
-    fn a_writer_serves_until_the_next_cell_has_caught_up() {
-        for (caught_up_at, begins) in [(3_000, true), (11_000, false)] {
-            let cells = Cells::default();
-            cells.put(cell(2, 50, ""), at(0));
-            cells
-                .plan((Epoch::FIRST, id(1), Offset::new(90)), None, at(0))
-                .unwrap();
-            cells.put(cell(2, 89, ""), at(500));
-            assert!(!cells.must_hand_over(Epoch::FIRST, at(500)));
-            assert_eq!(wait_of(&cells, 3, 500), None);
-            cells.put(cell(2, 90, ""), at(caught_up_at));
-            assert_eq!(
-                cells.must_hand_over(Epoch::FIRST, at(caught_up_at + 4_000)),
-                begins
-            );
-        }
-    }
-
-    #[test]
-    fn a_handover_needs_a_report_of_the_successor_from_after_the_request() {
-        // A cell that was silent counts again at its second report.
-        for (reports_at, begins) in [
-            (&[][..], false),
-            (&[500], true),
-            (&[4000, 4500], true),
-            (&[6000, 6500], false),
-        ] {
-            let cells = Cells::default();
-            cells.put(cell(2, 50, ""), at(0));
-            cells
-                .plan((Epoch::FIRST, id(1), Offset::new(50)), None, at(100))
-                .unwrap();
-            cells.put(cell(1, 50, ""), at(200));
-            for ms in reports_at {
-                assert!(!cells.must_hand_over(Epoch::FIRST, at(*ms)));
-                cells.put(cell(2, 50, ""), at(*ms));
-            }
-            let now = at(*reports_at.last().unwrap_or(&200));
-            assert_eq!(cells.must_hand_over(Epoch::FIRST, now), begins, "{reports_at:?}");
-        }
-    }
-
-    #[test]
-    fn a_writer_gives_way_once_and_only_to_a_fit_standby() {
-        let (cells, writer) = (Cells::default(), (Epoch::FIRST, id(1), Offset::new(50)));
-        cells.put(cell(2, 50, "its disk is full too"), at(0));
-        assert_eq!(cells.give_way(writer, at(0)), None);
-        cells.put(cell(2, 50, ""), at(500));
-        assert_eq!(cells.give_way(writer, at(500)).unwrap().holder, 2);
-        assert!(cells.must_hand_over(Epoch::FIRST, at(500)));
-        assert_eq!(cells.give_way(writer, at(1000)), None);
-    }
-
-    #[test]
-    fn a_read_replica_gets_no_handover_and_no_head_start() {
-        let (cells, writer) = (Cells::default(), (Epoch::FIRST, id(1), Offset::new(50)));
-        let mut details = CellDetails::default();
-        details.is_read_replica = true;
-        cells.put(cell(3, 80, "any reason"), at(0));
-        cells.put_details(id(3), details);
-        assert_eq!(cells.give_way(writer, at(0)), None);
-        cells.put(cell(2, 50, ""), at(0));
-        let why = cells.plan(writer, Some("cell-3"), at(0)).unwrap_err();
-        assert!(why.contains("cell-3 is a read replica"), "{why}");
-        assert_eq!(wait_of(&cells, 2, 0), None);
-        assert_eq!(cells.plan(writer, None, at(0)).unwrap().holder, 2);
-    }
-
-    #[test]
-    fn a_burst_of_old_reports_does_not_end_a_cells_silence() {
-        let cells = Cells::default();
-        for (ms, age_ms) in [
-            (0, 0),
-            (6000, 6000),
-            (6001, 6001),
-            (9000, 9000),
-            (9500, 0),
-            (9600, 0),
-        ] {
-            cells.put(cell(2, 50, ""), at(ms));
-            assert_eq!(cells.all(at(ms))[0].age_ms, age_ms);
-        }
-    }
-
-    #[test]
-    fn a_node_that_leads_again_forgets_its_old_reports() {
-        let cells = Cells::default();
-        assert!(cells.lead(1, at(0)));
-        cells.put(cell(2, 50, ""), at(0));
-        assert!(!cells.lead(1, at(3000)));
-        assert_eq!(cells.all(at(3000)).len(), 1);
-        assert!(cells.lead(3, at(27_000)));
-        assert_eq!(cells.all(at(27_000)), []);
-    }
-
-    #[test]
-    fn no_report_from_before_a_rejoin_shows_a_fit_cell() {
-        let cells = Cells::default();
-        for fit in [0, 1] {
-            cells.put(cell(2, 50, ""), at(0));
-            cells.forget_before_rejoin(1);
-            assert_eq!(cells.fit_servers(at(0)).len(), fit);
-        }
-    }
-
-    #[test]
-    fn the_other_region_gets_the_last_settings_of_a_master_whose_proxy_restarts() {
-        let (cells, mut master) = (Cells::default(), cell(1, 50, ""));
-        master.upstream.get_or_insert_default().is_master = true;
-        master.server = "redis 8.0.0".to_owned();
-        let known = |ms| {
-            let master = cells.for_regions(at(ms)).master.unwrap();
-            (master.settings.concat(), master.is_current)
-        };
-        master.settings = vec!["maxmemory=1".to_owned()];
-        cells.put(master.clone(), at(0));
-        assert_eq!(known(0), ("maxmemory=1".to_owned(), true));
-        assert_eq!(known(2000), ("maxmemory=1".to_owned(), false));
-        master.settings.clear();
-        cells.put(master.clone(), at(2000));
-        assert_eq!(known(2000), ("maxmemory=1".to_owned(), false));
-        (master.holder, master.upstream) = (2, None);
-        cells.put(master, at(2500));
-        assert_eq!(known(2500), ("maxmemory=1".to_owned(), false));
-    }
-
-    #[test]
-    fn a_new_leader_learns_the_settings_while_users_keep_changing() {
-        let (cells, mut details) = (Cells::default(), CellDetails::default());
-        details.unsettled_settings = vec!["maxmemory=1".to_owned()];
-        cells.put(cell(2, 50, ""), at(0));
-        cells.put_details(id(2), details);
-        let known = cells.for_regions(at(0)).running.remove(0);
-        assert_eq!(
-            (&*known.settings.concat(), known.is_current),
-            ("maxmemory=1", false)
-        );
-        assert_eq!(cells.details()[&id(2)], CellDetails::default());
-    }
-
-    #[test]
-    fn no_cell_is_fit_for_a_switch_beside_a_cell_without_mirrors() {
-        let (cells, mut details) = (Cells::default(), CellDetails::default());
-        let is_fit = || cells.for_regions(at(0)).running.iter().any(|it| it.is_fit);
-        details.knows_regions = true;
-        cells.put(cell(2, 50, ""), at(0));
-        cells.put_details(id(2), details);
-        assert!(is_fit());
-        cells.put(cell(3, 50, ""), at(0));
-        assert!(!is_fit());
-    }
-
-    #[test]
-    fn the_nearest_cell_gets_a_short_head_start() {
-        let cells = Cells::default();
-        for (holder, offset) in [(2, 50), (3, 80)] {
-            cells.put(cell(holder, offset, ""), at(0));
-        }
-        assert!(wait_of(&cells, 2, 100).is_some());
-        assert_eq!(wait_of(&cells, 3, 100), None);
-        assert_eq!(wait_of(&cells, 2, 250), None);
-        // A claimant that has sent no report does not wait for any cell.
-        assert_eq!(wait_of(&cells, 4, 100), None);
-        // A cell without a recent report delays no other cell.
-        assert_eq!(
-            cells.must_wait_for(id(2), &writer(Epoch::FIRST.next()), at(9000)),
-            None
-        );
-    }
-}
+mod tests;

@@ -130,7 +130,7 @@ impl OpenCopy {
             && let Some(remaining) = writer.and_then(|w| self.cells.must_wait_for(requester, w, now))
         {
             return Err(lease_held(
-                "the lease is reserved for a different cell during a handover".into(),
+                "the lease is reserved for a moment: another cell is the successor, has more data, or has an older server".into(),
                 remaining,
             ));
         }
@@ -175,6 +175,8 @@ impl OpenCopy {
         self.cells.put(cell, now);
         self.cells.put_details(holder, details);
         let state = self.copy.state();
+        self.cells
+            .record_last_server(state.admission.session().map_or("", |it| &it.server));
         let writer = state.admission.writer().filter(|w| !w.released);
         let Some(writer) = writer.filter(|w| w.holder == holder) else {
             return Ok(None);

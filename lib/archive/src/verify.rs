@@ -17,9 +17,9 @@ use crate::store::{ArchiveError, JournalArchive};
 use futures_util::TryStreamExt;
 use redoubt_env::{Env, RateLimit};
 use redoubt_proto::v1;
-use redoubt_rdb::RdbReader;
+use redoubt_rdb::{CheckedRdb, RdbCheck};
 use redoubt_resp::stream::StreamScanner;
-use redoubt_types::{ArchiveCheck, Base, BaseChecksum, Chain, Offset, WallTime, payload_crc};
+use redoubt_types::{ArchiveCheck, Base, Chain, Offset, WallTime, payload_crc};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -329,31 +329,29 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
     /// Checks a base's RDB, and returns the problem if there is one.
     async fn check_rdb(&mut self, base: &Base) -> Result<Option<String>, ArchiveError> {
         let mut chunks = self.archive.rdb(&base.name, 0).await?;
-        let (mut reader, mut checksum) = (RdbReader::new(), BaseChecksum::default());
+        let mut check = RdbCheck::default();
         while let Some(chunk) = chunks.try_next().await? {
-            checksum = checksum.extend(&chunk);
             self.found.bytes += chunk.len() as u64;
-            if let Err(e) = reader.feed(&chunk) {
+            if let Err(e) = check.feed(&chunk, |_| {}) {
                 return Ok(Some(format!("its RDB can't be read: {e}")));
             }
             self.report_and_wait().await;
         }
-        if checksum.get() != base.name.checksum {
-            return Ok(Some(format!(
-                "its RDB has the wrong checksum {:016x}",
-                checksum.get()
-            )));
-        }
-        let summary = match reader.finish() {
-            Ok(summary) => summary,
-            Err(e) => return Ok(Some(format!("its RDB can't be read: {e}"))),
-        };
-        let digest = u128::from_be_bytes(summary.digest.to_bytes());
-        let actual = (summary.bytes, summary.keys, digest);
-        let claimed = (base.bytes, base.keys, base.digest);
-        Ok((actual != claimed).then(|| {
-            format!("its RDB's size, key count and digest are {actual:?}, but should be {claimed:?}")
-        }))
+        Ok(match check.finish() {
+            Err(e) => Some(format!("its RDB can't be read: {e}")),
+            Ok(rdb) if rdb.checksum != base.name.checksum => {
+                Some(format!("its RDB has the wrong checksum {:016x}", rdb.checksum))
+            }
+            Ok(CheckedRdb { summary, .. }) => (!summary.matches(base)).then(|| {
+                let actual = (
+                    summary.bytes,
+                    summary.keys,
+                    u128::from_be_bytes(summary.digest.to_bytes()),
+                );
+                let claimed = (base.bytes, base.keys, base.digest);
+                format!("its RDB's size, key count and digest are {actual:?}, but should be {claimed:?}")
+            }),
+        })
     }
 }
 

@@ -137,6 +137,16 @@ impl BaseReader {
     }
 }
 
+/// The leader's answer to a replay's report of its compactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CompactionAnswer {
+    /// Whether this replay may compact now.
+    pub is_assigned: bool,
+    /// Whether the journal needs a compaction because a disk or its quota is short of space.
+    pub needs_space: bool,
+}
+
 impl Client {
     /// Starts a download of the RDB of `base` at byte `from`. The whole RDB's checksum is verified only if `from` is 0. The reader gives up
     /// if a chunk takes longer than `deadline`.
@@ -316,7 +326,7 @@ impl Client {
     }
 
     /// Reports to the leader that `replay` is available for a compaction, or reports the progress of its compaction. A replay is a process
-    /// that feeds replicas from the journal. Returns whether this replay may compact now. The leader may delay its answer to an idle
+    /// that feeds replicas from the journal. The leader may delay its answer to an idle
     /// replay by a second.
     ///
     /// `load` is the number of replicas that this replay feeds. `differing` lists replicas that other replays feed, and whose data this
@@ -333,7 +343,7 @@ impl Client {
         (report, obstacle): (&CompactionReport, Option<&Warning>),
         differing: &[String],
         deadline: Duration,
-    ) -> Result<bool, WriterError> {
+    ) -> Result<CompactionAnswer, WriterError> {
         let (state, message) = match report {
             CompactionReport::Idle => (v1::FoldState::Idle, ""),
             CompactionReport::Folding(progress) => (v1::FoldState::Folding, progress.as_str()),
@@ -358,10 +368,17 @@ impl Client {
             (request.offer, request.is_resting) = (Some(offer.get_ref().clone()), is_resting);
             request.obstacle = obstacle.map(redoubt_proto::reports::warning_to);
             let rpc = service.report_compaction(request);
-            let rpc = rpc.map_ok(|response| response.map(|it| it.response.unwrap_or_default()));
-            let response = nodes.call_or_older(node, timeout, rpc, journal.offer_fold(offer));
-            match response.await?.outcome {
-                Some(offer_fold_response::Outcome::Yours(may_compact)) => Ok(may_compact),
+            let rpc =
+                rpc.map_ok(|response| response.map(|it| (it.response.unwrap_or_default(), it.needs_space)));
+            let older = journal
+                .offer_fold(offer)
+                .map_ok(|response| response.map(|it| (it, false)));
+            let (response, needs_space) = nodes.call_or_older(node, timeout, rpc, older).await?;
+            match response.outcome {
+                Some(offer_fold_response::Outcome::Yours(is_assigned)) => Ok(CompactionAnswer {
+                    is_assigned,
+                    needs_space,
+                }),
                 Some(offer_fold_response::Outcome::Refused(r)) => Err(NodeError::refused(&r)),
                 None => Err(NodeError::fault(
                     "the node did not say whether this program may compact the journal: its version may differ",

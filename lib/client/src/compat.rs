@@ -50,8 +50,8 @@ impl crate::Client {
         differing: &[String],
         deadline: Duration,
     ) -> Result<bool, WriterError> {
-        self.report_compaction(replay, holder, load, (report, None), differing, deadline)
-            .await
+        let answer = self.report_compaction(replay, holder, load, (report, None), differing, deadline);
+        Ok(answer.await?.is_assigned)
     }
 
     #[deprecated = "use `report_compaction`"]

@@ -48,7 +48,7 @@ pub use address::{parse_address, parse_listed_address, refuse_url};
 pub use append::{AppendStart, Appended, Appender};
 pub use audit::{AdminAction, AuditBatch, AuditReader};
 pub use base::upload::NoMajority;
-pub use base::{BaseReader, Chunks};
+pub use base::{BaseReader, Chunks, CompactionAnswer};
 pub use catalog::{ClosedCopies, JournalCopy, JournalList, ListedJournal};
 pub use catch_up::CatchUp;
 pub use cells::CellResponse;

@@ -22,6 +22,9 @@ impl Digest {
     /// The digest of an empty dataset.
     pub const EMPTY: Digest = Digest(0);
 
+    /// Stands for the digest of a file that could not be parsed.
+    pub const UNKNOWN: Digest = Digest(u128::MAX);
+
     /// Decodes a digest from its disk or wire form.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Digest(u128::from_be_bytes(bytes))

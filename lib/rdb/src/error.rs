@@ -2,6 +2,9 @@
 
 use crate::{KeyName, Magic, newest};
 
+const UNKNOWN: &str =
+    "which this release of Redoubt can't read: a newer server has written it, or the file is damaged";
+
 /// The reason that an RDB is refused. A retry never helps, because the same bytes fail in the same way.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RdbError {
@@ -23,7 +26,7 @@ pub enum RdbError {
         version: u32,
     },
     /// A value type that this reader does not know for the file's RDB version.
-    #[error("the RDB (version {version}) is damaged or too new: unknown value type {type_byte} at byte {at}")]
+    #[error("the RDB (version {version}) has the value type {type_byte} at byte {at}, {UNKNOWN}")]
     UnknownType {
         /// The version in the file.
         version: u32,
@@ -33,7 +36,7 @@ pub enum RdbError {
         at: u64,
     },
     /// An opcode that this reader does not know or can't interpret correctly.
-    #[error("the RDB (version {version}) is damaged or too new: unknown opcode {opcode} at byte {at}")]
+    #[error("the RDB (version {version}) has the opcode {opcode} at byte {at}, {UNKNOWN}")]
     UnknownOpcode {
         /// The version in the file.
         version: u32,

@@ -4,13 +4,11 @@
 
 use crate::error::{Fault, RdbError};
 use crate::lexer::{Input, Lexer, Parsed};
-use crate::reader::parse::opcode;
+use crate::opcode;
 use std::fmt;
 
 /// The footer has the RDB version and a checksum.
 const FOOTER_BYTES: u64 = 10;
-/// A smaller byte is the type of a key's value, and no opcode.
-const OPCODE_MIN: u8 = 128;
 
 /// Extracts the code of the libraries from one payload. It leaves the check of the footer to the server.
 pub struct FunctionDump {
@@ -64,7 +62,7 @@ impl FunctionDump {
             if !self.is_in_library {
                 match self.lexer.byte(input)? {
                     opcode::FUNCTION2 => self.is_in_library = true,
-                    ..OPCODE_MIN => return Ok(()),
+                    ..opcode::TYPES_END => return Ok(()),
                     _ => return Err(Fault::Broken("a function library has an unknown format")),
                 }
             }

@@ -8,7 +8,8 @@
 //! keys in which two datasets differ, compute a [`Sketch`] of each dataset and compare the sketches.
 //!
 //! Servers load some irregular files, and so does this reader. It refuses a file only if servers refuse it too, or if the reader can't
-//! parse the file to its end.
+//! parse the file to its end. The reader tries files of newer versions too, because most hold only known types. [`RdbCheck`] also accepts
+//! a whole file with an unknown type.
 //!
 //! The crate is pure: it uses no I/O, clock, task or randomness. The input may be split anywhere, and is read in linear time. The reader
 //! keeps at most one element in memory, whatever lengths the file has or claims. The module `lexer` says which strings are buffered whole.
@@ -27,11 +28,13 @@ mod lexer;
 mod intset;
 mod listpack;
 mod number;
+mod opcode;
 mod ziplist;
 mod zipmap;
 
 mod value;
 
+mod check;
 mod digest;
 mod error;
 mod function_dump;
@@ -46,12 +49,13 @@ mod write;
 mod compat;
 pub use compat::*;
 
+pub use check::{CheckedRdb, RdbCheck};
 pub use digest::{DIGEST_VERSION, Digest};
 pub use error::RdbError;
 pub use function_dump::FunctionDump;
 pub use item::{Item, KeyItem, empty_dump, split_dump};
 pub use name::KeyName;
-pub use reader::{RdbReader, reads_files_of};
+pub use reader::{RdbReader, key_of_dump, reads_files_of};
 pub use sketch::{Difference, Differing, Sketch};
 pub use summary::{KeySeen, Kind, Magic, Summary, Unread, newest};
 pub use transfer::{ConsumedInput, Transfer, TransferError};

@@ -3,7 +3,7 @@
 //! This module decides whether the file is valid. The result does not depend on how the input is split, and an error is permanent. The
 //! decoding of values is left to the module `value`.
 
-pub(crate) mod parse;
+mod parse;
 
 use crate::digest::{Digest, FieldHasher};
 use crate::error::{Fault, RdbError};
@@ -12,37 +12,43 @@ use crate::lexer::{Input, Lexer};
 use crate::name::KeyName;
 use crate::summary::{KeySeen, Kind, Magic, Summary, Unread, VALKEY_SINCE, newest};
 use crate::value::{ModuleData, Value};
+use crate::write::single_key_rdb;
 use crc_fast::CrcAlgorithm;
 use redoubt_types::Db;
 use std::collections::BTreeMap;
 
-/// Checks that a server's RDB version is supported. `dump` is the server's reply to `FUNCTION DUMP`. That reply holds the version just
-/// before its last eight bytes, even if the server has no functions.
+/// Checks that the reader knows all types of a server's RDB version. `dump` is the server's reply to `FUNCTION DUMP`. That reply holds the
+/// version just before its last eight bytes, even if the server has no functions.
 ///
 /// # Errors
-/// [`RdbError::UnknownVersion`] when the version is not supported. Another error when the reply is not a dump.
+/// [`RdbError::UnknownVersion`] when the version is unknown. Another error when the reply is not a dump.
 pub fn reads_files_of(dump: &[u8]) -> Result<(), RdbError> {
     let Some((_, version)) = split_dump(dump) else {
         let found = dump.escape_ascii().to_string();
         return Err(RdbError::NotAnRdb { found });
     };
-    let magic = match version {
-        ..VALKEY_SINCE => Magic::Redis,
-        _ => Magic::Valkey,
-    };
-    match is_supported(magic, version) {
+    let magic = magic_of(version);
+    match (1..=newest(magic)).contains(&version) {
         true => Ok(()),
         false => Err(RdbError::UnknownVersion { magic, version }),
     }
 }
 
-/// Whether a version is supported: from the oldest that servers load, to the newest that the tested servers write.
-fn is_supported(magic: Magic, version: u32) -> bool {
-    let oldest = match magic {
-        Magic::Redis => 1,
-        Magic::Valkey => VALKEY_SINCE,
-    };
-    (oldest..=newest(magic)).contains(&version)
+/// Returns the product that writes `version`.
+fn magic_of(version: u32) -> Magic {
+    match version {
+        ..VALKEY_SINCE => Magic::Redis,
+        _ => Magic::Valkey,
+    }
+}
+
+/// Describes the value in a reply to `DUMP`, as a key without a name or an expiry time. Returns `None` if the value can't be parsed.
+pub fn key_of_dump(dump: &[u8]) -> Option<KeySeen<'static>> {
+    let (value, version) = split_dump(dump).filter(|(value, _)| !value.is_empty())?;
+    let (mut reader, mut found) = (RdbReader::new(), None);
+    let rdb = single_key_rdb(version, Db::default(), b"", 0, value);
+    let read = reader.feed_with(&rdb, |key| found = Some(KeySeen { key: b"", ..*key }));
+    found.filter(|_| read.is_ok() && reader.is_finished())
 }
 
 enum Stage {
@@ -137,7 +143,7 @@ impl RdbReader {
     /// Consumes all of `bytes`.
     ///
     /// # Errors
-    /// When the file is broken or has an unknown version, or when `bytes` continues past the end of the file.
+    /// When the file is broken or has an unknown type, or when `bytes` continues past the end of the file.
     /// [`is_finished`](Self::is_finished) reports whether the file has ended.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), RdbError> {
         self.feed_with(bytes, |_| {})
@@ -231,12 +237,18 @@ impl RdbReader {
     /// # Errors
     /// When the file has not ended, or [`feed`](Self::feed) has failed.
     pub fn finish(self) -> Result<Summary, RdbError> {
-        match (self.failed, self.stage) {
-            (Some(error), _) => Err(error),
-            (None, Stage::End) => Ok(self.summary),
-            (None, _) => Err(RdbError::Truncated {
-                bytes: self.summary.bytes,
-            }),
-        }
+        self.why_unfinished().map_or(Ok(self.summary), Err)
+    }
+
+    /// Returns the error, if the consumed bytes are not a whole file.
+    pub(crate) fn why_unfinished(&self) -> Option<RdbError> {
+        let bytes = self.summary.bytes;
+        let cut_off = (!self.is_finished()).then_some(RdbError::Truncated { bytes });
+        self.failed.clone().or(cut_off)
+    }
+
+    /// Describes the part of the file that was parsed.
+    pub(crate) fn summary(&self) -> &Summary {
+        &self.summary
     }
 }

@@ -132,7 +132,7 @@ pub struct Summary {
     pub bytes: u64,
 }
 
-/// Returns the newest supported version of the format.
+/// Returns the newest version of the format whose types the reader knows.
 pub fn newest(magic: Magic) -> u32 {
     match magic {
         Magic::Redis => 14,

@@ -2,14 +2,15 @@
 //! that follows the RDB. This module is pure.
 
 use crate::lexer::Input;
-use crate::{KeySeen, RdbError, RdbReader, Summary};
-use redoubt_types::BaseChecksum;
+use crate::{CheckedRdb, KeySeen, RdbCheck, RdbError, Summary};
 use std::ops::Range;
 
 /// A header is `$EOF:` and a mark, or `$` and a length.
 const HEADER_BYTES_MAX: usize = 64;
 /// The length of the mark that follows an RDB of unknown length.
 const MARK_BYTES: usize = 40;
+/// The length of the product's name and the version, with which an RDB begins.
+const MAGIC_BYTES: u64 = 9;
 
 /// The reason that the input is not a valid RDB transfer.
 #[derive(Debug, thiserror::Error)]
@@ -29,9 +30,9 @@ pub struct Transfer {
     begun: bool,
     /// The RDB's length, if the header gives it.
     length: Option<u64>,
-    reader: RdbReader,
-    checksum: BaseChecksum,
-    read: u64,
+    check: RdbCheck,
+    /// Whether the mark was found behind an RDB whose end the reader could not find.
+    has_mark: bool,
 }
 
 /// The part of the input that one call consumed.
@@ -51,10 +52,12 @@ impl Transfer {
 
     /// Whether the whole RDB has arrived.
     pub fn is_whole(&self) -> bool {
-        self.begun && (self.reader.is_finished() || self.length.is_some_and(|length| self.read >= length))
+        self.check.has_ended() || self.has_mark || self.length == Some(self.check.bytes())
     }
 
     /// Consumes the front of `input`, up to the end of the RDB. It skips newlines before the header, which only keep the connection alive.
+    ///
+    /// In an RDB of a newer server, it leaves the input's last bytes if they may begin the mark. The caller must then add more input.
     ///
     /// # Errors
     /// When the header or the RDB is invalid ([`TransferError`]).
@@ -69,7 +72,7 @@ impl Transfer {
     pub fn feed_with(
         &mut self,
         input: &[u8],
-        seen: impl FnMut(&KeySeen<'_>),
+        mut seen: impl FnMut(&KeySeen<'_>),
     ) -> Result<ConsumedInput, TransferError> {
         let mut used = 0;
         while !self.begun
@@ -87,22 +90,49 @@ impl Transfer {
             let rdb = used..used;
             return Ok(ConsumedInput { used, rdb });
         }
-        // The input may continue after the RDB, with the end mark and the replication stream. The reader stops at the end of the RDB, and
-        // returns how many bytes it consumed.
-        let left = self.length.map_or(u64::MAX, |length| length - self.read);
-        let available = Input::new(&input[used..]).take_up_to(left);
-        let rdb = used..used + self.reader.feed_until_end_with(available, seen)?;
-        self.checksum = self.checksum.extend(&input[rdb.clone()]);
-        self.read += rdb.len() as u64;
-        Ok(ConsumedInput { used: rdb.end, rdb })
+        // The version decides how the end is found, so it comes first.
+        let magic = Input::new(&input[used..]).take_up_to(MAGIC_BYTES.saturating_sub(self.check.bytes()));
+        let mut end = used + self.feed_rdb(magic, &mut seen)?;
+        end += self.feed_rdb(&input[end..], seen)?;
+        Ok(ConsumedInput {
+            used: end,
+            rdb: used..end,
+        })
+    }
+
+    /// Consumes the RDB's bytes at the front of `input`, and returns their number. The end mark and the replication stream may follow.
+    fn feed_rdb(&mut self, input: &[u8], mut seen: impl FnMut(&KeySeen<'_>)) -> Result<usize, RdbError> {
+        let left = self.length.map_or(u64::MAX, |length| length - self.check.bytes());
+        let mut input = Input::new(input).take_up_to(left);
+        if let Some(taken) = self.check.feed_until_end(input, &mut seen)? {
+            return Ok(taken);
+        }
+        if let Some(mark) = self.header.trim_ascii_end().strip_prefix(b"$EOF:") {
+            let found = memchr::memmem::find(input, mark);
+            let begins_mark = |at: &usize| mark.starts_with(&input[*at..]);
+            let mut last_bytes = input.len().saturating_sub(MARK_BYTES)..input.len();
+            let end = found.or_else(|| last_bytes.find(begins_mark));
+            (input, self.has_mark) = (&input[..end.unwrap_or(input.len())], found.is_some());
+        }
+        self.check.feed(input, seen).map(|()| input.len())
     }
 
     /// Returns the RDB's summary and the checksum of its bytes.
     ///
     /// # Errors
-    /// When the RDB is truncated, or its own checksum is wrong.
+    /// When the RDB is truncated, can't be parsed, or fails its own checksum.
     pub fn finish(self) -> Result<(Summary, u64), TransferError> {
-        Ok((self.reader.finish()?, self.checksum.get()))
+        let rdb = self.finish_checked()?;
+        rdb.unparsed
+            .map_or(Ok((rdb.summary, rdb.checksum)), |error| Err(error.into()))
+    }
+
+    /// Describes the RDB, which may hold unknown types.
+    ///
+    /// # Errors
+    /// When the RDB is truncated or damaged.
+    pub fn finish_checked(self) -> Result<CheckedRdb, TransferError> {
+        Ok(self.check.finish()?)
     }
 
     fn parse_header(&mut self) -> Result<(), TransferError> {
@@ -124,6 +154,7 @@ impl Transfer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::check::tests::{OTHER_LAYOUT, UNKNOWN_TYPE, file};
 
     /// Version 9, no keys, no checksum.
     const EMPTY: &[u8] = b"REDIS0009\xff\0\0\0\0\0\0\0\0";
@@ -137,8 +168,7 @@ mod tests {
             rdb.extend_from_slice(&bytes[at..end][consumed.rdb]);
             at += consumed.used;
         }
-        let (summary, _) = transfer.finish()?;
-        assert_eq!(summary.bytes, EMPTY.len() as u64);
+        assert_eq!(transfer.finish_checked()?.summary.bytes, rdb.len() as u64);
         Ok((rdb, bytes.len() - at))
     }
 
@@ -150,6 +180,25 @@ mod tests {
         for step in [1, 3, 7, 1000] {
             assert_eq!(transfer(&marked, step).unwrap(), (EMPTY.to_vec(), MARK_BYTES + 4));
             assert_eq!(transfer(&counted, step).unwrap(), (EMPTY.to_vec(), 4));
+        }
+    }
+
+    #[test]
+    fn the_mark_or_the_length_ends_an_rdb_that_cannot_be_parsed() {
+        // The unknown value holds the beginning of the mark.
+        let mark = [&b"more"[..], &[b'm'; MARK_BYTES - 4]].concat();
+        for rdb in [
+            file("REDIS0010", UNKNOWN_TYPE),
+            file("REDIS0015", UNKNOWN_TYPE),
+            file("REDIS0015", OTHER_LAYOUT),
+            file("REDIS0015", b""),
+        ] {
+            let marked = [b"$EOF:", &mark[..], b"\r\n", &rdb, &mark, b"*1\r\n"].concat();
+            let counted = [format!("${}\r\n", rdb.len()).as_bytes(), &rdb, b"*1\r\n"].concat();
+            for step in 1..=marked.len() {
+                assert_eq!(transfer(&marked, step).unwrap(), (rdb.clone(), MARK_BYTES + 4));
+                assert_eq!(transfer(&counted, step).unwrap(), (rdb.clone(), 4));
+            }
         }
     }
 

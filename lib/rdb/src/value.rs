@@ -64,6 +64,7 @@ impl Value {
         // different layouts.
         let fields_expire = redis_since(12);
         Ok(match type_byte {
+            _ if is_hidden_by_test(type_byte) => return Err(Fault::UnknownType(type_byte)),
             0 => (Kind::String, Value::Text(StringValue::new())),
             1 => (Kind::List, flat(ElementLayout::List)),
             2 => (Kind::Set, flat(ElementLayout::Set)),
@@ -109,4 +110,17 @@ impl Value {
             Value::Module(value) => value.advance(lexer, input),
         }
     }
+}
+
+/// Whether the variable `REDOUBT_UNKNOWN_RDB_TYPE` names this type. A test then sees how Redoubt treats the types of a later server.
+#[cfg(feature = "planted-bugs")]
+fn is_hidden_by_test(type_byte: u8) -> bool {
+    static HIDDEN: std::sync::LazyLock<Option<u8>> =
+        std::sync::LazyLock::new(|| std::env::var("REDOUBT_UNKNOWN_RDB_TYPE").ok()?.parse().ok());
+    *HIDDEN == Some(type_byte)
+}
+
+#[cfg(not(feature = "planted-bugs"))]
+const fn is_hidden_by_test(_type_byte: u8) -> bool {
+    false
 }

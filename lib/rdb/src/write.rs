@@ -8,8 +8,9 @@
 //! | type, key, value | one for each key; a string is `80`, its length (4 bytes, big-endian) and its bytes |
 //! | `FF`, 8 bytes | the end, and the CRC-64 of all bytes before the CRC (little-endian). Zero means no checksum |
 
-use crate::item::{KeyItem, TYPE_STRING};
-use crate::reader::parse::opcode;
+use crate::error::{Fault, RdbError};
+use crate::item::{KeyItem, TYPE_STRING, split_dump};
+use crate::opcode;
 use crate::summary::VALKEY_SINCE;
 use crc_fast::{CrcAlgorithm, checksum};
 use redoubt_types::Db;
@@ -80,19 +81,49 @@ impl RdbWriter {
 
     /// Adds a key.
     pub fn add_key(&mut self, item: &KeyItem<'_>) {
-        let out = &mut self.pending;
-        if self.db.replace(item.db) != Some(item.db) {
-            out.push(opcode::SELECTDB);
-            put_length(item.db.get(), out);
+        self.add_attributes(item.db, item.expires_at_ms);
+        self.pending.extend(item.metadata);
+        self.add_value(item.type_byte, item.key, item.value);
+    }
+
+    /// Adds a key from a server's reply to `DUMP`, whose type may be unknown.
+    ///
+    /// # Errors
+    /// When something other than the type begins the reply. The key's name belongs behind that part, whose end is unknown.
+    pub fn add_dump(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        expires_at_ms: Option<i64>,
+        dump: &[u8],
+    ) -> Result<(), RdbError> {
+        match split_dump(dump) {
+            Some(([type_byte @ ..opcode::TYPES_END, value @ ..], _)) => {
+                self.add_attributes(db, expires_at_ms);
+                self.add_value(*type_byte, key, value);
+                Ok(())
+            }
+            Some(([opcode, ..], version)) => Err(Fault::UnknownOpcode(*opcode).at(0, version)),
+            _ => Err(Fault::Empty.at(0, 0)),
         }
-        if let Some(at_ms) = item.expires_at_ms {
+    }
+
+    fn add_attributes(&mut self, db: Db, expires_at_ms: Option<i64>) {
+        let out = &mut self.pending;
+        if self.db.replace(db) != Some(db) {
+            out.push(opcode::SELECTDB);
+            put_length(db.get(), out);
+        }
+        if let Some(at_ms) = expires_at_ms {
             out.push(opcode::EXPIRETIME_MS);
             out.extend(at_ms.to_le_bytes());
         }
-        out.extend(item.metadata);
-        out.push(item.type_byte);
-        put_string(item.key, out);
-        out.extend(item.value);
+    }
+
+    fn add_value(&mut self, type_byte: u8, key: &[u8], value: &[u8]) {
+        self.pending.push(type_byte);
+        put_string(key, &mut self.pending);
+        self.pending.extend(value);
     }
 
     /// Adds a function library.

@@ -194,12 +194,13 @@ impl<C: Conn> Connection<C> {
         env: &Env,
         transfer: &mut Transfer,
         read_deadline: Duration,
-        on_key: impl FnMut(&KeySeen<'_>),
+        mut on_key: impl FnMut(&KeySeen<'_>),
     ) -> Result<Bytes, Error> {
-        if self.input.is_empty() {
+        let mut taken = transfer.feed_with(&self.input, &mut on_key)?;
+        if taken.used == 0 && !transfer.is_whole() {
             env.timeout(read_deadline, self.receive()).await??;
+            taken = transfer.feed_with(&self.input, on_key)?;
         }
-        let taken = transfer.feed_with(&self.input, on_key)?;
         Ok(self.input.split_to(taken.used).freeze().slice(taken.rdb))
     }
 }

@@ -8,10 +8,24 @@ pub use keys::{Key, KeyPositions};
 
 use crate::reply::Value;
 use fnv::FnvHashMap;
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
 
 /// The longest name that is looked up, including its subcommand. All built-in names are shorter.
 const NAME_BYTES_MAX: usize = 64;
+
+/// Whether a tested server has the command `name`, in any letter case. A subcommand's name has the form `client|list`. The lists of
+/// commands in Redoubt's code consider only these commands.
+pub fn is_known(name: &[u8]) -> bool {
+    static KNOWN: LazyLock<BTreeSet<&[u8]>> = LazyLock::new(|| {
+        let lines = include_str!("command_table/known.txt").lines();
+        let names = lines
+            .filter(|line| !line.starts_with('#'))
+            .flat_map(str::split_whitespace);
+        names.map(str::as_bytes).collect()
+    });
+    name.len() <= NAME_BYTES_MAX && KNOWN.contains(&*name.to_ascii_lowercase())
+}
 
 /// A command, or a subcommand, as a server describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]

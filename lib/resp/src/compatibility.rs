@@ -10,6 +10,9 @@ use std::fmt;
 
 /// The maximum length of a server's description. A journal node refuses a session record with a longer description.
 const TEXT_BYTES_MAX: usize = 256;
+/// The first RDB versions that only one of the two products reads.
+const REDIS_RDB_SINCE: u32 = 12;
+const VALKEY_RDB_SINCE: u32 = 80;
 
 /// A server's capabilities, as a session record describes them: `redis 7.4.1, 16 databases, module bf 20802`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +31,30 @@ fn flavor_name(flavor: Flavor) -> &'static str {
         Flavor::Valkey => "valkey",
         Flavor::Other => "other",
     }
+}
+
+/// Returns the RDB version that a release writes, or `None` if the release is newer than every tested one.
+fn tested_rdb_version(flavor: Flavor, (major, minor, _): (u32, u32, u32)) -> Option<u32> {
+    include_str!("compatibility/releases.txt")
+        .lines()
+        .find_map(|line| {
+            let row = line.strip_prefix(flavor_name(flavor))?;
+            let mut numbers = row.split([' ', '.']).filter_map(|number| number.parse().ok());
+            let (release, rdb_version) = ((numbers.next()?, numbers.next()?), numbers.next()?);
+            ((major, minor) <= release).then_some(rdb_version)
+        })
+}
+
+/// Whether Redoubt's tests run the release of `server`, or a later one. An untested release gets the most careful treatment.
+pub fn is_tested(server: &ServerInfo) -> bool {
+    tested_rdb_version(server.flavor, server.version).is_some()
+}
+
+/// Whether the server `old` can't take over once `new` has served. Both are descriptions such as `redis 7.4.1, 16 databases`. The result is
+/// false if one of them names no version.
+pub fn is_older(old: &str, new: &str) -> bool {
+    let servers = ServerCapabilities::parse(old).zip(ServerCapabilities::parse(new));
+    servers.is_some_and(|(old, new)| old.is_older_than(&new))
 }
 
 impl ServerCapabilities {
@@ -78,34 +105,40 @@ impl ServerCapabilities {
 
     /// Whether this server is known to refuse an RDB file of this version (H24).
     pub fn refuses_rdb(&self, version: u32) -> bool {
-        match (self.flavor, self.version.0, self.version.1) {
-            (Flavor::Redis, 7, 0) => version > 10,
-            (Flavor::Redis, 7, 2) | (Flavor::Valkey, 7 | 8, _) => version > 11,
-            (Flavor::Redis, 7, 4) | (Flavor::Redis, 8, 0..=2) => version > 12,
-            (Flavor::Redis, 8, 3..=6) => version > 13,
-            (Flavor::Redis, 8, 8) => version > 14,
-            // Valkey's own versions begin at 80.
-            (Flavor::Valkey, 9.., _) => (12..80).contains(&version),
-            _ => false,
+        let is_foreign = match self.flavor {
+            Flavor::Redis => version >= VALKEY_RDB_SINCE,
+            Flavor::Valkey => (REDIS_RDB_SINCE..VALKEY_RDB_SINCE).contains(&version),
+            Flavor::Other => false,
+        };
+        is_foreign || tested_rdb_version(self.flavor, self.version).is_some_and(|own| version > own)
+    }
+
+    /// Whether this server may refuse an RDB file of this version that `writer` has written. Nothing is known about an untested release, so
+    /// every later release may have another format.
+    pub fn may_refuse_rdb_of(&self, writer: &ServerInfo, version: u32) -> bool {
+        let is_earlier = (self.version.0, self.version.1) < (writer.version.0, writer.version.1);
+        self.refuses_rdb(version) || (is_earlier && tested_rdb_version(self.flavor, self.version).is_none())
+    }
+
+    /// Whether this server's product or version could lack a command of `other`. It can't take over once `other` has served.
+    pub fn is_older_than(&self, other: &ServerCapabilities) -> bool {
+        if self.flavor == other.flavor {
+            return self.version < other.version;
         }
+        // Valkey forked from Redis 7.2. Each product understands a stream that the other product wrote with version 7.2 or older.
+        let is_common = other.flavor != Flavor::Other && (other.version.0, other.version.1) <= (7, 2);
+        let understands_stream = match self.flavor {
+            Flavor::Redis => self.version >= (7, 2, 0),
+            Flavor::Valkey => true,
+            Flavor::Other => false,
+        };
+        !(is_common && understands_stream)
     }
 
     /// Returns the reason why this server could skip a command from the journal, or `None` if it would execute all commands. `last` is the
     /// server that last wrote to the journal.
     pub fn passes_over(&self, last: &ServerCapabilities) -> Option<String> {
-        let older = if self.flavor == last.flavor {
-            self.version < last.version
-        } else {
-            // Valkey forked from Redis 7.2. Each product understands a stream that the other product wrote with version 7.2 or older.
-            let common = last.flavor != Flavor::Other && (last.version.0, last.version.1) <= (7, 2);
-            let understands_stream = match self.flavor {
-                Flavor::Redis => self.version >= (7, 2, 0),
-                Flavor::Valkey => true,
-                Flavor::Other => false,
-            };
-            !(common && understands_stream)
-        };
-        if older {
+        if self.is_older_than(last) {
             let (own, last) = (self.name(), last.name());
             return Some(format!(
                 "the server is {own}, and the journal was last written by {last}: the server would silently skip the commands that it \
@@ -212,6 +245,37 @@ mod tests {
         ] {
             assert!(!fits(a, b) && !fits(b, a), "{a} and {b}");
         }
+    }
+
+    #[test]
+    fn h24_a_server_refuses_the_rdb_versions_of_later_releases_and_of_the_other_product() {
+        for (name, newest, refused) in [
+            ("redis 7.0.15", 10, 11),
+            ("redis 7.4.1", 12, 13),
+            ("redis 8.4.0", 13, 14),
+            ("redis 8.8.1", 14, 15),
+            ("redis 8.10.0", 15, 80),
+            ("valkey 7.2.5", 11, 12),
+            ("valkey 8.1.8", 11, 80),
+            ("valkey 9.1.2", 80, 81),
+            ("valkey 9.2.0", 81, 12),
+        ] {
+            assert!(
+                !server(name).refuses_rdb(newest) && server(name).refuses_rdb(refused),
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
+    fn h24_an_untested_release_may_refuse_the_files_of_every_later_release() {
+        let may_refuse = |own: &str, writer: &str, version| {
+            let info = format!("run_id:{}\r\nredis_version:{writer}", "a".repeat(40));
+            server(own).may_refuse_rdb_of(&crate::info::parse_server(info.as_bytes()).unwrap(), version)
+        };
+        assert!(may_refuse("redis 8.10.0", "8.12.0", 16));
+        assert!(!may_refuse("redis 8.10.0", "8.10.3", 15));
+        assert!(!may_refuse("redis 7.4.1", "8.2.3", 12));
     }
 
     #[test]

@@ -8,7 +8,7 @@
 pub use crate::compat::in_info::*;
 use crate::number::{parse_signed, parse_unsigned};
 use crate::reply::{Value, is_busy_or_loading};
-use redoubt_types::{Offset, ReplId, RunId};
+use redoubt_types::{Db, Offset, ReplId, RunId};
 
 /// The text of an INFO reply, with any sections.
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +22,27 @@ pub fn parse_info(text: &[u8]) -> Info<'_> {
 }
 
 impl<'a> Info<'a> {
+    /// Returns the number of keys in each database, from the keyspace section (`db0:keys=3,expires=0,avg_ttl=0`). A count that can't be
+    /// parsed is 1. The caller then does not mistake a server that may have keys for an empty one.
+    pub fn keys_by_db(self) -> impl Iterator<Item = (Db, u64)> + 'a {
+        self.fields().filter_map(|(name, value)| {
+            let db = name
+                .strip_prefix(b"db")
+                .filter(|n| n.iter().all(u8::is_ascii_digit))?;
+            let db = std::str::from_utf8(db).ok().and_then(|n| n.parse().ok());
+            let value = std::str::from_utf8(value).ok()?;
+            let keys = value
+                .strip_prefix("keys=")
+                .and_then(|v| v.split(',').next()?.parse().ok());
+            Some((Db::new(db.unwrap_or(u32::MAX)), keys.unwrap_or(1)))
+        })
+    }
+
+    /// Returns the number of keys in all databases.
+    pub fn keys(self) -> u64 {
+        self.keys_by_db().map(|(_, keys)| keys).sum()
+    }
+
     /// Returns all fields in order.
     pub fn fields(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         self.text.split(|b| *b == b'\n').filter_map(|line| {

@@ -55,10 +55,12 @@ pub enum Topic {
     DamagedArchive,
     /// An archive's last drill has failed, or a scheduled one can't run.
     Drill,
+    /// A replay does not compact, because the master's older server could not load its base.
+    Upgrade,
 }
 
 /// Each topic's code, and the words that begin its cause.
-const TOPICS: [(Topic, &str, &str); 13] = [
+const TOPICS: [(Topic, &str, &str); 14] = [
     (Topic::Outage, " [outage]", "clients are not served: "),
     (Topic::WritesFail, " [writes-fail]", "writes fail: "),
     (Topic::Refusals, " [refusals]", "some commands are refused: "),
@@ -80,6 +82,11 @@ const TOPICS: [(Topic, &str, &str); 13] = [
         "the archive is damaged: ",
     ),
     (Topic::Drill, " [drill]", "the archive's drill fails: "),
+    (
+        Topic::Upgrade,
+        " [upgrade]",
+        "compactions wait for the servers' upgrade: ",
+    ),
 ];
 
 impl Topic {

@@ -1,11 +1,10 @@
 //! Checks the writer, the standbys and the read replicas.
 
-use crate::{Facts, Kind, Level, NO_REMEDY, Problem};
+use crate::{Facts, Kind, Level, NO_REMEDY, Problem, upgrade};
 use redoubt_client::{Cell, Description, NodeStatus, Writer};
-use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_resp::configuration::Difference;
 use redoubt_types::warning::{Topic, split_remedy};
-use redoubt_types::{Base, CellDetails, Offset, RegionRole, ServerCondition, Vitals};
+use redoubt_types::{CellDetails, Offset, RegionRole, ServerCondition, Vitals};
 use std::time::Duration;
 
 /// A cell reports twice a second. One report may wait 2 s for a silent node.
@@ -52,11 +51,6 @@ pub fn hand_over_refusal(cell: &Cell) -> Option<&str> {
     (is_master && !cell.unfit.is_empty()).then_some(&cell.unfit)
 }
 
-/// Leaves out the capabilities that follow the version in a cell's description of its server.
-pub fn product_and_version(server: &str) -> &str {
-    server.split(',').next().unwrap_or_default()
-}
-
 pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) -> Vec<Problem> {
     // Nodes with named journals always carry `default`, even if no cell uses it.
     let has_named = facts.listed.iter().any(|listed| !listed.name.is_default());
@@ -91,7 +85,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             problems.push(Problem::new(Kind::CellSilent, message, START_PROXY));
             continue;
         }
-        problems.extend(unloadable_base(cell, leader, writer));
+        problems.extend(upgrade::unloadable_base(cell, leader, writer));
         problems.extend(
             facts
                 .region_of(leader)
@@ -107,12 +101,11 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             problems.extend(has_fault.then(|| unfit_cell(facts, cell, state)));
         } else if !has_fault {
             fit += 1;
-            // An older server is unfit, and has its own problem.
-            problems.extend(serving.and_then(|serving| version_problem(facts, cell, serving)));
-            problems.extend(newer_than_source(cell, leader, writer).filter(|_| !is_source));
         } else {
             unfit += 1;
-            problems.push(unfit_cell(facts, cell, "can't take over"));
+            // The upgrade's progress names this cell.
+            let awaits_upgrade = has_serving_cell && upgrade::awaits_upgrade(cell, writer);
+            problems.extend((!awaits_upgrade).then(|| unfit_cell(facts, cell, "can't take over")));
         }
         let warnings = details.warnings.iter();
         let warnings = warnings.map(|it| Problem::from_warning(facts, &format!("Cell {}: ", cell.name), it));
@@ -133,6 +126,9 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             ));
         }
     }
+    let running = leader.cells.iter().filter(|(_, age)| !is_silent(*age));
+    let running = Vec::from_iter(running.map(|(cell, _)| cell));
+    problems.extend(upgrade::progress(facts, leader, writer, &running));
     if let Some(no_writer) = problems
         .iter_mut()
         .find(|it| it.kind == Kind::NoWriter && fit == 0)
@@ -288,57 +284,6 @@ fn awaits_promotion(facts: &Facts<'_>, leader: &NodeStatus, cell: &Cell) -> bool
         None => details.version.is_some(),
     };
     is_replica && cell.unfit.is_empty() && details.warning(Topic::Outage).is_none()
-}
-
-/// Returns the versions of two servers, if both are known and differ.
-fn differing_versions(servers: [&str; 2]) -> Option<[&str; 2]> {
-    Some(servers.map(product_and_version))
-        .filter(|[new, old]| new != old && !new.is_empty() && !old.is_empty())
-}
-
-fn version_problem(facts: &Facts<'_>, standby: &Cell, serving: &Cell) -> Option<Problem> {
-    differing_versions([&standby.server, &serving.server]).map(|[new, old]| {
-        let message = format!(
-            "Cell {} runs {new}, and the serving cell runs {old}. An older server can't take over from a newer one.",
-            standby.name
-        );
-        let remedy = format!("Run {}, and restart the server of cell {} as {new}.", facts.command("failover"), serving.name);
-        Problem::new(Kind::VersionsDiffer, message, remedy)
-    })
-}
-
-fn newer_than_source(cell: &Cell, leader: &NodeStatus, source: &Writer) -> Option<Problem> {
-    differing_versions([&cell.server, &source.session.as_ref()?.server]).map(|[new, old]| {
-        let message = format!("Cell {} runs {new}, and the source runs {old}. After a switch, an older server can't take over again.", cell.name);
-        let remedy = match refused_base(old, leader) {
-            Some(_) => "Upgrade the source's servers.".to_owned(),
-            None => format!("Upgrade the source's servers, or restart this cell's server as {old}."),
-        };
-        Problem::new(Kind::VersionsDiffer, message, remedy)
-    })
-}
-
-/// Returns the journal's base, if `server` can't load it.
-fn refused_base<'a>(server: &str, leader: &'a NodeStatus) -> Option<&'a Base> {
-    let base = leader.description.as_ref()?.base.as_ref()?;
-    ServerCapabilities::parse(server)?
-        .refuses_rdb(base.rdb_version)
-        .then_some(base)
-}
-
-/// A newer standby may write a base before it has served. An older server then works only until its next full sync (H24).
-fn unloadable_base(cell: &Cell, leader: &NodeStatus, writer: &Writer) -> Option<Problem> {
-    // A server that is older than the master is unfit, and has its own problem.
-    refused_base(&writer.session.as_ref()?.server, leader)?;
-    refused_base(&cell.server, leader).map(|base| {
-        let (name, old, new) = (&cell.name, product_and_version(&cell.server), &base.server);
-        let message = format!("Cell {name} runs {old}, which can't load the base that {new} has written.");
-        Problem::new(
-            Kind::VersionsDiffer,
-            message,
-            format!("Restart that cell's server as {new}."),
-        )
-    })
 }
 
 fn older_proxy(cell: &Cell) -> Problem {

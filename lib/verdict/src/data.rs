@@ -72,7 +72,10 @@ fn compaction_problem(
         .vitals_of(leader)
         .and_then(|it| it.compaction_obstacle.clone());
     let obstacle = obstacle.unwrap_or_else(|| Warning::of_older_peer(message));
-    if obstacle.topic == Topic::Compaction && (has_failed || replay.is_empty()) {
+    if is_mirror && obstacle.topic == Topic::Upgrade {
+        return None;
+    }
+    if matches!(obstacle.topic, Topic::Compaction | Topic::Upgrade) && (has_failed || replay.is_empty()) {
         let subject = match replay.is_empty() {
             true => "The journal keeps growing, because ".to_owned(),
             false => format!("No replay can compact, so {effect}. At replay {replay}, "),

@@ -11,12 +11,14 @@ mod regions;
 mod shards;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
-pub use cells::{awaits_cells, hand_over_refusal, has_promoted, is_silent, product_and_version};
+pub use cells::{awaits_cells, hand_over_refusal, has_promoted, is_silent};
 pub use data::archived_end;
 pub use lines::ADD_LINES;
 pub use metrics::add_metrics;
 pub use shards::DatasetFacts;
+pub use upgrade::product_and_version;
 
 use redoubt_client::{
     ClientError, ClosedCopies, ListedJournal, NodeStatus, OldQuorum, Recovery, Survey, TwoClusters,
@@ -93,7 +95,7 @@ pub enum Kind {
     ReplicaDiffers,
     /// A setting is unsafe, or would change at a failover.
     Setting,
-    /// The cells run different servers, so a takeover may leave no fit standby.
+    /// An upgrade of the servers is unfinished.
     VersionsDiffer,
     /// The journal has almost reached its disk quota.
     NearQuota,
@@ -218,6 +220,7 @@ impl Problem {
             Topic::LateArchive => Kind::ArchiveLate,
             Topic::DamagedArchive => Kind::ArchiveDamaged,
             Topic::Drill => Kind::DrillFails,
+            Topic::Upgrade => Kind::VersionsDiffer,
             Topic::Certificate => Kind::Certificate,
             Topic::TwoClusters => Kind::OldCluster,
             _ => Kind::Setting,

@@ -648,15 +648,40 @@ fn a_failing_or_missing_archive_degrades() {
 }
 
 #[test]
-fn a_newer_standby_degrades() {
-    assert_finds(
-        &[Kind::VersionsDiffer],
-        "b runs redis 8.2.3, and the serving cell runs redis 7.0.15.",
-        |c| {
-            c.leader().cells[0].0.server = "redis 7.0.15, 16 databases".to_owned();
-            c.standby().0.server = "redis 8.2.3, 16 databases".to_owned();
-        },
-    );
+fn an_upgrade_of_the_servers_shows_its_progress_and_its_next_step() {
+    const OLD: &str = "redis 7.0.15, 16 databases";
+    const NEW: &str = "redis 8.10.0, 16 databases";
+    // Cell `a` serves.
+    let upgraded = |servers: [&'static str; 3]| {
+        move |c: &mut Cluster| {
+            c.leader().cells.push(cell("c", 3));
+            for ((cell, _), server) in c.leader().cells.iter_mut().zip(servers) {
+                cell.server = server.to_owned();
+                if (servers[0], server) == (NEW, OLD) {
+                    cell.unfit = "its server is older".to_owned();
+                }
+            }
+            let writer = &mut c.leader().description.as_mut().unwrap().writer;
+            writer.session.as_mut().unwrap().server = servers[0].to_owned();
+        }
+    };
+    for (servers, words) in [
+        (
+            [OLD, NEW, OLD],
+            "1 of 3 cells: b. The master still runs redis 7.0.15. Upgrade the server of cell c next",
+        ),
+        (
+            [OLD, NEW, NEW],
+            "Run `redoubt failover`, and then upgrade the server of cell a. That handover is one-way.",
+        ),
+        (
+            [NEW, NEW, OLD],
+            "older servers: c. Upgrade the server of cell c next",
+        ),
+    ] {
+        assert_finds(&[Kind::VersionsDiffer], words, upgraded(servers));
+    }
+    assert_eq!(after(upgraded([NEW; 3])).problems, []);
 }
 
 #[test]

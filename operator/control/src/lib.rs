@@ -17,7 +17,6 @@ mod declaration;
 mod observed;
 mod observer;
 mod record;
-mod version;
 
 mod plan;
 mod task;

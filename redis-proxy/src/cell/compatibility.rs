@@ -5,7 +5,6 @@ use super::server_state::ServerState;
 use crate::session::upstream::remedy::START_EMPTY;
 use redoubt_client::Session;
 use redoubt_env::planted;
-use redoubt_rdb::reads_files_of;
 use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_types::warning::with_remedy;
 
@@ -28,13 +27,10 @@ pub fn fitness_of(state: &ServerState) -> ServerCapabilities {
     ServerCapabilities::new(&state.server, settings.databases, settings.modules.clone())
 }
 
-/// Returns why no base can be made of a server's data. `dump` is the server's reply to `FUNCTION DUMP`, which contains its RDB version.
-/// Such a server can still serve. The only cost is disk space, because the journal is never trimmed.
-pub fn why_not_compactable(dump: &[u8]) -> Option<String> {
-    let why = reads_files_of(dump).err()?;
-    Some(format!(
-        "the server's RDBs can't be read by this Redoubt version, so compaction fails and the journal keeps growing: {why}"
-    ))
+/// Returns `None`, because a base can be made of every server's data.
+#[deprecated = "every RDB version can be compacted"]
+pub fn why_not_compactable(_dump: &[u8]) -> Option<String> {
+    None
 }
 
 impl ServerState {
@@ -85,20 +81,5 @@ impl ServerState {
             ),
             "the lines that `redoubt settings lines` prints",
         )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn h24_a_server_with_an_unknown_rdb_version_is_detected() {
-        // FUNCTION DUMP of Redis 8.6 and Valkey 9.1 without functions.
-        assert_eq!(why_not_compactable(b"\r\0\xff2\xd5\xf3\x08\xca\xd5\x1a"), None);
-        assert_eq!(why_not_compactable(b"P\0\x92\xb1\x95\xd1\x91-\xc5."), None);
-        let newer = why_not_compactable(b"\x63\0\0\0\0\0\0\0\0\0").unwrap();
-        assert!(newer.contains("version 99"), "{newer}");
-        assert!(why_not_compactable(b"").is_some());
     }
 }

@@ -3,7 +3,7 @@
 //! A command that changes the server is sent only on a connection on which the server has just reported the expected run_id (H9). A master
 //! is never changed on the basis of an older inspection.
 
-use super::compatibility::{Settings, why_not_compactable};
+use super::compatibility::Settings;
 use super::server_state::{MAJOR_MIN, Promotion, ServerState};
 use crate::cell::settings::summary;
 use crate::session::backlog::{self, Backlog, Parameters};
@@ -202,13 +202,6 @@ impl Server {
         }
         self.backlog.parameters = parameters;
         Ok(())
-    }
-
-    /// Returns the reason why a compaction can't read this server's RDB files, if there is such a reason (H24). If the proxy's Redis user
-    /// may not run this check, the result is `None`, and any such problem appears only at the first compaction.
-    pub(crate) async fn unreadable_rdb(&mut self) -> Option<String> {
-        let dump = self.call("FUNCTION DUMP", &[]).await.ok()?;
-        why_not_compactable(dump.as_bytes().unwrap_or_default())
     }
 
     /// Returns the error with which the server refuses `CLIENT UNBLOCK`, if it does. No connection has the id 0.

@@ -25,8 +25,6 @@ const PASSWORD: &str = "requirepass";
 pub(crate) struct Warnings {
     /// Each unsafe setting of the server, with its warning.
     unsafe_settings: Vec<(&'static str, String)>,
-    /// Why the server's RDB files can't be read.
-    pub(crate) unreadable_rdb: Option<String>,
     /// The warning that the server's own snapshots fail.
     failing_snapshots: Option<String>,
     /// The warning that the proxy's user may not run `CLIENT UNBLOCK`.
@@ -45,9 +43,8 @@ impl Warnings {
 
     pub(crate) fn messages(&self) -> Vec<String> {
         let setting_warnings = self.unsafe_settings.iter().map(|(_, why)| why);
-        let others = self.unreadable_rdb.iter().chain(&self.failing_snapshots);
         setting_warnings
-            .chain(others)
+            .chain(&self.failing_snapshots)
             .chain(&self.cannot_unblock)
             .chain(&self.harmful_lines)
             .cloned()
@@ -63,7 +60,7 @@ pub(crate) struct Audit {
     remote_port: Option<String>,
     /// A port that other hosts can reach, and that requires no client certificate.
     open_port: Option<String>,
-    /// The run id of the server process whose RDB version has been checked.
+    /// The run id of the server process that has been checked.
     checked: Option<RunId>,
     warnings: Warnings,
 }
@@ -106,11 +103,7 @@ impl Audit {
             let refusal = server.refusal_to_unblock().await;
             self.warnings.cannot_unblock = refusal.map(|error| unblock::warning(&error));
         }
-        if self.is_new(run_id) {
-            let remedy = "Upgrade Redoubt on all hosts, or go back to the former server version.";
-            self.warnings.unreadable_rdb = server.unreadable_rdb().await.map(|why| with_remedy(&why, remedy));
-            self.checked = Some(run_id);
-        }
+        self.checked = Some(run_id);
         let mut found = Vec::new();
         if let Some(port) = &self.open_port
             && self.needs_no_password().await

@@ -17,7 +17,7 @@ const DESCRIBING: &[&str] = &[
     "slaves",
     "slots",
 ];
-/// The other subcommands that change nothing. A subcommand of a later server is refused until it is listed here.
+/// The other subcommands of the tested servers that change nothing.
 const READING: &[&str] = &[
     "countkeysinslot",
     "getkeysinslot",

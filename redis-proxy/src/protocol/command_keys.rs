@@ -4,7 +4,7 @@
 //! *unclear* and counts as touching every key (H21). Examples are modules' commands, scripts, commands on a whole database, and reads with
 //! incomplete key specifications. This module does no I/O.
 
-use redoubt_resp::command_table::{CommandInfo, CommandTable};
+use redoubt_resp::command_table::{CommandInfo, CommandTable, is_known};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 
@@ -53,6 +53,14 @@ impl KeyedCommands {
             Some(command) if command.is_write && has_clear_keys(command) => Effect::Named,
             _ => Effect::Unclear,
         }
+    }
+
+    /// Whether this is a later server's write that names no key. It may delete keys of any slot, as a flush does.
+    pub(crate) fn is_unknown_without_keys(&self, args: &[&[u8]]) -> bool {
+        let arg = |at: usize| args.get(at).copied().unwrap_or_default();
+        self.0.find(arg(0), arg(1)).is_some_and(|command| {
+            !command.keys.has_leading() && !command.is_module && !is_known(command.name.as_bytes())
+        })
     }
 
     /// Whether a client's command is a read whose reply depends only on the keys that it names.

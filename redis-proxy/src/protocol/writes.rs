@@ -21,6 +21,7 @@ impl WriteCommands {
     /// Whether this command may write. Returns false for EXEC, because only the queued commands show whether EXEC writes.
     pub fn may_write(&self, head: &RequestHead) -> bool {
         let command = self.0.find(head.name(), head.arg(1));
-        command.is_some_and(|command| command.is_write) || IMPLICIT_WRITES.iter().any(|name| head.is(0, name))
+        command.is_some_and(|command| command.is_write || command.may_replicate)
+            || IMPLICIT_WRITES.iter().any(|name| head.is(0, name))
     }
 }

@@ -6,7 +6,7 @@
 //! learns from [`protected_connections`](crate::session::upstream::protected_connections) which connections are the proxy's own.
 //!
 //! The rules are in this file. `code`, `kill` and `options` parse the arguments that some rules need. Some rules apply only to certain server
-//! versions, which [`server_bugs`](crate::session::upstream::server_bugs) lists. [`wait`] and [`pause`] implement `WAIT` and `CLIENT PAUSE` in the proxy.
+//! versions, which [`server_bugs`](crate::session::upstream::server_bugs) lists. `unknown` decides about the subcommands of later servers. [`wait`] and [`pause`] implement `WAIT` and `CLIENT PAUSE` in the proxy.
 //!
 //! `docs/reference/semantics.md` lists the refused commands and the reasons.
 
@@ -14,6 +14,7 @@ mod code;
 mod kill;
 mod options;
 pub mod pause;
+mod unknown;
 mod users;
 pub mod wait;
 
@@ -134,6 +135,8 @@ enum Check {
     CodeOf(&'static str),
     /// The forms that change a shard's slots, or write to a moving slot (S6).
     Slots,
+    /// A subcommand that no tested server has, and that may change something.
+    Unknown,
 }
 
 struct Rule {
@@ -161,6 +164,9 @@ const SET_REPL: &str = "redis.set_repl keeps writes out of the replication strea
 /// The reason that the rules for H23 give. On some server versions, a command has a different result if it is replayed later.
 const LATE: &str =
     "this command could give a different result when the journal is replayed, such as after a failover";
+
+const UNKNOWN: &str = "only a newer server has it, and a failover could undo its change; send it to every server directly, upgrade \
+                       Redoubt, or name it in --allow-subcommand of redoubt-proxy";
 
 /// `DEBUG` subcommands that change neither data nor replication.
 const DEBUG_ALLOWED: &[&str] = &[
@@ -309,6 +315,16 @@ static RULES: &[Rule] = &[
         "FUNCTION RESTORE of this payload",
         "it can't be read, or it names redis.set_repl, whose writes could be lost; send FUNCTION LOAD for each library instead",
     ),
+    rule("acl", Check::Unknown, "ACL with this subcommand", UNKNOWN),
+    rule("config", Check::Unknown, "CONFIG with this subcommand", UNKNOWN),
+    rule(
+        "function",
+        Check::Unknown,
+        "FUNCTION with this subcommand",
+        UNKNOWN,
+    ),
+    rule("cluster", Check::Unknown, "CLUSTER with this subcommand", UNKNOWN),
+    rule("module", Check::Unknown, "MODULE with this subcommand", UNKNOWN),
 ];
 
 /// Decides what to do with a command, from its head. If the head is not enough, it inspects the `whole` command.
@@ -391,7 +407,9 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
     }
     match check {
         Check::Always => CheckOutcome::Refused,
+        Check::Slots if head.is(0, "cluster") && unknown::is_new(head, peers) => CheckOutcome::Passes,
         Check::Slots => (peers.shard().is_some() && !cluster_commands::is_harmless(head)).into(),
+        Check::Unknown => unknown::is_refused(head, peers).into(),
         Check::Subcommands(words) => has_subcommand_in(words).into(),
         // If the command has no subcommand, the server itself refuses it.
         Check::SubcommandsExcept(words) => (head.arg_count > 1 && !has_subcommand_in(words)).into(),

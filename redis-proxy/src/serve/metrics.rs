@@ -58,8 +58,8 @@ impl MetricSources {
         let settings = server.warnings.settings();
         page.gauge(
             "rdb_unreadable",
-            "Whether the server writes an RDB version that Redoubt can't read, which prevents compaction",
-            server.warnings.unreadable_rdb.is_some(),
+            "Always 0, because Redoubt compacts every RDB version",
+            false,
         );
         page.gauges(
             "unsafe",

@@ -116,7 +116,7 @@ impl BaseEffects {
     pub(crate) fn end(self) -> Result<Place, BaseError> {
         let at = self.base.at();
         let summary = self.rdb.finish().map_err(|error| BaseError::Rdb { at, error })?;
-        if u128::from_be_bytes(summary.digest.to_bytes()) != self.base.digest {
+        if !summary.matches(&self.base) {
             return Err(BaseError::OtherContent(at));
         }
         Ok(Place::of_base(&self.base))

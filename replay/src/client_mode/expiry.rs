@@ -21,6 +21,7 @@
 //! [`restored`] undoes the shift once no more effects follow. This module does no I/O.
 
 use redoubt_env::planted;
+use redoubt_resp::command_table::is_known;
 use std::borrow::Cow;
 use std::str::FromStr;
 
@@ -47,6 +48,9 @@ pub(crate) enum ExpiryError {
     /// first splits the RESTORE into ordinary commands, and it could not do so.
     #[error("the command restores a hash with expiring fields, and its payload can't be parsed")]
     InsideDump,
+    /// A later server's command seems to have an expiry time, at an unknown position.
+    #[error("this release of Redoubt does not know where the command has its expiry time: upgrade Redoubt")]
+    UnknownCommand,
 }
 
 /// The arguments of a command, some of which may be rewritten.
@@ -73,7 +77,7 @@ pub(crate) fn deferred<'a>(args: &[&'a [u8]]) -> Result<Option<Args<'a>>, Expiry
     // The longest of these command names has 14 bytes.
     let mut upper = [0; 14];
     let Some(upper) = upper.get_mut(..name.len()) else {
-        return Ok(None);
+        return refuse_unknown_time(args);
     };
     upper.copy_from_slice(name);
     upper.make_ascii_uppercase();
@@ -91,7 +95,23 @@ pub(crate) fn deferred<'a>(args: &[&'a [u8]]) -> Result<Option<Args<'a>>, Expiry
         b"EXPIRE" | b"PEXPIRE" | b"SETEX" | b"PSETEX" | b"HEXPIRE" | b"HPEXPIRE" => {
             Err(ExpiryError::Relative)
         }
-        _ => Ok(None),
+        _ => refuse_unknown_time(args),
+    }
+}
+
+/// Fails if a command that no tested server has seems to set an expiry time. A name with a dot belongs to a module.
+fn refuse_unknown_time<'a>(args: &[&'a [u8]]) -> Result<Option<Args<'a>>, ExpiryError> {
+    let name = args.first().copied().unwrap_or_default();
+    let is_time_option = |arg: &&[u8]| {
+        ABSOLUTE
+            .iter()
+            .any(|(word, _)| arg.eq_ignore_ascii_case(word.as_bytes()))
+    };
+    let has_time =
+        name.windows(6).any(|word| word.eq_ignore_ascii_case(b"EXPIRE")) || args.iter().any(is_time_option);
+    match has_time && !name.contains(&b'.') && !is_known(name) {
+        true => Err(ExpiryError::UnknownCommand),
+        false => Ok(None),
     }
 }
 
@@ -270,6 +290,19 @@ mod tests {
                 text.rsplit(' ').next().unwrap().parse::<i64>().unwrap()
             };
             if a <= b { prop_assert!(deferred_time(a) <= deferred_time(b)) } else { prop_assert!(deferred_time(a) >= deferred_time(b)) }
+        }
+    }
+
+    #[test]
+    fn a_later_servers_command_with_an_expiry_time_is_refused() {
+        let result = |line: &str| {
+            deferred(&Vec::from_iter(line.split(' ').map(str::as_bytes))).map(|args| args.is_some())
+        };
+        for line in ["SPEXPIREAT s 7 MEMBERS 1 a", "SADDEX s PXAT 7 a"] {
+            assert_eq!(result(line), Err(ExpiryError::UnknownCommand), "{line}");
+        }
+        for line in ["PHSET k /a FIELDS 1 f v", "RPUSH l PXAT", "JSON.SET k $ PXAT"] {
+            assert_eq!(result(line), Ok(false), "{line}");
         }
     }
 }

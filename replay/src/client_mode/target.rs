@@ -7,7 +7,6 @@
 
 use super::batch::{Batch, Outcome, is_temporary, outcome_of};
 use super::endpoint::Endpoint;
-use crate::keyspace::keys_by_db;
 use bytes::BytesMut;
 use redoubt_env::net::Net;
 use redoubt_env::{Env, planted};
@@ -99,7 +98,7 @@ impl Target {
         let info = parse_info(reply.as_bytes().unwrap_or_default());
         Ok(ServerState {
             server: info.product_and_version().unwrap_or_default(),
-            keys: keys_by_db(info).collect(),
+            keys: info.keys_by_db().collect(),
             is_replica: info.get("role") == Some("slave"),
             is_cluster: info.get("cluster_enabled") == Some("1"),
             evicts: info.get("maxmemory").is_some_and(|max| max != "0")

@@ -7,13 +7,17 @@ use super::live_replica::{LiveDataset, LiveError};
 use crate::config::{COMMIT_DEADLINE, COMPACTION_CONFIRM_DEADLINE, CompactionConfig};
 use crate::master::Shared;
 use crate::scratch::{
-    RdbContent, Scratch, ScratchError, difference, remove_orphans, uncompared_warning, writer_of,
+    RdbContent, Scratch, ScratchError, WorkDir, difference, difference_by_server, remove_orphans,
+    uncompared_warning,
 };
 use redoubt_client::{ClientError, NoMajority, WriterError};
 use redoubt_env::{planted, simulation};
-use redoubt_rdb::Summary;
+use redoubt_rdb::{Digest, Summary};
 use redoubt_types::{Base, Offset, ReplId};
 use std::time::Duration;
+
+/// The name of the live server's RDB, in a directory of its own.
+const LIVE_RDB: &str = "live.rdb";
 
 /// Why a compaction failed. The old base and all editlogs are unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -24,6 +28,8 @@ pub(super) enum CompactionError {
     Scratch(#[from] ScratchError),
     #[error("the scratch server is unsuitable for compaction: {0}; see --redis-server")]
     Unfit(String),
+    #[error("the scratch server writes RDB version {version}, which the master's {master} can't load")]
+    OneWay { version: u32, master: String },
     #[error("can't use TLS to connect to replicas: {0}")]
     Tls(std::io::Error),
     #[error(
@@ -60,6 +66,15 @@ pub(super) enum CompactionError {
         is_reloaded: bool,
     },
     #[error(
+        "{server} differs from the journal at offset {at}: {detail}; the dataset has an unknown type, so that finding is less \
+         certain: the replay does not reload that server, which can still take over"
+    )]
+    DigestsDiffer {
+        server: String,
+        at: Offset,
+        detail: String,
+    },
+    #[error(
         "{server} ({theirs}) differs from the scratch server ({ours}) at {at}: {detail}; their products or versions differ, so the \
          replay can't tell which one is wrong"
     )]
@@ -87,6 +102,8 @@ fn outcome(is_reloaded: bool) -> &'static str {
 pub(super) struct Compaction<'a> {
     pub(super) shared: &'a Shared,
     pub(super) config: &'a CompactionConfig,
+    /// Whether the base may have a format that the master's server can't load.
+    pub(super) may_be_one_way: bool,
     /// Receives the progress messages.
     pub(super) progress: &'a (dyn Fn(String) + Send + Sync),
 }
@@ -95,8 +112,19 @@ impl Compaction<'_> {
     /// Builds a new base, uploads it and commits it. Fails if the base differs from the live server's data. Also returns the scratch
     /// server's time for its load and its save.
     pub(super) async fn run(self) -> Result<(Base, Duration), CompactionError> {
-        let Compaction { shared, config, .. } = self;
-        remove_orphans(&shared.env, &config.scratch.dir);
+        remove_orphans(&self.shared.env, &self.config.scratch.dir);
+        let mut stores_live_rdb = false;
+        loop {
+            match self.attempt(stores_live_rdb).await? {
+                Some(done) => return Ok(done),
+                None => stores_live_rdb = true,
+            }
+        }
+    }
+
+    /// Returns `None` if the parser can't read an RDB, and the live server's RDB was not stored. Only a scratch server can compare such files.
+    async fn attempt(&self, stores_live_rdb: bool) -> Result<Option<(Base, Duration)>, CompactionError> {
+        let Compaction { shared, config, .. } = *self;
         self.report_progress("starting a scratch server");
         let (journal, region) = shared
             .client
@@ -104,9 +132,35 @@ impl Compaction<'_> {
             .await?;
         let (mut scratch, program) =
             Scratch::start(&shared.env, &config.scratch, &shared.client, &journal).await?;
+        // A mirror gets the source's bases, so it needs none of its own to free space.
+        let is_mirror = region.is_some_and(|it| !it.own.role.leads());
+        if let Some(master) = program
+            .outdates(&journal)
+            .filter(|_| is_mirror || !self.may_be_one_way)
+        {
+            let version = program.rdb_version;
+            return Err(CompactionError::OneWay { version, master });
+        }
+        // A dataset that had an unknown type probably still has one.
+        let had_unknown_type = journal
+            .base
+            .as_ref()
+            .is_some_and(|base| base.digest.to_be_bytes() == Digest::UNKNOWN.to_bytes());
+        let create_dir = || {
+            let dir = config.scratch.dir.clone();
+            WorkDir::create(&shared.env, &dir).map_err(|source| ScratchError::Directory { dir, source })
+        };
+        let live_dir = (stores_live_rdb || had_unknown_type)
+            .then(create_dir)
+            .transpose()?;
+        let live_rdb = live_dir.as_ref().map(|dir| dir.path.join(LIVE_RDB));
         let (server, live, at) = self
-            .read_live_server(&journal, program.identity.announced_version())
+            .read_live_server(&journal, &program, live_rdb.as_deref())
             .await?;
+        let lacks_file = |content: &RdbContent| content.unparsed.is_some() && live_rdb.is_none();
+        if lacks_file(&live.content) {
+            return Ok(None);
+        }
         // If the live server is the master, its data may include writes that are not committed yet. The comparison needs those writes, so
         // read them now. The master's backlog may have dropped them by the time the base is saved.
         let mut uncommitted = None;
@@ -132,18 +186,12 @@ impl Compaction<'_> {
                 format_version(&live.content.summary)
             )));
         }
-        // A mirror's newer server has not served, so its administrator may still go back to the source's version.
-        let (version, is_mirror) = (
-            content.summary.version,
-            region.is_some_and(|it| !it.own.role.leads()),
-        );
-        if let Some(master) = writer_of(&journal).filter(|master| is_mirror && master.refuses_rdb(version)) {
-            return Err(CompactionError::Unfit(format!(
-                "it writes RDB version {version}, which the source's {} can't load",
-                master.name()
-            )));
+        let compared = content_ahead.as_ref().unwrap_or(&content);
+        if lacks_file(compared) {
+            return Ok(None);
         }
-        self.compare(&server, content_ahead.as_ref().unwrap_or(&content), &live)?;
+        self.compare(&server, compared, &live).await?;
+        drop(live_dir);
         let base = saved
             .position
             .manifest(live.replid, &content.summary, content.checksum);
@@ -158,7 +206,7 @@ impl Compaction<'_> {
         simulation::delay_at("an uploaded base is committed late").await;
         let committed = shared.client.commit_base(&base, previous, COMMIT_DEADLINE).await;
         committed.map_err(CompactionError::Commit)?;
-        Ok((base, saved.dataset_time))
+        Ok(Some((base, saved.dataset_time)))
     }
 
     pub(super) fn report_progress(&self, text: &str) {
@@ -166,7 +214,7 @@ impl Compaction<'_> {
     }
 
     /// Checks that the scratch server and the live server hold the same data.
-    fn compare(
+    async fn compare(
         &self,
         server: &Candidate,
         content: &RdbContent,
@@ -178,8 +226,25 @@ impl Compaction<'_> {
         } else {
             &live.content
         };
-        let Some(detail) = difference(content, theirs) else {
-            if let Some(detail) = uncompared_warning(&content.summary, &theirs.summary) {
+        let unparsed = content.unparsed.as_ref().or(theirs.unparsed.as_ref());
+        let found = match (unparsed, &content.path, &theirs.path) {
+            (Some(why), Some(ours), Some(theirs)) => {
+                tracing::info!("a scratch server compares the new base with {server}, because {why}");
+                self.report_progress("comparing the datasets in a scratch server");
+                difference_by_server(&self.shared.env, &self.config.scratch, ours, theirs).await?
+            }
+            _ => {
+                assert!(
+                    unparsed.is_none(),
+                    "an unparsed RDB is compared without both files"
+                );
+                difference(content, theirs)
+            }
+        };
+        let Some(detail) = found else {
+            if let Some(detail) =
+                uncompared_warning(&content.summary, &theirs.summary).filter(|_| unparsed.is_none())
+            {
                 tracing::warn!(%server, "{detail}");
             }
             return Ok(());
@@ -195,6 +260,9 @@ impl Compaction<'_> {
                 ours,
                 theirs,
             });
+        }
+        if unparsed.is_some() {
+            return Err(CompactionError::DigestsDiffer { server, at, detail });
         }
         links
             .iter()

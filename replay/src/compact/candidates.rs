@@ -17,7 +17,7 @@ use std::net::IpAddr;
 
 /// The load that a replay reports if it should compact only as a last resort. The leader then picks this replay only if no other replay
 /// offers to compact.
-const LAST_RESORT_LOAD: u32 = u32::MAX;
+pub(super) const LAST_RESORT_LOAD: u32 = u32::MAX;
 
 /// A server that may be compared with a new base.
 #[derive(Clone, Debug, PartialEq, Eq)]

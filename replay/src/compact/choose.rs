@@ -7,6 +7,7 @@ use crate::config::{
     COMMIT_POLL_EVERY, COMPACTION_CONFIRM_DEADLINE, CompactionConfig, LIVE_REPLICA_WAIT, MASTER_COMMIT_WAIT,
 };
 use crate::master::Shared;
+use crate::scratch::ServerProgram;
 use bytes::Bytes;
 use redoubt_client::Description;
 use redoubt_env::Env;
@@ -14,6 +15,7 @@ use redoubt_resp::psync::Auth;
 use redoubt_resp_client::without_arguments;
 use redoubt_types::{Offset, ReplId};
 use std::ops::Range;
+use std::path::Path;
 
 /// Returns the servers that the replay knows now.
 pub(super) fn servers(shared: &Shared) -> KnownServers<'_> {
@@ -76,11 +78,12 @@ pub(super) fn live_error(shared: &Shared, server: &Candidate, error: LiveError) 
 
 impl Compaction<'_> {
     /// Reads the dataset of the first candidate server that a new base can be compared with. Also returns the offset at which that base
-    /// must be built.
+    /// must be built. With a `path`, the dataset is stored there, and the scratch server's `program` must be able to load it.
     pub(super) async fn read_live_server(
         &self,
         journal: &Description,
-        version: Option<String>,
+        program: &ServerProgram,
+        path: Option<&Path>,
     ) -> Result<(Candidate, LiveDataset, Offset), CompactionError> {
         let (mut tried, mut last_error) = (Vec::new(), CompactionError::NoReplica);
         let mut candidates = self.wait_for_candidates().await;
@@ -89,7 +92,7 @@ impl Compaction<'_> {
                 self.report_progress(&format!(
                     "reading the dataset of {server} to compare it with the new base"
                 ));
-                match self.read(&server, journal, version.clone()).await {
+                match self.read(&server, journal, program, path).await {
                     Ok((live, committed)) => return Ok((server, live, committed)),
                     Err(error @ CompactionError::Journal(_)) => return Err(error),
                     Err(error) => {
@@ -129,11 +132,17 @@ impl Compaction<'_> {
         &self,
         server: &Candidate,
         journal: &Description,
-        version: Option<String>,
+        program: &ServerProgram,
+        path: Option<&Path>,
     ) -> Result<(LiveDataset, Offset), CompactionError> {
         let env = env_towards(self.shared, self.config, server)?;
         let auth = auth_for(self.shared, server);
-        let read = live_replica::read(&env, &server.address, auth, version).await;
+        let version = program.identity.announced_version();
+        let read = live_replica::read(&env, &server.address, auth, version, path).await;
+        let read = read.and_then(|live| match live.content.summary.version {
+            version if path.is_some() && version > program.rdb_version => Err(LiveError::Newer(version)),
+            _ => Ok(live),
+        });
         let live = read.map_err(|error| live_error(self.shared, server, error))?;
         let committed = self.wait_until_committed(server, &live).await?;
         if committed <= journal.base.as_ref().map_or(Offset::ZERO, |base| base.at()) {

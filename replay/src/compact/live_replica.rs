@@ -1,7 +1,7 @@
 //! Reads a live server's dataset and offset by requesting its RDB, as a replica would.
 //!
 //! A stock replica forwards its master's stream unchanged, so it counts the same offsets as the journal. The offset that it sends with its
-//! RDB is therefore a journal offset. The server forks once and keeps serving. This module keeps only a summary of the RDB, not its bytes.
+//! RDB is therefore a journal offset. The server forks once and keeps serving. This module stores the RDB's bytes only on request.
 //!
 //! The request is `rdb-only`, and this module sends no ACK. So a master never counts the connection as a replica for `WAIT` or
 //! `min-replicas-to-write`.
@@ -12,13 +12,15 @@ use crate::config::{
 };
 use crate::scratch::RdbContent;
 use bytes::Bytes;
+use redoubt_env::files::{Mode, remove_if_present};
 use redoubt_env::{Elapsed, Env};
 use redoubt_rdb::{Sketch, Transfer, TransferError};
 use redoubt_resp::psync::{Auth, HandshakeOutcome, ReplicaIdentity};
 use redoubt_resp_client::{Connection, Error, Server, ServerError};
 use redoubt_types::{Offset, ReplId};
-use std::io;
+use std::io::{self, IoSlice};
 use std::ops::Range;
+use std::path::Path;
 
 /// The dataset of a live server, and its position.
 #[derive(Clone, Debug)]
@@ -49,6 +51,10 @@ pub(super) enum LiveError {
     Continues,
     #[error("{0}")]
     Transfer(#[from] TransferError),
+    #[error("the server's RDB can't be stored in --compact-dir: {0}")]
+    Store(io::Error),
+    #[error("the scratch server can't load the server's RDB, which has the later version {0}")]
+    Newer(u32),
 }
 
 impl From<Error> for LiveError {
@@ -76,7 +82,7 @@ impl From<ServerError> for LiveError {
 
 /// Reads the dataset of the server at `address`. `version` is the version of the scratch server, which is the temporary server whose RDB
 /// will be compared with this dataset. The request announces this version, because a Valkey server chooses its RDB format by the version
-/// that the requester announces (H24).
+/// that the requester announces (H24). The RDB is stored at `path`, if there is one.
 ///
 /// # Errors
 /// When the server can't be reached, refuses, falls silent or sends an invalid RDB.
@@ -85,6 +91,7 @@ pub(super) async fn read(
     address: &str,
     auth: Option<Auth>,
     version: Option<String>,
+    path: Option<&Path>,
 ) -> Result<LiveDataset, LiveError> {
     let mut conn = Server::connect(env, address, SERVER_DEADLINE).await?.connection;
     // No server knows this random replid, so the request forces a full sync.
@@ -97,7 +104,7 @@ pub(super) async fn read(
     };
     let full_sync = request_psync(env, &mut conn, identity, (unknown_replid, Offset::ZERO)).await?;
     let (replid, at) = full_sync.ok_or(LiveError::Continues)?;
-    let content = read_rdb(env, &mut conn).await?;
+    let content = read_rdb(env, &mut conn, path).await?;
     Ok(LiveDataset { replid, at, content })
 }
 
@@ -183,7 +190,11 @@ async fn request_psync(
     }
 }
 
-async fn read_rdb(env: &Env, conn: &mut Connection) -> Result<RdbContent, LiveError> {
+async fn read_rdb(env: &Env, conn: &mut Connection, path: Option<&Path>) -> Result<RdbContent, LiveError> {
+    // The file may hold the RDB of a server that was tried before.
+    let create =
+        |path| remove_if_present(&**env.files(), path).and_then(|_| env.files().open(path, Mode::CreateNew));
+    let (file, mut written) = (path.map(create).transpose().map_err(LiveError::Store)?, 0);
     let (mut transfer, mut sketch) = (Transfer::default(), Sketch::default());
     // Before the RDB's header, the server can send newlines for any length of time. The limit on silence would never end that wait, so
     // the wait needs its own deadline. The server sends the newlines while it waits for another child process to end, and while it
@@ -194,13 +205,13 @@ async fn read_rdb(env: &Env, conn: &mut Connection) -> Result<RdbContent, LiveEr
             true => LIVE_SILENCE_MAX,
             false => until.since(env.now()).min(LIVE_SILENCE_MAX),
         };
-        conn.rdb_bytes(env, &mut transfer, within, |key| sketch.add(key))
-            .await?;
+        let bytes = conn.rdb_bytes(env, &mut transfer, within, |key| sketch.add(key));
+        let bytes = bytes.await?;
+        if let Some(file) = file.as_ref().filter(|_| !bytes.is_empty()) {
+            file.write_at(&[IoSlice::new(&bytes)], written)
+                .map_err(LiveError::Store)?;
+            written += bytes.len() as u64;
+        }
     }
-    let (summary, checksum) = transfer.finish()?;
-    Ok(RdbContent {
-        summary,
-        checksum,
-        sketch,
-    })
+    Ok(RdbContent::new(transfer.finish_checked()?, sketch, path))
 }

@@ -20,6 +20,18 @@ impl CompactionError {
         let remedy = match self {
             CompactionError::Scratch(error) => scratch_remedy(error)?,
             CompactionError::Unfit(_) | CompactionError::DifferentServers { .. } => PROGRAM,
+            CompactionError::Live {
+                source: LiveError::Newer(_),
+                ..
+            } => PROGRAM,
+            CompactionError::Live {
+                source: LiveError::Store(_),
+                ..
+            } => DIRECTORY,
+            CompactionError::OneWay { .. } => {
+                "Finish the upgrade of the servers (docs/run/upgrade-server.md), or set `redis-server` of redoubt-replay to the program that the \
+                 master runs. If a disk gets short of space meanwhile, the replay compacts anyway."
+            }
             CompactionError::Tls(_) | CompactionError::NeedsTls(_) => {
                 "Set `tls-client-ca` of redoubt-replay to the file of the servers' CA, set its `tls-listen`, `tls-cert` and `tls-key`, \
                  and restart the replay."
@@ -43,6 +55,9 @@ impl CompactionError {
             CompactionError::Differs {
                 is_reloaded: true, ..
             } => "Wait: the replay gives that server a full sync.",
+            CompactionError::DigestsDiffer { .. } => {
+                "Set each differing key again through redoubt-proxy. If that server is a replica, you can instead stop it, delete its RDB file, and start it."
+            }
             CompactionError::Differs { .. } => {
                 "Set each differing key again through redoubt-proxy, or start a standby for the replay to compare with."
             }
@@ -64,9 +79,6 @@ fn scratch_remedy(error: &ScratchError) -> Option<&'static str> {
              Otherwise set `redis-server` of redoubt-replay to the path of the program that the master runs, set `redis-module` to each \
              of the master's modules, and restart the replay.",
         ),
-        ScratchError::Unreadable { .. } => {
-            Some("Upgrade redoubt-replay to a release that reads this RDB version.")
-        }
         _ => None,
     }
 }

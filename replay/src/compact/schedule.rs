@@ -2,8 +2,11 @@
 //! offer to compact, or the progress of its running compaction.
 //!
 //! After a compaction the replay *rests*, so that compactions take only a share of its machine.
+//!
+//! A replay with a newer server than the master's offers only while the journal needs space, and then as the last resort (H24).
 
 use super::build::Compaction;
+use super::candidates::LAST_RESORT_LOAD;
 use super::choose::servers;
 use super::trial;
 use crate::config::CompactionConfig;
@@ -53,7 +56,7 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
     // The first offer waits for the first trial.
     let _tried = obstacle.changed().await;
     let mut retry = env.retry();
-    let (mut next_offer, mut rests_until) = (env.now(), env.now());
+    let (mut next_offer, mut rests_until, mut needs_space) = (env.now(), env.now(), false);
     loop {
         let ended = async {
             match &mut running {
@@ -70,13 +73,22 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
             }
             last_result = Some(done);
         }
-        let (report, obstacle) = match (&running, &last_result, obstacle.borrow().clone()) {
+        let mut obstacle = obstacle.borrow().clone();
+        let is_one_way = obstacle
+            .take_if(|it| it.topic == Topic::Upgrade && needs_space)
+            .is_some();
+        let (report, obstacle) = match (&running, &last_result, obstacle) {
             (Some(running), ..) => (CompactionReport::Folding(running.progress.borrow().clone()), None),
             (None, Some(last_result), _) => (last_result.clone(), None),
             (None, None, Some(warning)) => (CompactionReport::Failed(warning.to_string()), Some(warning)),
             (None, None, None) => (CompactionReport::Idle, None),
         };
-        let load = (servers(&shared).load(), env.now() < rests_until);
+        let load = if is_one_way {
+            LAST_RESORT_LOAD
+        } else {
+            servers(&shared).load()
+        };
+        let load = (load, env.now() < rests_until);
         // The leader holds an idle offer for this period, so one is always waiting there.
         next_offer = env.now().plus(COMPACTION_OFFER_EVERY);
         let differing = shared.registry().unreported_differing();
@@ -85,7 +97,8 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
             .client
             .report_compaction(&name, holder, load, state, &differing, RPC_DEADLINE)
             .await;
-        if offered.is_ok() {
+        if let Ok(answer) = &offered {
+            needs_space = answer.needs_space;
             shared.registry().mark_reported(&differing);
         }
         match &offered {
@@ -99,7 +112,7 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
             }
             _ => retry.succeeded(),
         }
-        match (offered, &running) {
+        match (offered.map(|answer| answer.is_assigned), &running) {
             // No leader responded. The next round repeats the report.
             (Err(_), _) => {}
             (Ok(has_turn), None) => {
@@ -107,7 +120,7 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
                     next_offer = env.now();
                 }
                 if has_turn && report == CompactionReport::Idle {
-                    running = Some(RunningCompaction::start(&shared, &config));
+                    running = Some(RunningCompaction::start(&shared, &config, is_one_way));
                 }
             }
             (Ok(true), Some(_)) => {}
@@ -123,7 +136,7 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
 }
 
 impl RunningCompaction {
-    fn start(shared: &Arc<Shared>, config: &CompactionConfig) -> Self {
+    fn start(shared: &Arc<Shared>, config: &CompactionConfig, may_be_one_way: bool) -> Self {
         let (latest_progress, progress) = watch::channel("starting the compaction".to_owned());
         let (shared, config) = (shared.clone(), config.clone());
         let env = shared.env.clone();
@@ -132,6 +145,7 @@ impl RunningCompaction {
             let compaction = Compaction {
                 shared: &shared,
                 config: &config,
+                may_be_one_way,
                 progress: &|text| drop(latest_progress.send_replace(text)),
             };
             match compaction.run().await {

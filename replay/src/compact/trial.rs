@@ -74,15 +74,21 @@ pub(super) async fn run(
     loop {
         let found = trial.find_obstacle().await;
         let former = obstacle.send_replace(found.clone());
-        match (found, former) {
-            (Some(found), former) if former.as_ref().is_none_or(|former| former.remedy != found.remedy) => {
-                tracing::warn!(
-                    "this replay can't compact, so the journal keeps growing unless another replay compacts (if one does, set --compact \
-                     off here): {found}"
+        let is_new = |found: &Warning| former.as_ref().is_none_or(|former| former.remedy != found.remedy);
+        match found {
+            Some(found) if !is_new(&found) => {}
+            Some(found) if found.topic == Topic::Upgrade => {
+                tracing::info!(
+                    "this replay leaves compactions to the others, because {}",
+                    found.cause
                 );
             }
-            (None, Some(_)) => tracing::info!("this replay can compact again"),
-            _ => {}
+            Some(found) => tracing::warn!(
+                "this replay can't compact, so the journal keeps growing unless another replay compacts (if one does, set --compact \
+                 off here): {found}"
+            ),
+            None if former.is_some() => tracing::info!("this replay can compact again"),
+            None => {}
         }
         let due = env.now().plus(TRIAL_EVERY);
         while env.now() < due {
@@ -104,13 +110,20 @@ impl Trial {
         } else {
             (self.denied_since, self.denial) = (None, None);
         }
-        let error = scratch_error.as_ref().or(self.denial.as_ref())?;
+        let one_way = self.one_way();
+        let (topic, error) = match scratch_error.as_ref().or(self.denial.as_ref()) {
+            Some(error) => (Topic::Compaction, error),
+            None => (Topic::Upgrade, one_way.as_ref()?),
+        };
         let user = self.config.auth.as_ref().and_then(|auth| auth.user.as_deref());
-        Some(Warning::new(
-            Topic::Compaction,
-            error.to_string(),
-            error.remedy(user)?,
-        ))
+        Some(Warning::new(topic, error.to_string(), error.remedy(user)?))
+    }
+
+    /// Returns the refusal of a compaction whose base the master's server may be unable to load.
+    fn one_way(&self) -> Option<CompactionError> {
+        let ((_, program), (_, journal)) = self.program.as_ref().zip(self.journal.as_ref())?;
+        let (version, master) = (program.rdb_version, program.outdates(journal)?);
+        Some(CompactionError::OneWay { version, master })
     }
 
     async fn note_changes(&mut self) {

@@ -11,7 +11,6 @@ use crate::config::{
     HANDSHAKE_DEADLINE, LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, Options, SAVE_PAUSE, SERVER_DEADLINE,
     SERVER_REPLY_BYTES_MAX,
 };
-use crate::keyspace::keys_by_db;
 use crate::server::TlsEnv;
 use bytes::BytesMut;
 use redoubt_env::files::read_password;
@@ -174,7 +173,7 @@ impl Saver {
 fn is_empty(info: &[u8], replid: ReplId) -> bool {
     let info = parse_info(info);
     info.get("master_replid") == Some(replid.as_str())
-        && keys_by_db(info).all(|(_, keys)| keys == 0)
+        && info.keys() == 0
         && info.number("number_of_libraries") == Some(0)
 }
 
@@ -233,7 +232,7 @@ impl Download<'_> {
                 written += rdb.len() as u64;
             }
         }
-        transfer.finish().map_err(unreadable)?;
+        transfer.finish_checked().map_err(unreadable)?;
         let published = self.part.publish(&self.path).await;
         published.map_err(|e| unwritable(self.dir, &e))
     }

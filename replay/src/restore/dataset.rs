@@ -65,6 +65,16 @@ pub(super) struct RestoredDataset {
     pub(super) report: RestoreReport,
 }
 
+impl RestoredDataset {
+    /// Fails unless the parser reads the RDB.
+    pub(super) fn check_parsed(&self) -> Result<(), GiveError> {
+        let remedy = "Upgrade Redoubt, or restore the whole dataset: into a file with --rdb, or into an empty server with --into HOST:PORT. \
+                      `redoubt adopt` can then take that server";
+        let refuse = |why| Err(io::Error::other(format!("{why}. {remedy}")).into());
+        self.content.unparsed.as_ref().map_or(Ok(()), refuse)
+    }
+}
+
 /// Makes the RDB. Starts again from another base if the nodes remove the point's base meanwhile.
 pub(super) async fn make_dataset_at(
     env: &Env,

@@ -23,6 +23,8 @@ use tokio::io::AsyncWriteExt;
 
 /// The temporary name of the base while the server saves again.
 const SAVED_BASE: &str = "base.rdb";
+/// The name of the second RDB.
+const AHEAD: &str = "ahead.rdb";
 
 impl Scratch {
     /// Sends `stream` to the server, and returns the server's content afterwards. `stream` is the part of a master's stream that lies at
@@ -61,9 +63,10 @@ impl Scratch {
         let fed = env.timeout(FEED_STALL_MAX, fed).await.map_err(io::Error::other);
         let _link = fed.flatten().map_err(ScratchError::Ahead)?;
         server.save(SCRATCH_SAVE_DEADLINE).await?;
-        let content = content::read(&env, rdb.clone()).await?;
+        let ahead = rdb.with_file_name(AHEAD);
+        files.rename(&rdb, &ahead).map_err(ScratchError::Ahead)?;
         files.rename(&saved_base, &rdb).map_err(ScratchError::Ahead)?;
-        Ok(content)
+        Ok(content::read(&env, ahead).await?)
     }
 }
 

@@ -3,8 +3,7 @@
 use crate::config::RDB_READ_BYTES;
 use redoubt_env::Env;
 use redoubt_env::files::Mode;
-use redoubt_rdb::{RdbError, RdbReader, Sketch, Summary};
-use redoubt_types::BaseChecksum;
+use redoubt_rdb::{CheckedRdb, RdbCheck, RdbError, Sketch, Summary};
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::oneshot;
@@ -15,11 +14,27 @@ pub(crate) struct RdbContent {
     pub(crate) summary: Summary,
     pub(crate) checksum: u64,
     /// Identifies the keys in which this RDB differs from another.
-    pub(crate) sketch: Sketch,
+    sketch: Sketch,
+    /// Why the parser can't read the RDB. The summary then says nothing about the data.
+    pub(crate) unparsed: Option<RdbError>,
+    /// The RDB's file, if it is stored.
+    pub(crate) path: Option<PathBuf>,
+}
+
+impl RdbContent {
+    pub(crate) fn new(rdb: CheckedRdb, sketch: Sketch, path: Option<&Path>) -> Self {
+        RdbContent {
+            summary: rdb.summary,
+            checksum: rdb.checksum,
+            sketch,
+            unparsed: rdb.unparsed,
+            path: path.map(Path::to_owned),
+        }
+    }
 }
 
 /// The maximum number of keys that are named in a message about a difference.
-const NAMED_KEYS_MAX: usize = 3;
+pub(super) const NAMED_KEYS_MAX: usize = 3;
 
 /// Why a file can't be used as a base.
 #[derive(Debug, thiserror::Error)]
@@ -45,22 +60,15 @@ pub(crate) async fn read(env: &Env, path: PathBuf) -> Result<RdbContent, Content
 
 fn read_blocking(env: &Env, path: &Path) -> Result<RdbContent, ContentError> {
     let file = env.files().open(path, Mode::Read)?;
-    let (mut reader, mut checksum) = (RdbReader::new(), BaseChecksum::default());
-    let mut sketch = Sketch::default();
-    let (mut buf, mut at) = (vec![0; RDB_READ_BYTES], 0);
-    while let n @ 1.. = file.read_at(&mut buf, at)? {
-        reader.feed_with(&buf[..n], |key| sketch.add(key))?;
-        checksum = checksum.extend(&buf[..n]);
-        at += n as u64;
+    let (mut check, mut sketch) = (RdbCheck::default(), Sketch::default());
+    let mut buf = vec![0; RDB_READ_BYTES];
+    while let n @ 1.. = file.read_at(&mut buf, check.bytes())? {
+        check.feed(&buf[..n], |key| sketch.add(key))?;
     }
-    Ok(RdbContent {
-        summary: reader.finish()?,
-        checksum: checksum.get(),
-        sketch,
-    })
+    Ok(RdbContent::new(check.finish()?, sketch, Some(path)))
 }
 
-/// Describes how two servers' datasets at the same offset differ. Returns `None` if no difference can be detected.
+/// Describes how two servers' datasets at the same offset differ. Returns `None` if no difference can be detected. Both RDBs must be parsed.
 pub(crate) fn difference(scratch: &RdbContent, live: &RdbContent) -> Option<String> {
     let (ours, theirs) = (&scratch.summary, &live.summary);
     if (ours.meaning, ours.keys, ours.functions) == (theirs.meaning, theirs.keys, theirs.functions) {
@@ -130,13 +138,9 @@ mod tests {
             rdb.extend_from_slice(value);
         }
         rdb.extend_from_slice(b"\xff\0\0\0\0\0\0\0\0");
-        let (mut reader, mut sketch) = (RdbReader::new(), Sketch::default());
-        reader.feed_with(&rdb, |key| sketch.add(key)).unwrap();
-        RdbContent {
-            summary: reader.finish().unwrap(),
-            checksum: 0,
-            sketch,
-        }
+        let (mut check, mut sketch) = (RdbCheck::default(), Sketch::default());
+        check.feed(&rdb, |key| sketch.add(key)).unwrap();
+        RdbContent::new(check.finish().unwrap(), sketch, None)
     }
 
     #[test]

@@ -85,6 +85,17 @@ impl CellProcesses {
         Server::start(&words_of(&line)).await
     }
 
+    /// Stops the cell as an administrator would, and starts it with the server `program`.
+    pub async fn restart_with_server(&mut self, program: &Path) {
+        if !self.proxy.has_ended() {
+            self.proxy.stop_cleanly().await;
+        }
+        self.kill().await;
+        self.server.executable = program.display().to_string();
+        self.replay.set_flag("--redis-server", program.display());
+        self.start().await;
+    }
+
     /// Kills all three processes at the same moment.
     pub async fn kill(&mut self) {
         futures_util::future::join_all(self.processes().map(Process::kill)).await;

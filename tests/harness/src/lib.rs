@@ -74,7 +74,7 @@ pub use restore::{assert_any_moment_is_restored, assert_restored, restore};
 pub use scrape::Scrape;
 pub use server::{Server, config_set, connect, info_field, master_offset, try_connect, try_connect_as};
 pub use usage::Usage;
-pub use versions::{bloom_module, stock_server};
+pub use versions::{bloom_module, next_server, stock_server};
 pub use waits::{
     redoubt_until_success, wait_for_key, wait_for_link, wait_for_log, wait_for_log_with_all, wait_for_value,
     wait_until_confirmed,

@@ -14,7 +14,7 @@ pub struct Process {
     pub user: Option<u32>,
     /// The command that enters the process's namespace, or nothing.
     pub(crate) namespace: Vec<String>,
-    executable: String,
+    pub(crate) executable: String,
     log: PathBuf,
     program: Option<Program>,
 }

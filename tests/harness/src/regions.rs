@@ -225,6 +225,13 @@ impl Region {
         self.programs.values_mut().for_each(Process::start);
     }
 
+    /// Kills a program, and starts it again with these planted bugs.
+    pub async fn restart_with_bugs(&mut self, name: &str, bugs: &str) {
+        let process = self.programs.get_mut(name).expect("a known program");
+        process.env.push(("REDOUBT_PLANTED_BUGS", bugs.to_owned()));
+        process.restart().await;
+    }
+
     /// Kills a program, and starts it again with `flag` set to `value`.
     pub async fn restart_with(&mut self, name: &str, flag: &str, value: &str) {
         let process = self.programs.get_mut(name).expect("a known program");

@@ -11,6 +11,14 @@ pub fn stock_server(name: &str) -> PathBuf {
     fetched_path(&Path::new(name).join(format!("{kind}-server")))
 }
 
+/// Returns a stand-in for a release that Redoubt has never seen. `tests/make-next-server` describes it.
+///
+/// # Panics
+/// When `make versions` has not made it.
+pub fn next_server() -> PathBuf {
+    fetched_path(Path::new("next/bin/redis-server"))
+}
+
 /// Returns the path of the RedisBloom module, which Redis 7.0 and later can load.
 ///
 /// # Panics

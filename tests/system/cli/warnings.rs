@@ -7,9 +7,7 @@ const SOON: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn an_open_port_a_local_setting_and_an_unknown_rdb_version_are_reported() {
-    // `TYPE` is renamed to `FUNCTION`, so `FUNCTION DUMP` returns `none`. The proxy finds no known RDB version in that reply.
-    let server =
-        "--enable-protected-configs local --rename-command FUNCTION other --rename-command TYPE FUNCTION";
+    let server = "--enable-protected-configs local";
     let options = Options::default().replicas(0).flags("master", server);
     // `127.1` is a loopback address, but the proxy treats it as a host name.
     let options = options.arg("proxy", format!("--stale-reads=127.1:{}", free_port()));
@@ -20,7 +18,6 @@ async fn an_open_port_a_local_setting_and_an_unknown_rdb_version_are_reported() 
             "`enable-protected-configs local` also admits",
             r#"unsafe{setting="enable-protected-configs"}"#,
         ),
-        ("RDBs can't be read", "rdb_unreadable"),
     ];
     eventually("the warnings in the status", SOON, || async {
         let (_, status, _) = cluster.admin(&["status"]).await;

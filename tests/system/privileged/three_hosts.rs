@@ -169,6 +169,48 @@ async fn valkey_serves_compacts_and_restores() {
 
 #[tokio::test]
 #[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn the_servers_are_upgraded_host_by_host() {
+    let site = Site::boot(Naming::Names).await;
+    let valkey = find_artifact("servers/valkey-9.1.2/valkey-server", "versions");
+    for name in HOSTS {
+        std::fs::copy(&valkey, site.host(name).path("/usr/bin/valkey-server")).unwrap();
+    }
+    let deployment = Deployment::install(site, "--no-archive", &HOSTS).await;
+    deployment.hand_over_to("c.example").await;
+    let install = |server: &str, name: &str| {
+        deployment
+            .site
+            .admin()
+            .run(&format!("redoubt setup prod --server {server}"));
+        let line = format!(
+            "scp -r admin.example:prod/{name} . && redoubt setup --install {name} --replace --timeout 1m"
+        );
+        deployment.site.host(name).try_run(&line)
+    };
+    for (name, next_step) in [
+        ("a.example", "Upgrade the server of cell b.example next"),
+        ("b.example", "That handover is one-way"),
+    ] {
+        let (is_installed, printed) = install("valkey-server", name);
+        assert!(is_installed && printed.contains(next_step), "{printed}");
+    }
+    deployment.redoubt("failover");
+    let (is_installed, printed) = install("valkey-server", "c.example");
+    assert!(
+        is_installed && printed.contains("the verdict is well"),
+        "{printed}"
+    );
+    deployment.assert_whole().await;
+    deployment.redoubt("compact");
+    let (is_installed, printed) = install("redis-server", "c.example");
+    assert!(
+        !is_installed && printed.contains("can't take over from valkey 9.1.2"),
+        "{printed}"
+    );
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
 async fn two_cells_without_an_archive_survive_the_loss_of_one() {
     let site = Site::boot(Naming::Names).await;
     let mut deployment = Deployment::install(site, "--no-archive --cells 2", &HOSTS[..2]).await;

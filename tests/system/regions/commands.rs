@@ -350,7 +350,7 @@ async fn a_switch_to_a_newer_server_needs_consent() {
     wait_for_copy(&b, "key", "kept").await;
     tokio::join!(
         assert_refused(&a, "mirror switch", "a newer server (valkey 9.1.2"),
-        assert_refused(&b, "compact", "which the source's redis 7.2.4 can't load"),
+        assert_refused(&b, "compact", "which the master's redis 7.2.4 can't load"),
     );
     succeeded(a.run("mirror switch --accept-newer-server").await);
     wait_for_value(&b.connect(CLIENTS).await, "key", "kept", SOON).await;
@@ -368,6 +368,8 @@ async fn both_verdicts_name_the_cells_that_cannot_load_a_newer_standbys_base() {
     a.server = redoubt_tests::stock_server("redis-8.8.0");
     a.start_cell(1, "");
     a.kill("replay-0").await;
+    // This replay now compacts as if a disk were short.
+    a.restart_with_bugs("replay-1", "h24_newer_replay_compacts").await;
     a.connect(STALE_READS + 1).await;
     assert_contains(&succeeded(a.run("compact").await), &["redis 8.8.0"]);
     eventually("the mirror's base", SOON, || async {

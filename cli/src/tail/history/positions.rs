@@ -1,7 +1,9 @@
 //! Decides whether an argument of a command in the stream is a key. This module is pure.
 //!
 //! An archive has no server that could answer `COMMAND`, so the positions are listed here. A command that is not listed has one key, its
-//! first argument. Of an unknown module's command, every argument counts, because a line too many harms less than a missing line.
+//! first argument. Of a later server's or an unknown module's command, every argument counts, because a line too many harms less than a missing line.
+
+use redoubt_resp::command_table::is_known;
 
 /// The modules whose commands with several keys are listed here.
 const KNOWN_MODULES: [&str; 8] = ["JSON", "TS", "BF", "CF", "CMS", "TOPK", "TDIGEST", "FT"];
@@ -42,10 +44,11 @@ pub(super) fn is_key(earlier: &[&[u8]], index: usize, follows_store: bool) -> bo
         "MSETEX" => is_counted(1, 2),
         "SORT" | "GEORADIUS" | "GEORADIUSBYMEMBER" => index == 1 || (index > 2 && follows_store),
         name => {
-            index == 1
-                || name
-                    .split_once('.')
-                    .is_some_and(|(module, _)| !KNOWN_MODULES.contains(&module))
+            let is_unknown = match name.split_once('.') {
+                Some((module, _)) => !KNOWN_MODULES.contains(&module),
+                None => !is_known(name.as_bytes()),
+            };
+            index == 1 || is_unknown
         }
     }
 }

@@ -251,7 +251,8 @@ impl Journal for Router {
         let mut report = v1::ReportCompactionRequest::default();
         report.is_resting = resting::read(request.metadata());
         let warning = Warning::of_older_peer(&request.get_ref().message);
-        report.obstacle = (warning.topic == Topic::Compaction).then(|| reports::warning_to(&warning));
+        report.obstacle = matches!(warning.topic, Topic::Compaction | Topic::Upgrade)
+            .then(|| reports::warning_to(&warning));
         let request = request.map(|offer| {
             report.offer = Some(offer);
             report

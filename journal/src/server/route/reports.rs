@@ -131,6 +131,7 @@ impl Reports for Router {
         let mut response = v1::ReportCompactionResponse::default();
         let outcome = Some(is_chosen.map_or_else(Outcome::Refused, Outcome::Yours));
         response.response = Some(v1::OfferFoldResponse { outcome });
+        response.needs_space = open.copy.compaction.needs_space();
         Ok(Response::new(response))
     }
 }

@@ -1,11 +1,12 @@
 //! Moves an [`RdbReader`] through the stages of a file, and adds each field and key to its summary.
 
-use super::{RdbReader, Stage, is_supported};
+use super::{RdbReader, Stage, magic_of};
 use crate::digest::{Digest, FieldHasher};
 use crate::error::Fault;
 use crate::item::ItemObserver;
 use crate::lexer::Input;
 use crate::name::KeyName;
+use crate::opcode;
 use crate::summary::{KeySeen, Kind, Magic, Summary};
 use crate::value::{ModuleData, Value, ValueDigests};
 use redoubt_types::{Db, Offset, ReplId};
@@ -16,25 +17,6 @@ mod tag {
     pub(super) const KEY: u8 = b'K';
     pub(super) const FUNCTION: u8 = b'F';
     pub(super) const MODULE_AUX: u8 = b'A';
-}
-
-/// `RDB_OPCODE_*` of `rdb.h`.
-pub(crate) mod opcode {
-    /// Module metadata of the next key (Redis 8.6).
-    pub(super) const KEY_META: u8 = 243;
-    pub(super) const SLOT_INFO: u8 = 244;
-    pub(crate) const FUNCTION2: u8 = 245;
-    pub(super) const MODULE_AUX: u8 = 247;
-    pub(super) const IDLE: u8 = 248;
-    pub(super) const FREQ: u8 = 249;
-    pub(crate) const AUX: u8 = 250;
-    pub(super) const RESIZEDB: u8 = 251;
-    pub(crate) const EXPIRETIME_MS: u8 = 252;
-    pub(super) const EXPIRETIME: u8 = 253;
-    pub(crate) const SELECTDB: u8 = 254;
-    pub(crate) const EOF: u8 = 255;
-    /// Bytes from this value on are opcodes, and lower ones are types. Redis uses 243 and above, and Valkey 9 also uses 242.
-    pub(super) const LOWEST: u8 = 242;
 }
 
 /// From this version on a file ends with a checksum.
@@ -188,7 +170,7 @@ impl RdbReader {
         let Some(version) = version.filter(|_| !digits.is_empty()) else {
             return Err(Fault::NotAnRdb(bytes));
         };
-        if !is_supported(magic, version) {
+        if version == 0 || magic != magic_of(version) {
             return Err(Fault::UnknownVersion { magic, version });
         }
         self.summary.magic = magic;

@@ -128,3 +128,14 @@ proptest! {
         let _ = parse_replication(&text);
     }
 }
+
+#[test]
+fn keys_are_counted_in_every_database() {
+    let counts_in =
+        |text: &[u8]| Vec::from_iter(parse_info(text).keys_by_db().map(|(db, keys)| (db.get(), keys)));
+    let text = b"# Keyspace\r\ndb0:keys=3,expires=0,avg_ttl=0\r\ndb11:keys=4,expires=0,avg_ttl=0\r\n";
+    assert_eq!(counts_in(text), [(0, 3), (11, 4)]);
+    assert_eq!(counts_in(b"# Keyspace\r\n"), []);
+    assert_eq!(counts_in(b"db0:something else\r\n"), [(0, 1)]);
+    assert_eq!(counts_in(b"dbx:keys=1\r\n"), []);
+}

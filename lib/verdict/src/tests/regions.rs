@@ -97,12 +97,38 @@ fn a_mirror_needs_a_cell_for_the_master_with_the_sources_server() {
         c.pair((Mirror, 0), (Source, 0));
         (c.standbys_min, c.leader().cells) = (0, Vec::new());
     });
-    assert_finds(&[Kind::VersionsDiffer], "the source runs redis 7.0.15.", |c| {
-        c.pair((Mirror, 0), (Source, 0));
-        c.leader().cells[0].0.server = "redis 8.0.0".to_owned();
-        let writer = &mut c.leader().description.as_mut().unwrap().writer;
-        writer.session.as_mut().unwrap().server = "redis 7.0.15, 16 databases".to_owned();
-    });
+    assert_finds(
+        &[Kind::VersionsDiffer],
+        "The source still runs redis 7.0.15. Upgrade the source's servers next.",
+        |c| {
+            c.pair((Mirror, 0), (Source, 0));
+            c.leader()
+                .cells
+                .iter_mut()
+                .for_each(|(cell, _)| cell.server = "redis 8.0.0".to_owned());
+            let writer = &mut c.leader().description.as_mut().unwrap().writer;
+            writer.session.as_mut().unwrap().server = "redis 7.0.15, 16 databases".to_owned();
+        },
+    );
+}
+
+#[test]
+fn the_mirrors_servers_are_upgraded_before_the_sources_handover() {
+    for (mirrors_server, words) in [
+        (None, "the mirror's cells next"),
+        (Some("redis 8.0.0"), "Run `redoubt failover`"),
+    ] {
+        assert_finds(&[Kind::VersionsDiffer], words, |c| {
+            c.pair((Source, 0), (Mirror, 0));
+            for vitals in c.vitals.values_mut() {
+                let mirror = vitals.region.as_mut().and_then(|it| it.remote.as_mut()).unwrap();
+                (mirror.fit_cells, mirror.newer_server) = (2, mirrors_server.map(str::to_owned));
+            }
+            c.standby().0.server = "redis 8.0.0".to_owned();
+            let writer = &mut c.leader().description.as_mut().unwrap().writer;
+            writer.session.as_mut().unwrap().server = "redis 7.0.15".to_owned();
+        });
+    }
 }
 
 /// Returns the first command in the remedy of the first problem, and whether that command is for the other region.

@@ -4,10 +4,9 @@ use crate::context::Context;
 use crate::observed::{
     FoundJournal, JournalEnd, JournalState, RestoreState, Role, ServiceFault, restore_state,
 };
-use crate::version::is_too_old;
 use redoubt_client::{Cell, Client, ClientError, Description, EventKind, NodeStatus, Reason, Writer};
 use redoubt_executor::Failure;
-use redoubt_resp::compatibility::ServerCapabilities;
+use redoubt_resp::compatibility::{ServerCapabilities, is_older};
 use redoubt_types::warning::Topic;
 use redoubt_types::{Epoch, RegionRole, RegionStatus, ServerCondition, Vitals};
 use redoubt_verdict::product_and_version;
@@ -177,7 +176,7 @@ fn data_version(journal: &Description) -> Option<String> {
     let version = |server: &str| Some(ServerCapabilities::parse(product_and_version(server))?.name());
     let master = version(&journal.writer.session.as_ref()?.server)?;
     let base = journal.base.as_ref().and_then(|base| version(&base.server));
-    Some(base.filter(|base| is_too_old(&master, base)).unwrap_or(master))
+    Some(base.filter(|base| is_older(&master, base)).unwrap_or(master))
 }
 
 /// Returns the cell that held the lease just before `epoch` began, if that cell released the lease voluntarily.

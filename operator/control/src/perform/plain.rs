@@ -157,7 +157,7 @@ async fn download(job: &TaskContext, mut server: Connection, path: &Path) -> Res
             })
             .await?;
     }
-    transfer.finish().map_err(Failure::transient)?;
+    transfer.finish_checked().map_err(Failure::transient)?;
     let dir = context.flags.bases_dir.clone();
     context
         .on_disk(path.to_owned(), move |files, path| {

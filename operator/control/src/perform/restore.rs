@@ -15,12 +15,12 @@ use super::settings;
 use crate::declaration::RestoreSource;
 use crate::observed::{RESTORE_WRITER, RestoreState, has_had_a_master, restore_state};
 use crate::task::RecordChange;
-use crate::version::is_too_old;
 use commands::Commands;
 use redoubt_client::{AppendStart, Client, Grant, Session};
 use redoubt_env::files::{Files, Mode};
 use redoubt_executor::{Failure, Weight};
 use redoubt_rdb::{RdbReader, Summary};
+use redoubt_resp::compatibility::is_older;
 use redoubt_types::{Epoch, HolderId, Offset, RunId};
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
@@ -119,7 +119,7 @@ fn summarize(files: &dyn Files, path: &Path) -> io::Result<Summary> {
 
 fn check_version(job: &TaskContext, server: &str) -> Result<(), Failure> {
     match job.instance.server.options.version {
-        Some(declared) if is_too_old(&declared.to_string(), server) => Err(Failure::Refused(format!(
+        Some(declared) if is_older(&declared.to_string(), server) => Err(Failure::Refused(format!(
             "the declared version {declared} is too old for the RDB file to restore, which comes from {server}"
         ))),
         _ => Ok(()),

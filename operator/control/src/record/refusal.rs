@@ -3,7 +3,7 @@
 use super::Record;
 use crate::declaration::{Instance, SHARDS_KEY_IS_FIXED};
 use crate::observed::{ObservedInstance, RestoreState};
-use crate::version::is_too_old;
+use redoubt_resp::compatibility::is_older;
 use redoubt_workload::Deployed;
 
 impl Record {
@@ -66,7 +66,7 @@ impl Record {
         let new = new.map_or("the default server".to_owned(), |version| version.to_string());
         if new == *current {
             None
-        } else if is_too_old(&new, current) {
+        } else if is_older(&new, current) {
             Some(format!("{new} can't read the data that {current} has written"))
         } else if declared.upgrade_from.as_ref() != Some(current) {
             Some(format!(

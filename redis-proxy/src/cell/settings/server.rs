@@ -87,12 +87,19 @@ pub(super) async fn has_user_rights(control: &mut Control, own_user: &str) -> Re
 /// Reads all users at once. Returns `None` if the server refuses.
 pub(super) async fn list_users(control: &mut Control) -> Result<Option<Values>, CallError> {
     let reply = call_one(control, &[b"ACL", b"LIST"]).await?;
-    let user = |line: &Value| {
-        let mut words = line.as_bytes()?.splitn(3, |b| *b == b' ');
-        Some((SettingName::User(words.nth(1)?.into()), words.next()?.into()))
-    };
     let lines = reply.as_array();
-    Ok(lines.map(|lines| lines.iter().filter_map(user).collect()))
+    Ok(lines.map(|lines| {
+        lines
+            .iter()
+            .filter_map(|line| listed_user(line.as_bytes()?))
+            .collect()
+    }))
+}
+
+/// Returns the user in a line of `ACL LIST`. Valkey 9.2 lists its roles there too.
+fn listed_user(line: &[u8]) -> Option<(SettingName, Vec<u8>)> {
+    let mut words = line.strip_prefix(b"user ")?.splitn(2, |b| *b == b' ');
+    Some((SettingName::User(words.next()?.into()), words.next()?.into()))
 }
 
 /// Returns the names of all users, or `None` if the server refuses.
@@ -278,6 +285,16 @@ mod tests {
             };
             assert_eq!(command(&entry)[3], applied.as_bytes());
         }
+    }
+
+    #[test]
+    fn a_role_is_no_user() {
+        let user = listed_user(b"user app on role=reader");
+        assert_eq!(
+            user,
+            Some((SettingName::User("app".into()), "on role=reader".into()))
+        );
+        assert_eq!(listed_user(b"role reader ~* +get"), None);
     }
 
     #[test]

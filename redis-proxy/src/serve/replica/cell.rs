@@ -16,7 +16,7 @@ use crate::session::context::CellContext;
 use crate::session::upstream::{Control, fetch_command_table};
 use crate::session::watched::wait_until;
 use redoubt_env::planted;
-use redoubt_resp::info::{Flavor, ServerInfo};
+use redoubt_resp::compatibility::is_tested;
 use redoubt_resp::reply::Value;
 use redoubt_types::RunId;
 use redoubt_types::limits::{PROVE_DEADLINE, RPC_DEADLINE};
@@ -225,7 +225,8 @@ impl ReplicaCell {
         Ok(ServerCommands {
             run_id: Some(server.run_id),
             commands: self.parse_commands(&fetch_command_table(&mut control, reconnect).await?)?,
-            reveals_hidden_keys: reveals_hidden_keys(&server),
+            // No document promises this behaviour. A later release may also hide more, such as the expired members of a set.
+            reveals_hidden_keys: is_tested(&server),
         })
     }
 
@@ -254,14 +255,5 @@ impl ReplicaCell {
             Some(error) => Err(io::Error::other(error.to_owned())),
             None => Ok(Commands::of(reply, self.shard.is_some())),
         }
-    }
-}
-
-/// No document promises this behaviour, so it counts only for the major versions that the tests run.
-fn reveals_hidden_keys(server: &ServerInfo) -> bool {
-    match server.flavor {
-        Flavor::Redis => server.version.0 <= 8,
-        Flavor::Valkey => server.version.0 <= 9,
-        Flavor::Other => false,
     }
 }

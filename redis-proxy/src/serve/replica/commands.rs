@@ -103,7 +103,7 @@ pub(super) enum Class {
 /// The commands of a server.
 #[derive(Debug)]
 pub(super) struct Commands {
-    table: CommandTable,
+    pub(super) table: CommandTable,
     is_shard: bool,
 }
 
@@ -210,6 +210,15 @@ impl Commands {
                 "-ERR {} is not a read command, and this port serves only reads from a replica",
                 name()
             )),
+            // The proxy writes its own `EXEC`, which would lack the conditions that Valkey 9.2 accepts.
+            Some((command, _))
+                if command.name == "exec" && head.arg_count > 1 && command.accepts(head.arg_count) =>
+            {
+                Err(
+                    "-ERR a replica takes no EXEC with conditions: send the transaction to the master"
+                        .to_owned(),
+                )
+            }
             Some((command, class)) if command.accepts(head.arg_count) => Ok((command, class)),
             Some(_) => {
                 let name = self.full_name(head);

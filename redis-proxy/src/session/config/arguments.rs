@@ -41,6 +41,10 @@ pub struct Arguments {
     /// address has moved.
     #[arg(long, help_heading = None)]
     pub has_virtual_ip: bool,
+
+    /// Forward this subcommand of a newer server, such as `acl|setrole`, although a failover may undo its change. Separate several by commas.
+    #[arg(long, value_name = "COMMAND|SUBCOMMAND", value_delimiter = ',', value_parser = parse_subcommand, help_heading = None)]
+    pub allow_subcommand: Vec<String>,
 }
 
 /// How the standby of a shard treats its clients.
@@ -70,6 +74,24 @@ fn parse_bus(text: &str) -> Result<SocketAddr, &'static str> {
     address.ok_or("expected a loopback address with a fixed port, such as 127.0.0.1:7401")
 }
 
+fn parse_subcommand(text: &str) -> Result<String, &'static str> {
+    let is_word = |word: &str| {
+        !word.is_empty()
+            && word
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+    };
+    let is_checked = |command: &str| {
+        ["acl", "cluster", "config", "function", "module"]
+            .iter()
+            .any(|it| it.eq_ignore_ascii_case(command))
+    };
+    match text.split_once('|') {
+        Some((command, subcommand)) if is_checked(command) && is_word(subcommand) => Ok(text.to_owned()),
+        _ => Err("expected acl, cluster, config, function or module with a subcommand, as in 'acl|setrole'"),
+    }
+}
+
 impl Arguments {
     /// Creates arguments in which all other settings have their defaults.
     pub fn new(config: Config) -> Self {
@@ -81,6 +103,7 @@ impl Arguments {
             takeover: TakeoverPolicy::Auto,
             wait_for_adoption: false,
             has_virtual_ip: false,
+            allow_subcommand: Vec::new(),
         }
     }
 

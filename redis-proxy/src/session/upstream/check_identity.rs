@@ -14,6 +14,7 @@ use bytes::BytesMut;
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, planted};
 use redoubt_resp::command_table::CommandTable;
+use redoubt_resp::compatibility::is_tested;
 use redoubt_resp::info::parse_server;
 use redoubt_resp::reply::{Value, is_busy_or_loading};
 use redoubt_types::limits::{PROVE_DEADLINE, UPSTREAM_RETRY_PAUSE};
@@ -163,6 +164,9 @@ fn check_process(session: &Session, server: &Value) -> Result<(), ProveError> {
         );
         session.end(EndReason::ServerChanged(why.clone()));
         return Err(ProveError::Changed(why));
+    }
+    if !is_tested(&info) {
+        session.peers.mark_untested();
     }
     let faults = Faults::of(&info);
     if session.peers.set_faults(faults) && faults.hincrbyfloat {

@@ -25,6 +25,8 @@ pub struct Upstream {
     login: Option<Login>,
     /// The network for the server, if it differs from the environment's.
     net: Option<Arc<dyn Net>>,
+    /// The unknown subcommands that clients may send to this server.
+    pub(super) allowed_subcommands: Arc<[String]>,
 }
 
 /// The login of the proxy's own connections. Cheap to clone.
@@ -45,7 +47,20 @@ struct LoginState {
 impl Upstream {
     /// Describes the server at `address` (`host:port` or `unix:PATH`). Connections log in as `login`, and use `net` if it is given.
     pub fn new(address: String, login: Option<Login>, net: Option<Arc<dyn Net>>) -> Self {
-        Upstream { address, login, net }
+        Upstream {
+            address,
+            login,
+            net,
+            allowed_subcommands: Arc::default(),
+        }
+    }
+
+    /// Lets clients send these unknown subcommands.
+    pub(crate) fn allowing(self, subcommands: &[String]) -> Self {
+        Upstream {
+            allowed_subcommands: subcommands.into(),
+            ..self
+        }
     }
 
     /// Opens a connection. The caller sets the deadline.

@@ -5,8 +5,8 @@
 //! opened is not registered: if a client kills it, the proxy just opens another. A connection that becomes a client's dedicated connection
 //! no longer counts as the proxy's own. Each session has its own registry, since ids are valid only in one server process.
 
-use super::DEFAULT_USER;
 use super::server_bugs::Faults;
+use super::{DEFAULT_USER, Upstream};
 use crate::protocol::port_kind::PortKind;
 use redoubt_env::blocking::lock;
 use redoubt_env::net::BoxFuture;
@@ -95,6 +95,9 @@ struct Shared {
     shard: Option<Arc<dyn DatasetView>>,
     faults: Option<Faults>,
     commands: CommandTable,
+    /// Whether the server is newer than every tested release.
+    is_untested: bool,
+    allowed_subcommands: Arc<[String]>,
 }
 
 /// A guard. While it exists, its connection counts as the proxy's own.
@@ -150,6 +153,27 @@ impl Peers {
         };
         peers.guard(own_user);
         peers
+    }
+
+    /// Creates an empty registry for the server `upstream`.
+    pub(crate) fn of(upstream: &Upstream) -> Self {
+        let peers = Peers::new(upstream.own_user());
+        lock(&peers.shared).allowed_subcommands = upstream.allowed_subcommands.clone();
+        peers
+    }
+
+    /// Whether the administrator has allowed the unknown subcommand `name`, such as `acl|setrole`.
+    pub(crate) fn allows(&self, name: &[u8]) -> bool {
+        let allowed = &lock(&self.shared).allowed_subcommands;
+        allowed.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
+    }
+
+    pub(crate) fn mark_untested(&self) {
+        lock(&self.shared).is_untested = true;
+    }
+
+    pub(crate) fn is_untested(&self) -> bool {
+        lock(&self.shared).is_untested
     }
 
     /// Records that the proxy also relies on the connections of `user`.

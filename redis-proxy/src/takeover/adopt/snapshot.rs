@@ -7,8 +7,8 @@ use super::AdoptError;
 use crate::session::upstream::{Control, OWN, Upstream};
 use redoubt_env::Env;
 use redoubt_env::files::File;
-use redoubt_rdb::{Summary, Transfer};
-use redoubt_resp::info::parse_server;
+use redoubt_rdb::{CheckedRdb, Summary, Transfer};
+use redoubt_resp::info::{parse_info, parse_server};
 use redoubt_resp::psync::{HandshakeOutcome, ReplicaIdentity};
 use redoubt_resp_client::Connection;
 use redoubt_types::{Offset, ReplId, RunId};
@@ -31,6 +31,8 @@ pub(crate) struct Snapshot {
     pub(super) replid: ReplId,
     /// The dataset's offset.
     pub(super) at: Offset,
+    /// The number of keys just before the snapshot.
+    keys: u64,
 }
 
 fn failed(reason: impl std::fmt::Display) -> AdoptError {
@@ -62,7 +64,7 @@ impl Snapshot {
             .await
             .map_err(failed)?;
         let info = control
-            .call(&[b"INFO", b"server", OWN], SILENCE_MAX)
+            .call(&[b"INFO", b"server", b"keyspace", OWN], SILENCE_MAX)
             .await
             .map_err(failed)?;
         let server = parse_server(info.as_bytes().unwrap_or_default()).map_err(failed)?;
@@ -92,6 +94,7 @@ impl Snapshot {
                 conn,
                 replid,
                 at: offset,
+                keys: parse_info(info.as_bytes().unwrap_or_default()).keys(),
             }),
             HandshakeOutcome::Continue { .. } => Err(failed(
                 "the server answered PSYNC with CONTINUE instead of an RDB file",
@@ -117,7 +120,15 @@ impl Snapshot {
                 progress(written);
             }
         }
-        let (summary, checksum) = transfer.finish().map_err(failed)?;
+        let CheckedRdb {
+            mut summary,
+            checksum,
+            unparsed,
+            ..
+        } = transfer.finish_checked().map_err(failed)?;
+        if unparsed.is_some() {
+            summary.keys = self.keys;
+        }
         // Check the replid and offset in the RDB, if it has them.
         let replid = summary.repl_id.unwrap_or(self.replid);
         let at = summary.repl_offset.unwrap_or(self.at);

@@ -8,12 +8,11 @@ use super::router::{Request, Router};
 use super::session::LiveRestore;
 use crate::client_mode::target::UNREADABLE_VERSION;
 use crate::config::ScratchConfig;
-use crate::keyspace::keys_by_db;
 use crate::restore::dataset::RestoreError;
 use crate::scratch::{Scratch, ScratchError};
 use redoubt_env::Env;
 use redoubt_env::net::{BoxFuture, Net};
-use redoubt_rdb::{KeyName, Summary, empty_dump, split_dump};
+use redoubt_rdb::{KeyName, Summary, empty_dump};
 use redoubt_resp::info::{parse_info, parse_replication};
 use redoubt_types::{Db, ReplId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,7 +137,7 @@ impl LiveRestore {
         for (_, answer) in self.router.ask_masters(&[b"INFO", b"keyspace"]).await? {
             self.router.check(&answer, "INFO")?;
             let info = parse_info(answer.replies[0].as_bytes().unwrap_or_default());
-            keys += keys_by_db(info).map(|(_, keys)| keys).sum::<u64>();
+            keys += info.keys();
         }
         match keys {
             0 => Ok(()),
@@ -195,8 +194,7 @@ impl LiveRestore {
     /// Checks that the scratch server starts, and that the target reads its values.
     pub(super) async fn check_scratch(&mut self, config: &ScratchConfig) -> Result<(), RestoreError> {
         let mut scratch = Scratch::load(&self.env, config, None).await?;
-        let dump = scratch.server.function_dump().await.map_err(ScratchError::from)?;
-        let (_, version) = split_dump(&dump).unwrap_or_default();
+        let version = scratch.server.rdb_version().await.map_err(ScratchError::from)?;
         if !self.reads_rdb_version(version).await? {
             let why = format!(
                 "it can't read what {} writes (RDB version {version}): pass a --redis-server of the same product and version as the target",

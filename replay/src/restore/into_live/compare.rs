@@ -1,7 +1,7 @@
 //! Compares the states of a key or function library, and decides what happens to it. This module is pure. An absent state is `None`.
 
-use super::options::{Existing, FIRST_DB};
-use redoubt_rdb::{Digest, RdbReader, single_key_rdb, split_dump, strings_rdb};
+use super::options::Existing;
+use redoubt_rdb::{Digest, KeySeen, RdbReader, key_of_dump, strings_rdb};
 use redoubt_resp::reply::Value;
 use redoubt_types::WallTime;
 
@@ -41,7 +41,7 @@ pub(super) struct State {
 impl State {
     /// Equal values get equal states, whatever their encodings. A value that only a module can read is compared as it is written.
     pub(super) fn of_dump(dump: &[u8], expires_at_ms: Option<i64>) -> Self {
-        let value = as_rdb(dump).and_then(|rdb| digest_of_key(&rdb));
+        let value = key_of_dump(dump).map(digest_of);
         State {
             value: value.unwrap_or_else(|| State::of_bytes(dump).value),
             expires_at_ms,
@@ -50,8 +50,12 @@ impl State {
 
     /// Returns the state of a library's code.
     pub(super) fn of_bytes(bytes: &[u8]) -> Self {
+        let mut value = Digest::default();
+        // This file is always valid.
+        let _read =
+            RdbReader::new().feed_with(&strings_rdb([("", bytes)].into_iter()), |key| value = key.meaning);
         State {
-            value: digest_of_key(&strings_rdb([("", bytes)].into_iter())).unwrap_or_default(),
+            value,
             expires_at_ms: None,
         }
     }
@@ -72,17 +76,8 @@ pub(super) fn has_expired(expires_at_ms: Option<i64>, now: WallTime) -> bool {
     expires_at_ms.is_some_and(|at| u64::try_from(at).unwrap_or(0) <= now.ms())
 }
 
-fn as_rdb(dump: &[u8]) -> Option<Vec<u8>> {
-    let (value, version) = split_dump(dump)?;
-    (!value.is_empty()).then(|| single_key_rdb(version, FIRST_DB, b"", 0, value))
-}
-
-fn digest_of_key(rdb: &[u8]) -> Option<Digest> {
-    let (mut reader, mut digest) = (RdbReader::new(), None);
-    let read = reader.feed_with(rdb, |key| {
-        digest = Some(if key.is_read { key.meaning } else { key.digest })
-    });
-    digest.filter(|_| read.is_ok() && reader.is_finished())
+fn digest_of(key: KeySeen<'_>) -> Digest {
+    if key.is_read { key.meaning } else { key.digest }
 }
 
 /// Says what a restore of `past` would do.

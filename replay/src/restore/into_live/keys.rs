@@ -47,6 +47,7 @@ impl LiveRestore {
             for (index, part) in parts.into_iter().enumerate() {
                 let making = make_dataset_at(&self.env, &part.client, part.point.clone(), scratch, progress);
                 let dataset = making.await?;
+                dataset.check_parsed()?;
                 self.check_databases(&dataset.content.summary).await?;
                 if self.replaces_in_any_database() && dataset.content.summary.keys_by_db.len() > 1 {
                     let file = RdbFile::open(&self.env, &dataset.server.rdb())?;

@@ -8,12 +8,14 @@ use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
 use crate::restore::dataset::{RestoreError, make_dataset_at};
 use crate::restore::point::{MomentError, RestorePoint, resolve};
 use crate::restore::sharded::DatasetMoment;
+use crate::scratch::{LoadedRdb, ScratchError};
 use crate::source::Moment;
 use redoubt_client::{Client, ClientError, WriterError};
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
 use redoubt_shards::{SlotRecord, Slots, slot_of};
 use redoubt_types::Offset;
+use std::path::Path;
 
 /// A moment of one journal, or of a sharded dataset.
 pub struct Past {
@@ -80,8 +82,15 @@ impl Past {
                 let dataset =
                     make_dataset_at(env, &part.client, part.point.clone(), scratch, progress).await?;
                 has_keys |= dataset.report.keys > 0;
-                let file = RdbFile::open(env, &dataset.server.rdb())?;
-                if may_have_marker && !file.names(is_marker).await?.is_empty() {
+                if may_have_marker
+                    && has_marker(
+                        env,
+                        scratch,
+                        &dataset.server.rdb(),
+                        dataset.content.unparsed.is_none(),
+                    )
+                    .await?
+                {
                     return Ok(Some(
                         "holds the key redoubt:restoring, so a restore into it was not finished",
                     ));
@@ -103,6 +112,20 @@ impl Past {
         });
         format!("{}filter={filter}", String::from_iter(parts))
     }
+}
+
+async fn has_marker(
+    env: &Env,
+    scratch: &ScratchConfig,
+    rdb: &Path,
+    is_parsed: bool,
+) -> Result<bool, RestoreError> {
+    if is_parsed {
+        return Ok(!RdbFile::open(env, rdb)?.names(is_marker).await?.is_empty());
+    }
+    let mut server = LoadedRdb::open(env, scratch, rdb).await?;
+    let found = server.call_each("EXISTS", &[MARKER_KEY.into()]).await;
+    Ok(found.map_err(ScratchError::from)?[0].as_int() == Some(1))
 }
 
 impl LiveRestore {

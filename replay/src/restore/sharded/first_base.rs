@@ -4,6 +4,7 @@ use super::merge::MERGED;
 use super::{MergedRdb, ShardedError};
 use crate::source::StreamPosition;
 use redoubt_client::{Client, Session, WriterError};
+use redoubt_rdb::Digest;
 use redoubt_types::limits::LEASE;
 use redoubt_types::{Base, Chain, HolderId, Offset, ReplId, RunId};
 use std::time::Duration;
@@ -21,7 +22,9 @@ impl MergedRdb {
     pub async fn is_loaded_in(&self, target: &Client) -> Result<bool, ShardedError> {
         let journal = target.describe(DEADLINE).await?;
         let digest = u128::from_be_bytes(self.summary.digest.to_bytes());
-        let is_same = journal.base.is_some_and(|base| base.digest == digest);
+        // Without a digest, nothing shows that an earlier run has loaded the same dataset.
+        let is_same =
+            self.summary.digest != Digest::UNKNOWN && journal.base.is_some_and(|base| base.digest == digest);
         match journal.position.tail {
             Offset::ZERO if journal.writer.session.is_none() => Ok(false),
             BASE_OFFSET if is_same => Ok(true),

@@ -1,15 +1,15 @@
 //! Copies the keys of chosen slots from several RDB files into new files. It holds one value in memory at a time.
 //!
 //! A stock server must load each new file. So a scratch server decides which function libraries fit together, and then loads the file.
+//! If the parser can't read an input, a scratch server lists its keys.
 
 use crate::config::{RDB_READ_BYTES, ScratchConfig};
 use crate::restore::dataset::{RestoreError, publish};
-use crate::scratch::{Scratch, WorkDir};
+use crate::scratch::{LoadedRdb, Scratch, WorkDir};
 use redoubt_env::files::{File, Mode};
 use redoubt_env::{Env, planted};
-use redoubt_rdb::{Item, KeyItem, RdbReader, RdbWriter, Summary};
+use redoubt_rdb::{CheckedRdb, Digest, Item, RdbCheck, RdbReader, RdbWriter, Summary};
 use redoubt_shards::{Slots, slot_of};
-use redoubt_types::BaseChecksum;
 use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
@@ -18,6 +18,8 @@ use std::sync::Arc;
 pub(super) const MERGED: &str = "merged.rdb";
 /// A file may exceed the largest input by this much, and a scratch server still loads it.
 const LOAD_MARGIN_BYTES: u64 = 256 * 1024 * 1024;
+
+const ONE_SHARD: &str = "`redoubt export --journal SHARD` writes one shard's complete file";
 
 /// A complete, temporary RDB file. Dropping it removes the file.
 pub struct MergedRdb {
@@ -46,18 +48,15 @@ struct OutputFile {
     slots: Slots,
     dir: WorkDir,
     file: Arc<dyn File>,
-    len: u64,
-    reader: RdbReader,
-    checksum: BaseChecksum,
+    keys: u64,
+    check: RdbCheck,
 }
 
 impl OutputFile {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         if !bytes.is_empty() {
-            self.reader.feed(bytes).map_err(io::Error::other)?;
-            self.file.write_at(&[IoSlice::new(bytes)], self.len)?;
-            self.len += bytes.len() as u64;
-            self.checksum = self.checksum.extend(bytes);
+            self.file.write_at(&[IoSlice::new(bytes)], self.check.bytes())?;
+            self.check.feed(bytes, |_| {}).map_err(io::Error::other)?;
         }
         Ok(())
     }
@@ -88,9 +87,8 @@ impl Merger {
                 slots: slots.clone(),
                 file: env.files().open(&dir.path.join(MERGED), Mode::CreateNew)?,
                 dir,
-                len: 0,
-                reader: RdbReader::new(),
-                checksum: BaseChecksum::default(),
+                keys: 0,
+                check: RdbCheck::default(),
             })
         };
         Ok(Merger {
@@ -121,20 +119,36 @@ impl Merger {
         });
         self.server.clone_from(&summary.server);
         self.input_bytes_max = self.input_bytes_max.max(summary.bytes);
+        let libraries = match summary.digest {
+            Digest::UNKNOWN => self.add_by_server(path, slots, warn).await?,
+            _ => self.add_by_parser(path, slots, warn).await?,
+        };
+        self.add_libraries(libraries, warn).await
+    }
+
+    /// Copies the keys, and returns the function libraries.
+    async fn add_by_parser(
+        &mut self,
+        path: &Path,
+        slots: &Slots,
+        warn: &(dyn Fn(String) + Send + Sync),
+    ) -> io::Result<Vec<Vec<u8>>> {
         let file = self.env.files().open(path, Mode::Read)?;
         let (mut reader, mut buffer, mut at) = (RdbReader::new(), vec![0; RDB_READ_BYTES], 0);
         let (mut libraries, mut has_module_data) = (Vec::new(), false);
         while let len @ 1.. = file.read_at(&mut buffer, at)? {
             at += len as u64;
             let read = reader.feed_items(&buffer[..len], |item| match item {
-                Item::Key(key) => self.add_key(&key, slots),
+                Item::Key(key) => {
+                    if let Some(writer) = self.count_key(key.key, slots) {
+                        writer.add_key(&key);
+                    }
+                }
                 Item::Function(code) => libraries.push(code.to_vec()),
                 Item::ModuleAux => has_module_data = true,
             });
             read.map_err(io::Error::other)?;
-            for (output, writer) in self.outputs.iter_mut().zip(&mut self.writers) {
-                output.append(&writer.take_bytes())?;
-            }
+            self.flush()?;
             // Let the caller cancel.
             tokio::task::yield_now().await;
         }
@@ -143,16 +157,63 @@ impl Merger {
             self.lacks_module_data = true;
             warn("warning: the merged RDB omits module data that belongs to no key".to_owned());
         }
-        self.add_libraries(libraries, warn).await
+        Ok(libraries)
     }
 
-    fn add_key(&mut self, key: &KeyItem<'_>, slots: &Slots) {
-        let slot = slot_of(key.key);
-        if (slots.contains(slot) || planted::on("s16_copies_are_restored"))
-            && let Some(index) = self.outputs.iter().position(|output| output.slots.contains(slot))
-        {
-            self.writers[index].add_key(key);
+    /// Works like [`Merger::add_by_parser`], but takes each value from a scratch server's `DUMP`.
+    async fn add_by_server(
+        &mut self,
+        path: &Path,
+        slots: &Slots,
+        warn: &(dyn Fn(String) + Send + Sync),
+    ) -> io::Result<Vec<Vec<u8>>> {
+        warn(
+            "warning: this release of Redoubt can't read a type in this shard, so a scratch server lists the keys. The merged RDB omits \
+             the keys that have expired by now, and module data that belongs to no key"
+                .to_owned(),
+        );
+        let mut server = LoadedRdb::open(&self.env, &self.scratch, path)
+            .await
+            .map_err(io::Error::other)?;
+        while let Some((db, keys)) = server.next_keys().await.map_err(io::Error::other)? {
+            // In this order, a key that expires in between has no value, instead of a value without an expiry time.
+            let times = server
+                .call_each("PEXPIRETIME", &keys)
+                .await
+                .map_err(io::Error::other)?;
+            let dumps = server.call_each("DUMP", &keys).await.map_err(io::Error::other)?;
+            for ((key, time), dump) in keys.iter().zip(times).zip(&dumps) {
+                if let Some(dump) = dump.as_bytes()
+                    && let Some(writer) = self.count_key(key, slots)
+                {
+                    let added = writer.add_dump(db, key, time.as_int().filter(|at| *at >= 0), dump);
+                    added.map_err(|error| {
+                        io::Error::other(format!("can't merge the shards, because {error}. {ONE_SHARD}"))
+                    })?;
+                }
+            }
+            self.flush()?;
         }
+        let libraries = server.libraries().await.map_err(io::Error::other)?;
+        server.close().await;
+        Ok(libraries)
+    }
+
+    /// Counts `key` for the file that gets it, and returns that file's writer.
+    fn count_key(&mut self, key: &[u8], slots: &Slots) -> Option<&mut RdbWriter> {
+        let slot = Some(slot_of(key))
+            .filter(|slot| slots.contains(*slot) || planted::on("s16_copies_are_restored"))?;
+        let index = self
+            .outputs
+            .iter()
+            .position(|output| output.slots.contains(slot))?;
+        self.outputs[index].keys += 1;
+        Some(&mut self.writers[index])
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let mut files = self.outputs.iter_mut().zip(&mut self.writers);
+        files.try_for_each(|(output, writer)| output.append(&writer.take_bytes()))
     }
 
     /// Keeps the libraries that a server accepts beside the earlier libraries. Only running a library shows the names of its functions.
@@ -197,7 +258,9 @@ impl Merger {
             self.libraries.iter().for_each(|code| writer.add_function(code));
             output.append(&writer.finish())?;
             output.file.sync_data()?;
-            let summary = output.reader.finish().map_err(io::Error::other)?;
+            let CheckedRdb {
+                summary, checksum, ..
+            } = output.check.finish().map_err(io::Error::other)?;
             // The keys of many shards may not fit this machine's memory. A server wrote those bytes itself, so they need no check,
             // unless a module may miss its other data.
             let may_miss_data = self.lacks_module_data && summary.unread.keys > 0;
@@ -206,7 +269,7 @@ impl Merger {
                 let loaded = Scratch::load(&self.env, &self.scratch, Some(&rdb)).await;
                 loaded.map_err(|error| {
                     io::Error::other(format!(
-                        "a server can't load the merged RDB file: {error}. `redoubt export --journal SHARD` writes one shard's complete file"
+                        "a server can't load the merged RDB file: {error}. {ONE_SHARD}"
                     ))
                 })?;
             }
@@ -214,9 +277,10 @@ impl Merger {
                 dir: output.dir,
                 summary: Summary {
                     server: self.server.clone(),
+                    keys: output.keys,
                     ..summary
                 },
-                checksum: output.checksum.get(),
+                checksum,
             });
         }
         Ok(files)

@@ -87,7 +87,9 @@ impl TouchedKeys {
         for effect in &mut effects {
             match effect {
                 Ok(effect)
-                    if FLUSHES.iter().any(|name| effect.is(name)) && !planted::on("s08_flush_is_ignored") =>
+                    if (FLUSHES.iter().any(|name| effect.is(name))
+                        || self.table.is_unknown_without_keys(&effect.args))
+                        && !planted::on("s08_flush_is_ignored") =>
                 {
                     self.changes = None
                 }

@@ -9,6 +9,7 @@ use crate::protocol::identity::{Identity, IdentityTracker};
 use crate::protocol::login::may_change_identity;
 use crate::serve::rewrite::cursors::cursor_position;
 use crate::session::counters::DedicatedReason;
+use redoubt_resp::command_table::CommandTable;
 use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::IDENTITY_CHANGES_MAX;
 use std::collections::VecDeque;
@@ -73,6 +74,8 @@ pub(crate) struct ClientState {
     is_past_greeting: bool,
     /// The connection's login, database and RESP version.
     pub(crate) identity: IdentityTracker,
+    /// The server's commands, once they are known.
+    pub(super) commands: Option<CommandTable>,
 }
 
 impl ClientState {
@@ -137,7 +140,7 @@ impl ClientState {
             () if subscribes(head) => self.keep_dedicated(DedicatedReason::Subscription),
             () if is("hello") => self.sent_hello = true,
             () if may_change_identity(head) => {}
-            () if may_block(head) || is_any(head, 0, STATELESS_COMMANDS) => {}
+            () if may_block(head, self.commands.as_ref()) || is_any(head, 0, STATELESS_COMMANDS) => {}
             // A shard's scans are not plain.
             () if cursor_position(head).is_some() => {}
             () => self.keep_dedicated(DedicatedReason::OtherState),

@@ -221,6 +221,7 @@ impl Requests {
     /// Sets the table of commands whose replies come from the server itself, and not from a script or module. Until the table is set, the
     /// proxy assumes that any command may return any reply.
     pub fn know_server(&mut self, commands: Option<Arc<ServerCommands>>) {
+        self.client_state.commands = commands.as_ref().map(|server| server.0.clone());
         self.server = commands;
     }
 
@@ -333,9 +334,10 @@ impl Requests {
         self.asked.push(asked.unwrap_or(RequestKind::Anything));
         passed.caches |= begins_to_cache(head);
         self.has_subscribed |= subscribes(head);
-        self.changes_functions |= changes_functions(head);
+        let commands = self.server.as_ref().map(|server| &server.0);
+        self.changes_functions |= changes_functions(head, commands);
         // The proxy answers a WAIT itself.
-        if may_block(head) && !head.is(0, "wait") && !head.is(0, "waitaof") {
+        if may_block(head, commands) && !head.is(0, "wait") && !head.is(0, "waitaof") {
             self.counts.last_blocking_command = self.counts.commands;
         } else if has_uncountable_replies(head) {
             // From now on, only a blocking command that is still unanswered counts as one.

@@ -254,7 +254,10 @@ impl Connection<'_> {
         bytes: &[u8],
         class: Class,
     ) -> io::Result<Result<Bytes, String>> {
-        let peers = Peers::new(self.queries.cell.context.upstream.own_user());
+        let peers = Peers::of(&self.queries.cell.context.upstream);
+        if let Some(known) = &*self.queries.cell.server_commands.borrow() {
+            peers.set_commands(known.commands.table.clone());
+        }
         if let Some(view) = &self.view {
             peers.set_shard(std::sync::Arc::new(view.clone()));
         }

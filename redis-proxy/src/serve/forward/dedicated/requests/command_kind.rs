@@ -1,5 +1,7 @@
 //! Recognizes the commands that change how a dedicated connection is served.
 
+use redoubt_env::planted;
+use redoubt_resp::command_table::{CommandInfo, CommandTable};
 use redoubt_resp::request::RequestHead;
 
 /// Whether the argument at `position` is one of `words`, in any letter case.
@@ -7,8 +9,8 @@ pub(crate) fn is_any(head: &RequestHead, position: usize, words: &[&str]) -> boo
     words.iter().any(|word| head.is(position, word))
 }
 
-/// Whether the command may block before it replies.
-pub(crate) fn may_block(head: &RequestHead) -> bool {
+/// Whether the command may block before it replies, by the server's `commands`. The list decides until the server has listed them.
+pub(crate) fn may_block(head: &RequestHead, commands: Option<&CommandTable>) -> bool {
     const BLOCKING: &[&str] = &[
         "blmove",
         "blmpop",
@@ -24,6 +26,13 @@ pub(crate) fn may_block(head: &RequestHead) -> bool {
         "xreadgroup",
     ];
     is_any(head, 0, BLOCKING)
+        || (has_flag(head, commands, |it| it.is_blocking) && !planted::on("only_listed_commands_block"))
+}
+
+fn has_flag(head: &RequestHead, commands: Option<&CommandTable>, flag: fn(&CommandInfo) -> bool) -> bool {
+    commands
+        .and_then(|table| table.find(head.name(), head.arg(1)))
+        .is_some_and(flag)
 }
 
 /// Whether the command switches the Lua debugger, which has its own protocol, on or off.
@@ -37,8 +46,10 @@ pub(crate) fn subscribes(head: &RequestHead) -> bool {
 }
 
 /// Whether the command changes the server's functions.
-pub(super) fn changes_functions(head: &RequestHead) -> bool {
-    head.is(0, "function") && is_any(head, 1, &["load", "delete", "flush", "restore"])
+pub(super) fn changes_functions(head: &RequestHead, commands: Option<&CommandTable>) -> bool {
+    head.is(0, "function")
+        && (is_any(head, 1, &["load", "delete", "flush", "restore"])
+            || has_flag(head, commands, |it| it.is_write))
 }
 
 /// Whether the command makes the client receive invalidations.

@@ -165,7 +165,7 @@ async fn h24_a_newer_standbys_replay_compacts_only_when_space_is_short() {
         // The journal holds a write while it lacks the space.
         let _held = tokio::time::timeout(
             Duration::from_secs(1),
-            try_exec(&mut client.clone(), ("SET", "large", vec![7; 2 << 20])),
+            try_exec(&mut client.clone(), ("SET", "large", vec![7_u8; 2 << 20])),
         )
         .await;
         deployment

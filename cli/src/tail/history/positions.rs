@@ -1,7 +1,8 @@
 //! Decides whether an argument of a command in the stream is a key. This module is pure.
 //!
 //! An archive has no server that could answer `COMMAND`, so the positions are listed here. A command that is not listed has one key, its
-//! first argument. Of a later server's or an unknown module's command, every argument counts, because a line too many harms less than a missing line.
+//! first argument. Of a later server's or an unknown module's command, every argument counts, because a line too many harms less than a
+//! missing line.
 
 use redoubt_resp::command_table::is_known;
 
@@ -131,7 +132,7 @@ mod tests {
             "FUNCTION DELETE library",
             "JSON.MSET k $ v k $ v",
             "BF.ADD k item",
-            "NEWCOMMAND k v",
+            "NEWCOMMAND k k",
             "module.unknown k k",
         ] {
             let args = Vec::from_iter(command.split(' ').map(str::as_bytes));

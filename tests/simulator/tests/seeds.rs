@@ -187,7 +187,7 @@ fn a_move_that_waits_for_the_targets_clock_is_reported() {
 #[test]
 fn an_archiver_does_not_wait_for_former_members() {
     let trace = assert_reaches(
-        &["14", "--focus", "object-store,wipe-disk"],
+        &["9", "--focus", "object-store,wipe-disk"],
         &["an archive is compared"],
     );
     assert!(trace.contains("waiting for the other nodes"), "{trace}");
@@ -197,7 +197,7 @@ fn an_archiver_does_not_wait_for_former_members() {
 #[test]
 fn an_archiver_does_not_wait_for_a_removed_base() {
     let log = "redoubt_archive=debug";
-    let trace = simulator(&["trace", "9800018", "--focus", "object-store,kill", "--log", log]);
+    let trace = simulator(&["trace", "1", "--focus", "object-store", "--log", log]);
     assert!(
         trace.contains("the nodes removed a base during its copy"),
         "{trace}"

@@ -12,6 +12,7 @@ mod failed_disk;
 mod power_cut;
 mod quorum;
 mod reads;
+mod regions;
 mod replication;
 mod reports;
 mod standard;

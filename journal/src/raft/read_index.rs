@@ -19,6 +19,7 @@ use crate::admission::Refused;
 use crate::storage::Storage;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::RaftState;
+use openraft::async_runtime::WatchReceiver;
 use redoubt_env::{Env, planted};
 use redoubt_proto::v1;
 use redoubt_types::limits::RPC_DEADLINE;
@@ -127,6 +128,19 @@ impl QuorumReads {
             self.catch_up(self.read_index_as_leader()).await?;
         }
         Ok(self.consensus.state().admission.writes(epoch, holder))
+    }
+
+    /// Waits until this node has applied its whole log, including the proposals that are not committed yet.
+    ///
+    /// # Errors
+    /// When that takes longer than [`RPC_DEADLINE`].
+    pub(crate) async fn apply_whole_log(&self) -> Result<(), ProposeError> {
+        let last = self.consensus.raft()?.metrics().borrow_watched().last_log_index;
+        let applied = self
+            .env
+            .timeout(RPC_DEADLINE, self.applied(last.unwrap_or_default()));
+        let late = |e| ProposeError::NotReady(format!("an earlier request is not committed yet: {e}"));
+        applied.await.map_err(late)?
     }
 
     /// Waits for the log id that `read` returns, and until this node has applied that entry. Both together get [`RPC_DEADLINE`].

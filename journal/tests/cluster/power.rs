@@ -17,6 +17,7 @@ pub struct SimNode {
     pub address: String,
     pub files: SimFiles,
     pub storage: Options,
+    pub remote_endpoints: Vec<String>,
     running: Option<(oneshot::Sender<()>, JoinHandle<Option<NodeError>>)>,
 }
 
@@ -32,6 +33,7 @@ impl SimNode {
                 zero_ahead_bytes: 1 << 14,
                 ..Options::default()
             },
+            remote_endpoints: Vec::new(),
             running: None,
         }
     }
@@ -43,7 +45,8 @@ impl SimNode {
             metadata: MetadataStore::Memory,
             ..super::node_config(&self.name, &self.address, Path::new("/data"))
         };
-        let files = self.files.clone();
+        let (files, mut arguments) = (self.files.clone(), NodeArguments::new(config));
+        arguments.remote_endpoints = self.remote_endpoints.clone();
         let (crash, crashed) = oneshot::channel::<()>();
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -52,7 +55,7 @@ impl SimNode {
                 .unwrap();
             let error = runtime.block_on(async {
                 let env = Env::real().with_files(Arc::new(files));
-                let node = server::start(env, NodeArguments::new(config), Box::pin(std::future::pending()));
+                let node = server::start(env, arguments, Box::pin(std::future::pending()));
                 tokio::select! {
                     biased; // A crash wins, because a power cut allows no clean stop.
                     _ = crashed => None,

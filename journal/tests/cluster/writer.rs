@@ -51,6 +51,11 @@ pub async fn acquire(addresses: &[String], holder: u64) -> (String, v1::Grant) {
 
 /// Bootstraps the nodes as one cluster.
 pub async fn bootstrap(addresses: &[String]) {
+    bootstrap_as(&"ab".repeat(16), addresses).await;
+}
+
+/// Bootstraps the nodes as the cluster `cluster_id`.
+pub async fn bootstrap_as(cluster_id: &str, addresses: &[String]) {
     let mut members = Vec::new();
     for address in addresses {
         let mut client = loop {
@@ -61,7 +66,7 @@ pub async fn bootstrap(addresses: &[String]) {
         };
         members.push(super::member(&mut client).await);
     }
-    let request = super::first_membership(&"ab".repeat(16), members);
+    let request = super::first_membership(cluster_id, members);
     for address in addresses {
         let mut client = ClusterClient::connect(format!("http://{address}")).await.unwrap();
         assert_eq!(message(client.bootstrap(request.clone())).await.refused, None);

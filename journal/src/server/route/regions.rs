@@ -124,6 +124,13 @@ impl Router {
             ));
         }
         let prepared = admin::prepare(open, &self.host.remote, action, (revision, r.only_check)).await;
+        if prepared.is_err() {
+            // An earlier attempt may have passed the guard and timed out. A refusal must mean that no attempt takes effect.
+            copy.reads.apply_whole_log().await.map_err(proposal_refusal)?;
+            if copy.state().admission.region().revision != revision {
+                return Ok(());
+            }
+        }
         for change in prepared.map_err(|why| refusal(Reason::Invalid, why))? {
             match change {
                 RegionChange::Pair { .. } => self.check_first_use(copy, Feature::Regions).await?,

@@ -249,7 +249,8 @@ impl Compaction<'_> {
             }
             return Ok(());
         };
-        let (links, server, at) = (&server.links, server.to_string(), live.at);
+        let (links, own_links) = (&server.links, &server.own_links);
+        let (server, at) = (server.to_string(), live.at);
         let name = |s: &Summary| s.server.clone().unwrap_or_else(|| "an unknown server".to_owned());
         let (ours, theirs) = (name(&content.summary), name(&theirs.summary));
         if ours != theirs {
@@ -264,9 +265,9 @@ impl Compaction<'_> {
         if unparsed.is_some() {
             return Err(CompactionError::DigestsDiffer { server, at, detail });
         }
-        links
-            .iter()
-            .for_each(|address| self.shared.mark_differing(address));
+        for address in links {
+            self.shared.mark_differing(address, own_links.contains(address));
+        }
         Err(CompactionError::Differs {
             server,
             at,

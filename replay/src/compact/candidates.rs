@@ -32,6 +32,8 @@ pub(super) struct Candidate {
     /// The addresses under which a replay may know this server. If the server differs from the journal, the replicas at all these addresses
     /// get a full sync. The list is empty for the master.
     pub(super) links: Vec<String>,
+    /// Those of `links` that this replay feeds when the comparison begins.
+    pub(super) own_links: Vec<String>,
 }
 
 impl fmt::Display for Candidate {
@@ -77,6 +79,7 @@ impl KnownServers<'_> {
             is_trusted: is_trusted || self.reachable().any(|upstream| upstream.address == *address),
             is_tls: None,
             links: vec![address.clone()],
+            own_links: Vec::new(),
         };
         let own = self
             .own_replicas
@@ -120,7 +123,12 @@ impl KnownServers<'_> {
             } else {
                 links_of(upstream)
             },
+            own_links: Vec::new(),
         }));
+        let is_own = |link: &&String| self.own_replicas.iter().any(|own| own.address == **link);
+        for candidate in &mut all {
+            candidate.own_links = candidate.links.iter().filter(is_own).cloned().collect();
+        }
         all
     }
 

@@ -201,16 +201,17 @@ impl Registry {
         }
     }
 
-    /// Records that the replica at `address` differs from the journal. Its link must close, and its next sync must be a full sync. If the
-    /// replica has no link here, its address is queued for a report to the journal's leader. The leader passes the address on to the replay
-    /// that the replica follows.
-    pub(crate) fn mark_differing(&mut self, address: &str) {
+    /// Records that the replica at `address` differs from the journal. Its link must close, and its next sync must be a full sync.
+    ///
+    /// `was_fed` says that this replay fed the replica a moment ago. Such a replica may have been promoted since, and will return here. Any
+    /// other replica without a link is queued for a report to the journal's leader, which passes it on to the replay that feeds it.
+    pub(crate) fn mark_differing(&mut self, address: &str, was_fed: bool) {
         self.sent_base.remove(address);
         let link = self.links.get(address);
         self.expelled.extend(link.map(|link| link.id));
-        let all = match link {
-            Some(_) => &mut self.differing,
-            None => &mut self.unreported_differing,
+        let all = match was_fed || link.is_some() {
+            true => &mut self.differing,
+            false => &mut self.unreported_differing,
         };
         if all.len() < REPLICA_ADDRESSES_MAX {
             all.insert(address.to_owned());
@@ -368,7 +369,7 @@ mod tests {
         }
         r.acked("h:2", 2, Offset::new(9));
         assert_eq!(followers(&r), ["h:2", "h:1"], "the furthest first");
-        r.mark_differing("h:1");
+        r.mark_differing("h:1", false);
         assert!(r.is_differing("h:1") && r.is_expelled(1) && !r.is_expelled(2));
         r.remove_link("h:1", 1);
         r.record_psync("h:1", 3);
@@ -384,7 +385,7 @@ mod tests {
     fn h19_a_replica_that_is_promoted_after_its_base_is_no_longer_reported() {
         let mut r = Registry::default();
         r.record_psync("h:1", 1);
-        r.mark_differing("h:1");
+        r.mark_differing("h:1", false);
         r.remove_link("h:1", 1);
         assert_eq!(r.differing(), ["h:1"], "it has got no base");
         r.record_psync("h:1", 2);
@@ -400,9 +401,25 @@ mod tests {
     }
 
     #[test]
+    fn h19_a_replica_that_is_promoted_during_its_comparison_is_reported_until_its_next_base() {
+        let mut r = Registry::default();
+        r.mark_differing("h:1", true);
+        assert_eq!(r.differing(), ["h:1"]);
+        assert_eq!(
+            r.unreported_differing(),
+            [""; 0],
+            "the leader would miss a short link"
+        );
+        r.record_psync("h:1", 2);
+        r.record_reply("h:1", 2, replid(), Offset::ZERO, true);
+        r.acked("h:1", 2, Offset::new(1));
+        assert_eq!(r.differing(), [""; 0]);
+    }
+
+    #[test]
     fn h19_a_differing_replica_of_another_replay_is_reported() {
         let mut r = Registry::default();
-        r.mark_differing("h:1");
+        r.mark_differing("h:1", false);
         assert!(!r.is_differing("h:1"));
         assert_eq!(r.unreported_differing(), ["h:1"]);
         r.mark_reported(&["h:1".to_owned()]);

@@ -30,7 +30,7 @@ pub(crate) async fn report(shared: Arc<Shared>, name: String) {
             .report_as_replay(&name, &replicas, &differing_replicas, &warnings)
             .await;
         for replica in &response.differing {
-            shared.mark_differing(replica);
+            shared.mark_differing(replica, true);
         }
         if !response.upstreams.is_empty() {
             shared

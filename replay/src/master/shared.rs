@@ -142,9 +142,9 @@ impl Shared {
     }
 
     /// Records that the replica at `address` differs from the journal (H17, H19). The replica's link closes at once, so the replica can't
-    /// be promoted. The replica gets the stream again only after a full sync.
-    pub(crate) fn mark_differing(&self, address: &str) {
-        self.registry().mark_differing(address);
+    /// be promoted. The replica gets the stream again only after a full sync. `was_fed` says that this replay fed the replica a moment ago.
+    pub(crate) fn mark_differing(&self, address: &str, was_fed: bool) {
+        self.registry().mark_differing(address, was_fed);
         self.differing.send_replace(());
     }
 

@@ -113,6 +113,7 @@ fn h19_a_standby_that_is_read_through_a_socket_is_reloaded_under_its_announced_a
     );
 
     let cells = [upstream("c", "10.0.0.2:7202", false)];
-    let links = &servers("b", &own, &cells).candidates(&[])[2].links;
-    assert!(links.contains(&cells[0].address), "{links:?}");
+    let found = &servers("b", &own, &cells).candidates(&[])[2];
+    assert_eq!(found.links, ["10.0.0.9:7202", "10.0.0.2:7202"]);
+    assert_eq!(found.own_links, ["10.0.0.9:7202"]);
 }

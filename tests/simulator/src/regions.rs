@@ -93,6 +93,17 @@ impl Regions {
         datasets.find(|dataset| dataset.shards.iter().any(|shard| shard.id == journal.id))
     }
 
+    /// Whether a promotion has closed a slot that never moves. It does that if a mirror has not received its shard's slots yet.
+    pub(crate) fn has_closed_shard(&self) -> bool {
+        self.datasets.get().into_iter().any(|dataset| {
+            let slot = |shard: &&Journal| redoubt_shards::slot_of(dataset.fixed_key(shard).as_bytes());
+            dataset
+                .shards
+                .iter()
+                .any(|it| self.closed.lock().contains(slot(it)))
+        })
+    }
+
     /// Returns the numbers of a region's journals.
     pub(crate) fn of(&self, region: usize) -> impl Iterator<Item = usize> + use<> {
         (region..self.states.lock().len()).step_by(2)

@@ -75,6 +75,9 @@ fn fixed_tag(cluster: &Cluster, journal: &Journal) -> String {
 
 /// Causes one planned event, and checks it. Call it after all other checks, when the cluster is well.
 pub(crate) async fn check_last_event(cluster: &'static Cluster) {
+    if cluster.regions.has_closed_shard() {
+        return;
+    }
     let (env, mut random) = (&cluster.env, random::sequence("planned event"));
     let journals = cluster.journals.get();
     let numbers = (0..journals.len()).filter(|number| !journals[*number].cells.lock().is_empty());

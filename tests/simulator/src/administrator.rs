@@ -157,5 +157,13 @@ pub(crate) async fn check(cluster: &'static Cluster) {
     cluster.stage.send_replace(Stage::Checks);
     // The clients stop at their next tick.
     env.sleep(Duration::from_millis(100)).await;
-    eventually(env, SETTLE_BOUND, || writes::check(cluster)).await;
+    eventually(env, SETTLE_BOUND, || async {
+        let checked = writes::check(cluster).await;
+        // A verdict may be `well` for some seconds before it shows a standby that gets no writes.
+        if checked.is_err() {
+            remedies::follow_after_faults(cluster, &mut random::sequence("late remedies")).await?;
+        }
+        checked
+    })
+    .await;
 }

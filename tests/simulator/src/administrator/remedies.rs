@@ -13,6 +13,7 @@ pub(super) const FOLLOWS: &str = "a remedy is followed";
 
 /// How long the administrator gives a restarted cell.
 const START_TIME: Duration = Duration::from_secs(8);
+const USE_ANOTHER_SERVER: &str = "point this proxy at another server";
 
 /// Follows the remedies while the faults go on. The administrator takes a silent region for lost in half of the cases.
 pub(crate) async fn follow_now(cluster: &'static Cluster, random: &mut Random) {
@@ -65,9 +66,13 @@ async fn follow(cluster: &'static Cluster, random: &mut Random, takes_for_lost: 
     result
 }
 
-/// Follows the remedies for a cell that a recovery has left behind.
+/// Follows the remedies for a cell that a recovery or a rejoin has left behind.
 async fn mend_cells(cluster: &Cluster, journal: &Journal, problems: &[Problem]) {
-    if !recovery::has_happened(cluster) {
+    // A rejoin that comes before the master's proxy has seen the fence leaves a server whose replids the journal may not know.
+    let has_rejoined = machine::counts().contains_key(crate::regions::REJOINS);
+    let is_recovered = recovery::has_happened(cluster);
+    let has_foreign_server = problems.iter().any(|it| it.remedy.contains(USE_ANOTHER_SERVER));
+    if !(is_recovered || has_rejoined && has_foreign_server) {
         return;
     }
     let statuses = journal.client(&cluster.env).status().await;
@@ -82,7 +87,7 @@ async fn mend_cells(cluster: &Cluster, journal: &Journal, problems: &[Problem]) 
         let is_unlisted = shown.iter().all(|(it, _)| it.name != cell.name);
         let of_cell = |it: &&Problem| it.message.starts_with(&format!("Cell {} ", cell.name));
         let remedy = problems.iter().find(of_cell).map_or("", |it| &it.remedy);
-        if remedy.contains("point this proxy at another server") {
+        if remedy.contains(USE_ANOTHER_SERVER) {
             tracing::info!(
                 "{} gets another server, and the first one keeps its data",
                 cell.name

@@ -41,6 +41,8 @@ pub(crate) const PATHS: [&str; 11] = [
 /// How soon after the last fault the remedies must have led to `well`.
 const REMEDIES_BOUND: Duration = Duration::from_secs(150);
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
+/// How long a verdict may take to show a fault.
+const VERDICT_DELAY: Duration = Duration::from_secs(5);
 
 /// The director's knowledge of the administrator's work. It stays empty in other seeds.
 #[derive(Default)]
@@ -150,20 +152,21 @@ pub(crate) async fn check(cluster: &'static Cluster) {
     }
     tracing::info!("every verdict is well");
     let well_at = clock::now();
-    eventually(env, SETTLE_BOUND, || async {
-        writes::check_service(cluster, well_at)
-    })
-    .await;
+    settle(cluster, || async { writes::check_service(cluster, well_at) }).await;
     cluster.stage.send_replace(Stage::Checks);
     // The clients stop at their next tick.
     env.sleep(Duration::from_millis(100)).await;
-    eventually(env, SETTLE_BOUND, || async {
-        let checked = writes::check(cluster).await;
-        // A verdict may be `well` for some seconds before it shows a standby that gets no writes.
-        if checked.is_err() {
+    settle(cluster, || writes::check(cluster)).await;
+}
+
+/// Waits until `check` passes. A verdict may be `well` just after a fault, so the administrator asks again if the wait lasts.
+async fn settle<F: Future<Output = Result<(), String>>>(cluster: &'static Cluster, check: impl Fn() -> F) {
+    let asks_from = clock::now() + VERDICT_DELAY;
+    eventually(&cluster.env, SETTLE_BOUND, || async {
+        if clock::now() > asks_from {
             remedies::follow_after_faults(cluster, &mut random::sequence("late remedies")).await?;
         }
-        checked
+        check().await
     })
     .await;
 }

@@ -53,8 +53,10 @@ async fn a_request_is_not_refused_while_its_first_attempt_may_take_effect() {
     let slow_disk = mirror.files.hold_syncs(1);
     let first = attempt().await;
     assert_eq!(first.reason(), v1::Reason::NotReady, "{first:?}");
-    // The guard now fails, because the source does not answer.
+    // The guard now fails, because another cluster answers at the source's address.
     source.power_cut(1);
+    source.files = SimFiles::new(2);
+    start(&mut source, &"ef".repeat(16)).await;
     let second = attempt().await;
     assert_eq!(second.reason(), v1::Reason::NotReady, "{second:?}");
 
@@ -63,5 +65,6 @@ async fn a_request_is_not_refused_while_its_first_attempt_may_take_effect() {
     client.change_region(0, action).await.unwrap();
     let role = client.region(DEADLINE).await.unwrap().status.own.role;
     assert_eq!(role, RegionRole::Joining);
-    mirror.power_cut(2);
+    source.power_cut(2);
+    mirror.power_cut(3);
 }

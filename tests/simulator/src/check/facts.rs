@@ -80,6 +80,14 @@ pub(crate) fn highest_term() -> u64 {
     FACTS.with_borrow(|facts| facts.synced.values().map(|copy| copy.term).max().unwrap_or(0))
 }
 
+/// Returns the highest term in which a node has voted for a leader of `journal`.
+pub(super) fn term(journal: ClusterId) -> Option<u64> {
+    FACTS.with_borrow(|facts| {
+        let copies = facts.synced.iter().filter(|((id, _), _)| *id == journal);
+        copies.map(|(_, copy)| copy.term).max()
+    })
+}
+
 pub(crate) fn note_recovery(began_as: ClusterId, recovered: ClusterId) {
     FACTS.with_borrow_mut(|facts| facts.began_as.insert(recovered, began_as));
 }

@@ -161,15 +161,7 @@ async fn cause_event(
 ) {
     let env = &cluster.env;
     match event {
-        Event::Handover => {
-            let (client, grant) = (journal.client(env), facts::newest_grant(journal.id));
-            eventually(env, SETTLE_BOUND / 2, || async {
-                let asked = client.hand_over(None, DEADLINE).await;
-                asked.map_err(|error| format!("a handover is refused: {error}"))
-            })
-            .await;
-            wait_until(cluster, || facts::newest_grant(journal.id) != grant).await;
-        }
+        Event::Handover => hand_over(cluster, journal).await,
         Event::MasterStop => stop(cluster, serving).await,
         Event::StandbyStop => {
             let mut standbys = journal.cells.get();
@@ -188,6 +180,24 @@ async fn cause_event(
                 env.sleep(POLL_PAUSE).await;
             }
         }
+    }
+}
+
+/// A leader keeps the request only in its memory, so `redoubt failover` repeats it at a new leader. This function does the same.
+async fn hand_over(cluster: &Cluster, journal: &Journal) {
+    let (client, grant) = (journal.client(&cluster.env), facts::newest_grant(journal.id));
+    let (is_done, mut next) = (|| facts::newest_grant(journal.id) != grant, None);
+    while !is_done() {
+        let term = facts::term(journal.id);
+        let ask = || async {
+            match client.hand_over(next.as_deref(), DEADLINE).await {
+                Ok(cell) => Ok(Some(cell.name)),
+                Err(_) if is_done() => Ok(None),
+                Err(error) => Err(format!("a handover is refused: {error}")),
+            }
+        };
+        next = eventually(&cluster.env, SETTLE_BOUND / 2, ask).await;
+        wait_until(cluster, || is_done() || facts::term(journal.id) != term).await;
     }
 }
 

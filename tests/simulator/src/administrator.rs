@@ -10,6 +10,7 @@ mod watch;
 pub(crate) mod writes;
 
 use crate::check::history::Token;
+use crate::check::verdict::NOTICE_BOUND;
 use crate::check::{SETTLE_BOUND, eventually};
 use crate::cluster::admin::client_of;
 use crate::cluster::{Cluster, Journal, Node, Shared, Stage, addresses};
@@ -41,8 +42,6 @@ pub(crate) const PATHS: [&str; 11] = [
 /// How soon after the last fault the remedies must have led to `well`.
 const REMEDIES_BOUND: Duration = Duration::from_secs(150);
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
-/// How long a verdict may take to show a fault.
-const VERDICT_DELAY: Duration = Duration::from_secs(5);
 
 /// The director's knowledge of the administrator's work. It stays empty in other seeds.
 #[derive(Default)]
@@ -161,7 +160,7 @@ pub(crate) async fn check(cluster: &'static Cluster) {
 
 /// Waits until `check` passes. A verdict may be `well` just after a fault, so the administrator asks again if the wait lasts.
 async fn settle<F: Future<Output = Result<(), String>>>(cluster: &'static Cluster, check: impl Fn() -> F) {
-    let asks_from = clock::now() + VERDICT_DELAY;
+    let asks_from = clock::now() + NOTICE_BOUND;
     eventually(&cluster.env, SETTLE_BOUND, || async {
         if clock::now() > asks_from {
             remedies::follow_after_faults(cluster, &mut random::sequence("late remedies")).await?;

@@ -17,7 +17,7 @@ use redoubt_verdict::Kind;
 use std::time::Duration;
 
 /// How long the verdict may take to show a problem.
-const NOTICE_BOUND: Duration = Duration::from_secs(5);
+pub(crate) const NOTICE_BOUND: Duration = Duration::from_secs(5);
 /// A proxy checks its replay once a second, and reports the failures of 3 s with its next check.
 const DEAD_REPLAY_BOUND: Duration = Duration::from_secs(6);
 /// How long a writer may take to notice that the service has come back.

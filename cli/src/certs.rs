@@ -39,19 +39,23 @@ pub(crate) fn issue_and_revoke(env: &Env, args: &Certs) -> Result<(), Failure> {
     }
     if subjects.is_empty() && args.revoke.is_empty() {
         return Err(Failure::failed(
-            "the certificate authority exists already, and no certificate was requested: add --node, --cell, --reader, --mirror or --admin",
+            "the certificate authority exists already, and no certificate was requested: add --node, --cell, --reader, --mirror, --front or --admin",
         ));
     }
     for (mut subject, journals) in subjects {
-        let is_mirror = subject.role == Role::Reader && args.mirror.contains(&subject.name);
-        let mut role = if is_mirror { "mirror" } else { subject.role.name() }.to_owned();
+        let kind = match subject.role {
+            Role::Reader if args.mirror.contains(&subject.name) => "mirror",
+            Role::Reader if args.front.contains(&subject.name) => "front",
+            role => role.name(),
+        };
+        let mut role = kind.to_owned();
         if let Some(first) = journals.first() {
             // Add the journal to the name, which is also the directory's name. Cells of different journals may share a host, and must not
             // overwrite each other's files.
             subject.name = format!("{}@{first}", subject.name);
             role = format!("{role} of {}", journals.join(", "));
         }
-        sign(env, &args.dir, &authority, &subject, journals, is_mirror)?;
+        sign(env, &args.dir, &authority, &subject, journals, kind)?;
         let subject_dir = args.dir.join(&subject.name);
         output::line(&format!("{}  {role}", subject_dir.display()));
     }
@@ -96,6 +100,7 @@ fn subjects(args: &Certs) -> Vec<Subject> {
         (Role::Writer, &args.cell),
         (Role::Reader, &args.reader),
         (Role::Reader, &args.mirror),
+        (Role::Reader, &args.front),
         (Role::Admin, &args.admin),
     ];
     let named = all
@@ -153,12 +158,13 @@ fn sign(
     authority: &Authority,
     subject: &Subject,
     journals: &[&str],
-    is_mirror: bool,
+    role: &str,
 ) -> Result<(), Failure> {
     check_directory(env, dir, subject)?;
-    let signed = match is_mirror {
-        true => authority.sign_mirror(subject, journals, now(env)),
-        false => authority.sign_limited(subject, journals, now(env)),
+    let signed = match role {
+        "mirror" => authority.sign_mirror(subject, journals, now(env)),
+        "front" => authority.sign_front(subject, journals, now(env)),
+        _ => authority.sign_limited(subject, journals, now(env)),
     };
     let signed = signed
         .map_err(|e| Failure::failed(format!("can't issue a certificate for {}: {e}", subject.name)))?;
@@ -222,6 +228,13 @@ pub(crate) fn for_loopback(env: &Env, dir: &Path, role: Role, name: &str) -> Res
         hosts: vec!["127.0.0.1".to_owned(), "localhost".to_owned()],
         days: 3650,
     };
-    sign(env, dir, &authority(env, dir)?.0, &subject, &[], false)?;
+    sign(
+        env,
+        dir,
+        &authority(env, dir)?.0,
+        &subject,
+        &[],
+        subject.role.name(),
+    )?;
     Ok(files_in(&dir.join(name)))
 }

@@ -44,6 +44,7 @@ use redoubt_client::{Client, ClientConfig};
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, ServiceState, planted};
 use redoubt_security::Reloads;
+use serve::keep::Keeper;
 use serve::ports::Ports;
 use serve::start::Serving;
 use std::sync::Arc;
@@ -74,12 +75,15 @@ async fn run_until(
     stop: BoxFuture<'static, ()>,
     reloads: Reloads,
 ) -> Result<(), Error> {
-    let mut config = arguments.config;
-    let env = env.with_threads("clients", config.threads()).await;
+    let env = env.with_threads("clients", arguments.config.threads()).await;
     let env = env.map_err(|e| Error::Config(format!("--threads: can't start a thread for clients: {e}")))?;
+    if arguments.front {
+        return Box::pin(serve::front::run(arguments, env, stop, reloads)).await;
+    }
+    let (keeper, mut config) = (Keeper::new(&arguments), arguments.config);
     let upstream = config.reloaded_upstream(&env, &reloads).map_err(Error::Config)?;
     let upstream = upstream.allowing(&arguments.allow_subcommand);
-    let ports = Ports::open(&env, &mut config, reloads).await?;
+    let ports = Ports::open(&env, &mut config, None, reloads).await?;
     tracing::info!(
         upstream = upstream.address(),
         user = upstream.own_user(),
@@ -123,7 +127,7 @@ async fn run_until(
     cell.is_read_replica = arguments.takeover == TakeoverPolicy::Never;
     cell.waits_for_adoption = arguments.wait_for_adoption;
 
-    let mut serving = Serving::start(ports, &mut cell, shard, arguments.has_virtual_ip).await?;
+    let mut serving = Serving::start(ports, &mut cell, shard, arguments.has_virtual_ip, keeper).await?;
     env.notify_service_manager(ServiceState::Ready);
     // The cell keeps running during the drain, because the clients get their last replies only after the journal has committed the effects.
     let drained = async {

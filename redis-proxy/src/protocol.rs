@@ -1,7 +1,10 @@
 //! Knows the commands and replies of a Redis server. Everything here is pure, and knows no other part of the proxy.
 
+pub(crate) mod client_names;
+pub(crate) mod client_state;
 pub(crate) mod cluster_commands;
 pub mod command_keys;
+pub(crate) mod command_kind;
 pub(crate) mod glob;
 pub(crate) mod identity;
 pub(crate) mod login;

@@ -3,14 +3,17 @@
 //! [`accept`] admits a client, and chooses who serves it. At the serving cell, [`inspect`] refuses a command that would break a guarantee,
 //! [`forward`] sends the others to the server, and [`rewrite`] removes the proxy's traces from the replies. At a standby, [`relay`] passes
 //! the client to the serving cell, or [`replica`] answers its reads. In a shard, [`redirect`] completes `MOVED` replies.
+//! [`keep`] takes a client from one master to the next. A [`front`] does only that.
 //!
 //! [`sentinel`] answers Sentinel clients, [`health`] answers load balancers, and [`metrics`] answers Prometheus.
 
 pub mod accept;
 pub mod forward;
+pub(crate) mod front;
 mod health;
 mod incoming_link;
 pub mod inspect;
+pub(crate) mod keep;
 mod lettuce;
 mod metrics;
 mod own_server;

@@ -22,10 +22,13 @@ pub(crate) struct Certs {
     /// Create a certificate with which the nodes of another region read this one: their --remote-cert (can be repeated).
     #[arg(long, value_name = "NAME")]
     pub(crate) mirror: Vec<String>,
+    /// Create a certificate for a front, which may only find the serving cell and forward clients to it (can be repeated).
+    #[arg(long, value_name = "NAME")]
+    pub(crate) front: Vec<String>,
     /// Create a certificate for an administrator, who may do everything (can be repeated) [default: admin, if the authority is new].
     #[arg(long, value_name = "NAME")]
     pub(crate) admin: Vec<String>,
-    /// Limit the certificates of --cell, --reader, --mirror and --admin to these journals [default: all journals].
+    /// Limit the certificates of --cell, --reader, --mirror, --front and --admin to these journals [default: all journals].
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = JournalName::parse, conflicts_with = "node")]
     pub(crate) journals: Vec<JournalName>,
     /// Revoke the certificate in this file, before any new certificate is signed (can be repeated).

@@ -4,7 +4,7 @@
 //! see which journal a request names, so it checks only that the caller has the role in at least one journal. Each service then uses
 //! [`Access`] to check that the caller has the role in the journal that the request names.
 
-use super::connection_limits::{Peer, Quotas};
+use super::connection_limits::{Peer, Purpose, Quotas};
 use super::meter::Meter;
 use super::request::meant;
 use crate::budget::{Account, Budget, Exhausted};
@@ -37,6 +37,16 @@ pub(crate) struct Accepted {
     pub(crate) over_budget: BoxFuture<'static, ()>,
 }
 
+/// The methods with which a front finds its cluster and the writer. None of them returns data.
+const FRONT_METHODS: [&str; 6] = [
+    "Identify",
+    "Status",
+    "GetStatus",
+    "ListJournals",
+    "Describe",
+    "WatchWriter",
+];
+
 /// A listener that accepts connections and identifies their callers.
 pub(crate) type Acceptor = Prepared<Accepted>;
 
@@ -56,7 +66,7 @@ pub(crate) fn acceptor(
         let (tls, limited_log, quotas) = (tls.clone(), limited_log.clone(), Arc::clone(&quotas));
         let (account, closed) = budget.account();
         Box::pin(async move {
-            let (conn, caller, is_mirror) = eviction.race(identify(tls, conn)).await?.inspect_err(|error| {
+            let (conn, caller, purpose) = eviction.race(identify(tls, conn)).await?.inspect_err(|error| {
                     let host = host_of(&address);
                     let hint = match error.to_string().contains("InvalidContentType") {
                         true => " (it does not use TLS: give that program --cluster-ca, --cluster-cert and --cluster-key)",
@@ -70,7 +80,7 @@ pub(crate) fn acceptor(
                     limited_log.warn(format!("a connection from {host} was closed: {Exhausted}"));
                 }
             });
-            let peer = Arc::new(Peer::new(address, (caller, is_mirror), account, quotas, ticket));
+            let peer = Arc::new(Peer::new(address, (caller, purpose), account, quotas, ticket));
             Ok(Accepted {
                 conn,
                 peer,
@@ -82,21 +92,24 @@ pub(crate) fn acceptor(
     Prepared::new(env.clone(), listener, prepare)
 }
 
-/// Returns the caller, and whether its certificate is that of a mirror.
+/// Returns the caller, and the purpose of its certificate.
 async fn identify(
     tls: Option<TlsServer>,
     conn: Box<dyn Conn>,
-) -> io::Result<(Box<dyn Conn>, Option<Caller>, bool)> {
+) -> io::Result<(Box<dyn Conn>, Option<Caller>, Purpose)> {
     let Some(tls) = tls else {
-        return Ok((conn, None, false));
+        return Ok((conn, None, Purpose::General));
     };
     let (conn, certificate) = tls.accept_known(conn).await?;
-    let caller = certificate.as_deref().map(Caller::of).transpose()?;
-    Ok((
-        conn,
-        Some(caller.unwrap_or_default()),
-        certificate.as_deref().is_some_and(Caller::is_mirror),
-    ))
+    let (caller, purpose) = match certificate.as_deref() {
+        Some(der) if Caller::is_mirror(der) => (Caller::of(der)?, Purpose::Mirror),
+        Some(der) => match Caller::of_front(der) {
+            Some(front) => (front, Purpose::Front),
+            None => (Caller::of(der)?, Purpose::General),
+        },
+        None => (Caller::default(), Purpose::General),
+    };
+    Ok((conn, Some(caller), purpose))
 }
 
 /// Whether the node has no TLS and listens beyond loopback, so that any caller may do everything.
@@ -165,7 +178,7 @@ impl Access {
 
     /// Whether a caller that may read `journal` may also read its users, with the hashes of their passwords.
     pub(crate) fn may_copy_settings(&self, journal: &str) -> bool {
-        self.peer.is_mirror
+        self.peer.purpose == Purpose::Mirror
             || [Role::Writer, Role::Node]
                 .into_iter()
                 .any(|role| self.has_role(role, meant(journal)))
@@ -214,6 +227,12 @@ pub(crate) fn admit(peer: &Arc<Peer>, path: &str, limited_log: &PacedLog) -> Res
         needed,
         limited_log: limited_log.clone(),
     };
+    if peer.purpose == Purpose::Front && !FRONT_METHODS.contains(&method) {
+        let why =
+            format!("the request {method} needs the role {needed}, but the certificate has the role front");
+        limited_log.warn(format!("refused: {why} (from {})", host_of(&peer.address)));
+        return Err(Status::permission_denied(why));
+    }
     access.require(
         |caller| caller.may_in_some(needed),
         format_args!("the request {method} needs the role {needed}: use a certificate with that role"),

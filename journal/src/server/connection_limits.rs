@@ -42,13 +42,23 @@ impl Quotas {
     }
 }
 
+/// Tells apart the certificates whose [`Caller`] is a reader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// The caller has exactly the rights of its roles.
+    General,
+    /// A node of the other region, which may also read users and parameters.
+    Mirror,
+    /// A front, which may read no data.
+    Front,
+}
+
 /// The other end of a connection.
 pub(crate) struct Peer {
     pub(crate) address: String,
     /// `None` without TLS.
     pub(crate) caller: Option<Caller>,
-    /// Whether the caller is a node of the other region.
-    pub(crate) is_mirror: bool,
+    pub(crate) purpose: Purpose,
     pub(crate) account: Arc<Account>,
     is_privileged: AtomicBool,
     quotas: Arc<Quotas>,
@@ -63,7 +73,7 @@ enum ConnectionState {
 impl Peer {
     pub(crate) fn new(
         address: String,
-        (caller, is_mirror): (Option<Caller>, bool),
+        (caller, purpose): (Option<Caller>, Purpose),
         account: Arc<Account>,
         quotas: Arc<Quotas>,
         ticket: Ticket,
@@ -71,7 +81,7 @@ impl Peer {
         Peer {
             address,
             caller,
-            is_mirror,
+            purpose,
             account,
             is_privileged: AtomicBool::new(false),
             quotas,

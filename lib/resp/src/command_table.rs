@@ -7,8 +7,7 @@ mod keys;
 pub use keys::{Key, KeyPositions};
 
 use crate::reply::Value;
-use fnv::FnvHashMap;
-use std::collections::BTreeSet;
+use fnv::{FnvHashMap, FnvHashSet};
 use std::sync::{Arc, LazyLock};
 
 /// The longest name that is looked up, including its subcommand. All built-in names are shorter.
@@ -17,14 +16,21 @@ const NAME_BYTES_MAX: usize = 64;
 /// Whether a tested server has the command `name`, in any letter case. A subcommand's name has the form `client|list`. The lists of
 /// commands in Redoubt's code consider only these commands.
 pub fn is_known(name: &[u8]) -> bool {
-    static KNOWN: LazyLock<BTreeSet<&[u8]>> = LazyLock::new(|| {
+    static KNOWN: LazyLock<FnvHashSet<&[u8]>> = LazyLock::new(|| {
         let lines = include_str!("command_table/known.txt").lines();
         let names = lines
             .filter(|line| !line.starts_with('#'))
             .flat_map(str::split_whitespace);
         names.map(str::as_bytes).collect()
     });
-    name.len() <= NAME_BYTES_MAX && KNOWN.contains(&*name.to_ascii_lowercase())
+    in_lower_case(name, &mut [0; NAME_BYTES_MAX]).is_some_and(|name| KNOWN.contains(name))
+}
+
+fn in_lower_case<'a>(name: &[u8], buffer: &'a mut [u8; NAME_BYTES_MAX]) -> Option<&'a [u8]> {
+    let lower_case = buffer.get_mut(..name.len())?;
+    lower_case.copy_from_slice(name);
+    lower_case.make_ascii_lowercase();
+    Some(lower_case)
 }
 
 /// A command, or a subcommand, as a server describes it.
@@ -123,11 +129,7 @@ impl CommandTable {
 
     /// Returns the entry with this name. It may be a container such as `client`, or a subcommand such as `client|list`.
     pub fn get(&self, name: &[u8]) -> Option<&CommandInfo> {
-        let mut buffer = [0; NAME_BYTES_MAX];
-        let lower_case = buffer.get_mut(..name.len())?;
-        lower_case.copy_from_slice(name);
-        lower_case.make_ascii_lowercase();
-        self.entries.get(&*lower_case)
+        self.entries.get(in_lower_case(name, &mut [0; NAME_BYTES_MAX])?)
     }
 
     /// Returns the command or subcommand that begins with the words `name` and `second`. Never returns a container.

@@ -1,7 +1,7 @@
 //! Signs the certificates of a cluster's programs with a private CA. It does no I/O.
 
 use crate::Role;
-use crate::caller::{MIRROR, PREFIX};
+use crate::caller::{FRONT, MIRROR, PREFIX};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
@@ -123,6 +123,19 @@ impl Authority {
         now: OffsetDateTime,
     ) -> Result<Pem, AuthorityError> {
         self.sign_as(MIRROR, subject, journals, now)
+    }
+
+    /// Works like [`Authority::sign_limited`], for a front. The certificate has the role `front` instead of the subject's.
+    ///
+    /// # Errors
+    /// When the subject's hosts are invalid.
+    pub fn sign_front(
+        &self,
+        subject: &Subject,
+        journals: &[&str],
+        now: OffsetDateTime,
+    ) -> Result<Pem, AuthorityError> {
+        self.sign_as(FRONT, subject, journals, now)
     }
 
     fn sign_as(

@@ -9,6 +9,8 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 pub(crate) const PREFIX: &str = "redoubt:";
 /// The role of the other region's nodes. It is the reader's role, with the right to read users and parameters.
 pub(crate) const MIRROR: &str = "mirror";
+/// The role of a front. It may watch the writer and forward clients, but reads no data from the journal.
+pub(crate) const FRONT: &str = "front";
 
 /// A caller's rights. An administrator has all rights of a writer, and a writer has all rights of a reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -79,12 +81,15 @@ impl Caller {
 
     /// Whether a certificate in DER has the role `mirror`, and no other role. Its [`Caller`] is a reader.
     pub fn is_mirror(der: &[u8]) -> bool {
-        X509Certificate::from_der(der).is_ok_and(|(_, certificate)| {
-            let organizations = certificate.subject().iter_organization();
-            let roles =
-                organizations.filter_map(|name| name.as_str().ok()?.strip_prefix(PREFIX)?.split('@').next());
-            roles.eq([MIRROR])
-        })
+        only_grant(der).is_some_and(|grant| grant.split('@').next() == Some(MIRROR))
+    }
+
+    /// Reads a certificate in DER that has the role `front`, and no other role. The result is a reader of the front's journals, so the
+    /// caller MUST limit it to the rights of a front. [`Caller::of`] gives such a certificate no role.
+    pub fn of_front(der: &[u8]) -> Option<Caller> {
+        let (mut caller, grant) = (Caller::of(der).ok()?, only_grant(der)?);
+        caller.grant(&format!("{}{}", Role::Reader, grant.strip_prefix(FRONT)?));
+        caller.may_in_some(Role::Reader).then_some(caller)
     }
 
     /// Works like [`Caller::of`], for the first certificate of a PEM file.
@@ -191,6 +196,17 @@ impl Caller {
     pub fn may(&self, needed: Role) -> bool {
         self.roles.iter().any(|role| role.covers(needed))
     }
+}
+
+/// Returns the certificate's role with its limits, if it has exactly one.
+fn only_grant(der: &[u8]) -> Option<String> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    let organizations = certificate.subject().iter_organization();
+    let mut grants = organizations.filter_map(|name| name.as_str().ok()?.strip_prefix(PREFIX));
+    grants
+        .next()
+        .filter(|_| grants.next().is_none())
+        .map(str::to_owned)
 }
 
 impl fmt::Display for Caller {

@@ -1,6 +1,6 @@
 //! Runs TLS between cells. A cell uses its *peer port* to accept the clients that other cells forward to it.
 //!
-//! Each side shows its cluster certificate, and requires that the other side has the role `writer` for the journal. Inside the TLS
+//! Each side shows its cluster certificate, and requires that the other side has the role `writer` for the journal. The role `front` may connect too. Inside the TLS
 //! connection, a PROXY protocol header gives the client's address. All cells use the same number for the peer port, so the journal does not
 //! need to store that number. A cell that has a peer port never falls back to a port without TLS.
 
@@ -51,10 +51,15 @@ impl PeerPort {
         connected.map_err(|e| io::Error::new(e.kind(), format!("its peer port {address}: {e}")))
     }
 
-    /// Runs the TLS handshake with a cell that has connected, and checks its role. The PROXY header comes next.
+    /// Runs the TLS handshake with a cell or a front that has connected, and checks its role. The PROXY header comes next.
     pub(crate) async fn accept(&self, conn: Box<dyn Conn>) -> io::Result<Box<dyn Conn>> {
         let (conn, certificate) = self.server.accept_known(conn).await?;
-        require_writer_role(&certificate.unwrap_or_default(), &self.journal)?;
+        let certificate = certificate.unwrap_or_default();
+        if !Caller::of_front(&certificate)
+            .is_some_and(|front| front.may_in(Role::Reader, self.journal.as_str()))
+        {
+            require_writer_role(&certificate, &self.journal)?;
+        }
         Ok(conn)
     }
 }

@@ -7,11 +7,10 @@
 //! A forwards clients to B, and B forwards them to C, each step leads to a higher epoch. Forwarding therefore never forms a loop.
 
 use super::holder;
-use crate::session::context::CellContext;
 use redoubt_client::{CellResponse, Client, Description, Writer};
+use redoubt_env::Env;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, ClusterId, Epoch, HolderId, RegionRole};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -172,8 +171,7 @@ pub async fn follow_writer(client: Client, location: watch::Sender<WriterLocatio
 
 /// Watches for ever whether a writer that can't prove its identity still renews its lease. Only a renewal shows that the writer is alive. A
 /// valid lease does not, because each new Raft leader restarts the lease, even for a dead writer.
-pub(crate) async fn follow_renewals(context: Arc<CellContext>, location: watch::Sender<WriterLocation>) {
-    let (env, client) = (&context.env, &context.client);
+pub(crate) async fn follow_renewals(env: Env, client: Client, location: watch::Sender<WriterLocation>) {
     let (mut last, mut was_gone) = (None, false);
     let mut changes = location.subscribe();
     loop {

@@ -59,12 +59,6 @@ fn hello_steps(head: &RequestHead) -> Vec<Step<'_>> {
     steps
 }
 
-/// Whether the command may change the login, the database or the RESP version. `RESET` is missing, because it always keeps a client on
-/// its dedicated connection.
-pub(crate) fn may_change_identity(head: &RequestHead) -> bool {
-    !steps(head).is_empty()
-}
-
 /// Returns the number of the command's logins.
 pub(crate) fn login_count(head: &RequestHead) -> usize {
     steps(head)

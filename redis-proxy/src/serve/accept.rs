@@ -6,7 +6,8 @@
 //!
 //! A client connects at one of the [`listeners`], where `proxy_protocol` reads a load balancer's header. `thread_choice` assigns the client
 //! to a thread, and [`client_limit`] gives the client a slot. The module `incoming` represents such a new client. `route` then passes the
-//! client to [`crate::serve::forward`], or to the cell that currently serves clients. `thread_state` holds what the clients of one thread share.
+//! client to [`crate::serve::forward`], or to the cell that currently serves clients. `parking` repeats that for each master of a kept
+//! client. `thread_state` holds what the clients of one thread share.
 //! `closing` gives a client its last replies. `port` accepts the connections of the Sentinel and stale-reads ports. `own_port` leads
 //! the latter's reads to the session.
 
@@ -15,6 +16,7 @@ pub(crate) mod closing;
 pub(crate) mod incoming;
 pub mod listeners;
 pub(crate) mod own_port;
+mod parking;
 pub(crate) mod port;
 pub(crate) mod proxy_protocol;
 mod read_only;
@@ -29,6 +31,7 @@ use crate::cell::serving_cell::WriterLocation;
 use crate::cell::shard::ShardCell;
 use crate::protocol::port_kind::PortKind;
 use crate::serve::forward::shared::run_workers;
+use crate::serve::keep::Keeper;
 use crate::serve::replica::Replica;
 use crate::session::Session;
 use crate::session::upstream::remedy::MORE_OPEN_FILES;
@@ -36,12 +39,12 @@ use client_limit::ClientLimit;
 use closing::ClosingClients;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
+use parking::serve_client;
 use redoubt_env::net::Listener;
 use redoubt_env::{Env, Task};
 use redoubt_security::PacedLog;
 use redoubt_types::limits::ACCEPT_PAUSE;
 use redoubt_types::warning::{Topic, Warning};
-use route::serve_client;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -85,6 +88,7 @@ pub(crate) struct CellParts {
     /// Serves the clients of a shard's standby.
     pub(crate) replica: Option<Arc<Replica>>,
     pub(crate) has_virtual_ip: bool,
+    pub(crate) keeper: Option<Arc<Keeper>>,
 }
 
 /// Works like [`serve`], for a cell with further parts.
@@ -127,6 +131,7 @@ pub(crate) async fn serve_cell(
             log: Arc::clone(&log),
             shard: parts.shard.clone(),
             may_have_virtual_ip: Arc::clone(&may_have_virtual_ip),
+            keeper: parts.keeper.clone(),
             closing: ClosingClients::new(env.clone(), draining.clone()),
             env: env.clone(),
         });

@@ -50,7 +50,7 @@ fn check_replica(seen: &ServerObservation, job: &str) -> Result<(), String> {
     }
 }
 
-fn json_response(status: u16, body: &Value) -> JsonResponse {
+pub(super) fn json_response(status: u16, body: &Value) -> JsonResponse {
     JsonResponse {
         status,
         json: body.to_string(),

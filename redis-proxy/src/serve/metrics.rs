@@ -4,6 +4,7 @@ use crate::cell::CellStatus;
 use crate::cell::durations::Durations;
 use crate::cell::service::fault::Refusal;
 use crate::serve::accept::client_limit::ClientLimit;
+use crate::serve::keep::Keeper;
 use crate::serve::replica::ReplicaCell;
 use crate::session::Session;
 use crate::session::context::CellContext;
@@ -19,6 +20,7 @@ pub(crate) struct MetricSources {
     /// How many sessions have begun.
     pub(crate) sessions: Arc<AtomicU64>,
     pub(crate) durations: Durations,
+    pub(crate) keeper: Option<Arc<Keeper>>,
     pub(crate) replica: Option<Arc<ReplicaCell>>,
 }
 
@@ -94,6 +96,9 @@ impl MetricSources {
             "Requests to a quorum for the journal's tail, each of which serves all waiting reads",
             rounds,
         );
+        if let Some(keeper) = &self.keeper {
+            keeper.add_metrics(&mut page);
+        }
         if let Some(session) = session {
             self.add_session_metrics(&mut page, &session);
         }

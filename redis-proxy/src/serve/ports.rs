@@ -25,15 +25,21 @@ pub(crate) struct Ports {
 
 impl Ports {
     /// Listens wherever `config` says, and takes the readers' share of the open files from it. SIGHUP then reloads the certificates.
-    pub(crate) async fn open(env: &Env, config: &mut Config, reloads: Reloads) -> Result<Self, Error> {
+    /// A front gives the cells' peer port as `front_peer`, and does not listen there.
+    pub(crate) async fn open(
+        env: &Env,
+        config: &mut Config,
+        front_peer: Option<String>,
+        reloads: Reloads,
+    ) -> Result<Self, Error> {
         let tls = config.tls(env).map_err(Error::Config)?;
         let tls = tls.as_ref();
-        let peer = config.peer_listen.as_ref();
+        let peer = config.peer_listen.as_ref().or(front_peer.as_ref());
         let peer = peer.map(|at| PeerPort::new(env, at, &config.cluster_tls, config.journal.clone()));
         let peer = peer
             .transpose()
             .map_err(|e| Error::Config(format!("--peer-listen: {e}")))?;
-        let clients = open_ports(config, tls, peer.as_ref(), env).await;
+        let clients = open_ports(config, tls, peer.as_ref().filter(|_| front_peer.is_none()), env).await;
         let clients = clients.map_err(|(address, source)| Error::Listen { address, source })?;
         let addresses = [&config.sentinel, &config.sentinel_tls_listen];
         let sentinel = listen_for_readers(env, config, addresses, tls, "Sentinel clients").await?;

@@ -140,8 +140,8 @@ impl Replica {
     }
 
     /// Serves a client until it leaves, or until this cell starts or stops serving as the master. Once `drains` is ready, the client gets
-    /// the replies to the commands that it has sent, and is closed.
-    pub(crate) async fn serve(&self, arrival: ReplicaClient, drains: impl Future<Output = ()>) {
+    /// the replies to the commands that it has sent, and is closed. Returns whether the cell's role has changed.
+    pub(crate) async fn serve(&self, arrival: ReplicaClient, drains: impl Future<Output = ()>) -> bool {
         let mut serving = self.cell.status.serving.clone();
         serving.mark_unchanged();
         let role_changes = async {
@@ -162,20 +162,21 @@ impl Replica {
             poll_fn(|cx| {
                 if take(&events.is_stop_due) {
                     if events.poll(|cx| role_changes.as_mut().poll(cx)).is_ready() {
-                        return Poll::Ready(Ok(()));
+                        return Poll::Ready(Ok(true));
                     } else if !events.is_draining.load(Ordering::Relaxed) {
                         let is_draining = events.poll(|cx| drains.as_mut().poll(cx)).is_ready();
                         events.is_draining.store(is_draining, Ordering::Relaxed);
                     }
                 }
-                running.as_mut().poll(cx)
+                running.as_mut().poll(cx).map_ok(|()| false)
             })
             .await
         };
-        if let Err(error) = ended {
+        if let Err(error) = &ended {
             tracing::debug!(arrival.peer, %error, "closing a client of this replica");
         }
         // Lettuce repeats an unanswered read after an orderly close, but fails it after a reset.
         Box::pin(connection.into_client().close()).await;
+        ended.unwrap_or(false)
     }
 }

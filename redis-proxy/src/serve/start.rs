@@ -4,6 +4,7 @@ use super::accept::client_limit::ClientLimit;
 use super::accept::own_port::OwnPort;
 use super::accept::{CellParts, Options, serve_cell};
 use super::health::Health;
+use super::keep::Keeper;
 use super::metrics::MetricSources;
 use super::ports::Ports;
 use super::replica::{Replica, ReplicaCell};
@@ -34,6 +35,7 @@ impl Serving {
         cell: &mut Cell,
         shard: Option<Arc<ShardCell>>,
         has_virtual_ip: bool,
+        keeper: Option<Arc<Keeper>>,
     ) -> Result<Self, Error> {
         let (env, config) = (&cell.context.env, &cell.context.config);
         let context = || Arc::clone(&cell.context);
@@ -92,6 +94,7 @@ impl Serving {
             client_limit: client_limit.clone(),
             sessions: Arc::clone(&cell.sessions),
             durations: cell.durations.clone(),
+            keeper: keeper.clone(),
             replica: replica.as_ref().map(|replica| Arc::clone(&replica.cell)),
         };
         tasks.extend(serve_metrics(env, ports.options, sources).await?);
@@ -99,6 +102,7 @@ impl Serving {
             replica: replica.clone().filter(|_| shard.is_some()),
             shard,
             has_virtual_ip,
+            keeper,
         };
         let clients = env.spawn(serve_cell(
             ports.clients,

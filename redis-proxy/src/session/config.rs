@@ -4,7 +4,7 @@ mod announced;
 mod arguments;
 mod open_files;
 
-pub use arguments::{Arguments, ShardStandby, TakeoverPolicy};
+pub use arguments::{Arguments, KeepClients, ShardStandby, TakeoverPolicy};
 
 use crate::session::upstream::{DEFAULT_USER, Login, Upstream};
 use clap::Parser;

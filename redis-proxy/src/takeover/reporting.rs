@@ -73,7 +73,8 @@ impl Cell {
             env.spawn(full_journal.run(offsets)),
             env.spawn(serving_cell::follow_writer(client.clone(), location.clone())),
             env.spawn(serving_cell::follow_renewals(
-                Arc::clone(context),
+                env.clone(),
+                client.clone(),
                 location.clone(),
             )),
             env.spawn(Arc::clone(&self.performer.applier).run()),

@@ -11,6 +11,7 @@ pub(crate) mod table;
 
 mod admin;
 mod info;
+mod scan;
 mod script;
 mod session;
 mod tracking;
@@ -92,6 +93,8 @@ pub(crate) struct Engine {
     resumed: VecDeque<ClientId>,
     changes: Changes,
     script: Option<Script>,
+    /// The loaded scripts, by their SHA-1 in hexadecimal digits.
+    scripts: BTreeMap<String, bytes::Bytes>,
     pause: Option<Pause>,
     /// The ends of a load and of a `SAVE`. The first cron after such a time ends the work.
     loads_until: Option<BootTime>,
@@ -148,6 +151,7 @@ impl Engine {
             resumed: VecDeque::new(),
             changes: Changes::default(),
             script: None,
+            scripts: BTreeMap::new(),
             pause: None,
             loads_until: None,
             saves_until: None,

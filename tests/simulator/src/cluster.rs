@@ -7,6 +7,7 @@ pub(crate) mod admin;
 pub(crate) mod adoption;
 pub(crate) mod bucket;
 pub(crate) mod clients;
+pub(crate) mod front;
 pub(crate) mod metadata;
 pub(crate) mod programs;
 mod readers;
@@ -16,6 +17,7 @@ mod restores;
 pub(crate) mod sentinel;
 pub(crate) mod service;
 pub(crate) mod standby_clients;
+pub(crate) mod steady;
 pub(crate) mod users;
 pub(crate) mod workers;
 

@@ -119,6 +119,7 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
             None => tokio::join!(biased; check::all(cluster), verdict).0,
         }
         check::planned::check_last_event(cluster).await;
+        check::kept::check(cluster).await;
     }
     for journal in cluster.journals.get() {
         (0..journal.history.lock().answered()).for_each(|_| machine::count(ANSWERED));

@@ -2,16 +2,26 @@
 
 use super::thread_choice::ThreadSlot;
 use crate::serve::forward::reply_budget::{Budget, BudgetShare};
+use crate::serve::keep::ending::Visit;
 use crate::session::Session;
+use redoubt_env::blocking::lock;
 use redoubt_types::limits::REPLY_BYTES_MAX;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+/// The part of a client's permit that its twins share.
+#[derive(Debug)]
+struct Slot {
+    _slot: OwnedSemaphorePermit,
+    _thread_slot: ThreadSlot,
+    budget: Arc<Budget>,
+    visit: Mutex<Visit>,
+}
 
 /// One client's slot under the limit. It moves with the client from task to task, until the client leaves.
 #[derive(Debug)]
 pub(crate) struct ClientPermit {
-    _slot: OwnedSemaphorePermit,
-    _thread_slot: ThreadSlot,
+    slot: Arc<Slot>,
     /// Keeps the client included in the client count of the session that serves it. `None` if no session serves the client.
     session_guard: Option<watch::Receiver<()>>,
     /// The memory that the client's replies use.
@@ -19,14 +29,37 @@ pub(crate) struct ClientPermit {
 }
 
 impl ClientPermit {
+    fn new(slot: Arc<Slot>) -> Self {
+        ClientPermit {
+            charge: BudgetShare::new(Arc::clone(&slot.budget)),
+            slot,
+            session_guard: None,
+        }
+    }
+
+    /// Returns a second permit for the same slot. The task that lends out the client's connection holds one, and the borrower the other.
+    pub(super) fn twin(&self) -> Self {
+        ClientPermit::new(Arc::clone(&self.slot))
+    }
+
+    /// Returns the record that the borrower of the client's connection fills in.
+    pub(crate) fn visit(&self) -> MutexGuard<'_, Visit> {
+        lock(&self.slot.visit)
+    }
+
+    pub(super) fn take_visit(&self) -> Visit {
+        std::mem::take(&mut self.visit())
+    }
+
     /// Counts the client among the session's clients, unless it is already counted. Returns `false` if a handover has begun, which may no
     /// longer wait for this client. The client must then run no command.
     #[must_use]
-    pub(crate) fn enter(&mut self, session: &Session) -> bool {
+    pub(crate) fn enter(&mut self, session: &Arc<Session>) -> bool {
         if self.session_guard.is_none() {
             // A handover closes the session first and counts the clients second. So this order makes one of the two notice the other.
             let guard = session.clients.subscribe();
             self.session_guard = session.is_open().then_some(guard);
+            self.visit().session = Some(Arc::clone(session));
         }
         self.session_guard.is_some()
     }
@@ -81,12 +114,12 @@ impl ClientLimit {
     /// Takes a slot, if one is free.
     pub(crate) fn try_admit(&self, thread_slot: ThreadSlot) -> Option<ClientPermit> {
         let slot = self.free.clone().try_acquire_owned().ok()?;
-        Some(ClientPermit {
+        Some(ClientPermit::new(Arc::new(Slot {
             _slot: slot,
             _thread_slot: thread_slot,
-            session_guard: None,
-            charge: self.share(),
-        })
+            budget: Arc::clone(&self.budget),
+            visit: Mutex::default(),
+        })))
     }
 
     /// Returns a new client's share of the memory for replies.

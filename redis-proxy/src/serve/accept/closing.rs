@@ -4,6 +4,7 @@
 //! closes only its sending side, and *lingers*: it discards the client's input until the client closes too.
 
 use super::client_limit::ClientPermit;
+use crate::serve::keep::ending::Ending;
 use crate::session::watched::wait_until;
 use bytes::BytesMut;
 use redoubt_env::blocking::lock;
@@ -28,8 +29,19 @@ pub(crate) struct ClosingClient {
     pub(crate) conn: Box<dyn Conn>,
     /// The replies that are not written yet.
     pub(crate) released: BytesMut,
-    /// Whether the client may not expect the close, and so may send more commands before it has read its replies.
-    pub(crate) is_drained: bool,
+    /// Unless this is [`Ending::Closed`], the client does not expect the close. It may send more commands before it has read its replies.
+    pub(crate) ending: Ending,
+}
+
+impl ClosingClient {
+    pub(crate) fn new(conn: Box<dyn Conn>, released: &[u8], ending: Ending) -> Self {
+        let released = released.into();
+        ClosingClient {
+            conn,
+            released,
+            ending,
+        }
+    }
 }
 
 impl ClosingClients {
@@ -45,8 +57,9 @@ impl ClosingClients {
     /// Writes the client's last replies and closes its connection. No handover waits for the client any more.
     pub(crate) fn close(&self, mut client: ClosingClient, mut permit: ClientPermit) {
         permit.leave_session();
+        permit.visit().ending = client.ending;
         let (env, mut is_stopping) = (self.env.clone(), self.is_stopping.clone());
-        let (is_slow, is_drained) = (!client.released.is_empty(), client.is_drained);
+        let (is_slow, is_drained) = (!client.released.is_empty(), client.ending != Ending::Closed);
         let task = self.env.spawn(async move {
             // An idle client in a pool does not notice the close. A stop can't wait for such clients.
             let has_lingered = async {

@@ -1,9 +1,10 @@
 //! Defines the value that passes a client to the task that serves it. Also refuses clients that can't be served.
 
 use super::client_limit::ClientPermit;
+use crate::protocol::client_names::ClientNames;
 use crate::protocol::port_kind::PortKind;
 use crate::protocol::resp_version::Protocol;
-use crate::serve::forward::shared::{Anchor, ClientNames};
+use crate::serve::forward::shared::Anchor;
 use bytes::BytesMut;
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
@@ -21,6 +22,10 @@ pub(crate) struct IncomingClient {
     pub(crate) port: PortKind,
     /// Whether a standby forwards the client.
     pub(crate) is_forwarded: bool,
+    /// Whether the proxy that forwards the client keeps it, and so wants to know how the connection has ended.
+    pub(crate) wants_ending: bool,
+    /// Whether this proxy keeps the client.
+    pub(crate) is_kept: bool,
     /// How often the client has come back from a dedicated connection.
     pub(crate) returns: u8,
     /// The bytes that were read from the client and not forwarded.
@@ -39,6 +44,8 @@ impl IncomingClient {
             peer,
             port: PortKind::Plain,
             is_forwarded: false,
+            wants_ending: false,
+            is_kept: false,
             returns: 0,
             input: BytesMut::new(),
             names: ClientNames::default(),

@@ -7,45 +7,52 @@ use crate::cell::serving_cell::ServingCell;
 use crate::protocol::port_kind::PortKind;
 use crate::serve::forward::dedicated::serve_dedicated_only;
 use crate::serve::incoming_link::serve_if_link;
+use crate::serve::keep::ending::Ending;
 use crate::serve::relay;
 use crate::serve::replica::{Replica, ReplicaClient};
 use crate::session::watched::wait_until;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Serves a client here, or forwards it to the serving cell. A shard's standby has a `replica`, which comes with this thread's number.
-pub(crate) async fn serve_client(
-    common: Arc<ThreadContext>,
-    replica: Option<(Arc<Replica>, usize)>,
+/// The replica of a shard's standby, with this thread's number.
+pub(super) type ShardReplica = Option<(Arc<Replica>, usize)>;
+
+/// Finds out whether another proxy has opened the connection. Returns `None` if the connection has no client to serve.
+pub(super) async fn identify_client(
+    common: &ThreadContext,
     mut arrival: IncomingClient,
-) {
+) -> Option<IncomingClient> {
     tokio::select! {
         biased; // Input that has already arrived from the client takes priority over a request to drain.
-        read = relay::confirm_introduction(&common, &mut arrival) => if read.is_none() { return },
-        () = drain_requested(&common) => return,
+        read = relay::confirm_introduction(common, &mut arrival) => read?,
+        () = drain_requested(common) => return None,
     }
-    if let Some(shard) = &common.shard {
-        let Some(client) = Box::pin(serve_if_link(&common, arrival)).await else {
-            return;
-        };
-        arrival = client;
+    if common.shard.is_some() {
+        arrival = Box::pin(serve_if_link(common, arrival)).await?;
         tokio::select! {
             biased;
-            is_forwarded = relay::is_forwarded(&mut arrival) => match is_forwarded {
-                // The client may have reached the other cell over TLS.
-                Some(true) => arrival.port = PortKind::Tls,
-                Some(false) => {}
-                None => return,
-            },
-            () = drain_requested(&common) => return,
+            // The client may have reached the other cell over TLS.
+            is_forwarded = relay::is_forwarded(&mut arrival) => if is_forwarded? { arrival.port = PortKind::Tls },
+            () = drain_requested(common) => return None,
         }
+    }
+    Some(arrival)
+}
+
+/// Serves a client here, or forwards it to the serving cell. The function may return while another task serves the client.
+pub(super) async fn route_client(
+    common: &ThreadContext,
+    replica: &ShardReplica,
+    mut arrival: IncomingClient,
+) {
+    if let Some(shard) = &common.shard {
         let why_read_only = common.writer_location.borrow().why_read_only();
         if let Some(why) = why_read_only {
-            return Box::pin(read_only::serve(&common, arrival, why, Some(shard))).await;
+            return Box::pin(read_only::serve(common, arrival, why, Some(shard))).await;
         }
         arrival.conn = crate::serve::redirect::wrap(shard, arrival.conn, arrival.port);
         if let Some((replica, thread)) = replica {
-            Box::pin(serve_in_shard(&common, &replica, thread, arrival)).await;
+            Box::pin(serve_in_shard(common, replica, *thread, arrival)).await;
             return;
         }
     }
@@ -56,13 +63,13 @@ pub(crate) async fn serve_client(
             retry.waits(common.env.now());
         }
         let left = until.since(common.env.now());
-        let serving_location = match common.env.timeout(left, serving_location(&common)).await {
+        let serving_location = match common.env.timeout(left, serving_location(common)).await {
             // The deadline also applies when the serving cell is known but unreachable.
             Ok(_) if left.is_zero() => break,
             Ok(Location::Here) => None,
             Ok(Location::Cell(cell)) => Some(cell),
             Ok(Location::OtherRegion(why)) => {
-                return Box::pin(read_only::serve(&common, arrival, why, None)).await;
+                return Box::pin(read_only::serve(common, arrival, why, None)).await;
             }
             Ok(Location::Stopping) => return,
             Err(_) => break,
@@ -70,25 +77,25 @@ pub(crate) async fn serve_client(
         let returned = match serving_location {
             None => {
                 retry.succeeded();
-                serve_here(&common, arrival).await
+                serve_here(common, arrival).await
             }
-            Some(_) if common.may_have_virtual_ip.load(Ordering::Relaxed) => {
+            Some(_) if !arrival.is_kept && common.may_have_virtual_ip.load(Ordering::Relaxed) => {
                 return common.env.sleep(virtual_ip::CLOSE_AFTER).await;
             }
             Some(cell) if has_first_bytes => {
-                relay::relay_client(&common, arrival, &cell, &mut failures, &mut retry).await
+                relay::relay_client(common, arrival, &cell, &mut failures, &mut retry).await
             }
             Some(_) => {
                 let mut serving = common.serving.clone();
                 has_first_bytes = tokio::select! {
                     biased;
-                    read = relay::read_first_bytes(&common, &mut arrival) => match read {
+                    read = relay::read_first_bytes(common, &mut arrival) => match read {
                         Some(()) => true,
                         None => return,
                     },
                     // The client may send nothing for a long time. This cell may become the serving cell during that wait.
                     _ = wait_for_session(&mut serving) => false,
-                    () = drain_requested(&common) => return,
+                    () = drain_requested(common) => return,
                 };
                 until = common.env.now().plus(common.options.release_deadline);
                 continue;
@@ -135,7 +142,9 @@ async fn serve_in_shard(
             _ = other_region_serves(common) => {}
         }
     };
-    replica.serve(client, drains).await;
+    if replica.serve(client, drains).await {
+        arrival.permit.visit().ending = Ending::Interrupted;
+    }
     Some(())
 }
 
@@ -160,7 +169,7 @@ async fn serving_location(common: &ThreadContext) -> Location {
     }
 }
 
-async fn other_region_serves(common: &ThreadContext) -> &'static str {
+pub(super) async fn other_region_serves(common: &ThreadContext) -> &'static str {
     let mut why = None;
     wait_until(&mut common.writer_location.clone(), |known| {
         why = known.why_read_only();

@@ -6,6 +6,7 @@ use super::incoming::IncomingClient;
 use crate::cell::peer_tls::PeerPort;
 use crate::cell::serving_cell::{ServingCell, WriterLocation};
 use crate::cell::shard::ShardCell;
+use crate::serve::keep::Keeper;
 use crate::session::Session;
 use crate::session::config::Config;
 use crate::session::watched::wait_until;
@@ -81,6 +82,8 @@ pub(crate) struct ThreadContext {
     pub(crate) shard: Option<Arc<ShardCell>>,
     /// Whether this host may still have the virtual IP of the master.
     pub(crate) may_have_virtual_ip: Arc<AtomicBool>,
+    /// `None` if the proxy keeps no client.
+    pub(crate) keeper: Option<Arc<Keeper>>,
     pub(crate) closing: ClosingClients,
     pub(crate) env: Env,
 }

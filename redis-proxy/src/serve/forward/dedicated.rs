@@ -6,35 +6,36 @@
 //! connection is available, the client gets an error, and none of its pending commands has been executed.
 //!
 //! `connection` moves the bytes. [`requests`] decides what the server gets for each command, and [`replies`] holds the replies. A client
-//! stays on its dedicated connection as long as it has state there, which `client_state` tracks. The proxy cannot prove a connection while
+//! stays on its dedicated connection for as long as `sharing_rules` says. The proxy cannot prove a connection while
 //! a script keeps the server busy, so `while_busy` serves the client during that time.
 
-pub(crate) mod busy_client;
-pub(crate) mod client_state;
 pub(crate) mod connection;
 pub mod replies;
 pub mod requests;
+mod sharing_rules;
 mod while_busy;
 
 use super::moving_client::{MovingClient, RequestPosition};
 use super::reply_budget::warn_of_eviction;
-use super::shared::{ClientNames, GroupSearch, Groups};
+use super::shared::{GroupSearch, Groups};
+use crate::protocol::client_state::ClientState;
 use crate::protocol::identity::Identity;
 use crate::protocol::resp_version::{Protocol, version_of};
+use crate::serve::accept::closing::ClosingClient;
 use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, log_no_serving_cell, reject_client};
 use crate::serve::accept::thread_state::{
     ThreadContext, leave_requested, other_serving_cell, session_before_drain,
 };
+use crate::serve::keep::ending::Ending;
 use crate::session::Session;
 use crate::session::upstream::{Control, Proven};
-use client_state::ClientState;
 use connection::{Connection, Drain, Outcome};
 use redoubt_env::net::Conn;
 use replies::Replies;
 use requests::Requests;
-use std::io;
+use sharing_rules::SharingRules;
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Serves a former shared client over a dedicated connection. Returns the client if it goes back to sharing. After a login
 /// or a `SELECT`, the client may join one of `groups`.
@@ -44,6 +45,11 @@ pub(crate) async fn serve_dedicated(
     mut moving: MovingClient,
     groups: Option<Arc<Groups>>,
 ) -> Option<IncomingClient> {
+    let identity = Identity {
+        protocol: moving.arrival.protocol,
+        ..Identity::default()
+    };
+    moving.moved.state = ClientState::new(identity, std::mem::take(&mut moving.arrival.names));
     let permit = Arc::clone(&common.dedicated_permits).try_acquire_owned();
     let proven = match moving.spare.take() {
         _ if permit.is_err() => Err(Some(TOO_MANY_CLIENTS.to_owned())),
@@ -78,7 +84,9 @@ pub(crate) async fn serve_dedicated_only(
             break;
         };
         let proven = while_busy::wait_for_proven_connection(common, &session, &mut moving).await;
-        let is_untouched = moving.moved.scanner.at_boundary() && moving.moved.busy_state.is_untouched();
+        let has_no_state = |rounds: VecDeque<Vec<_>>| rounds.iter().all(Vec::is_empty);
+        let is_untouched =
+            moving.moved.scanner.at_boundary() && moving.moved.state.rounds().is_some_and(has_no_state);
         if !matches!(proven, Err(None)) || session.ended().is_none() || !is_untouched {
             serve_or_reject(common, session, proven, moving, None).await;
             return None;
@@ -105,6 +113,12 @@ async fn serve_or_reject(
             reject_client(&common.env, arrival.conn, &error).await;
             return None;
         }
+        Err(None) if !session.is_open() || *common.draining.borrow() => {
+            // The client's next command has reached no server.
+            let client = ClosingClient::new(arrival.conn, &moving.moved.unsent_replies, Ending::Drained);
+            common.closing.close(client, arrival.permit);
+            return None;
+        }
         Err(_) => {
             tracing::debug!(
                 arrival.peer,
@@ -113,41 +127,11 @@ async fn serve_or_reject(
             return None;
         }
     };
-    if let Err(error) =
-        restore_names_and_protocol(&mut proven, &arrival.names, arrival.protocol, deadline).await
-    {
-        tracing::debug!(arrival.peer, %error, "closing a client: can't restore its name and protocol on a new connection");
-        return None;
-    }
-    if let Err(error) = moving.moved.busy_state.restore_on(&mut proven.control).await {
-        tracing::debug!(arrival.peer, %error, "closing a client: can't restore its login and transaction on a new connection");
+    if let Err(error) = proven.control.repeat(&moving.moved.state, deadline).await {
+        tracing::debug!(arrival.peer, %error, "closing a client: can't repeat its state on a new connection");
         return None;
     }
     serve_proven(common, session, proven, arrival, moving.moved, groups).await
-}
-
-/// Restores the client's names and RESP version on its dedicated connection.
-async fn restore_names_and_protocol(
-    proven: &mut Proven,
-    names: &ClientNames,
-    protocol: Protocol,
-    deadline: Duration,
-) -> io::Result<()> {
-    let mut commands = names.commands();
-    if protocol == Protocol::Resp3 {
-        commands.insert(0, vec![b"HELLO", b"3"]);
-    }
-    if commands.is_empty() {
-        return Ok(());
-    }
-    let replies = proven.control.call_each(&commands, deadline).await?;
-    // Only the reply to `HELLO` matters. Errors in setting the names are ignored.
-    if protocol == Protocol::Resp3 && replies.first().and_then(version_of) != Some(protocol) {
-        return Err(io::Error::other(
-            "the server no longer accepts HELLO 3, which a RESP3 client needs",
-        ));
-    }
-    Ok(())
 }
 
 /// Serves a client over a proven connection. Returns the client if it no longer needs that connection. While a group serves the client,
@@ -168,27 +152,24 @@ async fn serve_proven(
             return None;
         }
     };
-    let mut identity = Identity {
-        protocol: arrival.protocol,
-        ..Identity::default()
-    };
     let shareable = Arc::clone(&moved.shareable);
-    arrival.permit.enter(&session).then_some(())?;
+    if !arrival.permit.enter(&session) {
+        let client = ClosingClient::new(arrival.conn, &moved.unsent_replies, Ending::Drained);
+        common.closing.close(client, arrival.permit);
+        return None;
+    }
     loop {
         let requests = Requests::new(
             session.peers.for_port(arrival.port),
             Arc::clone(&common.marker_prefix),
         );
-        let mut requests = requests.continue_from_shared(
-            moved.scanner,
-            moved.first,
-            moved.shareable,
-            arrival.names,
-            ClientState::after_sharing(identity, arrival.returns),
-        );
         let replies = Replies::new(session.hold.waiter(), &common.marker_prefix);
         let mut replies = replies.with_unsent(moved.unsent_replies);
-        moved.busy_state.resume(&mut requests, &mut replies);
+        if moved.state.is_in_transaction() {
+            replies.expected().begun_in_multi();
+        }
+        let rules = SharingRules::after_sharing(moved.state, arrival.returns);
+        let requests = requests.continue_from_shared(moved.scanner, moved.first, moved.shareable, rules);
         let client = (arrival.conn, arrival.input);
         let search = groups.clone().map(GroupSearch::new);
         let connection = Connection::new(common, &session, client, upstream, requests, replies, search);
@@ -211,8 +192,7 @@ async fn serve_proven(
         };
         arrival.returns = arrival.returns.saturating_add(1);
         (arrival.conn, arrival.input, arrival.names) = (returning.client, returning.input, returning.names);
-        identity = returning.identity;
-        arrival.protocol = identity.protocol;
+        arrival.protocol = returning.identity.protocol;
         let Some(reservation) = returning.reservation else {
             if returning.sent_hello {
                 arrival.protocol = query_protocol(common, returning.upstream).await?;
@@ -225,6 +205,7 @@ async fn serve_proven(
         (arrival, upstream) = (back.arrival, anchor);
         moved = RequestPosition {
             shareable: Arc::clone(&shareable),
+            state: ClientState::new(returning.identity, std::mem::take(&mut arrival.names)),
             ..back.moved
         };
     }

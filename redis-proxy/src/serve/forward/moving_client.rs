@@ -1,7 +1,7 @@
 //! Defines the state that a client takes from a shared connection to a dedicated one.
 
-use super::dedicated::busy_client::BusyClientState;
 use super::shared::shareable::ShareableCommands;
+use crate::protocol::client_state::ClientState;
 use crate::serve::accept::incoming::IncomingClient;
 use crate::session::upstream::Proven;
 use bytes::BytesMut;
@@ -26,6 +26,6 @@ pub(crate) struct RequestPosition {
     pub(crate) shareable: Arc<ShareableCommands>,
     /// Released replies that the client has not yet taken.
     pub(crate) unsent_replies: BytesMut,
-    /// The state that the client set up while the server was busy.
-    pub(crate) busy_state: BusyClientState,
+    /// The state that the dedicated connection must have before it gets `first`.
+    pub(crate) state: ClientState,
 }

@@ -15,7 +15,6 @@
 
 mod anchor;
 mod client;
-mod client_info;
 mod groups;
 mod in_flight_limit;
 mod link;
@@ -25,6 +24,5 @@ pub mod shareable;
 mod worker;
 
 pub(crate) use anchor::Anchor;
-pub(crate) use client_info::ClientNames;
 pub(crate) use groups::{GroupSearch, Groups, Reservation};
 pub(crate) use worker::run_workers;

@@ -235,8 +235,8 @@ impl ReplicaCell {
         let connect = || async {
             let master = location.borrow().other_serving_cell();
             let master = master.ok_or(io::ErrorKind::NotConnected)?;
-            let connecting = relay::connect_to_cell(env, &self.options, location, "", &master);
-            let (conn, _) = env
+            let connecting = relay::connect_to_cell(env, &self.options, location, ("", false), &master);
+            let relay::CellLink { conn, .. } = env
                 .timeout(PROVE_DEADLINE, connecting)
                 .await
                 .map_err(io::Error::other)??;

@@ -1,10 +1,9 @@
 //! Carries a client's commands to the standby's server or to the master.
 
 use super::expiry::is_error;
-use super::requests::encode;
+use crate::protocol::client_names::ClientNames;
+use crate::protocol::client_state::{Repeated, greeting};
 use crate::protocol::identity::Identity;
-use crate::protocol::resp_version::Protocol;
-use crate::serve::forward::shared::ClientNames;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::net::{BoxFuture, Conn};
 use redoubt_resp::reply::ReplyScanner;
@@ -167,14 +166,12 @@ impl Link {
         identity: &Identity,
         names: &ClientNames,
     ) -> io::Result<LoginResult> {
-        let mut commands = commands_for(identity);
-        let required = commands.len();
-        commands.extend(names.commands().iter().map(|command| encode(command)));
-        self.send(&[commands.concat(), encode(&["PING"]).into()].concat())
-            .await?;
+        let mut commands = greeting(identity, names);
+        commands.push(Repeated::new(&[b"PING"], false));
+        self.send(&Repeated::pipeline(&commands)).await?;
         let mut is_refused = false;
-        for at in 0..commands.len() {
-            is_refused |= is_error(&self.frame().await?) && at < required;
+        for command in &commands[..commands.len() - 1] {
+            is_refused |= is_error(&self.frame().await?) && command.is_required;
         }
         // A server checks the login before anything else.
         Ok(match self.frame().await?.starts_with(b"-NOAUTH") {
@@ -183,18 +180,6 @@ impl Link {
             false => LoginResult::Accepted,
         })
     }
-}
-
-/// Returns the commands that give a new connection this identity.
-fn commands_for(identity: &Identity) -> Vec<Bytes> {
-    let login = identity.credentials.as_ref();
-    let commands = [
-        login.map(|login| encode(&[&b"AUTH"[..], &login.user, &login.password])),
-        (identity.protocol == Protocol::Resp3).then(|| encode(&["HELLO", "3"])),
-        (identity.db != 0).then(|| encode(&["SELECT", &identity.db.to_string()])),
-        identity.is_readonly.then(|| encode(&["READONLY"])),
-    ];
-    commands.into_iter().flatten().collect()
 }
 
 /// A server's verdict on a client's identity.
@@ -225,6 +210,7 @@ mod tests {
             identity.record(&head(line));
         }
         let expected = ["AUTH app auth", "HELLO 3", "SELECT 2", "READONLY"];
-        assert_eq!(commands_for(&identity), expected.map(encoded));
+        let commands = greeting(&identity, &ClientNames::default());
+        assert_eq!(Repeated::pipeline(&commands), expected.map(encoded).concat());
     }
 }

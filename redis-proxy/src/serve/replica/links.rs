@@ -10,9 +10,9 @@ use super::cell::ReplicaCell;
 use super::freshness::Freshness;
 use super::link::{Link, LinkState, LoginResult, ServerLink, UNUSED_MAX};
 use super::subscriptions::Subscriptions;
+use crate::protocol::client_names::ClientNames;
 use crate::protocol::identity::Identity;
 use crate::serve::accept::incoming::TOO_MANY_CLIENTS;
-use crate::serve::forward::shared::ClientNames;
 use crate::serve::own_server::connect_for_client;
 use crate::serve::relay;
 use bytes::Bytes;
@@ -281,12 +281,12 @@ impl<'a> Links<'a> {
             return Err(NoMaster::Unreachable);
         };
         let permit = take_permit()?;
-        let reached = relay::reach(env, &cell.options, location, self.peer, &master, retry).await;
-        let (conn, early) = reached.map_err(|_| NoMaster::Unreachable)?;
-        if !early.is_empty() {
+        let reached = relay::reach(env, &cell.options, location, (self.peer, false), &master, retry).await;
+        let reached = reached.map_err(|_| NoMaster::Unreachable)?;
+        if !reached.early.is_empty() {
             return Err(NoMaster::Refused(TOO_MANY_CLIENTS));
         }
-        let mut link = Link::new((conn, early), permit);
+        let mut link = Link::new((reached.conn, reached.early), permit);
         link.ended = Some(Box::pin(relay::last_replies(
             env.clone(),
             location.clone(),

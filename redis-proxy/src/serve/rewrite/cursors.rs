@@ -1,4 +1,4 @@
-//! Tags the cursors of a shard's `SCAN`, `HSCAN`, `SSCAN` and `ZSCAN` with their session. This module is pure.
+//! Tags the cursors of `SCAN`, `HSCAN`, `SSCAN` and `ZSCAN` with their session. This module is pure.
 //!
 //! Each server process orders its keys differently, so a scan that continues in another process would miss keys. With the tag, such a scan
 //! begins again. It then returns some keys twice, which a scan may always do.

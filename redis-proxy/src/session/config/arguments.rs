@@ -2,10 +2,13 @@
 
 use super::{Config, Password};
 use clap::Parser;
-use redoubt_config::{Program, Source};
+use redoubt_config::{Program, Source, bytes};
 use redoubt_types::Zone;
 use std::net::SocketAddr;
 use std::process::ExitCode;
+
+/// With this default, one client can keep a command of 8 MiB.
+const KEPT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// A RESP endpoint in front of one redis-server: every reply waits until the journal has committed what it depends on.
 #[derive(Clone, Debug, Parser)]
@@ -45,6 +48,35 @@ pub struct Arguments {
     /// Forward this subcommand of a newer server, such as `acl|setrole`, although a failover may undo its change. Separate several by commas.
     #[arg(long, value_name = "COMMAND|SUBCOMMAND", value_delimiter = ',', value_parser = parse_subcommand, help_heading = None)]
     pub allow_subcommand: Vec<String>,
+
+    /// Which clients keep their connections when the master changes (docs/setup/clients.md).
+    #[arg(long, value_enum, default_value = "auto", help_heading = None)]
+    pub keep_clients: KeepClients,
+
+    /// Memory for the unanswered commands of kept clients, beyond 16 KiB each. One client gets an eighth. A client with more is closed if
+    /// its master changes at that moment.
+    #[arg(long, default_value_t = KEPT_BYTES_MAX, value_parser = bytes(clap::value_parser!(u64)), help_heading = None)]
+    pub kept_bytes_max: u64,
+
+    /// Run without a server, beside an application, and forward its clients to the serving cell (docs/setup/front.md).
+    #[arg(long, help_heading = None)]
+    pub front: bool,
+
+    /// For a front: the port of the cells' --peer-listen. The front then forwards its clients over TLS.
+    #[arg(long, value_name = "PORT", requires = "cluster_ca", value_parser = clap::value_parser!(u16).range(1..), help_heading = None)]
+    pub peer_port: Option<u16>,
+}
+
+/// Which clients keep their connections when the master changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum KeepClients {
+    /// All clients. A cell with a Sentinel port or a virtual IP keeps only those that connect while it is a standby.
+    Auto,
+    /// All clients. Use this only if none of them follows the master through Sentinel or a virtual IP.
+    All,
+    /// No client.
+    None,
 }
 
 /// How the standby of a shard treats its clients.
@@ -104,6 +136,10 @@ impl Arguments {
             wait_for_adoption: false,
             has_virtual_ip: false,
             allow_subcommand: Vec::new(),
+            keep_clients: KeepClients::Auto,
+            kept_bytes_max: KEPT_BYTES_MAX,
+            front: false,
+            peer_port: None,
         }
     }
 

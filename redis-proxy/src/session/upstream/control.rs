@@ -4,6 +4,7 @@ use super::OWN;
 use super::cause::Diagnosis;
 use super::login::{Login, Upstream};
 use super::protected_connections::{Purpose, Registered};
+use crate::protocol::client_state::{ClientState, Repeated};
 use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
@@ -217,17 +218,57 @@ impl Control {
     /// # Errors
     /// As [`Control::call`].
     pub async fn pass(&mut self, command: &[u8], deadline: Duration) -> io::Result<Bytes> {
+        let mut replies = self.pass_all(command, 1, deadline).await?;
+        Ok(replies.pop().unwrap_or_default())
+    }
+
+    /// Works like [`Control::pass`], for `count` commands.
+    async fn pass_all(
+        &mut self,
+        commands: &[u8],
+        count: usize,
+        deadline: Duration,
+    ) -> io::Result<Vec<Bytes>> {
         self.check_in_step()?;
         self.failed = true;
         let connection = &mut self.server.connection;
         let exchange = async {
-            connection.write(command).await?;
-            connection.frame(ReplyScanner::new()).await
+            connection.write(commands).await?;
+            let mut replies = Vec::with_capacity(count);
+            for _ in 0..count {
+                replies.push(connection.frame(ReplyScanner::new()).await?);
+            }
+            Ok::<_, redoubt_resp_client::Error>(replies)
         };
         let reply = self.env.timeout(deadline, exchange).await;
         let reply = reply.map_err(|elapsed| io::Error::new(io::ErrorKind::TimedOut, elapsed))?;
         self.failed = reply.is_err();
         reply.map_err(|error| error.into_io("the server's reply is too long"))
+    }
+
+    /// Gives this new connection a client's state.
+    ///
+    /// # Errors
+    /// As [`Control::call`], and when the state can't be repeated.
+    pub(crate) async fn repeat(&mut self, state: &ClientState, deadline: Duration) -> io::Result<()> {
+        let refused =
+            || io::Error::other("the server refuses a command that it has accepted from this client before");
+        let rounds = state.rounds();
+        let rounds = rounds
+            .ok_or_else(|| io::Error::other("the effect of one of the client's commands is unknown"))?;
+        for round in rounds.iter().filter(|round| !round.is_empty()) {
+            let replies = self
+                .pass_all(&Repeated::pipeline(round), round.len(), deadline)
+                .await?;
+            if round
+                .iter()
+                .zip(replies)
+                .any(|(command, reply)| command.is_required && reply.starts_with(b"-"))
+            {
+                return Err(refused());
+            }
+        }
+        Ok(())
     }
 
     /// Fails if an earlier call failed or left replies unread.

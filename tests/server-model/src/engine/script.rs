@@ -7,9 +7,10 @@
 
 use super::{ClientId, Engine};
 use crate::dataset::lists::rpush;
-use crate::wire::{Args, OK, Outcome, Reply, integer, is};
+use crate::wire::{Args, OK, Outcome, Reply, integer, is, lowercase};
 use bytes::Bytes;
 use redoubt_types::BootTime;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use std::time::Duration;
 
 /// A script that keeps a server busy. It does the same on the model and on Redis 7.0.
@@ -51,7 +52,27 @@ pub(super) struct Script {
 }
 
 impl Engine {
+    /// Implements `SCRIPT LOAD`, and returns the script's SHA-1.
+    pub(super) fn load_script(&mut self, body: &Bytes) -> Reply {
+        let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, body);
+        let sha = String::from_iter(hash.as_ref().iter().map(|byte| format!("{byte:02x}")));
+        self.scripts.insert(sha.clone(), body.clone());
+        Reply::Bulk(sha.into())
+    }
+
+    pub(super) fn scripts_exist(&mut self, _: ClientId, args: &[Bytes]) -> Outcome {
+        let exists = |sha: &Bytes| Reply::Int(self.scripts.contains_key(&lowercase(sha)).into());
+        Ok(Reply::Array(args[2..].iter().map(exists).collect()))
+    }
+
+    pub(super) fn evalsha(&mut self, id: ClientId, args: &[Bytes]) -> Outcome {
+        let body = self.scripts.get(&lowercase(&args[1])).cloned();
+        let body = body.ok_or("NOSCRIPT No matching script. Please use EVAL.")?;
+        self.eval(id, &[&["EVAL".into(), body], &args[2..]].concat())
+    }
+
     pub(super) fn eval(&mut self, id: ClientId, args: &[Bytes]) -> Outcome {
+        self.load_script(&args[1]);
         match args {
             [_, script, ..] if script == WAIT_SCRIPT => Ok(Reply::Int(1)),
             [_, script, ..] if script == WAITAOF_SCRIPT => {

@@ -32,6 +32,19 @@ fn a_busy_server_agrees() {
 }
 
 #[test]
+fn scripts_are_called_by_their_hashes() {
+    compare(|kind| {
+        let server = Subject::start(kind, "");
+        let mut client = server.connect();
+        let loaded = client.call("SCRIPT LOAD SPIN");
+        let (sha, other) = (loaded.lines().last().unwrap(), "0".repeat(40));
+        client.run(&format!(
+            "SCRIPT EXISTS {sha} {other}; EVALSHA {sha} 2 a b 0 x y; EVALSHA {other} 0; SCAN 0 MATCH a* COUNT 100"
+        ))
+    });
+}
+
+#[test]
 fn a_short_script_delays_other_clients_without_an_error() {
     compare(|kind| {
         let server = Subject::start(kind, "");

@@ -48,7 +48,7 @@ fn source(cluster: &Cluster, number: usize) -> &'static Journal {
     }
 }
 
-fn serving_cell(journal: &Journal) -> Option<&'static Cell> {
+pub(super) fn serving_cell(journal: &Journal) -> Option<&'static Cell> {
     let (_, name) = facts::newest_grant(journal.id)?;
     journal.cells.get().into_iter().find(|cell| cell.name == name)
 }
@@ -111,9 +111,9 @@ pub(crate) async fn check_last_event(cluster: &'static Cluster) {
             queue.closed_at.set(None);
             cause_event(cluster, journal, serving, event, &mut random).await;
             // A client that got `-BUSY` has left by itself, so the event may find none to close.
-            let until = clock::now() + DRAIN_MAX;
+            let (until, may_keep_all) = (clock::now() + DRAIN_MAX, matches!(event, Event::Handover));
             wait_until(cluster, || {
-                queue.closed_at.get().is_some() || (has_script && clock::now() > until)
+                may_keep_all || queue.closed_at.get().is_some() || (has_script && clock::now() > until)
             })
             .await;
         };
@@ -133,7 +133,7 @@ pub(crate) async fn check_last_event(cluster: &'static Cluster) {
     });
 }
 
-/// Returns the events that close a client of `journal`. An event is listed more often if fewer seeds allow it.
+/// Returns the events that drain a client of `journal`. An event is listed more often if fewer seeds allow it.
 fn possible_events(cluster: &Cluster, journal: &Journal) -> Vec<Event> {
     let (setup, has_standby) = (&cluster.setup, journal.standbys() > 0);
     let forwards = has_standby && (!setup.is_sharded || setup.standbys.forward);
@@ -184,7 +184,7 @@ async fn cause_event(
 }
 
 /// A leader keeps the request only in its memory, so `redoubt failover` repeats it at a new leader. This function does the same.
-async fn hand_over(cluster: &Cluster, journal: &Journal) {
+pub(super) async fn hand_over(cluster: &Cluster, journal: &Journal) {
     let (client, grant) = (journal.client(&cluster.env), facts::newest_grant(journal.id));
     let (is_done, mut next) = (|| facts::newest_grant(journal.id) != grant, None);
     while !is_done() {
@@ -201,7 +201,7 @@ async fn hand_over(cluster: &Cluster, journal: &Journal) {
     }
 }
 
-async fn stop(cluster: &Cluster, cell: &Cell) {
+pub(super) async fn stop(cluster: &Cluster, cell: &Cell) {
     let pid = cell
         .proxy
         .pid()
@@ -210,7 +210,7 @@ async fn stop(cluster: &Cluster, cell: &Cell) {
     wait_until(cluster, || !process::is_running(pid)).await;
 }
 
-async fn wait_until(cluster: &Cluster, is_done: impl Fn() -> bool) {
+pub(super) async fn wait_until(cluster: &Cluster, is_done: impl Fn() -> bool) {
     while !is_done() {
         cluster.env.sleep(POLL_PAUSE).await;
     }

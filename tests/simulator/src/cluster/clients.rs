@@ -5,9 +5,10 @@
 
 use super::programs::BUSY_AFTER_MILLIS;
 use super::readers::Reader;
+use super::service::Service;
 use super::standby_clients::{self, Keys};
 use super::users::{UserAdmin, create_users_during_faults};
-use super::{Cell, Cluster, Journal, PROXY_PORT, Stage, register, restores, sentinel};
+use super::{Cell, Cluster, Journal, PROXY_PORT, Stage, front, register, restores, sentinel};
 use crate::check::durable;
 use crate::check::history::{LISTS_PER_DB, List, Outcome, Token};
 use crate::machine::memory;
@@ -33,6 +34,8 @@ const UNREAD_REPLIES: usize = 800;
 
 /// Starts the clients of `journal`, each on its own host. Each cell gets a reader, and the first cell also gets a subscriber.
 pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
+    let has_front = cluster.setup.extras.has_front && cluster.setup.regions.is_none();
+    let front = has_front.then(|| front::add(cluster, journal));
     for _ in 0..cluster.setup.clients {
         let random = random::sequence(("client", journal.name.to_string()));
         start(cluster, "client", |env| {
@@ -40,6 +43,7 @@ pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
                 env,
                 cluster,
                 journal,
+                front,
                 random,
                 db: 0,
             }
@@ -190,6 +194,7 @@ struct Client {
     env: Env,
     cluster: &'static Cluster,
     journal: &'static Journal,
+    front: Option<&'static Service>,
     random: Random,
     /// The selected database. The proxy serves a client of database 1 on a dedicated connection at first, and later in a group.
     db: u32,
@@ -233,7 +238,11 @@ impl Client {
                     .await
                     .unwrap_or(cell);
             }
-            if let Some(connection) = connect(&self.env, cell).await {
+            let connection = match self.front.filter(|_| self.random.one_in(2)) {
+                Some(front) => front::connect(&self.env, front).await,
+                None => connect(&self.env, cell).await,
+            };
+            if let Some(connection) = connection {
                 let _any_end = self.send_requests(connection).await;
             }
             self.env.sleep(self.random.millis(16..=255)).await;

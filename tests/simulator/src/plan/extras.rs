@@ -21,6 +21,8 @@ pub(crate) struct Extras {
     pub(crate) has_flood: bool,
     pub(crate) has_restores: bool,
     pub(crate) has_sentinel: bool,
+    /// Whether some clients use a front during the faults.
+    pub(crate) has_front: bool,
     /// Whether the servers write a snapshot every few seconds, and so restart with their own data.
     pub(crate) has_snapshots: bool,
     /// Whether the proxies log in as a user of their own.
@@ -68,6 +70,7 @@ pub(super) fn adapt(seed: u64, focus: &[Focus], setup: &mut Setup, faults: &mut 
     if is_free {
         add_faults(&mut random, setup, faults);
     }
+    setup.extras.has_front = is_plain && (random.one_in(3) && is_free || has(Setting::Front));
 }
 
 fn add_faults(random: &mut Random, setup: &mut Setup, faults: &mut Vec<Fault>) {

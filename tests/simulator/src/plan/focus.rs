@@ -48,6 +48,7 @@ pub(crate) enum Setting {
     Regions,
     Administrator,
     ShortHistory,
+    Front,
 }
 
 pub(super) fn name_of(value: &impl ValueEnum) -> String {

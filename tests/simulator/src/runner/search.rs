@@ -1,7 +1,7 @@
 //! Runs many seeds on all cores, and sums up their reports.
 
 use super::Run;
-use crate::check::{LOCAL_READ, planned};
+use crate::check::{LOCAL_READ, kept, planned};
 use crate::faults::INJECTED;
 use crate::plan::Focus;
 use crate::simulation::{ANSWERED, Report};
@@ -91,6 +91,9 @@ const RARE_PATHS: &[&str] = &[
     "the object store loses an answer",
     ANSWERED,
     LOCAL_READ,
+    kept::AT_CRASHES,
+    kept::AT_HANDOVERS,
+    kept::AT_STOPS,
     planned::FAULTS,
     planned::HANDOVERS,
     planned::MASTER_STOPS,

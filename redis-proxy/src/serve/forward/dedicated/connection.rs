@@ -17,13 +17,15 @@ pub(super) use drain::Drain;
 use super::replies::Replies;
 use super::requests::Requests;
 use crate::cell::settings::record::ChangeWatch;
+use crate::protocol::client_names::ClientNames;
 use crate::protocol::identity::Identity;
 use crate::serve::accept::closing::{ClosingClient, close_and_discard};
 use crate::serve::accept::thread_state::ThreadContext;
 use crate::serve::forward::reply_budget::BudgetShare;
 use crate::serve::forward::send_permit::SendPermit;
-use crate::serve::forward::shared::{ClientNames, GroupSearch, Reservation};
+use crate::serve::forward::shared::{GroupSearch, Reservation};
 use crate::serve::inspect::pause;
+use crate::serve::keep::ending::Ending;
 use crate::serve::rewrite::cursors::CursorTag;
 use crate::session::counters::DedicatedCount;
 use crate::session::hold::{Cache, Outbox, Round};
@@ -185,7 +187,7 @@ impl Connection {
         requests.unanswered = session.shard().map(|shard| shard.track_connection());
         requests.holds_behind_blocked = true;
         requests.backlog = Some(Arc::clone(&session.services.backlog));
-        requests.cursor_tag = session.shard().map(|_| CursorTag::of(session.epoch));
+        requests.cursor_tag = Some(CursorTag::of(session.epoch));
         Connection {
             send_permit: SendPermit::new(Arc::clone(session)),
             pauses: Pauses::new(Arc::clone(session), env.clone()),
@@ -289,7 +291,7 @@ impl Connection {
                 return Outcome::Closes(ClosingClient {
                     conn: self.client,
                     released: self.replies.take_released(),
-                    is_drained: self.drain.has_begun(),
+                    ending: self.drain.ending,
                 });
             }
             ConnectionEnd::Dropped(why) => Outcome::Dropped(why),
@@ -506,6 +508,7 @@ impl Connection {
                 }
                 self.drain.on_replies();
                 if self.replies.is_unblocked() {
+                    self.drain.ending = Ending::Drained;
                     self.end_upstream();
                 }
                 Step::Progress

@@ -38,7 +38,7 @@ pub struct Replies {
     monitor: Option<Monitor>,
     /// Set once the client has sent a command whose reply is redacted.
     redactor: Option<(Redactor, Peers)>,
-    /// Set once the client of a shard has sent a scan.
+    /// Set once the client has sent a scan.
     tagger: Option<Box<CursorTagger>>,
     /// The size so far of the incoming reply.
     partial_len: usize,

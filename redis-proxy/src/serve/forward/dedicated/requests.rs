@@ -5,16 +5,15 @@
 //! OFF. The reply path then replaces the error's text ([`super::replies`]).
 //!
 //! The proxy replaces two more commands, so that the server also produces their replies. A WAIT becomes a script that returns the reply to
-//! the WAIT. A CLIENT PAUSE becomes a command that needs the same permissions as CLIENT PAUSE. In a shard, `in_shard` changes the
+//! the WAIT. A CLIENT PAUSE becomes a command that needs the same permissions as CLIENT PAUSE. The module `arguments` changes the
 //! arguments of a few commands. A `CONFIG SET maxmemory` may get the backlog's parameters too.
 //!
 //! No byte of a command is forwarded before the proxy has inspected the command's *head* (its name and first arguments). This module must
 //! do no I/O.
 
-pub(super) mod command_kind;
+mod arguments;
 mod error_trigger;
 mod holding_back;
-mod in_shard;
 mod long_code;
 mod owed_replies;
 mod routing;
@@ -22,10 +21,12 @@ mod setting_changes;
 mod sharing;
 mod transaction;
 
-use super::client_state::ClientState;
+use super::sharing_rules::SharingRules;
 use crate::cell::settings::changes::Forwarded;
 use crate::cell::shard::UnansweredCommands;
-use crate::serve::forward::shared::ClientNames;
+use crate::protocol::command_kind::{
+    begins_to_cache, changes_functions, has_uncountable_replies, may_block, subscribes,
+};
 use crate::serve::forward::shared::shareable::ShareableCommands;
 use crate::serve::inspect::pause::WriteCommands;
 use crate::serve::inspect::wait::Wait;
@@ -36,7 +37,6 @@ use crate::session::backlog::Backlog;
 use crate::session::hold::{BusyState, RequestKind, ServerCommands};
 use crate::session::upstream::protected_connections::Peers;
 use bytes::BytesMut;
-use command_kind::{begins_to_cache, changes_functions, has_uncountable_replies, may_block, subscribes};
 use error_trigger::append_error_trigger;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use setting_changes::SettingChanges;
@@ -147,13 +147,11 @@ pub struct Requests {
     first: Option<RequestHead>,
     /// The table of commands that may use a shared connection, if the client may return to one.
     plain: Option<Arc<ShareableCommands>>,
-    client_state: ClientState,
-    /// The names that the client has set for itself.
-    names: ClientNames,
+    sharing: SharingRules,
     counts: CommandCounts,
     /// Set for a shard, while replies can be matched to commands.
     pub(super) unanswered: Option<UnansweredCommands>,
-    /// Set for a shard.
+    /// The tag for the cursors of scans.
     pub(super) cursor_tag: Option<CursorTag>,
     /// The server's backlog, which a `CONFIG SET maxmemory` may have to shrink.
     pub(super) backlog: Option<Arc<Mutex<Backlog>>>,
@@ -197,8 +195,7 @@ impl Requests {
             failed: false,
             first: None,
             plain: None,
-            client_state: ClientState::default(),
-            names: ClientNames::default(),
+            sharing: SharingRules::default(),
             counts: CommandCounts::default(),
             unanswered: None,
             cursor_tag: None,
@@ -221,7 +218,6 @@ impl Requests {
     /// Sets the table of commands whose replies come from the server itself, and not from a script or module. Until the table is set, the
     /// proxy assumes that any command may return any reply.
     pub fn know_server(&mut self, commands: Option<Arc<ServerCommands>>) {
-        self.client_state.commands = commands.as_ref().map(|server| server.0.clone());
         self.server = commands;
     }
 

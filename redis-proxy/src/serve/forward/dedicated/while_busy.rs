@@ -17,8 +17,7 @@
 //! If the `PING` succeeds, the script has ended. The client's command then waits for the proven connection, on which the proxy first
 //! restores the client's state.
 
-use super::requests::command_kind::is_any;
-use crate::protocol::resp_version::Protocol;
+use crate::protocol::command_kind::is_any;
 use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::accept::thread_state::{ThreadContext, leave_requested};
 use crate::serve::forward::moving_client::{MovingClient, RequestPosition};
@@ -76,7 +75,11 @@ pub(crate) async fn wait_for_proven_connection(
         () = common.env.sleep(common.options.release_deadline) => return Err(None),
     }
     let MovingClient { arrival, moved, .. } = moving;
-    let unsent_replies = moved.unsent_replies.split();
+    // The bytes that are not written stay in the buffer.
+    let written = arrival.conn.write_all_buf(&mut moved.unsent_replies);
+    let written = common.env.timeout(common.options.release_deadline, written).await;
+    written.ok().and_then(Result::ok).ok_or(None)?;
+    moved.unsent_replies = BytesMut::new();
     let mut client = Client {
         common,
         session,
@@ -84,8 +87,6 @@ pub(crate) async fn wait_for_proven_connection(
         moved,
         link: None,
     };
-    client.write(&unsent_replies).await.ok_or(None)?;
-    drop(unsent_replies);
     let mut waiting_since = None;
     loop {
         tokio::select! {
@@ -217,7 +218,7 @@ impl Client<'_> {
     /// Answers the client's next command over the unproven connection. Returns `None` when the client's connection must end.
     async fn serve_command(&mut self) -> Option<BusyOutcome> {
         let head = self.moved.first.take()?;
-        let forwarding = Forwarding::for_command(&head, self.moved.busy_state.is_in_multi());
+        let forwarding = Forwarding::for_command(&head, self.moved.state.is_in_transaction());
         let command = match forwarding {
             Forwarding::Same => self.read_command().await?,
             Forwarding::Ping => encoded(&[b"PING", OWN]),
@@ -240,7 +241,7 @@ impl Client<'_> {
         }
         self.write(&reply).await?;
         let quits = head.is(0, "quit");
-        self.moved.busy_state.track_command(head, command, refused);
+        self.moved.state.record(&command, refused);
         (!quits).then_some(BusyOutcome::Replied)
     }
 
@@ -250,11 +251,7 @@ impl Client<'_> {
             Some(control) => control,
             None => {
                 let mut control = connect_unproven(self.session, &self.common.env).await?;
-                // A client that comes from a shared connection keeps that connection's RESP version.
-                if self.arrival.protocol == Protocol::Resp3 {
-                    control.pass(&encoded(&[b"HELLO", b"3"]), PROVE_DEADLINE).await?;
-                }
-                self.moved.busy_state.restore_on(&mut control).await?;
+                control.repeat(&self.moved.state, PROVE_DEADLINE).await?;
                 control
             }
         };

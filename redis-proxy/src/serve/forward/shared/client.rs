@@ -17,6 +17,7 @@ use crate::protocol::command_keys::KeyedCommands;
 use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::inspect::pause::WriteCommands;
 use crate::serve::inspect::{CommandAction, inspect, names_set_repl};
+use crate::serve::keep::ending::Ending;
 use crate::session::hold::{Outbox, ReadKeys, runs_script};
 use crate::session::upstream::protected_connections::Peers;
 use bytes::Bytes;
@@ -35,8 +36,8 @@ const STAND_IN: &[u8] = b"*2\r\n$4\r\nPING\r\n$7\r\nredoubt\r\n";
 pub(super) enum AfterReplies {
     /// It stays on the shared connection.
     Stays,
-    /// It is closed, after QUIT or an error.
-    Ends,
+    /// It is closed, after QUIT, an error or a drain.
+    Ends(Ending),
     /// The client moves to a dedicated connection. `Some` holds the command that caused the move, whose bytes are still in the scanner.
     /// `None` means that the client's replies are too large, or that its group has dissolved.
     Moves(Option<RequestHead>),
@@ -167,7 +168,7 @@ impl SharedClient {
         let head = match self.next_head() {
             Ok(head) => head.ok_or(ParseOutcome::Incomplete)?,
             Err(error) => {
-                self.after_replies = AfterReplies::Ends;
+                self.after_replies = AfterReplies::Ends(Ending::Closed);
                 return Err(stand_in(format!("-ERR {error}\r\n")));
             }
         };
@@ -181,7 +182,7 @@ impl SharedClient {
             return Err(ParseOutcome::Incomplete);
         };
         if need == ConnectionNeed::Quits {
-            self.after_replies = AfterReplies::Ends;
+            self.after_replies = AfterReplies::Ends(Ending::Closed);
             return Err(stand_in("+OK\r\n".to_owned()));
         }
         Ok((head, bytes, need))
@@ -278,10 +279,10 @@ impl SharedClient {
         self.unanswered == 0
             && match self.after_replies {
                 AfterReplies::Stays => false,
-                AfterReplies::Ends if !is_draining => self.outbox.is_empty(),
+                AfterReplies::Ends(_) if !is_draining => self.outbox.is_empty(),
                 // The move waits until all replies are released, which means that the proxy may write them to the client. Released replies
                 // that are still in the outbox move with the client.
-                AfterReplies::Ends | AfterReplies::Moves(_) => !self.outbox.has_held(),
+                AfterReplies::Ends(_) | AfterReplies::Moves(_) => !self.outbox.has_held(),
             }
     }
 }

@@ -72,8 +72,8 @@ impl ShareableCommands {
         }
     }
 
-    /// Returns the table for a shard's server.
-    pub(super) fn for_shard(self) -> Self {
+    /// Returns the table for a proxy that tags the cursors of scans.
+    pub(super) fn with_tagged_cursors(self) -> Self {
         ShareableCommands {
             tags_cursors: true,
             ..self

@@ -24,8 +24,10 @@ mod timer;
 use super::groups::Groups;
 use super::link::Link;
 use crate::protocol::resp_version::Protocol;
+use crate::serve::accept::closing::ClosingClient;
 use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::accept::thread_state::{ThreadContext, leave_requested, session_before_drain};
+use crate::serve::keep::ending::Ending;
 use crate::session::Session;
 use clients::ClientTable;
 use connection::SharedConnection;
@@ -226,7 +228,10 @@ impl Worker {
 
     fn admit(&mut self, mut arrival: IncomingClient) {
         if !arrival.permit.enter(&self.session) {
-            return;
+            return self.common.closing.close(
+                ClosingClient::new(arrival.conn, b"", Ending::Drained),
+                arrival.permit,
+            );
         }
         if matches!(self.server.link, Link::Unopened) {
             // Connect at the first client, because not every session has clients of both RESP versions.

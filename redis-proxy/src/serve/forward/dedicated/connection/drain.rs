@@ -11,6 +11,7 @@
 //! | has replies that can't be counted, as a subscriber has | it has stayed silent while the server answered two barriers |
 
 use super::{ClientRead, Connection, Step, UpstreamWrite};
+use crate::serve::keep::ending::Ending;
 use crate::session::unblocker::Unblocking;
 use redoubt_env::{Timer, planted};
 use redoubt_types::BootTime;
@@ -29,6 +30,8 @@ pub(crate) struct Drain {
     client_id: Option<u64>,
     /// Whether the end of the client's input begins a drain. A standby that stops still delivers the replies.
     pub(super) is_forwarded: bool,
+    /// Becomes [`Ending::Drained`] once the server has answered every command that can still run.
+    pub(super) ending: Ending,
     running: Option<Box<Running>>,
 }
 
@@ -50,7 +53,7 @@ impl Drain {
         Drain {
             client_id,
             is_forwarded,
-            running: None,
+            ..Drain::default()
         }
     }
 
@@ -106,6 +109,13 @@ impl Connection {
         if !self.outbound.is_empty() || !self.is_drained(cx) {
             return Step::Idle;
         }
+        let reply_count = self.replies.reply_count();
+        // The client's own protocol error closes it anyway.
+        self.drain.ending = match self.requests.replies_owed(reply_count) {
+            _ if self.client_read_side != ClientRead::Requests => Ending::Closed,
+            Some(owed) if reply_count >= owed => Ending::Drained,
+            _ => Ending::Interrupted,
+        };
         self.stop_requests(UpstreamWrite::Closing);
         Step::Progress
     }

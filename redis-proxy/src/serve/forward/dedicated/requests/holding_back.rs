@@ -1,8 +1,8 @@
 //! Decides when a command must wait: behind a blocking command, during a write pause, while the server may be busy, or until changed settings are committed.
 
-use super::command_kind::has_uncountable_replies;
 use super::setting_changes::SETTINGS_PER_BARRIER;
 use super::{NotForwarded, Requests};
+use crate::protocol::command_kind::has_uncountable_replies;
 use crate::serve::inspect::pause::WriteCommands;
 use crate::session::hold::{BusyState, RequestKind};
 use redoubt_resp::request::RequestHead;

@@ -16,7 +16,7 @@ impl Requests {
         for (number, reply) in (reply_count + 1..).zip(replies) {
             let is_error = matches!(reply.kind, b'-' | b'!');
             self.counts.replies = number;
-            self.client_state.on_reply(number, is_error);
+            self.sharing.on_reply(number, is_error);
             self.settings.on_reply(number, is_error);
             if let Some(unanswered) = &mut self.unanswered {
                 unanswered.on_replies(number);

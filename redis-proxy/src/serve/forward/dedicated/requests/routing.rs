@@ -31,7 +31,7 @@ impl Requests {
                     .track(head, &self.scanner, number, self.transaction.is_open())
                 {
                     Ok(()) => match self
-                        .replacement_in_shard(head, number)
+                        .replaced_arguments(head, number)
                         .or_else(|| self.with_smaller_backlog(head))
                     {
                         Some(args) => {

@@ -7,6 +7,7 @@
 use super::clients::{ClientTable, read_into};
 use crate::serve::forward::shared::client::{AfterReplies, ParseOutcome};
 use crate::serve::forward::shared::pipeline::{ClientKey, Pipeline};
+use crate::serve::keep::ending::Ending;
 use crate::session::hold::Busy;
 use redoubt_types::limits::CLIENT_READ_BYTES_MIN;
 use std::task::Poll;
@@ -61,11 +62,11 @@ impl ClientTable {
         let has_new_input = !was_read && (client.next.is_some() || !client.arrival.input.is_empty());
         let has_more = match read_into(client, &mut self.scratch, &self.common.env) {
             _ if self.draining => {
-                client.after_replies = AfterReplies::Ends;
+                client.after_replies = AfterReplies::Ends(Ending::Drained);
                 false
             }
             Poll::Ready(Some(0)) if !has_new_input => {
-                client.after_replies = AfterReplies::Ends;
+                client.after_replies = AfterReplies::Ends(Ending::Closed);
                 false
             }
             Poll::Ready(Some(1..)) => true,
@@ -119,7 +120,7 @@ impl ClientTable {
         {
             match read {
                 Some(0) if client.is_idle() => {
-                    client.after_replies = AfterReplies::Ends;
+                    client.after_replies = AfterReplies::Ends(Ending::Closed);
                     return self.close_or_move(slot);
                 }
                 // The client has closed its side. A later read will report the close again, after the buffered input has been handled.

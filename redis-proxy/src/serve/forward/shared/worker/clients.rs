@@ -14,6 +14,7 @@ use crate::serve::forward::reply_budget::warn_of_eviction;
 use crate::serve::forward::shared::client::{AfterReplies, SharedClient};
 use crate::serve::forward::shared::pipeline::{ClientKey, Pipeline};
 use crate::serve::forward::shared::shareable::ShareableCommands;
+use crate::serve::keep::ending::Ending;
 use crate::session::Session;
 use crate::session::hold::{EarlyRelease, ReadKeys};
 use redoubt_env::Env;
@@ -130,7 +131,7 @@ impl ClientTable {
         {
             if !anchor.poll_is_idle(cx) {
                 // The server has closed the client's own connection, for example because of a `CLIENT KILL`.
-                client.after_replies = AfterReplies::Ends;
+                client.after_replies = AfterReplies::Ends(Ending::Closed);
             } else if self.is_dissolved {
                 client.after_replies = AfterReplies::Moves(None);
             }
@@ -182,7 +183,7 @@ impl ClientTable {
     pub(super) fn close_or_move(&mut self, slot: ClientKey) {
         let client = self.remove_client(slot.key);
         self.departures
-            .start(client, &self.plain, &self.common, &self.session, self.draining);
+            .start(client, &self.plain, &self.common, &self.session);
     }
 
     /// Drops each client that has a held reply or a waiting command that is older than `deadline`.

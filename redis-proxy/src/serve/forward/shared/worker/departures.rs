@@ -7,7 +7,6 @@ use super::spare::Spares;
 use crate::serve::accept::closing::ClosingClient;
 use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::accept::thread_state::ThreadContext;
-use crate::serve::forward::dedicated::busy_client::BusyClientState;
 use crate::serve::forward::dedicated::serve_dedicated;
 use crate::serve::forward::moving_client::{MovingClient, RequestPosition};
 use crate::serve::forward::shared::client::{AfterReplies, SharedClient};
@@ -47,7 +46,6 @@ impl Departures {
         plain: &Arc<ShareableCommands>,
         common: &Arc<ThreadContext>,
         session: &Arc<Session>,
-        is_draining: bool,
     ) {
         let env = common.env.clone();
         match client.after_replies {
@@ -61,7 +59,7 @@ impl Departures {
                         first,
                         shareable: Arc::clone(plain),
                         unsent_replies: client.outbox.take_released(),
-                        busy_state: BusyClientState::default(),
+                        ..RequestPosition::default()
                     },
                 };
                 if let Some(anchor) = anchor {
@@ -72,11 +70,12 @@ impl Departures {
                 self.dedicated_tasks
                     .push(env.spawn(serve_dedicated(common, session, moving, groups)));
             }
-            AfterReplies::Stays | AfterReplies::Ends => {
+            AfterReplies::Stays => debug_assert!(false, "a client that stays has left its worker"),
+            AfterReplies::Ends(ending) => {
                 let closing = ClosingClient {
                     conn: client.arrival.conn,
                     released: client.outbox.take_released(),
-                    is_drained: is_draining,
+                    ending,
                 };
                 common.closing.close(closing, client.arrival.permit);
             }

@@ -6,6 +6,7 @@
 use super::clients::{ClientTable, read_into};
 use crate::serve::forward::shared::client::{AfterReplies, SharedClient};
 use crate::serve::forward::shared::pipeline::ClientKey;
+use crate::serve::keep::ending::Ending;
 use redoubt_types::limits::CLIENT_READ_BYTES_MAX;
 use std::task::Poll;
 
@@ -53,7 +54,7 @@ impl ClientTable {
         let ended: Vec<ClientKey> = self.queue.slots().iter().filter(is_ended).copied().collect();
         for slot in &ended {
             let client = &mut self.clients[slot.key];
-            client.after_replies = AfterReplies::Ends;
+            client.after_replies = AfterReplies::Ends(Ending::Drained);
             if client.may_detach(true) {
                 self.close_or_move(*slot);
             }

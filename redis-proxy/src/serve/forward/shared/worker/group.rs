@@ -110,7 +110,7 @@ impl GroupWorker {
         while poll_timer(cx, &mut self.dissolved, &common.env, RELEASE_DEADLINE) {
             // A closing client that does not read its last replies would keep the next group with this identity from starting.
             clients.drop_clients(|client| {
-                matches!(client.after_replies, AfterReplies::Ends) && client.outbox.held_since().is_none()
+                matches!(client.after_replies, AfterReplies::Ends(_)) && client.outbox.held_since().is_none()
             });
         }
         if server.pipeline.batches_in_flight() == 0 {

@@ -11,6 +11,7 @@ use crate::serve::forward::shared::client::{AfterReplies, ParseOutcome};
 use crate::serve::forward::shared::pipeline::ClientKey;
 use crate::serve::forward::shared::shareable::ShareableCommands;
 use crate::serve::inspect::pause::{self, PauseKind, WriteCommands};
+use crate::serve::keep::ending::Ending;
 use crate::session::Session;
 use crate::session::hold::{Busy, BusyState};
 use crate::session::watched::Watched;
@@ -212,9 +213,11 @@ impl BatchSender {
                 }
                 ParseOutcome::Stopped => return,
                 // The next round finds the client stopped, and closes it.
-                ParseOutcome::Incomplete if clients.draining => client.after_replies = AfterReplies::Ends,
+                ParseOutcome::Incomplete if clients.draining => {
+                    client.after_replies = AfterReplies::Ends(Ending::Drained)
+                }
                 ParseOutcome::Incomplete => match read_into(client, &mut clients.scratch, &self.common.env) {
-                    Poll::Ready(Some(0)) => client.after_replies = AfterReplies::Ends,
+                    Poll::Ready(Some(0)) => client.after_replies = AfterReplies::Ends(Ending::Closed),
                     Poll::Ready(Some(_)) => {}
                     Poll::Ready(None) => return clients.drop_client(slot),
                     Poll::Pending => return,

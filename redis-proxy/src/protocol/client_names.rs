@@ -1,5 +1,4 @@
-//! Remembers the names that a client has set while it uses a shared connection to the server. If the client moves to a dedicated
-//! connection, the names are restored there.
+//! Remembers the names that a client has set, so that the proxy can set them on another connection.
 
 use redoubt_resp::request::RequestHead;
 
@@ -10,23 +9,40 @@ const COMMANDS: [&[&str]; 3] = [
     &["CLIENT", "SETINFO", "LIB-VER"],
 ];
 
+/// The value of one of [`COMMANDS`].
+#[derive(Debug)]
+pub(super) struct Name(usize, Box<[u8]>);
+
+impl Name {
+    /// Returns the name that a `CLIENT SETNAME` or `SETINFO` sets.
+    pub(super) fn set_by(head: &RequestHead) -> Option<Self> {
+        let matches = |words: &&[&str]| words.iter().enumerate().all(|(at, word)| head.is(at, word));
+        let kind = COMMANDS.iter().position(matches)?;
+        Some(Name(kind, head.arg(COMMANDS[kind].len()).into()))
+    }
+
+    pub(super) fn of_client(value: &[u8]) -> Self {
+        Name(0, value.into())
+    }
+}
+
 /// The client's latest value for each of [`COMMANDS`]. Nearly every client has some, so only the values are kept.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientNames([Option<Box<[u8]>>; COMMANDS.len()]);
 
 impl ClientNames {
+    pub(super) fn set(&mut self, Name(kind, value): Name) {
+        self.0[kind] = Some(value);
+    }
+
     /// Remembers a `CLIENT SETNAME` or `SETINFO`. `head` must contain all arguments of the command.
     pub(crate) fn remember(&mut self, head: &RequestHead) {
-        for (words, value) in COMMANDS.iter().zip(&mut self.0) {
-            if words.iter().enumerate().all(|(at, word)| head.is(at, word)) {
-                *value = Some(head.arg(words.len()).into());
-            }
-        }
+        Name::set_by(head).into_iter().for_each(|name| self.set(name));
     }
 
     /// Remembers a client name that was set by a command other than `CLIENT SETNAME`.
     pub(crate) fn remember_name(&mut self, name: &[u8]) {
-        self.0[0] = Some(name.into());
+        self.set(Name::of_client(name));
     }
 
     /// Returns the commands that restore the names.

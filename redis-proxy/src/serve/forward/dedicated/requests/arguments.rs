@@ -1,4 +1,4 @@
-//! Changes the arguments of a shard's scans, and of its commands that remove a password. A command that is too large to buffer stays
+//! Changes the arguments of scans, and of a shard's commands that remove a password. A command that is too large to buffer stays
 //! unchanged.
 
 use super::Requests;
@@ -30,7 +30,7 @@ impl Requests {
     }
 
     /// Returns the arguments that the server gets in place of the client's. `number` is the command's number, if replies can be counted.
-    pub(super) fn replacement_in_shard(
+    pub(super) fn replaced_arguments(
         &mut self,
         head: &RequestHead,
         number: Option<u64>,
@@ -43,7 +43,7 @@ impl Requests {
                 .extend(number.map(|number| ScanReply { number, queued }));
             return None;
         }
-        if head.is(0, "acl") && head.is(1, "setuser") {
+        if head.is(0, "acl") && head.is(1, "setuser") && self.peers.shard().is_some() {
             // The user may have `nopass`, or be gone, by the time that the server executes this command.
             let may_run_late = self.transaction.is_open() || self.is_blocked(self.counts.replies);
             if may_run_late || self.settings.may_drop_passwords() {

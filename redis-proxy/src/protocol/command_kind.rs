@@ -1,4 +1,4 @@
-//! Recognizes the commands that change how a dedicated connection is served.
+//! Recognizes the commands that block, or that change how a connection's replies arrive.
 
 use redoubt_env::planted;
 use redoubt_resp::command_table::{CommandInfo, CommandTable};
@@ -46,20 +46,20 @@ pub(crate) fn subscribes(head: &RequestHead) -> bool {
 }
 
 /// Whether the command changes the server's functions.
-pub(super) fn changes_functions(head: &RequestHead, commands: Option<&CommandTable>) -> bool {
+pub(crate) fn changes_functions(head: &RequestHead, commands: Option<&CommandTable>) -> bool {
     head.is(0, "function")
         && (is_any(head, 1, &["load", "delete", "flush", "restore"])
             || has_flag(head, commands, |it| it.is_write))
 }
 
 /// Whether the command makes the client receive invalidations.
-pub(super) fn begins_to_cache(head: &RequestHead) -> bool {
+pub(crate) fn begins_to_cache(head: &RequestHead) -> bool {
     let to_channel = || head.args.iter().skip(1).any(|arg| arg == "__redis__:invalidate");
     (head.is(0, "client") && head.is(1, "tracking")) || (head.is(0, "subscribe") && to_channel())
 }
 
 /// Whether the server answers the command never, or several times.
-pub(super) fn has_uncountable_replies(head: &RequestHead) -> bool {
+pub(crate) fn has_uncountable_replies(head: &RequestHead) -> bool {
     subscribes(head)
         || is_any(head, 0, &["unsubscribe", "punsubscribe", "sunsubscribe"])
         || debugs_scripts(head)

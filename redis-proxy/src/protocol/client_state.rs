@@ -1,0 +1,283 @@
+//! Records the state that a client's commands leave on a server's connection, and returns the commands that repeat it on another one.
+//!
+//! The server alone judges a command. So a command changes the record only when the server's reply accepts it (H31). The record has the
+//! [`Identity`], the [`ClientNames`], the open transaction, and whether the client watches keys. This module does no I/O.
+
+use super::client_names::{ClientNames, Name};
+use super::identity::{Credentials, Identity};
+use super::login::{Step, steps};
+use super::resp_version::Protocol;
+use bytes::Bytes;
+use redoubt_env::planted;
+use redoubt_resp::request::RequestHead;
+use redoubt_resp::stream::encoded;
+use redoubt_types::limits::IDENTITY_CHANGES_MAX;
+use std::collections::VecDeque;
+use std::fmt;
+
+/// The most unanswered changes, including those of transactions. A client with more has an incomplete record.
+const PENDING_MAX: usize = 4096;
+/// A command that no server knows. It aborts a transaction.
+const ABORT: &[u8] = b"*1\r\n$14\r\nREDOUBT-ABORTS\r\n";
+
+/// A command that repeats a part of a client's state. This type has no `Debug`, because it may hold a password.
+#[derive(Clone)]
+pub(crate) struct Repeated {
+    pub(crate) bytes: Bytes,
+    /// Whether the server must accept the command.
+    pub(crate) is_required: bool,
+}
+
+impl Repeated {
+    pub(crate) fn new(args: &[&[u8]], is_required: bool) -> Self {
+        let bytes = encoded(args);
+        Repeated { bytes, is_required }
+    }
+
+    /// Returns the bytes of all `commands`.
+    pub(crate) fn pipeline(commands: &[Repeated]) -> Bytes {
+        let parts = Vec::from_iter(commands.iter().map(|command| &command.bytes[..]));
+        parts.concat().into()
+    }
+}
+
+/// Returns the commands that give a new connection this identity and these names.
+pub(crate) fn greeting(identity: &Identity, names: &ClientNames) -> Vec<Repeated> {
+    let required = |args: &[&[u8]]| Repeated::new(args, true);
+    let login = identity.credentials.as_ref();
+    let commands = [
+        login.map(|login| required(&[b"AUTH", &login.user, &login.password])),
+        (identity.protocol == Protocol::Resp3).then(|| required(&[b"HELLO", b"3"])),
+        (identity.db != 0).then(|| required(&[b"SELECT", identity.db.to_string().as_bytes()])),
+        identity.is_readonly.then(|| required(&[b"READONLY"])),
+    ];
+    let names = names.commands().into_iter();
+    let names = names.map(|args| Repeated::new(&args, false));
+    commands.into_iter().flatten().chain(names).collect()
+}
+
+/// The effect of a command, if the server accepts it.
+#[derive(Debug)]
+enum Change {
+    Auth(Credentials),
+    Select(u32),
+    Hello(Protocol, Option<Credentials>, Option<Name>),
+    Name(Name),
+    ReadOnly(bool),
+    Multi,
+    Exec,
+    Discard,
+    Watch,
+    Unwatch,
+    Reset,
+    /// The proxy can't tell the effect. The value says whether even a refused command may log the client in.
+    Unclear(bool),
+}
+
+impl Change {
+    fn of(head: &RequestHead, is_exact: bool) -> Option<Self> {
+        let is = |word| head.is(0, word);
+        Some(match steps(head)[..] {
+            [] if is("multi") => Change::Multi,
+            [] if is("exec") => Change::Exec,
+            [] if is("discard") => Change::Discard,
+            [] if is("watch") => Change::Watch,
+            [] if is("unwatch") => Change::Unwatch,
+            [] if is("reset") => Change::Reset,
+            [] if is("readonly") || is("readwrite") => Change::ReadOnly(is("readonly")),
+            [] if is_exact => Change::Name(Name::set_by(head)?),
+            [] => Name::set_by(head).map(|_| Change::Unclear(false))?,
+            [Step::Login(user, password)] if is_exact => Change::Auth(Credentials::new(user, password)),
+            [Step::Select(db)] => Change::Select(db),
+            [Step::Version(protocol)] => {
+                protocol.map_or(Change::Unclear(false), |it| Change::Hello(it, None, None))
+            }
+            [Step::Version(Some(protocol)), ref options @ ..] if is_exact => Self::hello(protocol, options),
+            [Step::Version(_), ..] => Change::Unclear(true),
+            _ => Change::Unclear(false),
+        })
+    }
+
+    fn hello(protocol: Protocol, options: &[Step<'_>]) -> Self {
+        let (mut login, mut name) = (None, None);
+        for option in options {
+            match *option {
+                Step::Login(user, password) if login.is_none() => {
+                    login = Some(Credentials::new(user, password));
+                }
+                Step::Name(value) => name = Some(Name::of_client(value)),
+                _ => return Change::Unclear(true),
+            }
+        }
+        Change::Hello(protocol, login, name)
+    }
+
+    fn concerns_transaction(&self) -> bool {
+        use Change::*;
+        matches!(self, Multi | Exec | Discard | Watch | Unwatch)
+    }
+}
+
+/// The state of one client.
+#[derive(Default)]
+pub(crate) struct ClientState {
+    identity: Identity,
+    names: ClientNames,
+    /// The commands since `MULTI`, while a transaction is open. Only [`ClientState::queue`] adds to them.
+    transaction: Option<Vec<Repeated>>,
+    is_watching: bool,
+    /// Whether the server has accepted a change that this record lacks.
+    is_incomplete: bool,
+    /// Whether a refused command may have logged the connection in. Redis 7.0 accepts the login of a `HELLO` before it refuses the name.
+    has_doubtful_login: bool,
+    /// The changes that wait for a reply, each with the number of its command.
+    pending: VecDeque<(u64, Change)>,
+}
+
+impl fmt::Debug for ClientState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ClientState").field(&self.identity).finish()
+    }
+}
+
+impl ClientState {
+    pub(crate) fn new(identity: Identity, names: ClientNames) -> Self {
+        ClientState {
+            identity,
+            names,
+            ..Self::default()
+        }
+    }
+
+    /// Records that command `number` was sent. `is_exact` says whether `head` holds all arguments as the server reads them.
+    pub(crate) fn on_command(&mut self, number: u64, head: &RequestHead, is_exact: bool) {
+        let Some(change) = Change::of(head, is_exact) else {
+            return;
+        };
+        let large_changes = self.pending.iter().filter(|(_, it)| !it.concerns_transaction());
+        let has_room = change.concerns_transaction() || large_changes.count() < IDENTITY_CHANGES_MAX;
+        match has_room && self.pending.len() < PENDING_MAX {
+            true => self.pending.push_back((number, change)),
+            false => self.is_incomplete = true,
+        }
+    }
+
+    /// Adds command `number` to the open transaction, if there is one. Call this function before [`ClientState::on_reply`].
+    pub(crate) fn queue(&mut self, number: u64, bytes: Bytes, is_error: bool) {
+        let Some(queued) = &mut self.transaction else {
+            return;
+        };
+        // Only some servers abort a transaction because of these two commands. So the next server decides.
+        let is_nested =
+            matches!(self.pending.front(), Some((it, Change::Multi | Change::Watch)) if *it == number);
+        let bytes = if is_error && !is_nested {
+            ABORT.into()
+        } else {
+            bytes
+        };
+        if !is_error || queued.last().is_none_or(|last| last.bytes != bytes) {
+            queued.push(Repeated {
+                bytes,
+                is_required: !is_error,
+            });
+        }
+    }
+
+    /// Records the server's reply to command `number`.
+    pub(crate) fn on_reply(&mut self, number: u64, is_error: bool) {
+        if self.pending.front().is_some_and(|(next, _)| *next == number)
+            && let Some((_, change)) = self.pending.pop_front()
+        {
+            self.apply(change, is_error);
+        }
+    }
+
+    fn apply(&mut self, change: Change, is_error: bool) {
+        let in_transaction = self.is_in_transaction();
+        match change {
+            // Even a refused `EXEC` ends the transaction.
+            Change::Exec if in_transaction => (self.transaction, self.is_watching) = (None, false),
+            Change::Hello(_, Some(_), _) | Change::Unclear(true) if is_error => {
+                self.has_doubtful_login = true
+            }
+            _ if is_error => {}
+            Change::Discard => (self.transaction, self.is_watching) = (None, false),
+            Change::Reset => {
+                (self.identity, self.names) = Default::default();
+                (self.transaction, self.is_watching) = (None, false);
+            }
+            Change::Multi => self.transaction = Some(Vec::new()),
+            Change::Watch => self.is_watching = true,
+            Change::Unwatch => self.is_watching &= in_transaction,
+            Change::Exec => {}
+            Change::Select(db) if db == self.identity.db => {}
+            // The server has only queued the command, and may never run it.
+            _ if in_transaction => self.is_incomplete = true,
+            Change::Auth(credentials) => self.identity.credentials = Some(credentials),
+            Change::Select(db) => self.identity.db = db,
+            Change::Hello(protocol, credentials, name) => {
+                self.identity.protocol = protocol;
+                self.identity.credentials = credentials.or(self.identity.credentials.take());
+                name.into_iter().for_each(|name| self.names.set(name));
+            }
+            Change::Name(name) => self.names.set(name),
+            Change::ReadOnly(is_readonly) => self.identity.is_readonly = is_readonly,
+            Change::Unclear(_) => self.is_incomplete = true,
+        }
+    }
+
+    /// Records a command together with its reply. `command` MUST be whole, and every earlier command MUST have its reply.
+    pub(crate) fn record(&mut self, command: &Bytes, is_error: bool) {
+        if let Some(head) = RequestHead::whole(command) {
+            self.on_command(0, &head, true);
+        }
+        self.queue(0, command.clone(), is_error);
+        self.on_reply(0, is_error);
+    }
+
+    /// Forgets the commands that have no reply, because they did not run.
+    pub(crate) fn forget_pending(&mut self) {
+        self.pending.clear();
+    }
+
+    /// Returns the identity that the server's connection has for certain. A change that waits for its reply makes it uncertain.
+    pub(crate) fn identity(&self) -> Option<&Identity> {
+        let is_changing = self.pending.iter().any(|(_, it)| !it.concerns_transaction());
+        (!self.is_incomplete && !self.has_doubtful_login && !is_changing).then_some(&self.identity)
+    }
+
+    pub(crate) fn protocol(&self) -> Protocol {
+        self.identity.protocol
+    }
+
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.transaction.is_some()
+    }
+
+    pub(crate) fn is_watching(&self) -> bool {
+        self.is_watching
+    }
+
+    pub(crate) fn into_names(self) -> ClientNames {
+        self.names
+    }
+
+    /// Returns the commands that repeat the state, or `None` if the record is incomplete. They don't repeat a `WATCH`.
+    ///
+    /// The commands come in rounds. The server MUST accept a round before it gets the next one. Otherwise a refused login or `MULTI` would
+    /// let it run the queued commands.
+    pub(crate) fn rounds(&self) -> Option<VecDeque<Vec<Repeated>>> {
+        let mut first = greeting(&self.identity, &self.names);
+        if self.identity.credentials.is_some() && planted::on("kept_without_login") {
+            first.remove(0);
+        }
+        let mut rounds = VecDeque::from([first]);
+        if let Some(queued) = &self.transaction {
+            rounds.extend([vec![Repeated::new(&[b"MULTI"], true)], queued.clone()]);
+        }
+        (!self.is_incomplete).then_some(rounds)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,167 @@
+//! Stays with a client while one master after another serves it, or tells the proxy that has forwarded the client how its visit has ended.
+
+use super::closing::ClosingClient;
+use super::incoming::IncomingClient;
+use super::route::{ShardReplica, identify_client, other_region_serves, route_client};
+use super::thread_state::{ThreadContext, drain_requested, wait_for_session};
+use crate::cell::serving_cell::ServingCell;
+use crate::serve::keep::ending::Ending;
+use crate::serve::keep::lend::{Returned, lend};
+use crate::serve::keep::{Keeper, KeptClient};
+use crate::session::watched::wait_until;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How long a command waits for a new master before it tries the former one, to which only the link may have failed.
+const SAME_MASTER_AFTER: Duration = Duration::from_millis(500);
+/// Idle clients log in at the new master within this range of milliseconds, so that they don't delay the clients with a command.
+const IDLE_DELAY_MS: std::ops::Range<u64> = 500..2500;
+
+/// Serves a client that has just connected.
+pub(super) async fn serve_client(common: Arc<ThreadContext>, replica: ShardReplica, arrival: IncomingClient) {
+    let Some(arrival) = Box::pin(identify_client(&common, arrival)).await else {
+        return;
+    };
+    // A client that follows the master would cut this connection at the next handover, while a command is on its way.
+    let has_found_standby = common.writer_location.borrow().other_serving_cell().is_some()
+        && !common.may_have_virtual_ip.load(Ordering::Relaxed);
+    match &common.keeper {
+        _ if arrival.wants_ending => {
+            report_ending(&common, &replica, arrival).await;
+        }
+        Some(keeper) if !arrival.is_forwarded && (keeper.keeps_own_clients || has_found_standby) => {
+            keep(&common, keeper, &replica, arrival).await;
+        }
+        _ => Box::pin(route_client(&common, &replica, arrival)).await,
+    }
+}
+
+/// Serves a client that another proxy keeps, and then sends that proxy the last byte.
+async fn report_ending(
+    common: &ThreadContext,
+    replica: &ShardReplica,
+    mut arrival: IncomingClient,
+) -> Option<()> {
+    let (permit, (lent, returned)) = (arrival.permit.twin(), lend(Box::new(arrival.conn)));
+    arrival.conn = lent;
+    Box::pin(route_client(common, replica, arrival)).await;
+    let Returned { conn, is_complete } = returned.await.ok()?;
+    let ending = Box::pin(permit.take_visit().ending(&common.env, is_complete)).await;
+    common
+        .closing
+        .close(ClosingClient::new(*conn, ending.last_byte(), ending), permit);
+    Some(())
+}
+
+/// Lends a client to each master in turn, until the client must be closed.
+async fn keep(
+    common: &ThreadContext,
+    keeper: &Keeper,
+    replica: &ShardReplica,
+    arrival: IncomingClient,
+) -> Option<()> {
+    let IncomingClient {
+        conn,
+        input,
+        peer,
+        port,
+        permit,
+        ..
+    } = arrival;
+    let mut client = Box::new(keeper.keep(&common.env, conn, input));
+    let wait_max = common.options.release_deadline;
+    let ending = loop {
+        let (lent, returned) = lend(client);
+        let arrival = IncomingClient {
+            port,
+            is_kept: true,
+            ..IncomingClient::new(lent, peer.clone(), permit.twin())
+        };
+        Box::pin(route_client(common, replica, arrival)).await;
+        let Returned { conn, is_complete } = returned.await.ok()?;
+        client = conn;
+        let visit = permit.take_visit();
+        // Don't make a client wait for a barrier that can't save it.
+        let ending = match visit.needs_barrier() && client.obstacle(Ending::Interrupted, wait_max).is_some() {
+            true => Ending::Closed,
+            false => Box::pin(visit.ending(&common.env, is_complete)).await,
+        };
+        if let Some(why) = client.obstacle(ending, wait_max) {
+            if client.is_refused() || (ending != Ending::Closed && !client.has_left()) {
+                keeper.lost.fetch_add(1, Ordering::Relaxed);
+                tracing::debug!(
+                    peer,
+                    why,
+                    "closing a client that can't go on with the next master"
+                );
+            }
+            // A forwarded client may not expect the close, even if the serving cell has meant it.
+            break is_complete.then_some(visit.cell.map_or(ending, |_| Ending::Interrupted))?;
+        }
+        client.park(ending);
+        let former = visit.into_cell();
+        if Box::pin(wait_parked(common, keeper, &mut client, former))
+            .await
+            .is_none()
+        {
+            break ending;
+        }
+        keeper.resumed.fetch_add(1, Ordering::Relaxed);
+    };
+    let (conn, last_reply) = client.into_conn();
+    common
+        .closing
+        .close(ClosingClient::new(conn, last_reply, ending), permit);
+    Some(())
+}
+
+/// Waits until a parked client should go to the next master. `former` is the cell to which it was forwarded. Returns `None` if the client
+/// has left, or no master will come.
+async fn wait_parked(
+    common: &ThreadContext,
+    keeper: &Keeper,
+    client: &mut KeptClient,
+    former: Option<ServingCell>,
+) -> Option<()> {
+    let (env, _parked) = (&common.env, keeper.count_parked());
+    let next_master = async || {
+        let (mut serving, mut location) = (common.serving.clone(), common.writer_location.clone());
+        tokio::select! {
+            biased;
+            _ = wait_for_session(&mut serving) => {}
+            () = wait_until(&mut location, |known| known.other_serving_cell().is_some_and(|it| Some(&it) != former.as_ref())) => {}
+        }
+    };
+    let idle_delay = async {
+        next_master().await;
+        let delay = IDLE_DELAY_MS.start + env.random_nonzero() % (IDLE_DELAY_MS.end - IDLE_DELAY_MS.start);
+        env.sleep(Duration::from_millis(delay)).await;
+    };
+    let is_due = async {
+        tokio::select! {
+            biased;
+            has_command = poll_fn(|cx| client.poll_command(cx)) => has_command.then_some(())?,
+            () = idle_delay => {}
+        }
+        let mut location = common.writer_location.clone();
+        let has_left = wait_until(&mut location, |known| {
+            former.is_none() || known.other_serving_cell() != former
+        });
+        let _is_same_master = env.timeout(SAME_MASTER_AFTER, has_left).await.is_err();
+        env.timeout(common.options.release_deadline, async {
+            if client.has_scripts() {
+                client.script_turn = Arc::clone(&keeper.script_turns).acquire_owned().await.ok();
+            }
+        })
+        .await
+        .ok()
+    };
+    tokio::select! {
+        biased;
+        () = drain_requested(common) => None,
+        _ = other_region_serves(common) => None,
+        due = is_due => due,
+    }
+}

@@ -1,0 +1,112 @@
+//! Keeps a client's connection open while the master changes.
+//!
+//! > A proxy sends a command to a master again only if it has proof that the command did not run, or if the command can't write. It keeps
+//! > a connection only if the new master accepts all its state. Otherwise it closes the connection.
+//!
+//! The proxy that has the client's socket keeps the client. That is the serving cell, a standby or a front. It wraps the socket in a
+//! [`KeptClient`], and lends that to one master at a time. Between two masters, the client is *parked*.
+//!
+//! | module | job |
+//! |---|---|
+//! | `client` | Moves the bytes between the socket and the borrower |
+//! | `conversation` | Matches replies to commands, and decides which bytes the next master gets |
+//! | `commands` | Knows which commands may be sent twice, and which leave state that can't be repeated |
+//! | `scripts` | Remembers the scripts that clients rely on |
+//! | `budget` | Limits the memory for unanswered commands |
+//! | `ending` | Says what a master proves when it lets a client go |
+//! | `lend` | Gets a connection back from its borrower |
+//!
+//! The next master gets the client's state as ordinary commands. So it judges the login as it judges that of a new client (H31).
+
+mod budget;
+mod client;
+mod commands;
+mod conversation;
+pub(crate) mod ending;
+pub(crate) mod lend;
+mod scripts;
+
+pub(crate) use client::KeptClient;
+
+use crate::session::config::{Arguments, KeepClients};
+use budget::KeptBytes;
+use bytes::BytesMut;
+use conversation::Conversation;
+use redoubt_env::Env;
+use redoubt_env::net::Conn;
+use redoubt_metrics::Page;
+use scripts::ScriptStore;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::Semaphore;
+
+/// How many clients may load their scripts at one time. The later ones then find most scripts at the master.
+const SCRIPT_TURNS: usize = 16;
+
+/// The state that all kept clients of a proxy share.
+pub(crate) struct Keeper {
+    /// Whether a client that connects while this cell may be the master is kept too.
+    pub(crate) keeps_own_clients: bool,
+    scripts: Arc<ScriptStore>,
+    bytes: Arc<KeptBytes>,
+    pub(crate) script_turns: Arc<Semaphore>,
+    pub(crate) resumed: AtomicU64,
+    pub(crate) lost: AtomicU64,
+    /// Each parked client holds a clone.
+    parked: Arc<()>,
+}
+
+impl Keeper {
+    /// Returns `None` if the proxy keeps no client.
+    pub(crate) fn new(arguments: &Arguments) -> Option<Arc<Self>> {
+        let config = &arguments.config;
+        // Sentinel clients and a virtual IP cut their connections to a former master. They must not find a command on its way there.
+        let is_followed =
+            arguments.has_virtual_ip || config.sentinel.is_some() || config.sentinel_tls_listen.is_some();
+        let keeper = Keeper {
+            keeps_own_clients: arguments.keep_clients == KeepClients::All || !is_followed,
+            scripts: Arc::default(),
+            bytes: KeptBytes::new(arguments.kept_bytes_max as usize),
+            script_turns: Arc::new(Semaphore::new(SCRIPT_TURNS)),
+            resumed: AtomicU64::default(),
+            lost: AtomicU64::default(),
+            parked: Arc::default(),
+        };
+        (arguments.keep_clients != KeepClients::None).then(|| Arc::new(keeper))
+    }
+
+    /// Begins to keep a client. `input` has the bytes that were read from it already.
+    pub(crate) fn keep(&self, env: &Env, conn: Box<dyn Conn>, input: BytesMut) -> KeptClient {
+        let conversation = Conversation::new(input, Arc::clone(&self.scripts), self.bytes.share());
+        KeptClient::new(env.clone(), conn, conversation)
+    }
+
+    /// Counts a client as parked, until the result is dropped.
+    pub(crate) fn count_parked(&self) -> Arc<()> {
+        Arc::clone(&self.parked)
+    }
+
+    pub(crate) fn add_metrics(&self, page: &mut Page) {
+        page.gauge(
+            "parked_clients",
+            "Clients that have left one master, and wait for the next",
+            Arc::strong_count(&self.parked) as u64 - 1,
+        );
+        page.gauge(
+            "kept_bytes",
+            "Bytes of unanswered commands, which count against --kept-bytes-max",
+            self.bytes.used() as u64,
+        );
+        let outcomes = [("kept", &self.resumed), ("closed", &self.lost)];
+        page.counters(
+            "interrupted_clients",
+            "Clients whose master has handed over or failed",
+            outcomes.map(|(outcome, count)| {
+                (
+                    vec![("outcome", outcome.to_owned())],
+                    count.load(Ordering::Relaxed),
+                )
+            }),
+        );
+    }
+}

@@ -1,0 +1,179 @@
+//! Knows which commands may be sent to a second master. This module is pure.
+//!
+//! A front has no server that it could ask, so the commands are listed here. A command that is missing from a list closes its client.
+
+use crate::protocol::command_kind::{has_uncountable_replies, is_any};
+use bytes::Bytes;
+use redoubt_resp::command_table::is_known;
+use redoubt_resp::request::RequestHead;
+use redoubt_resp::stream::encoded;
+use std::time::Duration;
+
+/// The reads that depend only on the keys that they name. A test compares this list with a server's own table.
+pub(super) const PLAIN_READS: &str = "bitcount bitfield_ro bitpos dump exists expiretime geodist geohash geopos geosearch get getbit \
+    getrange hexists hget hgetall hkeys hlen hmget hrandfield hscan hstrlen hvals lcs lindex llen lpos lrange mget pexpiretime pttl scard \
+    sdiff sinter sismember smembers smismember srandmember sscan strlen substr sunion ttl type xlen xpending xrange xrevrange zcard zcount \
+    zlexcount zmscore zrandmember zrange zrangebylex zrangebyscore zrank zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore";
+/// Commands that change nothing outside their connection.
+const HARMLESS: &[&str] = &[
+    "auth", "echo", "hello", "multi", "ping", "select", "unwatch", "watch",
+];
+/// The subcommands of `CLIENT` that leave no state, or whose state is repeated.
+const CLIENT_COMMANDS: &[&str] = &[
+    "capa",
+    "getname",
+    "getredir",
+    "help",
+    "id",
+    "info",
+    "kill",
+    "list",
+    "pause",
+    "setinfo",
+    "setname",
+    "trackinginfo",
+    "unblock",
+    "unpause",
+];
+/// The prefixes of the modules for JSON, search, time series and probabilistic types. They keep no state for a connection.
+const DATA_MODULES: &[&str] = &["bf", "cf", "cms", "ft", "json", "tdigest", "topk", "ts"];
+/// A shorter timeout could be rounded down to 0, which means for ever.
+const TIMEOUT_MIN: Duration = Duration::from_millis(10);
+
+/// What a command means for keeping its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// The command leaves no state, or only state that a [`ClientState`](crate::protocol::client_state::ClientState) records.
+    Ordinary,
+    /// The command loads, names or removes scripts.
+    Script,
+    /// If the server accepts the command, the client may have state that can't be repeated.
+    Stateful,
+    /// After this command, replies no longer match commands, or the connection closes.
+    Last,
+}
+
+impl Kind {
+    pub(super) fn of(head: &RequestHead) -> Self {
+        let is_of_data_module = || {
+            let prefix = head.name().split(|byte| *byte == b'.').next().unwrap_or_default();
+            DATA_MODULES
+                .iter()
+                .any(|it| prefix.eq_ignore_ascii_case(it.as_bytes()))
+        };
+        match () {
+            () if has_uncountable_replies(head) || head.is(0, "quit") => Kind::Last,
+            () if is_any(head, 0, &["eval", "eval_ro", "evalsha", "evalsha_ro", "script"]) => Kind::Script,
+            () if head.is(0, "client") && !is_any(head, 1, CLIENT_COMMANDS) => Kind::Stateful,
+            () if is_known(head.name()) || is_of_data_module() => Kind::Ordinary,
+            () => Kind::Stateful,
+        }
+    }
+}
+
+/// Whether `commands` change nothing outside their connection, even if the master has run them. `in_transaction` says whether the server
+/// has accepted a `MULTI` before them.
+pub(super) fn change_nothing(
+    mut commands: impl Iterator<Item = RequestHead>,
+    mut in_transaction: bool,
+) -> bool {
+    commands.all(|head| {
+        in_transaction &= !is_any(&head, 0, &["exec", "discard", "reset"]);
+        in_transaction || is_any(&head, 0, HARMLESS) || PLAIN_READS.split(' ').any(|read| head.is(0, read))
+    })
+}
+
+/// Returns the position of a blocking command's timeout, and its unit.
+fn timeout_position(head: &RequestHead) -> Option<(usize, Duration)> {
+    if is_any(
+        head,
+        0,
+        &["blpop", "brpop", "brpoplpush", "blmove", "bzpopmin", "bzpopmax"],
+    ) {
+        return Some((head.arg_count - 1, Duration::from_secs(1)));
+    } else if is_any(head, 0, &["blmpop", "bzmpop"]) {
+        return Some((1, Duration::from_secs(1)));
+    }
+    let mut position = is_any(head, 0, &["xread", "xreadgroup"]).then_some(1)?;
+    while position < head.arg_count && !head.is(position, "streams") {
+        position += match () {
+            () if head.is(position, "block") => return Some((position + 1, Duration::from_millis(1))),
+            () if head.is(position, "group") => 3,
+            () if head.is(position, "noack") => 1,
+            () => 2,
+        };
+    }
+    None
+}
+
+/// Whether a command may have waited for the entries after a stream's end. At a second master, it would skip the entries in between.
+pub(super) fn waits_at_streams_end(head: &RequestHead) -> bool {
+    head.is(0, "xread") && timeout_position(head).is_some() && head.args.iter().any(|arg| arg == "$")
+}
+
+/// Returns a blocking command with the part of its timeout that is left after `waited`. Returns `None` if the command stays unchanged.
+pub(super) fn with_remaining_timeout(command: &Bytes, waited: Duration) -> Option<Bytes> {
+    let head = RequestHead::whole(command)?;
+    let (position, unit) = timeout_position(&head)?;
+    let given: f64 = str::from_utf8(head.args.get(position)?).ok()?.parse().ok()?;
+    let given = Duration::try_from_secs_f64(given * unit.as_secs_f64()).ok()?;
+    let left = (given > TIMEOUT_MIN).then(|| given.saturating_sub(waited).max(TIMEOUT_MIN))?;
+    let text = match unit.as_secs() {
+        0 => left.as_millis().to_string(),
+        _ => format!("{:.3}", left.as_secs_f64()),
+    };
+    let mut args = Vec::from_iter(head.args.iter().map(|arg| &arg[..]));
+    args[position] = text.as_bytes();
+    Some(encoded(&args))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_support::{encoded, head};
+
+    #[test]
+    fn a_blocking_command_keeps_only_the_rest_of_its_timeout() {
+        for (command, expected) in [
+            ("BLPOP a b 5", Some("BLPOP a b 3.500")),
+            ("blmove a b LEFT RIGHT 0.5", Some("blmove a b LEFT RIGHT 0.010")),
+            ("BZMPOP 2 1 z MIN", Some("BZMPOP 0.500 1 z MIN")),
+            (
+                "XREAD COUNT 1 BLOCK 2000 STREAMS s 1",
+                Some("XREAD COUNT 1 BLOCK 500 STREAMS s 1"),
+            ),
+            (
+                "XREADGROUP GROUP block 9 NOACK BLOCK 2000 STREAMS s >",
+                Some("XREADGROUP GROUP block 9 NOACK BLOCK 500 STREAMS s >"),
+            ),
+            ("XREAD STREAMS block 2000", None),
+            ("BLPOP a 0", None),
+            ("BLPOP a -1", None),
+            ("BLPOP a inf", None),
+            ("BLMPOP", None),
+            ("SET a 5", None),
+        ] {
+            let rewritten = with_remaining_timeout(&encoded(command).into(), Duration::from_millis(1500));
+            assert_eq!(rewritten, expected.map(|it| encoded(it).into()), "{command}");
+        }
+    }
+
+    #[test]
+    fn only_a_confirmed_transaction_makes_a_write_harmless() {
+        let check = |commands: &[&str], is_open| change_nothing(commands.iter().map(|it| head(it)), is_open);
+        assert!(check(&["GET k", "SELECT 1", "hgetall h", "MULTI"], false));
+        assert!(check(&["INCR k", "EVAL x 0"], true));
+        assert!(!check(&["MULTI", "INCR k"], false));
+        assert!(!check(&["INCR k", "EXEC"], true));
+        for command in [
+            "BLPOP l 0",
+            "EVAL_RO x 0",
+            "JSON.GET k",
+            "PFCOUNT k",
+            "GETDEL k",
+            "PUBLISH c m",
+        ] {
+            assert!(!check(&[command], false), "{command}");
+        }
+    }
+}

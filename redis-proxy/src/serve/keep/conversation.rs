@@ -1,0 +1,393 @@
+//! Follows one client's commands and replies, and decides which bytes its next master gets. This module does no I/O.
+//!
+//! ```text
+//! the client sends     AUTH app secret   SELECT 2   INCR a   INCR b
+//! the old master says  +OK               +OK        :1       (drained)
+//! the new master gets  AUTH app secret   SELECT 2            INCR b
+//! the client gets      +OK               +OK        :1       :1
+//! ```
+//!
+//! A command counts as answered only once its whole reply is written to the client. So a reply that was lost on its way leaves a command
+//! that may have run, and only [`Ending::Drained`] proves that it has not.
+
+mod own_commands;
+mod unanswered;
+
+use super::budget::Share;
+use super::commands::{Kind, change_nothing, waits_at_streams_end, with_remaining_timeout};
+use super::ending::Ending;
+use super::scripts::{ClientScripts, ScriptStore};
+use crate::protocol::client_state::{ClientState, Repeated};
+use crate::protocol::resp_version::Protocol;
+use bytes::{Buf, Bytes, BytesMut};
+use own_commands::OwnCommands;
+use redoubt_env::planted;
+use redoubt_resp::reply::ReplyScanner;
+use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
+use redoubt_types::BootTime;
+use std::sync::Arc;
+use std::time::Duration;
+use unanswered::Unanswered;
+
+/// An idle client keeps its input buffer if no read has needed more than this.
+const IDLE_BYTES_MAX: usize = 512;
+/// An error's first bytes show whether the server has refused a script.
+const REPLY_START_BYTES: usize = 3;
+const REFUSED: &str = "the new master refuses the client's login, database, scripts or transaction";
+
+/// The piece of a command that the scanner returns together with its head.
+struct FirstPiece {
+    head: RequestHead,
+    bytes: Bytes,
+    is_last: bool,
+}
+
+/// One client's exchange with its masters.
+pub(super) struct Conversation {
+    /// The client's bytes that no master has got.
+    input: BytesMut,
+    has_large_input: bool,
+    scanner: RequestScanner,
+    /// A command that has left `input`, and waits for the replies before it.
+    held: Option<Box<FirstPiece>>,
+    /// The kind of the command that is being passed on.
+    kind: Kind,
+    /// The bytes that the master gets next.
+    output: Bytes,
+    unanswered: Unanswered,
+    /// The number of the client's commands that were passed on, and of their replies.
+    commands: u64,
+    replies: u64,
+    reply_scanner: ReplyScanner,
+    reply_start: Vec<u8>,
+    /// A reply of the proxy's own, which the client gets before any other bytes.
+    pub(super) own_reply: &'static [u8],
+    own_commands: Option<Box<OwnCommands>>,
+    state: ClientState,
+    scripts: ClientScripts,
+    /// Whether the client watches keys at an earlier master. Its next transaction must not run, because the keys may have changed.
+    has_lost_watch: bool,
+    /// Whether the open transaction has a command whose bytes were dropped.
+    has_partial_transaction: bool,
+    /// Since when the oldest unanswered command has waited for its reply.
+    waiting_since: BootTime,
+    /// The number of the command that may have been blocked at an earlier master.
+    resumed_command: u64,
+    /// The number of the last command that a failed master may have run.
+    repeated_until: u64,
+    /// Why the client can't be kept. Its bytes then pass unseen.
+    obstacle: Option<&'static str>,
+}
+
+impl Conversation {
+    pub(super) fn new(input: BytesMut, store: Arc<ScriptStore>, share: Share) -> Self {
+        Conversation {
+            input,
+            has_large_input: true,
+            scanner: RequestScanner::new(),
+            held: None,
+            kind: Kind::Ordinary,
+            output: Bytes::new(),
+            unanswered: Unanswered::new(share),
+            commands: 0,
+            replies: 0,
+            reply_scanner: ReplyScanner::new(),
+            reply_start: Vec::new(),
+            own_reply: b"",
+            own_commands: None,
+            state: ClientState::default(),
+            scripts: ClientScripts::new(store),
+            has_lost_watch: false,
+            has_partial_transaction: false,
+            waiting_since: BootTime::default(),
+            resumed_command: 0,
+            repeated_until: 0,
+            obstacle: None,
+        }
+    }
+
+    /// Takes bytes from the client.
+    pub(super) fn receive(&mut self, bytes: &[u8]) {
+        self.input.extend_from_slice(bytes);
+        self.has_large_input |= self.input.len() > IDLE_BYTES_MAX;
+    }
+
+    /// Returns how many of the client's bytes wait for a master.
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.input.len()
+    }
+
+    /// Whether the client's commands wait until the master has sent further replies.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.own_commands.is_some() || self.held.is_some()
+    }
+
+    pub(super) fn has_scripts(&self) -> bool {
+        self.scripts.question().is_some()
+    }
+
+    /// Whether a master has refused the client's state.
+    pub(super) fn is_refused(&self) -> bool {
+        self.obstacle == Some(REFUSED)
+    }
+
+    /// Gives up on keeping the client.
+    pub(super) fn give_up(&mut self, obstacle: &'static str) {
+        self.obstacle.get_or_insert(obstacle);
+    }
+
+    /// Whether the client's next bytes may go straight to the master.
+    pub(super) fn is_bypassed(&self) -> bool {
+        self.obstacle.is_some() && !self.has_lost_watch && !self.is_waiting()
+    }
+
+    /// Passes the next bytes for the master to `send`, at most `room` in all. Returns whether there were any.
+    pub(super) fn pass(
+        &mut self,
+        mut room: usize,
+        now: impl Fn() -> BootTime,
+        mut send: impl FnMut(&[u8]),
+    ) -> bool {
+        let full_room = room;
+        while room > 0 {
+            if self.output.is_empty() {
+                match self.next_output(&now) {
+                    Some(output) => self.output = output,
+                    None => break,
+                }
+            }
+            if self.output.len() > room {
+                send(&self.output[..room]);
+                self.output.advance(room);
+                return true;
+            }
+            send(&self.output);
+            room -= std::mem::take(&mut self.output).len();
+        }
+        room < full_room
+    }
+
+    fn next_output(&mut self, now: &impl Fn() -> BootTime) -> Option<Bytes> {
+        if let Some(own_commands) = &mut self.own_commands {
+            return own_commands.next_round().filter(|_| self.obstacle.is_none());
+        }
+        if let Some(first) = self.held.take() {
+            return self.begin_command(*first, now);
+        }
+        if self.input.is_empty() {
+            if std::mem::take(&mut self.has_large_input) {
+                self.input = BytesMut::new();
+            }
+            return None;
+        }
+        if self.is_bypassed() {
+            return Some(self.input.split().freeze());
+        }
+        let (head, event) = match self.scanner.next(&mut self.input) {
+            Ok(Some(RequestEvent::Head(head))) => (Some(head), self.scanner.next(&mut self.input)),
+            event => (None, event),
+        };
+        match (head, event) {
+            (Some(head), Ok(Some(RequestEvent::Body { bytes, last }))) => self.begin_command(
+                FirstPiece {
+                    head,
+                    bytes,
+                    is_last: last,
+                },
+                now,
+            ),
+            (None, Ok(Some(RequestEvent::Body { bytes, last }))) => {
+                self.keep(&bytes, last);
+                Some(bytes)
+            }
+            (_, Ok(_)) => None,
+            // The serving cell finds the same error, and runs nothing after it.
+            (_, Err(_)) => {
+                self.give_up("the client has made a protocol error");
+                Some(self.input.split().freeze())
+            }
+        }
+    }
+
+    /// Returns the bytes that the master gets for the start of a command, unless the command must wait.
+    fn begin_command(&mut self, first: FirstPiece, now: &impl Fn() -> BootTime) -> Option<Bytes> {
+        if self.has_lost_watch && first.head.is(0, "exec") {
+            // Only the earlier replies show whether the client still watches keys, and has a transaction.
+            if !self.unanswered.is_empty() && self.obstacle.is_none() {
+                self.held = Some(Box::new(first));
+                return None;
+            }
+            if self.state.is_in_transaction() || self.obstacle.is_some() {
+                return self.abort_transaction(first);
+            }
+        }
+        let FirstPiece { head, bytes, is_last } = first;
+        self.commands += 1;
+        self.kind = Kind::of(&head);
+        let is_resumed = self.commands == self.resumed_command;
+        if self.unanswered.is_empty() && !is_resumed {
+            self.waiting_since = now();
+        }
+        let is_login = head.is(0, "auth") || head.is(0, "hello");
+        match (is_login && is_last)
+            .then(|| RequestHead::whole(&bytes))
+            .flatten()
+        {
+            Some(whole) => self.state.on_command(self.commands, &whole, true),
+            None => self.state.on_command(self.commands, &head, !is_login),
+        }
+        if self.kind == Kind::Last {
+            self.give_up("the client has subscribed, or has changed how it gets replies");
+        }
+        self.keep(&bytes, is_last);
+        let shortened =
+            (is_resumed && is_last).then(|| with_remaining_timeout(&bytes, now().since(self.waiting_since)));
+        Some(shortened.flatten().unwrap_or(bytes))
+    }
+
+    fn keep(&mut self, piece: &Bytes, is_last: bool) {
+        if self.obstacle.is_none() && !self.unanswered.push(piece.clone(), is_last, self.kind) {
+            self.give_up("the client has had more unanswered commands than --kept-bytes-max allows");
+        }
+    }
+
+    /// Answers an `EXEC` as if a watched key had changed, and discards the transaction at the master.
+    fn abort_transaction(&mut self, exec: FirstPiece) -> Option<Bytes> {
+        if self.obstacle.is_some() || !exec.is_last {
+            // The replies can't be matched, so the master must close the connection.
+            self.give_up("the client has lost its WATCH");
+            return Some(Bytes::from_static(b"*x\r\n"));
+        }
+        self.state.record(&exec.bytes, false);
+        (self.has_lost_watch, self.has_partial_transaction) = (false, false);
+        self.own_reply = match self.state.protocol() {
+            Protocol::Resp2 => b"*-1\r\n",
+            Protocol::Resp3 => b"_\r\n",
+        };
+        let discard = OwnCommands::new([vec![Repeated::new(&[b"DISCARD"], true)]].into(), None);
+        self.own_commands.insert(Box::new(discard)).next_round()
+    }
+
+    /// Whether the master's next bytes answer the proxy's own commands.
+    pub(super) fn hides_replies(&self) -> bool {
+        self.own_commands.is_some()
+    }
+
+    /// Takes a part of the replies to the proxy's own commands, and returns its length. Returns `None` if the client must be closed.
+    pub(super) fn take_hidden(&mut self, bytes: &[u8]) -> Option<usize> {
+        let own_commands = self.own_commands.as_mut().filter(|_| self.obstacle.is_none())?;
+        let taken = self.reply_scanner.next_frame(bytes).ok().and_then(|frame| {
+            let len = frame.map_or(bytes.len(), |frame| frame.end);
+            own_commands.receive(&bytes[..len], frame.is_some(), &self.scripts)?;
+            Some(len)
+        });
+        match taken {
+            Some(_) => drop(self.own_commands.take_if(|it| it.is_done())),
+            None => self.give_up(REFUSED),
+        }
+        taken
+    }
+
+    /// Records that the client has got `bytes` from its master.
+    pub(super) fn on_delivered(&mut self, mut bytes: &[u8], now: BootTime) {
+        while !bytes.is_empty() && self.obstacle.is_none() {
+            if self.unanswered.next_kind() == Kind::Script {
+                let missing = REPLY_START_BYTES - self.reply_start.len();
+                self.reply_start.extend(bytes.iter().take(missing));
+            }
+            match self.reply_scanner.next_frame(bytes) {
+                Ok(Some(frame)) if !frame.is_push() && !self.unanswered.is_empty() => {
+                    self.on_reply(matches!(frame.kind, b'-' | b'!'));
+                    (bytes, self.waiting_since) = (&bytes[frame.end..], now);
+                }
+                Ok(None) => break,
+                _ => self.give_up("the client has got a message that it has not asked for"),
+            }
+        }
+        self.unanswered.settle(self.state.is_in_transaction());
+    }
+
+    fn on_reply(&mut self, is_error: bool) {
+        let (kind, in_transaction) = (self.unanswered.next_kind(), self.state.is_in_transaction());
+        self.replies += 1;
+        match self.unanswered.pop(in_transaction) {
+            Some(command) => {
+                if kind == Kind::Script {
+                    self.scripts.record(&command, &self.reply_start, in_transaction);
+                    self.reply_start.clear();
+                }
+                self.state.queue(self.replies, command, is_error);
+            }
+            None => self.has_partial_transaction |= in_transaction,
+        }
+        self.state.on_reply(self.replies, is_error);
+        self.has_lost_watch &= self.state.is_watching();
+        self.has_partial_transaction &= self.state.is_in_transaction();
+        if kind == Kind::Stateful && !is_error {
+            self.give_up("the client uses CLIENT TRACKING, a module, or other state that can't be repeated");
+        }
+    }
+
+    /// Returns why the client can't go on with another master after `ending`. A read is repeated only within `wait_max`.
+    pub(super) fn obstacle(&self, ending: Ending, now: BootTime, wait_max: Duration) -> Option<&'static str> {
+        let Some((commands, _)) = self.unanswered.all().filter(|_| !self.has_partial_transaction) else {
+            return Some("the client has more unanswered commands than --kept-bytes-max allows");
+        };
+        let mut heads = commands.filter_map(RequestHead::whole);
+        let may_have_run = ending == Ending::Interrupted && !self.unanswered.is_empty();
+        match () {
+            () if self.obstacle.is_some() => self.obstacle,
+            () if ending == Ending::Closed => Some("the server has closed the client"),
+            () if !self.reply_scanner.at_boundary() && !self.hides_replies() => {
+                Some("the client has a part of a reply")
+            }
+            () if self.state.rounds().is_none() => {
+                Some("the effect of one of the client's commands is unknown")
+            }
+            () if !may_have_run || planted::on("resent_without_proof") => {
+                let waits = heads.next().is_some_and(|head| waits_at_streams_end(&head));
+                waits.then_some("the client's XREAD would skip entries")
+            }
+            // The read itself may have crashed the server.
+            () if self.replies < self.repeated_until => {
+                Some("two masters have failed during the client's read")
+            }
+            () if now.since(self.waiting_since) >= wait_max => Some("the client has waited too long"),
+            () if !change_nothing(heads, self.state.is_in_transaction()) => {
+                Some("a write of the client may have run")
+            }
+            () => None,
+        }
+    }
+
+    /// Prepares the bytes for the next master. [`Conversation::obstacle`] MUST have returned `None` for `ending`.
+    pub(super) fn rewind(&mut self, ending: Ending) {
+        if ending == Ending::Interrupted {
+            self.repeated_until = self.replies + self.unanswered.len();
+        }
+        if !self.unanswered.is_empty() {
+            self.resumed_command = self.replies + 1;
+        }
+        let mut input = BytesMut::new();
+        if let Some((commands, partial)) = self.unanswered.all() {
+            commands.for_each(|command| input.extend_from_slice(command));
+            input.extend_from_slice(partial);
+        }
+        input.extend(self.held.take().map(|first| first.bytes));
+        input.extend_from_slice(&self.input);
+        self.unanswered.clear();
+        self.state.forget_pending();
+        (self.input, self.has_large_input, self.output) = (input, true, Bytes::new());
+        (self.scanner, self.reply_scanner) = Default::default();
+        self.commands = self.replies;
+        self.has_lost_watch = self.state.is_watching() && !planted::on("kept_watch_is_forgotten");
+        let rounds = self
+            .state
+            .rounds()
+            .map(|rounds| OwnCommands::new(rounds, self.scripts.question()));
+        self.own_commands = rounds.filter(|it| !it.is_done()).map(Box::new);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,301 @@
+//! Opens a forwarded connection, at both of its ends.
+//!
+//! ```text
+//! client ─ first bytes ─▶ this cell ─ ECHO of a marker that only cells send ─▶ the serving cell
+//!                                   ◀─ its reply ─ from here on, bytes are copied both ways
+//! ```
+//!
+//! No client is forwarded twice: a standby that receives the marker refuses it and closes the connection. So a standby must read a client's
+//! first bytes before it forwards the client. Waiting for these bytes adds no delay, because a client always sends before it receives.
+//!
+//! The serving cell is the journal's *writer*. After a writer has died, a stock server or another journal's cell may listen at its address
+//! (H26). So the standby first sends an *introduction* that names the writer's holder id and the cluster id. The standby forwards a client
+//! only if the other proxy confirms both. The holder id alone proves too little: a journal that an earlier release has recovered still names
+//! the last writer of the old cluster, and that writer may go on serving the old cluster.
+//!
+//! A proxy that [keeps](super::keep) the client asks for the last byte in its introduction. A writer of an earlier release refuses that
+//! introduction, and gets the plain one on a second connection.
+//!
+//! A writer of a still earlier release can't confirm a holder id. It can confirm only its journal's name, and only if that name is not
+//! `default`. The standby forwards clients to such a writer only while that writer keeps renewing its lease.
+
+use crate::cell::holder;
+use crate::cell::serving_cell::{ServingCell, WriterLocation};
+use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS};
+use crate::serve::accept::thread_state::{Options, ThreadContext};
+use bytes::{Buf, BytesMut};
+use redoubt_env::net::Conn;
+use redoubt_env::{Env, planted};
+use redoubt_resp::stream::encoded;
+use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN};
+use redoubt_types::{ClusterId, HolderId, JournalName};
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
+
+/// The command that a cell sends before the client's first byte. Every server replies to it, even without a login.
+const FORWARD_MARKER: &[u8] = b"*2\r\n$4\r\nECHO\r\n$27\r\nREDOUBT-PASSED-ON-BY-A-CELL\r\n";
+/// A standby's reply to `FORWARD_MARKER`.
+const STANDBY: &[u8] = b"-STANDBY this cell does not serve\r\n";
+/// The start of an introduction. The name of a holder or of a journal follows. A server replies to it with an error.
+const INTRODUCTION: &[u8] = b"*3\r\n$4\r\nECHO\r\n$15\r\nREDOUBT-JOURNAL\r\n";
+/// A proxy's reply to an introduction that names it or its journal. No server sends this reply.
+const CONFIRMED: &[u8] = b"+SAME-JOURNAL\r\n";
+/// How long a cell of the journal `default` waits for an introduction on a new connection. After this time, the cell serves the connection
+/// as an ordinary client. A standby whose introduction arrives too late tries again.
+const INTRODUCTION_WAIT: Duration = Duration::from_millis(50);
+/// How long a connection to the serving cell may take. That cell can serve behind a link whose round trip takes a second.
+const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
+/// The longest reply to `FORWARD_MARKER`.
+const REPLY_BYTES_MAX: usize = 1024;
+
+/// Returns the most specific introduction that `writer` can confirm: its holder id if possible, and otherwise the journal's name.
+fn introduction_for(
+    journal: &JournalName,
+    cluster: Option<ClusterId>,
+    writer: HolderId,
+    wants_ending: bool,
+) -> Option<Vec<u8>> {
+    match holder::confirms_itself(writer) {
+        _ if planted::on("h26_forwards_to_any_server") => None,
+        true => Some(introduction_of_holder(writer, cluster, wants_ending)),
+        false => introduction_of_journal(journal),
+    }
+}
+
+/// Returns `None` for the journal `default`. In earlier releases, the cells of that journal neither send nor confirm an introduction.
+fn introduction_of_journal(journal: &JournalName) -> Option<Vec<u8>> {
+    (!journal.is_default()).then(|| introduction(journal.as_str()))
+}
+
+/// Returns the introduction that names `holder` and its cluster. This name contains a space character and a journal's name never does, so
+/// the two can't be confused.
+fn introduction_of_holder(holder: HolderId, cluster: Option<ClusterId>, wants_ending: bool) -> Vec<u8> {
+    let wish = if wants_ending { " with last byte" } else { "" };
+    match cluster.filter(|_| !planted::on("h26_writer_of_any_cluster")) {
+        Some(cluster) => introduction(&format!("holder {} of {cluster}{wish}", holder.get())),
+        None => introduction(&format!("holder {}{wish}", holder.get())),
+    }
+}
+
+fn introduction(name: &str) -> Vec<u8> {
+    let command = encoded(&[b"ECHO", b"REDOUBT-JOURNAL", name.as_bytes()]);
+    debug_assert!(
+        command.starts_with(INTRODUCTION),
+        "{command:?} is not an introduction"
+    );
+    command.into()
+}
+
+/// Reads until it is clear whether `input` begins with `expected`. Returns `None` when the other side is gone.
+pub(crate) async fn begins_with(
+    conn: &mut Box<dyn Conn>,
+    input: &mut BytesMut,
+    expected: &[u8],
+) -> Option<bool> {
+    while input.len() < expected.len() && expected.starts_with(input) {
+        input.reserve(CLIENT_READ_BYTES_MIN);
+        conn.read_buf(input).await.ok().filter(|read| *read > 0)?;
+    }
+    Some(input.starts_with(expected))
+}
+
+/// Confirms an introduction that names this process or its journal. Returns `None` when the client is gone, or is a cell that looks for
+/// another writer.
+pub(crate) async fn confirm_introduction(common: &ThreadContext, arrival: &mut IncomingClient) -> Option<()> {
+    let journal_introduction = introduction_of_journal(&common.options.journal);
+    if journal_introduction.is_none() {
+        let begun = begins_with(&mut arrival.conn, &mut arrival.input, INTRODUCTION);
+        // Serve the connection as an ordinary client unless it begins with an introduction. This includes a client that sends part of a
+        // command and then closes. The server decides what to do with those bytes.
+        if !matches!(common.env.timeout(INTRODUCTION_WAIT, begun).await, Ok(Some(true))) {
+            arrival.is_forwarded = arrival.input.starts_with(FORWARD_MARKER);
+            return Some(());
+        }
+    }
+    let of_holder = [true, false].map(|wants_ending| {
+        let location = common.writer_location.borrow();
+        (
+            introduction_of_holder(location.own_holder(), location.cluster(), wants_ending),
+            wants_ending,
+        )
+    });
+    for (introduction, wants_ending) in of_holder
+        .into_iter()
+        .chain(journal_introduction.map(|it| (it, false)))
+    {
+        if begins_with(&mut arrival.conn, &mut arrival.input, &introduction).await? {
+            arrival.input.advance(introduction.len());
+            (arrival.is_forwarded, arrival.wants_ending) = (true, wants_ending);
+            return arrival.conn.write_all(CONFIRMED).await.ok();
+        }
+    }
+    read_first_bytes(common, arrival).await
+}
+
+/// Reads a client's first bytes. Returns `None` when the client is gone. If the client is another cell, refuses that cell and returns
+/// `None` too.
+pub(crate) async fn read_first_bytes(common: &ThreadContext, arrival: &mut IncomingClient) -> Option<()> {
+    let IncomingClient { conn, input, .. } = arrival;
+    if begins_with(conn, input, FORWARD_MARKER).await? || begins_with(conn, input, INTRODUCTION).await? {
+        let refusal = arrival.conn.write_all(STANDBY);
+        // Ignore the result: the other side closes too.
+        let _ = common.env.timeout(CLIENT_LINGER, refusal).await;
+        return None;
+    }
+    Some(())
+}
+
+/// Whether another cell has forwarded this client. Call this after [`confirm_introduction`]. Returns `None` when the client is gone.
+pub(crate) async fn is_forwarded(arrival: &mut IncomingClient) -> Option<bool> {
+    begins_with(&mut arrival.conn, &mut arrival.input, FORWARD_MARKER).await
+}
+
+/// A connection to the serving cell.
+pub(crate) struct CellLink {
+    pub(crate) conn: Box<dyn Conn>,
+    /// The bytes that the client must get first.
+    pub(crate) early: BytesMut,
+    /// Whether the cell will say by a last byte how the connection has ended.
+    pub(super) has_last_byte: bool,
+}
+
+/// Connects to the cell `to` for the client at `peer`, and waits for the reply to `FORWARD_MARKER`.
+pub(crate) async fn connect_to_cell(
+    env: &Env,
+    options: &Options,
+    location: &watch::Receiver<WriterLocation>,
+    (peer, is_kept): (&str, bool),
+    to: &ServingCell,
+) -> io::Result<CellLink> {
+    let wants_ending = is_kept && holder::confirms_itself(to.holder);
+    match introduce(env, options, location, (peer, wants_ending), to).await {
+        Err(error) if wants_ending && error.kind() == io::ErrorKind::Unsupported => {
+            introduce(env, options, location, (peer, false), to).await
+        }
+        link => link,
+    }
+}
+
+/// Makes one attempt of [`connect_to_cell`]. The error is `Unsupported` if a proxy refuses the introduction.
+async fn introduce(
+    env: &Env,
+    options: &Options,
+    location: &watch::Receiver<WriterLocation>,
+    (peer, wants_ending): (&str, bool),
+    to: &ServingCell,
+) -> io::Result<CellLink> {
+    let peer_port = options.peer_port.as_ref();
+    let connecting = async {
+        match peer_port {
+            Some(port) => port.connect(&to.address).await,
+            None => env.net().connect(&to.address).await,
+        }
+    };
+    let connected = env.timeout(CONNECT_DEADLINE, connecting).await;
+    let mut conn = connected.map_err(|late| io::Error::new(io::ErrorKind::TimedOut, late))??;
+    if options.proxy_protocol || peer_port.is_some() {
+        conn.write_all(proxy_header(peer).as_bytes()).await?;
+    }
+    let cluster = location.borrow().cluster();
+    let introduction = introduction_for(&options.journal, cluster, to.holder, wants_ending);
+    conn.write_all(&[introduction.as_deref().unwrap_or_default(), FORWARD_MARKER].concat())
+        .await?;
+    let mut reply = BytesMut::with_capacity(REPLY_BYTES_MAX);
+    if introduction.is_some() {
+        match begins_with(&mut conn, &mut reply, CONFIRMED).await {
+            Some(true) => reply.advance(CONFIRMED.len()),
+            Some(false) if is_full(&reply) => {}
+            Some(false) => {
+                let is_proxy = begins_with(&mut conn, &mut reply, STANDBY).await == Some(true);
+                let kind = if is_proxy {
+                    io::ErrorKind::Unsupported
+                } else {
+                    io::ErrorKind::Other
+                };
+                return Err(io::Error::new(kind, "another program answers there"));
+            }
+            None => return Err(io::Error::other("it closed the connection")),
+        }
+    }
+    // This wait has no deadline. A cell that is about to serve makes all its clients wait, including this connection.
+    loop {
+        if is_full(&reply) {
+            // The client gets this error.
+            return Ok(CellLink {
+                conn,
+                early: reply,
+                has_last_byte: false,
+            });
+        }
+        if let Some(end) = end_of_reply(&reply)? {
+            return Ok(CellLink {
+                conn,
+                early: reply.split_off(end),
+                has_last_byte: wants_ending,
+            });
+        }
+        if reply.len() >= REPLY_BYTES_MAX || conn.read_buf(&mut reply).await? == 0 {
+            return Err(io::Error::other("it closed the connection"));
+        }
+    }
+}
+
+/// Whether the other cell refused the connection because it has too many clients.
+fn is_full(reply: &[u8]) -> bool {
+    reply
+        .strip_prefix(b"-")
+        .is_some_and(|error| error.starts_with(TOO_MANY_CLIENTS.as_bytes()))
+}
+
+/// Returns the PROXY header that a load balancer would send for the client at `peer`.
+fn proxy_header(peer: &str) -> String {
+    match peer.parse() {
+        Ok(SocketAddr::V4(at)) => format!("PROXY TCP4 {} 0.0.0.0 {} 0\r\n", at.ip(), at.port()),
+        Ok(SocketAddr::V6(at)) => format!("PROXY TCP6 {} :: {} 0\r\n", at.ip(), at.port()),
+        Err(_) => "PROXY UNKNOWN\r\n".to_owned(),
+    }
+}
+
+/// Returns the end of the reply to `FORWARD_MARKER`, if all of it has arrived.
+///
+/// # Errors
+/// When the reply says that the cell does not serve.
+fn end_of_reply(reply: &[u8]) -> io::Result<Option<usize>> {
+    if reply.starts_with(b"-STANDBY") {
+        return Err(io::Error::other("that cell is a standby"));
+    }
+    let line = |from: usize| {
+        let at = reply[from..].windows(2).position(|w| w == b"\r\n")?;
+        Some(from + at + 2)
+    };
+    Ok(match reply.first() {
+        // The echoed marker has no line break, so its length need not be parsed.
+        Some(b'$') => line(0).and_then(line),
+        // An error, for example because a login is required.
+        _ => line(0),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn end_of_the_marker_reply_is_found() {
+        let echoed = b"$27\r\nREDOUBT-PASSED-ON-BY-A-CELL\r\n+PONG\r\n";
+        let end = echoed.len() - 7;
+        for cut in 0..end {
+            assert_eq!(end_of_reply(&echoed[..cut]).unwrap(), None, "{cut}");
+        }
+        assert_eq!(end_of_reply(echoed).unwrap(), Some(end));
+        let refused = b"-NOAUTH Authentication required.\r\n";
+        assert_eq!(end_of_reply(refused).unwrap(), Some(refused.len()));
+        assert!(end_of_reply(STANDBY).is_err());
+        assert!(
+            FORWARD_MARKER.starts_with(b"*2\r\n$4\r\nECHO\r\n$27\r\n") && FORWARD_MARKER.len() == 19 + 27 + 2
+        );
+    }
+}

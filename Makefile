@@ -58,7 +58,7 @@ help-all:
 help.up = build, and run a whole cluster on this machine (Ctrl-C stops it; the data stays in $(DIR); PORT_BASE=N for other ports)
 up: servers
 	$(CARGO) build --release $(PROGRAMS)
-	$(TARGET)/release/redoubt dev up --cells 2 --dir $(DIR) $(if $(PORT_BASE),--port-base $(PORT_BASE))
+	$(TARGET)/release/redoubt dev up --cells 2 --front --dir $(DIR) $(if $(PORT_BASE),--port-base $(PORT_BASE))
 
 help.packages = build an archive and a Debian package of all programs, into $(TARGET)/packages
 packages:

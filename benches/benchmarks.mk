@@ -1,7 +1,7 @@
 # The benchmarks. The Makefile includes this file.
 
 .PHONY: bench-build bench bench-stock bench-append bench-connections bench-bases bench-compaction bench-journals bench-shards
-.PHONY: bench-standby-reads bench-regions bench-open
+.PHONY: bench-standby-reads bench-front bench-regions bench-open
 
 # The benchmarks measure the programs as the packages have them.
 bench-build:
@@ -42,6 +42,10 @@ bench-shards: servers bench-build
 help.bench-standby-reads = the CPU time and round trips of a current read at a standby (ARGS=costs or ARGS=round-trips for one part)
 bench-standby-reads: servers networks bench-build
 	$(TARGET)/dist/redoubt-bench standby-reads $(ARGS)
+
+help.bench-front = the delay of a handover for 1,000 kept clients, their rates, and a front beside HAProxy (ARGS="--baseline DIR" compares with another build)
+bench-front: servers networks bench-build
+	$(TARGET)/dist/redoubt-bench front $(ARGS)
 
 help.bench-regions = a mirror that is 100 ms away: its delay, the pause of a switch, and its catch-up
 bench-regions: servers networks bench-build

@@ -6,7 +6,7 @@ NEW_SEEDS = $(foreach variable,$(SEED_VARIABLES),$(variable)=$(or $($(variable))
 # Long runs test the release programs. They use Cargo's own runner, because nextest ends a test that runs for long.
 LONG_RUN = $(NEW_SEEDS) REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACKTRACE=0 $(CARGO) test --workspace $(PLANTED)
 
-.PHONY: sentinel-clients replica-readers cluster-clients rolling-clients planned-events three-hosts from-sentinel examples day regions
+.PHONY: sentinel-clients replica-readers cluster-clients rolling-clients planned-events three-hosts front-clients from-sentinel examples day regions
 .PHONY: ui-check nightly release simulator simulate simulate-planted record-planted compare hunt outages remedies memory-limits
 .PHONY: server-faults calm hosts client-mode folds adoption configurations journals shards operator members handovers kubernetes
 .PHONY: record-greetings fuzz stores
@@ -58,7 +58,16 @@ planned-events: servers networks clients test-build
 HOST_TESTS = $(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all --no-capture -E
 help.three-hosts = deployments of `redoubt setup` under systemd, through faults, routine changes and each recovery of the manual
 three-hosts: system-tools test-build
-	$(HOST_TESTS) 'test(privileged::three_hosts::) & not test(::from_sentinel::)'
+	$(HOST_TESTS) 'test(privileged::three_hosts::) & not test(/::(from_sentinel|front)::/)'
+
+help.front-clients = six libraries behind a front, while every server is upgraded and every host reboots; needs Go, a JDK, Maven and phpredis
+front-clients: system-tools test-build
+	@php --ri redis >/dev/null || { echo 'Install PHP with phpredis: apt-get install --no-install-recommends php-cli php-redis' >&2; exit 1; }
+	go build -C tests/clients/go -buildvcs=false -o "$(abspath $(CLIENTS))/go/front" ./front
+	rm -rf $(CLIENTS)/java
+	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
+		org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
+	$(HOST_TESTS) 'test(privileged::three_hosts::front::)'
 
 help.from-sentinel = the move from three real Sentinels, with the old master killed at each step; prints the longest pauses
 from-sentinel: system-tools test-build
@@ -135,6 +144,7 @@ compare: servers versions release
 	COMPARE_COMMANDS=$(COMPARE_COMMANDS) $(LONG_RUN) --test system -- --exact --nocapture --test-threads=1 \
 		proxy::same_as_redis::a_random_program_is_answered_as_by_a_plain_server \
 		proxy::same_as_redis::clients_with_users_and_databases_are_answered_as_by_a_plain_server \
+		proxy::same_as_redis::during_handovers_kept_clients_are_answered_as_by_a_plain_server \
 		proxy::same_as_redis::while_a_script_runs_every_command_is_answered_as_by_a_plain_server
 	COMPARE_COMMANDS=$(COMPARE_COMMANDS) $(LONG_RUN) --test system -- --include-ignored --nocapture --test-threads=1 proxy::same_as_replica::
 

@@ -12,6 +12,7 @@ mod catch_up;
 mod compaction;
 mod connections;
 mod cpu;
+mod front;
 mod generator;
 mod journals;
 mod load;
@@ -75,6 +76,8 @@ enum Benchmark {
     Shards(shards::ShardsArgs),
     /// The CPU time and the latency of a current read at a standby, beside a read at the master.
     StandbyReads(standby_reads::StandbyReadsArgs),
+    /// The delay of a handover for 1,000 kept clients, their rates, and a front beside HAProxy.
+    Front(front::FrontArgs),
     /// A mirror that is 100 ms away: its delay, the pause of a switch, and its catch-up. Use `make bench-regions`.
     Regions,
     /// The relay of one zone: used by `targets round-trips`.
@@ -102,6 +105,7 @@ async fn main() -> ExitCode {
         Benchmark::Journals(args) => until_interrupted(journals::run(args)).await,
         Benchmark::Shards(args) => until_interrupted(shards::run(args)).await,
         Benchmark::StandbyReads(args) => until_interrupted(standby_reads::run(args)).await,
+        Benchmark::Front(args) => until_interrupted(front::run(args)).await,
         Benchmark::Regions => until_interrupted(regions::run()).await,
         Benchmark::Relay(args) => relay::run(&args).map_err(|e| format!("the relay can't listen: {e}")),
         Benchmark::Generator => {

@@ -11,6 +11,8 @@ use std::io;
 use std::path::Path;
 use time::OffsetDateTime;
 
+/// The role of a front, which is not a [`Role`].
+pub(crate) const FRONT: &str = "front";
 /// The CA's certificate. Every host gets a copy.
 const CA: &str = "ca.pem";
 /// The CA's private key.
@@ -45,7 +47,7 @@ pub(crate) fn issue_and_revoke(env: &Env, args: &Certs) -> Result<(), Failure> {
     for (mut subject, journals) in subjects {
         let kind = match subject.role {
             Role::Reader if args.mirror.contains(&subject.name) => "mirror",
-            Role::Reader if args.front.contains(&subject.name) => "front",
+            Role::Reader if args.front.contains(&subject.name) => FRONT,
             role => role.name(),
         };
         let mut role = kind.to_owned();
@@ -163,7 +165,7 @@ fn sign(
     check_directory(env, dir, subject)?;
     let signed = match role {
         "mirror" => authority.sign_mirror(subject, journals, now(env)),
-        "front" => authority.sign_front(subject, journals, now(env)),
+        FRONT => authority.sign_front(subject, journals, now(env)),
         _ => authority.sign_limited(subject, journals, now(env)),
     };
     let signed = signed
@@ -220,7 +222,7 @@ pub(crate) fn files_in(dir: &Path) -> ClusterTls {
     }
 }
 
-/// Issues a certificate for the loopback address in `dir`. `dev up` issues new ones at each start.
+/// Issues a certificate for the loopback address in `dir`. `dev up` issues new ones at each start. The name [`FRONT`] gives that role.
 pub(crate) fn for_loopback(env: &Env, dir: &Path, role: Role, name: &str) -> Result<ClusterTls, Failure> {
     let subject = Subject {
         name: name.to_owned(),
@@ -234,7 +236,7 @@ pub(crate) fn for_loopback(env: &Env, dir: &Path, role: Role, name: &str) -> Res
         &authority(env, dir)?.0,
         &subject,
         &[],
-        subject.role.name(),
+        if name == FRONT { FRONT } else { role.name() },
     )?;
     Ok(files_in(&dir.join(name)))
 }

@@ -5,10 +5,11 @@
 
 mod current_reads;
 mod haproxy;
+pub(crate) mod kept;
 mod lost_zone;
 mod no_acked_write_lost;
 mod outages;
-mod planned;
+pub(crate) mod planned;
 mod read_replica;
 mod replica_commands;
 mod replica_readers;

@@ -75,6 +75,9 @@ pub(crate) struct Up {
     /// With 2, a second region mirrors the first. Its ports are 500 higher [default: what DIR last ran with, else 1].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=2))]
     pub(crate) regions: Option<u16>,
+    /// Also run a front for the first master, 5 above the first port. Its clients keep their connections when the master changes.
+    #[arg(long, conflicts_with = "shards")]
+    pub(crate) front: bool,
     /// Use TLS for all connections to the journal nodes, with certificates generated in DIR/tls.
     #[arg(long)]
     pub(crate) tls: bool,
@@ -117,12 +120,15 @@ pub(crate) enum ComponentKind {
     Proxy,
     /// The replay that feeds the redis-servers.
     Replay,
+    /// A proxy without a server.
+    Front,
 }
 
 impl ComponentKind {
     /// All kinds in shutdown order. While a component stops, it may still need the kinds that come later in this list. The proxy answers its
     /// clients and appends the master's last bytes to the journal, and the replay feeds them to the replicas.
-    pub(crate) const SHUTDOWN_ORDER: [ComponentKind; 5] = [
+    pub(crate) const SHUTDOWN_ORDER: [ComponentKind; 6] = [
+        Self::Front,
         Self::Proxy,
         Self::Master,
         Self::Replica,
@@ -138,6 +144,7 @@ impl ComponentKind {
             Self::Replica => "replica",
             Self::Proxy => "proxy",
             Self::Replay => "replay",
+            Self::Front => "front",
         }
     }
 
@@ -152,7 +159,9 @@ impl std::str::FromStr for ComponentKind {
     fn from_str(word: &str) -> Result<Self, String> {
         let known = Self::SHUTDOWN_ORDER.into_iter().find(|k| k.word() == word);
         known.ok_or_else(|| {
-            format!("{word:?} is not a kind of component: choose journal, master, replica, proxy or replay")
+            format!(
+                "{word:?} is not a kind of component: choose journal, master, replica, proxy, replay or front"
+            )
         })
     }
 }

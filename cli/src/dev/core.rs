@@ -14,7 +14,7 @@ mod actions;
 pub(crate) use actions::{Action, Event, Notice, Ticket};
 
 use super::layout::ComponentSpec;
-use crate::args::ComponentKind::{self, Journal, Master, Proxy, Replay, Replica};
+use crate::args::ComponentKind::{self, Front, Journal, Master, Proxy, Replay, Replica};
 use crate::args::RestartPolicy;
 use redoubt_types::BootTime;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(crate) fn stop_timeout(kind: ComponentKind) -> Duration {
         Master | Replica => 30,
         // A proxy sends its last replies, appends the last captured bytes and releases the lease.
         Proxy => 15,
-        Journal => 10,
+        Journal | Front => 10,
         Replay => 5,
     })
 }
@@ -145,7 +145,7 @@ impl Core {
         match event {
             Event::Begin => self.spawn_kinds(&[Journal]),
             Event::Bootstrapped => self.spawn_kinds(&[Replay]),
-            Event::ReplayListens => self.spawn_kinds(&[Master, Replica, Proxy]),
+            Event::ReplayListens => self.spawn_kinds(&[Master, Replica, Proxy, Front]),
             Event::Healthy => {
                 if self.phase == ClusterPhase::Starting {
                     self.phase = ClusterPhase::Healthy;

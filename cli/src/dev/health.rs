@@ -145,7 +145,10 @@ impl HealthChecker {
                 self.call(&reads, &["EXISTS", "greeting"]).await?;
                 Ok(format!("answers reads at {reads}"))
             }
-            ComponentKind::Proxy => {
+            ComponentKind::Front if role != RegionRole::Source => {
+                Ok(format!("waits, because its journal's role is {role}"))
+            }
+            ComponentKind::Proxy | ComponentKind::Front => {
                 let pong = self.call(&part.address(), &["PING"]).await?;
                 match pong.as_str() {
                     Some("PONG") => Ok("answers PING".to_owned()),

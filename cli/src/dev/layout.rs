@@ -1,7 +1,7 @@
 //! Defines the components of a cluster on one machine: their names, ports and shutdown order. This module does no I/O.
 //!
 //! With `--port-base B` (7000 by default), the proxy has port B, the journal nodes B+101 …, the master B+201, the replicas B+211 … and the
-//! replay B+301. Metrics are at B+1 (proxy), B+2 (replay) and B+111 … (journal nodes). The web page is at B+8.
+//! replay B+301. Metrics are at B+1 (proxy), B+2 (replay) and B+111 … (journal nodes). The web page is at B+8. A front is at B+5, with its metrics at B+6.
 //!
 //! Each further cell has its own master (B+202 …), proxy (B+10 …) and replay (B+302 …). If a cell's proxy has port P, the cell's metrics
 //! are at P+1 and P+2. With several cells, that proxy also answers Sentinel clients on P+3 and serves replica reads on P+4.
@@ -16,7 +16,7 @@
 //!
 //! A second region has the same layout at B+500. Its components continue the numbers of the first region.
 
-use crate::args::ComponentKind::{self, Journal, Master, Proxy, Replay, Replica};
+use crate::args::ComponentKind::{self, Front, Journal, Master, Proxy, Replay, Replica};
 use redoubt_shards::shard_name;
 use redoubt_types::JournalName;
 use serde::{Deserialize, Serialize};
@@ -52,7 +52,7 @@ pub(crate) struct ComponentSpec {
     pub(crate) metrics_port: Option<u16>,
     /// Its port on the cluster bus, if it is the proxy or the master of a shard.
     pub(crate) bus_port: Option<u16>,
-    /// Its cell, counted from 1, or `None` for journal nodes.
+    /// Its cell, counted from 1, or `None` for journal nodes and a front.
     pub(crate) cell: Option<u16>,
     /// Whether its cell never takes over.
     pub(crate) is_read_replica: bool,
@@ -279,6 +279,29 @@ impl Layout {
             parts.push(part);
         }
         parts
+    }
+
+    /// Returns the front of the first region's first master.
+    ///
+    /// # Errors
+    /// When the cluster has shards. The error is a sentence for the user.
+    pub(crate) fn front(&self) -> Result<ComponentSpec, String> {
+        if self.is_sharded {
+            return Err(
+                "cluster clients find the shards themselves, and use no front: leave out --front".to_owned(),
+            );
+        }
+        Ok(ComponentSpec {
+            name: format!("{}-1", Front.word()),
+            kind: Front,
+            port: self.port_base + 5,
+            metrics_port: Some(self.port_base + 6),
+            bus_port: None,
+            cell: None,
+            is_read_replica: false,
+            journal: JournalName::default(),
+            region: 0,
+        })
     }
 
     fn parts_of_first_region(&self) -> Vec<ComponentSpec> {

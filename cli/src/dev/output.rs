@@ -101,6 +101,11 @@ impl DevOutput {
         if let Some(port) = port(ComponentKind::Proxy) {
             lines.push(format!("  redis-cli -p {port} set greeting hello"));
         }
+        if let Some(port) = port(ComponentKind::Front) {
+            lines.push(format!(
+                "  redis-cli -p {port} get greeting        # at the front"
+            ));
+        }
         if let Some(port) = port(ComponentKind::Replica) {
             lines.push(format!(
                 "  redis-cli -p {port} get greeting        # on a replica"

@@ -124,6 +124,7 @@ impl Programs {
                 }
                 (&self.proxy, args)
             }
+            ComponentKind::Front => (&self.proxy, [vec!["--front".into()], redoubt_args(&[])].concat()),
             ComponentKind::Master | ComponentKind::Replica => (&self.server, server_args(part, &cell, paths)),
         };
         if !part.kind.is_server() && !part.journal.is_default() {

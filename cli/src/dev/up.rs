@@ -68,7 +68,7 @@ pub(crate) async fn up(env: &Env, options: Up) -> Result<(), Failure> {
 fn enable_tls(env: &mut Env, paths: &Paths, programs: &mut Programs) -> Result<(), Failure> {
     let issue = |role, name| certs::for_loopback(env, &paths.tls(), role, name);
     let (node, cell) = (issue(Role::Node, "node")?, issue(Role::Writer, "cell")?);
-    let admin = issue(Role::Admin, "admin")?;
+    let (admin, front) = (issue(Role::Admin, "admin")?, issue(Role::Reader, certs::FRONT)?);
     *env = admin.towards_nodes(env).map_err(|e| Failure::io("use TLS", &e))?;
     let variables = admin.variables().into_iter();
     let variables: Vec<_> = variables.map(|(name, file)| format!("{name}={file}")).collect();
@@ -79,6 +79,7 @@ fn enable_tls(env: &mut Env, paths: &Paths, programs: &mut Programs) -> Result<(
     programs.add_args(ComponentKind::Journal, node.arguments());
     programs.add_args(ComponentKind::Proxy, cell.arguments());
     programs.add_args(ComponentKind::Replay, cell.arguments());
+    programs.add_args(ComponentKind::Front, front.arguments());
     Ok(())
 }
 
@@ -92,7 +93,10 @@ async fn run_with_lock(
     let files = env.files().as_ref();
     remove_cluster_file(files, paths)?;
     let layout = load_or_store_layout(files, paths, &options)?;
-    let parts = layout.parts();
+    let mut parts = layout.parts();
+    if options.front {
+        parts.push(layout.front().map_err(Failure::failed)?);
+    }
     let control = Control::listen(env, paths).map_err(Failure::at("listen on a socket in", paths.dir()))?;
     orphans::stop_all(env, paths).await?;
     ports::check_free(env, &parts).await?;

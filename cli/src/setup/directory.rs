@@ -9,7 +9,7 @@ use super::choices::Choices;
 use super::folder::{BOOTSTRAP, CERTIFICATES, MANIFEST, Manifest};
 use super::host::Host;
 use super::passwords::FormerPasswords;
-use super::plan::{self, ARCHIVE_ENV, CA, CONFIG, REMOTE, SERVER_CONFIG, Secrets, Texts};
+use super::plan::{self, ARCHIVE_ENV, CA, CONFIG, FRONT, REMOTE, SERVER_CONFIG, Secrets, Texts};
 use super::server_lines;
 use crate::args::Setup;
 use crate::failure::Failure;
@@ -174,6 +174,10 @@ pub(super) fn write(draft: &Draft<'_>, should_renew: bool) -> Result<Vec<Host>, 
     }
     if should_renew || !dir.has_certificate(ADMIN) {
         files.extend(sign(env, &authority, ADMIN, Role::Admin, None)?);
+    }
+    files.insert(format!("{FRONT}/ca.pem"), ca.clone());
+    if should_renew || !dir.has_certificate(FRONT) {
+        files.extend(sign(env, &authority, FRONT, Role::Reader, None)?);
     }
     let mut changed = Vec::new();
     for host in &choices.hosts {
@@ -395,7 +399,7 @@ fn secret_files(choices: &Choices, secrets: &Secrets) -> Texts {
         .collect()
 }
 
-/// Returns a new certificate and its key, as files in `folder`. Only the administrator's own certificate has no host.
+/// Returns a new certificate and its key, as files in `folder`. Only the certificates of the administrator and of the fronts have no host.
 fn sign(
     env: &Env,
     authority: &Authority,
@@ -404,7 +408,11 @@ fn sign(
     host: Option<&Host>,
 ) -> Result<Texts, Failure> {
     let subject = Subject {
-        name: host.map_or(role.to_string(), |host| format!("{role}-{host}")),
+        name: match host {
+            Some(host) => format!("{role}-{host}"),
+            None if folder == FRONT => certs::FRONT.to_owned(),
+            None => role.to_string(),
+        },
         role,
         hosts: Vec::from_iter(host.map(Host::to_string)),
         days: if folder == BOOTSTRAP {
@@ -413,7 +421,10 @@ fn sign(
             CERTIFICATE_DAYS
         },
     };
-    let signed = authority.sign(&subject, certs::now(env));
+    let signed = match folder {
+        FRONT => authority.sign_front(&subject, &[], certs::now(env)),
+        _ => authority.sign(&subject, certs::now(env)),
+    };
     let signed = signed
         .map_err(|e| Failure::failed(format!("can't issue a certificate for {}: {e}", subject.name)))?;
     Ok(Texts::from([

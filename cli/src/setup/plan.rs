@@ -23,6 +23,8 @@ pub(super) const REMOTE: [&str; 3] = ["tls/remote/ca.pem", "tls/remote/cert.pem"
 pub(super) const PASSWORD: &str = "secrets/password";
 pub(super) const FORMER_PASSWORDS: &str = "secrets/former-passwords";
 pub(super) const TOKEN: &str = "secrets/metrics-token";
+/// The folder that the host of an application gets as `/etc/redoubt/front`.
+pub(super) const FRONT: &str = "clients/front";
 pub(super) const TARGET: &str = "redoubt.target";
 
 // No port is that of a stock server (6379) or Sentinel (26379), so these may keep running on the same hosts.
@@ -33,6 +35,8 @@ const REPLAY_PORT: u16 = 7301;
 const NODE_METRICS_PORT: u16 = 9101;
 const REPLAY_METRICS_PORT: u16 = 9111;
 const PROXY_METRICS_PORT: u16 = 9121;
+const FRONT_PORT: u16 = 7005;
+const FRONT_METRICS_PORT: u16 = 9131;
 pub(super) const PAGE_PORT: u16 = 7009;
 pub(super) const TLS: ClientPorts = ClientPorts {
     clients: 6380,
@@ -186,8 +190,19 @@ pub(super) fn other_files(choices: &Choices, admin: &str) -> Texts {
     Texts::from([
         (format!("admin/{CONFIG}"), config),
         ("clients/addresses".to_owned(), addresses(choices)),
+        (format!("{FRONT}/front.toml"), front_config(choices)),
         ("prometheus.yaml".to_owned(), prometheus(choices, admin)),
     ])
+}
+
+fn front_config(choices: &Choices) -> String {
+    let dir = format!("{ETC}/front");
+    format!(
+        "{HEADER}{}\n[proxy]\n{}{}peer-port = {PEER_PORT}\n",
+        shared_keys(choices, &format!("{dir}/ca.pem"), &dir),
+        key("listen", &loopback(FRONT_PORT)),
+        key("metrics", &loopback(FRONT_METRICS_PORT)),
+    )
 }
 
 /// Formats a key with a string. A string of JSON is also one of TOML.

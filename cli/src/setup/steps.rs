@@ -147,7 +147,7 @@ fn later_steps(dir: &str, last: &Choices, choices: &Choices, changed: &[Host]) -
     }
     if last.cells() != choices.cells() {
         steps.push(format!(
-            "Give applications the new {dir}/clients/addresses, and monitoring the new {dir}/prometheus.yaml."
+            "Give applications the new {dir}/clients/addresses or {dir}/clients/front, and monitoring the new {dir}/prometheus.yaml."
         ));
     }
     if steps.is_empty() {

@@ -18,11 +18,12 @@ ipv6: false
 # Mutual TLS between all programs. Make the three Secrets before you install: docs/setup/helm.md has the commands.
 tls:
   enabled: true
-  # The default name of a Secret is that of the Service, with -node-tls, -cell-tls or -admin-tls.
+  # The default name of a Secret is that of the Service, with -node-tls, -cell-tls, -admin-tls or -front-tls.
   secrets:
     node: ""
     cell: ""
     admin: ""
+    front: ""
   # The keys in each Secret. cert-manager writes ca.crt, tls.crt and tls.key.
   keys:
     ca: ca.pem
@@ -101,6 +102,17 @@ cells:
       requests:
         cpu: 500m
         memory: 256Mi
+
+# A proxy in the application's own pod, which keeps its connections open while cells come and go (docs/setup/front.md).
+front:
+  # true adds a ConfigMap with the patch for an application's Deployment.
+  enabled: false
+  # The application connects to this port of localhost.
+  port: 6379
+  resources:
+    requests:
+      cpu: 50m
+      memory: 32Mi
 
 # The Service that applications connect to. Any cell that is ready takes their connections.
 service:

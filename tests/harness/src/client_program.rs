@@ -1,4 +1,4 @@
-//! Runs a Python, Java, Go or Node.js program from `tests/clients/`. Each program uses a client library as an application would.
+//! Runs a Python, Java, Go, PHP or Node.js program from `tests/clients/`. Each program uses a client library as an application would.
 //!
 //! Such a program prints one line for each check that passed. It also prints a line when the test must act, and then waits for a line on
 //! its standard input. It shares the test's standard error.
@@ -45,8 +45,29 @@ impl ClientProgram {
 
     /// Like [`ClientProgram::start`], with further environment variables.
     pub fn start_with_env(name: &str, args: &[&str], env: &[(String, String)]) -> ClientProgram {
+        let mut command = ClientProgram::command(name);
+        command.args(args).envs(env.iter().cloned());
+        ClientProgram::spawn(name, command)
+    }
+
+    /// Like [`ClientProgram::start`], in the network namespace of the process `pid`.
+    pub fn start_in_network_of(pid: u32, name: &str, args: &[&str]) -> ClientProgram {
+        let (program, mut command) = (ClientProgram::command(name).into_std(), Command::new("nsenter"));
+        command
+            .args(["--net", "--target", &pid.to_string()])
+            .arg(program.get_program());
+        command.args(program.get_args()).args(args);
+        command.envs(
+            program
+                .get_envs()
+                .filter_map(|(name, value)| Some((name, value?))),
+        );
+        ClientProgram::spawn(name, command)
+    }
+
+    fn command(name: &str) -> Command {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients");
-        let mut command = if name.ends_with(".py") {
+        if name.ends_with(".py") {
             let mut command = Command::new(installed_path("python/bin/python"));
             // `-B` stops Python from leaving compiled files in the source tree.
             command.arg("-B").arg(dir.join(name));
@@ -56,6 +77,10 @@ impl ClientProgram {
             command
                 .env("CLASSPATH", installed_path("java").join("*"))
                 .arg(dir.join(name));
+            command
+        } else if name.ends_with(".php") {
+            let mut command = Command::new("php");
+            command.arg(dir.join(name));
             command
         } else if let Some(program) = name.strip_suffix(".rs") {
             Command::new(crate::binary(program))
@@ -67,10 +92,11 @@ impl ClientProgram {
                 .env("NODE_PATH", installed_path("node/node_modules"))
                 .arg(dir.join(name));
             command
-        };
+        }
+    }
+
+    fn spawn(name: &str, mut command: Command) -> ClientProgram {
         command
-            .args(args)
-            .envs(env.iter().cloned())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true);

@@ -46,6 +46,8 @@ pub struct Options {
     pub programs: Option<PathBuf>,
     /// Whether the journal nodes use TLS.
     pub tls: bool,
+    /// Whether the cluster has a front.
+    pub front: bool,
     /// Extra arguments for each kind of component, such as `("proxy", "--lease=1s")`.
     pub args: Vec<(&'static str, String)>,
     /// Extra environment variables for all processes of the cluster, and for the `redoubt` commands that a test runs.
@@ -63,6 +65,7 @@ impl Default for Options {
             server: None,
             programs: None,
             tls: false,
+            front: false,
             args: Vec::new(),
             env: Vec::new(),
         }
@@ -93,6 +96,11 @@ impl Options {
     /// Sets whether the journal nodes use TLS.
     pub fn tls(self, tls: bool) -> Options {
         Options { tls, ..self }
+    }
+
+    /// Adds a front.
+    pub fn front(self) -> Options {
+        Options { front: true, ..self }
     }
 
     /// Adds an argument for the components of one kind.
@@ -190,6 +198,9 @@ impl DevCluster {
         command.args(["--restart", options.restart, "--output", "json"]);
         if options.tls {
             command.arg("--tls");
+        }
+        if options.front {
+            command.arg("--front");
         }
         if let Some(server) = &options.server {
             command.arg("--redis-server").arg(server);

@@ -1,7 +1,7 @@
 //! With a working journal, a planned event answers every command that ran.
 
 mod blocked;
-pub(super) mod cells;
+pub(crate) mod cells;
 mod queues;
 mod slow_clients;
 

@@ -5,6 +5,7 @@
 
 mod deployment;
 mod from_sentinel;
+mod front;
 mod passwords;
 mod recipes;
 mod site;
@@ -22,6 +23,7 @@ use site::{HOSTS, Naming, Site};
 async fn three_hosts_are_deployed_and_come_back_from_each_disaster() {
     let mut deployment = Deployment::as_in_the_manual(Naming::Names).await;
     deployment.connect_an_application();
+    deployment.install_a_front();
     deployment.assert_page_and_metrics_answer();
     let old_password = deployment.change_the_password().await;
     recipes::a_key_was_overwritten(&deployment);

@@ -1,6 +1,8 @@
 //! A client can't distinguish the proxy from its server. The tests send the same random sequence of commands (a *program*) to a plain
 //! redis-server and through the proxy. The replies must have the same bytes.
 
+use crate::failover::kept::keeping_cells;
+use crate::failover::planned::cells::hand_over;
 use crate::proxy::compare::drive::Comparison;
 use crate::proxy::compare::generate::{Generator, SentCommand, Step};
 use crate::proxy::compare::table::Coverage;
@@ -11,7 +13,9 @@ use redoubt_tests::{
     DevCluster, Options, Server, assert_catches, differences_ignoring_times, env_number, env_seed, exec,
     query, words_of,
 };
-use std::time::Instant;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 /// The number of commands in the normal suite. `make compare` sets its own number.
 const COMMANDS: u64 = 40_000;
@@ -255,6 +259,104 @@ async fn clients_with_users_and_databases_are_answered_as_by_a_plain_server() {
         covered.total()
     );
     drop(both);
+    cluster.down().await;
+}
+
+/// Whether the manual says that a handover may close this command's client or change its reply. The other tests compare these commands.
+fn differs_after_a_handover(command: &grammar::Command) -> bool {
+    let (category, name) = (command.category.as_str(), command.name.split('|').next().unwrap());
+    let names = [
+        "evalsha",
+        "evalsha_ro",
+        "migrate",
+        "object",
+        "script",
+        "wait",
+        "waitaof",
+        "watch",
+        "xautoclaim",
+        "xclaim",
+        "xinfo",
+        "xpending",
+        "xread",
+    ];
+    ["cluster", "connection", "pubsub", "server"].contains(&category) || names.contains(&name)
+}
+
+/// Compares replies at the proxy's `port` until `is_over`, and returns their number.
+fn compare_kept_clients(
+    mut generator: Generator,
+    [plain, port]: [u16; 2],
+    is_over: &AtomicBool,
+) -> Result<u64, String> {
+    let (mut both, mut covered) = (Comparison::open_sharing(plain, port, port), Coverage::default());
+    both.call_both(&[b"FLUSHALL".to_vec()]);
+    both.call_both(&[b"FUNCTION".to_vec(), b"FLUSH".to_vec()]);
+    prepare_servers(&mut generator, &mut both);
+    while !is_over.load(Ordering::Relaxed) {
+        // These connections block only with a timeout.
+        let mut step = generator.step(&both.states(), |connection| connection < 4);
+        if step.commands.iter().any(|sent| sent.silent) {
+            continue;
+        }
+        if generator.rng.percent(10) && !both.states()[step.connection].in_multi {
+            let words = words_of(generator.rng.pick(&LOGINS));
+            step.commands.insert(0, SentCommand::from_words(&words));
+        }
+        let shown = Vec::from_iter(step.commands.iter().map(SentCommand::show)).join("\n");
+        both.run(step, &mut covered)
+            .map_err(|difference| format!("{difference}, in:\n{shown}"))?;
+    }
+    Ok(covered.total())
+}
+
+#[tokio::test]
+async fn during_handovers_kept_clients_are_answered_as_by_a_plain_server() {
+    let seed = env_seed("COMPARE_SEED");
+    let handovers = (env_number("COMPARE_COMMANDS").unwrap_or(COMMANDS) / 25_000).max(1);
+    let (plain, mut cluster) = (Server::start(&[]).await, DevCluster::start(keeping_cells()).await);
+    let (mut plain_conn, mut front) = (plain.connect().await, cluster.connect("front-1").await);
+    for user in USERS {
+        exec(&mut plain_conn, ("ACL", "SETUSER", words_of(user))).await;
+        exec(&mut front, ("ACL", "SETUSER", words_of(user))).await;
+    }
+    let docs: redis::Value = query(&mut plain_conn, ("COMMAND", "DOCS")).await;
+    let info: redis::Value = query(&mut plain_conn, ("COMMAND", "INFO")).await;
+    let mut commands = grammar::read(&docs, &info);
+    commands.retain(|command| !differs_after_a_handover(command));
+    for (round, proxy) in (0..).zip(["front-1", "proxy-1", "proxy-2"]) {
+        let (generator, ports) = (
+            Generator::new(seed.wrapping_add(round), commands.clone()),
+            [plain.port, cluster.port(proxy)],
+        );
+        let is_over = Arc::new(AtomicBool::new(false));
+        let told = Arc::clone(&is_over);
+        let comparing = tokio::task::spawn_blocking(move || compare_kept_clients(generator, ports, &told));
+        let mut seconds = tokio::time::interval_at(
+            (Instant::now() + Duration::from_millis(500)).into(),
+            Duration::from_secs(1),
+        );
+        for _ in (0..handovers).take_while(|_| !comparing.is_finished()) {
+            seconds.tick().await;
+            hand_over(&cluster).await;
+        }
+        seconds.tick().await;
+        is_over.store(true, Ordering::Relaxed);
+        let replies = comparing
+            .await
+            .unwrap()
+            .unwrap_or_else(|difference| panic!("COMPARE_SEED={seed}, at {proxy}: {difference}"));
+        let differences = differences_ignoring_times(&mut plain_conn, &mut front)
+            .await
+            .unwrap();
+        assert!(
+            differences.is_empty() && replies > 0,
+            "COMPARE_SEED={seed}: {differences:#?}"
+        );
+        println!(
+            "{replies} replies compared at {proxy} during {handovers} handovers, 0 differences (COMPARE_SEED={seed})"
+        );
+    }
     cluster.down().await;
 }
 

@@ -1,9 +1,9 @@
-//! A standby forwards its clients over TLS to the serving cell's peer port. Only cells may use that port.
+//! A standby forwards its clients over TLS to the serving cell's peer port. Only cells and fronts may use that port.
 
 use super::{SOON, certs};
 use redoubt_env::Env;
 use redoubt_env::net::Net;
-use redoubt_tests::{DevCluster, Options, Program, eventually, free_port};
+use redoubt_tests::{DevCluster, Options, Program, eventually, free_port, redoubt_with_env, words_of};
 use std::io;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
@@ -17,11 +17,16 @@ async fn ask(net: &dyn Net, address: &str, request: &str) -> io::Result<String> 
 }
 
 #[tokio::test]
-async fn only_cells_may_forward_clients_over_the_tls_peer_port() {
+async fn only_cells_and_fronts_may_forward_clients_over_the_tls_peer_port() {
     let cluster = DevCluster::start(Options::default().tls(true).cells(2).replicas(0)).await;
     let hosts = ["127.0.0.2", "127.0.0.3"];
     let wanted = ["--cell", hosts[0], "--cell", hosts[1], "--reader", "reporting"];
     certs(&cluster.dir.join("tls"), &wanted).await;
+    certs(
+        &cluster.dir.join("tls"),
+        &["--front", "other", "--journals", "carts"],
+    )
+    .await;
     cluster.dev("stop", "proxy-1").await;
     cluster.dev("stop", "proxy-2").await;
 
@@ -55,7 +60,8 @@ async fn only_cells_may_forward_clients_over_the_tls_peer_port() {
 
     let address = format!("{}:{peer_port}", hosts[0]);
     let net_with_certificate = |cert_name: &str| cluster.certificate(cert_name).net(&env).unwrap().unwrap();
-    let strangers: [&dyn Net; 3] = [
+    let strangers: [&dyn Net; 4] = [
+        &net_with_certificate("other@carts"),
         &net_with_certificate("reporting"),
         &net_with_certificate("node"),
         &**env.net(),
@@ -71,4 +77,29 @@ async fn only_cells_may_forward_clients_over_the_tls_peer_port() {
     )
     .await;
     assert_eq!(keys.unwrap(), ":2");
+
+    let (address, tls) = (
+        format!("127.0.0.1:{port}"),
+        cluster.certificate("front").variables(),
+    );
+    let line = format!(
+        "--front --listen {address} --peer-port {peer_port} --endpoints {}",
+        cluster.endpoints().join(",")
+    );
+    let _front = Program::start_with_env(
+        &tls,
+        "redoubt-proxy",
+        &words_of(&line),
+        &cluster.dir.join("front.log"),
+    );
+    assert_eq!(
+        eventually("the front", SOON, || ask(&**env.net(), &address, "DBSIZE\r\n")).await,
+        ":2"
+    );
+    let tail = ["tail", "--endpoints", &cluster.endpoints().join(",")];
+    let (code, out, err) = redoubt_with_env(&tls, &tail).await;
+    assert!(
+        code != 0 && !out.contains("written") && err.contains("the role front"),
+        "{out}{err}"
+    );
 }

@@ -10,7 +10,7 @@ use redoubt_resp::stream::encoded;
 use std::time::Duration;
 
 /// The reads that depend only on the keys that they name. A test compares this list with a server's own table.
-pub(super) const PLAIN_READS: &str = "bitcount bitfield_ro bitpos dump exists expiretime geodist geohash geopos geosearch get getbit \
+const PLAIN_READS: &str = "bitcount bitfield_ro bitpos dump exists expiretime geodist geohash geopos geosearch get getbit \
     getrange hexists hget hgetall hkeys hlen hmget hrandfield hscan hstrlen hvals lcs lindex llen lpos lrange mget pexpiretime pttl scard \
     sdiff sinter sismember smembers smismember srandmember sscan strlen substr sunion ttl type xlen xpending xrange xrevrange zcard zcount \
     zlexcount zmscore zrandmember zrange zrangebylex zrangebyscore zrank zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore";
@@ -131,6 +131,8 @@ pub(super) fn with_remaining_timeout(command: &Bytes, waited: Duration) -> Optio
 mod tests {
     use super::*;
     use crate::test_support::{encoded, head};
+    use redoubt_test_server::commands::replies;
+    use redoubt_test_server::{REDIS_SERVER, ServerProcess};
 
     #[test]
     fn a_blocking_command_keeps_only_the_rest_of_its_timeout() {
@@ -155,6 +157,19 @@ mod tests {
         ] {
             let rewritten = with_remaining_timeout(&encoded(command).into(), Duration::from_millis(1500));
             assert_eq!(rewritten, expected.map(|it| encoded(it).into()), "{command}");
+        }
+    }
+
+    #[test]
+    fn a_server_marks_each_plain_read_as_one_that_neither_writes_nor_blocks() {
+        let server = ServerProcess::start(REDIS_SERVER, &[""; 0], None);
+        for name in PLAIN_READS.split(' ') {
+            let entry = String::from_utf8(replies(&server, &format!("COMMAND INFO {name}\r\n"))).unwrap();
+            let has = |flag| entry.lines().any(|line| line == flag);
+            assert!(
+                has("+readonly") && !has("+may_replicate") && !has("+blocking"),
+                "{name}: {entry}"
+            );
         }
     }
 

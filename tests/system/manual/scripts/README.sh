@@ -17,6 +17,12 @@ run 'export REDOUBT_ENDPOINTS'
 run 'redoubt status'
 printed leader
 
+eventually status_has '[.cells[] | select(.unfit == null)] | length == 2'
+epoch=$(redoubt status --output json | jq .epoch)
+run 'redis-cli -p 7005'
+printed '^50$'
+status_has ".epoch > $epoch"
+
 counts() { sed -En '/^[0-9]+$/p' "$WORK/logs/counter"; }
 has_counted() { (($(counts | wc -l) >= $1)); }
 counter_continues() { eventually has_counted $(($(counts | wc -l) + 3)); }

@@ -16,17 +16,18 @@ await_replica
 redoubt compact
 start_redis target 10.0.0.9 6379
 spawn feeder redoubt-replay --into redis://10.0.0.9 --metrics 127.0.0.1:9106
+spawn front redoubt-proxy --front --listen 127.0.0.1:7005 --metrics 127.0.0.1:9107
 
 awk -F '|' '
     /^Names begin with/ { split($0, parts, "`"); prefix = parts[2] }
     /^\| `/ { gsub(/[{][^}]*[}]|[`,]/, "", $2); for (n = split($2, names, " "); n; n--) print prefix names[n] }
-' "$PAGE" | sed 's/^build_info$/redoubt_journal_&\nredoubt_proxy_&\nredoubt_replay_&/' | sort >listed
+' "$PAGE" | sed 's/^build_info$/redoubt_front_&\nredoubt_journal_&\nredoubt_proxy_&\nredoubt_replay_&/' | sort >listed
 # This one exists only while a replica differs.
 sed -i /^redoubt_replay_replica_differs$/d listed
 # This one exists only with TLS. The test of SIGHUP reads it from every service.
 sed -i /^certificate_expiry_timestamp_seconds$/d listed
 
 all_are_listed() {
-    curl -fsS http://127.0.0.1:910{1..6}/metrics | grep -o '^redoubt_[a-z_]*' | sed -E 's/_(bucket|sum|count)$//' | grep -v fold | sort -u | diff listed -
+    curl -fsS http://127.0.0.1:910{1..7}/metrics | grep -o '^redoubt_[a-z_]*' | sed -E 's/_(bucket|sum|count)$//' | grep -v fold | sort -u | diff listed -
 }
 eventually all_are_listed

@@ -7,7 +7,8 @@ use super::containers::{Container, Engine, MODULE, as_text, check, documents, to
 use super::elements;
 use crate::privileged::packages::page::{Block, Page};
 use crate::privileged::packages::{repository, run_command};
-use serde_json::Value;
+use redoubt_tests::assert_contains;
+use serde_json::{Value, json};
 use std::process::Command;
 
 const CHART: &str = "packaging/helm/redoubt";
@@ -202,6 +203,8 @@ fn the_chart_passes_the_schemas_and_a_wrong_field_does_not() {
         !other.contains("tls") && !other.contains("peer-listen"),
         "{other}"
     );
+    let (passed, printed) = validate("1.29", &deployment_with_a_front(&install).0.to_string());
+    assert!(passed && printed.contains("passed for"), "{printed}");
     for (version, yaml) in [("1.29", &default), ("1.37", &default), ("1.29", &other)] {
         let (passed, printed) = validate(version, yaml);
         assert!(passed, "{printed}");
@@ -214,6 +217,27 @@ fn the_chart_passes_the_schemas_and_a_wrong_field_does_not() {
     }
     let (passed, printed) = validate("1.29", &default.replace("secretName:", "secretsName:"));
     assert!(!passed && printed.contains("secretsName"), "{printed}");
+}
+
+/// Returns the application's Deployment after the commands of docs/setup/front.md, and their Secret.
+fn deployment_with_a_front(install: &Block) -> (Value, Block) {
+    let [enable, patch] = Page::read("front.md").take("In Kubernetes");
+    assert_contains(&patch.text, &["configmap redoubt-front", "{.data.patch}"]);
+    let (secret, values) = enable.text.split_once("\nhelm upgrade").unwrap();
+    let added = resources(install, values.split_once("--reuse-values").unwrap().1);
+    let map = added.iter().find(|it| it["metadata"]["name"] == "redoubt-front");
+    let data = &map.expect("the front's ConfigMap")["data"];
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, as_text(&data["patch"])).unwrap();
+    let mut app = documents(file.path()).remove(0);
+    (app["apiVersion"], app["kind"]) = (json!("apps/v1"), json!("Deployment"));
+    (app["metadata"], app["spec"]["selector"]) = (json!({"name": "app"}), json!({}));
+    let pod = &mut app["spec"]["template"]["spec"];
+    pod["containers"] = json!([]);
+    let endpoints = &mut pod["initContainers"][0]["env"][0];
+    let key = as_text(&endpoints["valueFrom"]["configMapKeyRef"]["key"]);
+    *endpoints = json!({"name": endpoints["name"], "value": data[key]});
+    (app, enable.with_text(secret.to_owned()))
 }
 
 /// Returns the containers of pod number `ordinal` of a workload.
@@ -286,11 +310,15 @@ async fn the_charts_pods_form_a_cluster_with_tls() {
             containers.extend(pod(&resource, ordinal));
         }
     }
+    let (app, front_secret) = deployment_with_a_front(&install);
+    containers.extend(pod(&app, 0));
     let engine = Engine::boot(containers);
     engine.assert_tls();
     certificates.run(&engine.machine);
+    let (front_certificate, front_secret) = front_secret.text.split_once('\n').unwrap();
+    engine.machine.run(front_certificate);
     // Create a directory for each Secret, because a pod sees a mounted Secret as a directory.
-    for line in secrets.text.lines() {
+    for line in secrets.text.lines().chain([front_secret]) {
         let secret = line
             .strip_prefix("kubectl create secret generic ")
             .and_then(|rest| rest.split_once(" --from-file "));

@@ -147,7 +147,7 @@ impl Engine {
         }
     }
 
-    /// Checks all arguments, starts the cluster, writes through each cell, and compacts a module's data.
+    /// Checks all arguments, starts the cluster, writes through each proxy, and compacts a module's data.
     ///
     /// `server`, `bootstrap` and `admin` each select containers by the start of their command: the Redis servers, the bootstrap job, and
     /// the container in which `redoubt` commands run. `login` holds further arguments for redis-cli.
@@ -177,13 +177,13 @@ impl Engine {
                     .run(&format!("redis-cli {login} -h {} incr n", proxy.host))
             })
             .collect();
-        assert_eq!(counted, ["1", "2"]);
+        assert_eq!(counted, ["1", "2", "3"][..proxies.len().max(2)]);
         let filter = format!("redis-cli {login} -h {} bf.add filter item", proxies[0].host);
         assert_eq!(self.machine.run(&filter), "1");
         self.machine.run(&as_admin("redoubt compact"));
     }
 
-    /// Asserts that every program has a certificate, and that cells use it to forward clients.
+    /// Asserts that every program has a certificate, and that proxies use it to forward clients.
     pub(super) fn assert_tls(&self) {
         for container in self.containers_of("redoubt") {
             let has_certificate = container
@@ -193,7 +193,12 @@ impl Engine {
             assert!(has_certificate, "no certificate for {}", container.command);
         }
         for proxy in self.containers_of("redoubt-proxy") {
-            assert!(proxy.command.contains("--peer-listen"), "{}", proxy.command);
+            let flag = if proxy.command.contains("--front") {
+                "--peer-port"
+            } else {
+                "--peer-listen"
+            };
+            assert!(proxy.command.contains(flag), "{}", proxy.command);
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::privileged::deploy::{lan, wait_for_json};
 use crate::privileged::packages::machine::{Machine, System};
 use crate::privileged::packages::page::Block;
 use crate::privileged::packages::{SOON, build_package};
-use redoubt_tests::eventually;
+use redoubt_tests::{ensure, eventually};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -134,6 +134,15 @@ impl Site {
         for name in names {
             self.hosts.get_mut(*name).unwrap().power_off();
         }
+    }
+
+    /// Lets systemd stop a host's services in order, and waits until the host is off.
+    pub(super) async fn shut_down(&mut self, name: &str) {
+        let host = self.host(name);
+        host.try_run("systemctl --no-block poweroff");
+        let is_off = || async { ensure(!host.try_run("true").0, "its services are stopping") };
+        eventually("a host's shutdown", SOON, is_off).await;
+        self.kill(&[name]);
     }
 
     /// Kills these hosts, and destroys their disks.

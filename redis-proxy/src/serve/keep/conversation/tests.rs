@@ -1,1 +1,287 @@
+use super::super::budget::KeptBytes;
+use super::*;
+use crate::test_support::{at, encoded};
+use proptest::prelude::*;
 
+const WAIT_MAX: Duration = Duration::from_secs(15);
+const SHA: &str = "b858cb282617fb0956d960215c8e84d1ccf909c6";
+
+/// A conversation with a clock. Semicolons separate commands, and spaces separate replies.
+struct Script {
+    conversation: Conversation,
+    now_ms: u64,
+}
+
+fn pipeline(commands: &str) -> Vec<u8> {
+    let commands = commands.split("; ").filter(|command| !command.is_empty());
+    commands.flat_map(encoded).collect()
+}
+
+impl Script {
+    fn new() -> Self {
+        Self::with(Arc::default(), 1 << 20)
+    }
+
+    fn with(store: Arc<ScriptStore>, bytes_max: usize) -> Self {
+        let conversation = Conversation::new(BytesMut::new(), store, KeptBytes::new(bytes_max).share());
+        Script {
+            conversation,
+            now_ms: 0,
+        }
+    }
+
+    fn passed(&mut self) -> Vec<u8> {
+        let mut passed = Vec::new();
+        while self
+            .conversation
+            .pass(7, || at(self.now_ms), |bytes| passed.extend(bytes))
+        {}
+        passed
+    }
+
+    #[track_caller]
+    fn master_gets(&mut self, commands: &str) -> &mut Self {
+        let passed = self.passed();
+        assert_eq!(String::from_utf8(passed), String::from_utf8(pipeline(commands)));
+        self
+    }
+
+    fn client_sends(&mut self, commands: &str) -> &mut Self {
+        self.conversation.receive(&pipeline(commands));
+        self
+    }
+
+    /// Gives the conversation the master's replies, byte by byte.
+    fn master_says(&mut self, replies: &str) -> &mut Self {
+        for byte in (replies.replace(' ', "\r\n") + "\r\n").bytes() {
+            match self.conversation.hides_replies() {
+                true => drop(self.conversation.take_hidden(&[byte])),
+                false => self.conversation.on_delivered(&[byte], at(self.now_ms)),
+            }
+        }
+        self
+    }
+
+    #[track_caller]
+    fn runs(&mut self, commands: &str, replies: &str) -> &mut Self {
+        self.client_sends(commands)
+            .master_gets(commands)
+            .master_says(replies)
+    }
+
+    fn is_kept(&self, ending: Ending) -> bool {
+        self.conversation
+            .obstacle(ending, at(self.now_ms), WAIT_MAX)
+            .is_none()
+    }
+
+    #[track_caller]
+    fn moves(&mut self, ending: Ending) -> &mut Self {
+        assert_eq!(
+            self.conversation.obstacle(ending, at(self.now_ms), WAIT_MAX),
+            None
+        );
+        self.conversation.rewind(ending);
+        self
+    }
+}
+
+#[test]
+fn the_next_master_gets_the_state_and_then_the_unanswered_commands() {
+    let mut script = Script::new();
+    script.runs("AUTH app pw; SELECT 2; INCR a; SELECT 3; INCR b", "+OK +OK :1");
+    script.moves(Ending::Drained).master_gets("AUTH app pw; SELECT 2");
+    script.client_sends("GET c").master_says("+OK").master_gets("");
+    // A second handover may come before the first is complete.
+    script.moves(Ending::Drained).master_gets("AUTH app pw; SELECT 2");
+    script
+        .master_says("+OK +OK")
+        .master_gets("SELECT 3; INCR b; GET c")
+        .master_says("+OK :1 $-1");
+    script
+        .moves(Ending::Interrupted)
+        .master_gets("AUTH app pw; SELECT 3");
+}
+
+#[test]
+fn h31_a_refused_login_closes_the_client_before_its_next_command() {
+    let mut script = Script::new();
+    script.runs("AUTH app pw; MULTI; INCR a; EXEC", "+OK +OK +QUEUED");
+    script.moves(Ending::Drained).master_gets("AUTH app pw");
+    script.master_says("-WRONGPASS").master_gets("");
+    assert!(script.conversation.is_refused() && !script.is_kept(Ending::Drained));
+}
+
+#[test]
+fn queued_commands_follow_only_an_accepted_multi() {
+    for (reply, next) in [("+OK", "INCR a"), ("-NOPERM", "")] {
+        let mut script = Script::new();
+        script.runs("MULTI; INCR a; INCR b", "+OK +QUEUED");
+        script.moves(Ending::Interrupted).master_gets("MULTI");
+        script.master_says(reply).master_gets(next);
+    }
+}
+
+#[test]
+fn after_a_failure_only_reads_are_repeated_and_only_once() {
+    let mut script = Script::new();
+    script
+        .runs("INCR a; GET a", ":1")
+        .moves(Ending::Interrupted)
+        .master_gets("GET a");
+    assert!(!script.is_kept(Ending::Interrupted) && script.is_kept(Ending::Drained));
+    script.master_says("$-1").runs("GET a; GET b", "$-1");
+    assert!(script.is_kept(Ending::Interrupted) && !script.is_kept(Ending::Closed));
+    script.now_ms = 15_000;
+    assert!(!script.is_kept(Ending::Interrupted));
+
+    // No master has got this write.
+    let mut script = Script::new();
+    script
+        .client_sends("INCR a")
+        .moves(Ending::Interrupted)
+        .master_gets("INCR a");
+    assert!(!script.is_kept(Ending::Interrupted));
+}
+
+#[test]
+fn state_that_cannot_be_repeated_closes_the_client() {
+    for (commands, replies, is_kept) in [
+        ("GET a", "$5 ab", false),
+        ("SUBSCRIBE news", "*0", false),
+        ("CLIENT REPLY SKIP; PING", "+PONG", false),
+        ("CLIENT TRACKING on", "+OK", false),
+        ("CLIENT MAINT_NOTIFICATIONS on; CLIENT ID", "-ERR :7", true),
+        ("MYMODULE.LOGIN x", "+OK", false),
+        ("JSON.GET a; NOSUCHCOMMAND", "$-1 -ERR", true),
+        ("PING; XREAD BLOCK 0 STREAMS s $", "+PONG", false),
+        ("PING; XREAD BLOCK 0 STREAMS s 5-0", "+PONG", true),
+        ("PING", "+PONG -ERR", false),
+        ("QUIT", "+OK", false),
+    ] {
+        assert_eq!(
+            Script::new().runs(commands, replies).is_kept(Ending::Drained),
+            is_kept,
+            "{commands}"
+        );
+    }
+}
+
+#[test]
+fn a_blocked_command_waits_only_for_the_rest_of_its_timeout() {
+    let mut script = Script::new();
+    script.runs("PING; BLPOP a 5; BLPOP b 5", "+PONG");
+    for (now_ms, timeout) in [(1000, "4.000"), (4500, "0.500")] {
+        script.now_ms = now_ms;
+        script
+            .moves(Ending::Drained)
+            .master_gets(&format!("BLPOP a {timeout}; BLPOP b 5"));
+    }
+}
+
+#[test]
+fn a_transaction_after_a_lost_watch_does_not_run() {
+    let mut script = Script::new();
+    script.runs("WATCH a", "+OK").moves(Ending::Drained);
+    script
+        .client_sends("MULTI; INCR a; EXEC; WATCH a; MULTI; EXEC")
+        .master_gets("MULTI; INCR a");
+    script.master_says("+OK +QUEUED").master_gets("DISCARD");
+    assert_eq!(script.conversation.own_reply, b"*-1\r\n");
+    script.master_says("+OK").master_gets("WATCH a; MULTI; EXEC");
+
+    let mut script = Script::new();
+    script.runs("WATCH a", "+OK").moves(Ending::Drained);
+    script
+        .client_sends("UNWATCH; MULTI; EXEC")
+        .master_gets("UNWATCH; MULTI");
+    script.moves(Ending::Drained).master_gets("UNWATCH; MULTI");
+    script.master_says("+OK +OK").master_gets("EXEC");
+}
+
+#[test]
+fn missing_scripts_are_loaded_before_the_clients_commands() {
+    let (store, call) = (Arc::<ScriptStore>::default(), format!("EVALSHA {SHA} 0"));
+    let exists = format!("SCRIPT EXISTS {SHA}");
+    let load = crate::test_support::command(&[b"SCRIPT", b"LOAD", b" "]);
+    let caller = |commands: &str, replies| {
+        let mut script = Script::with(Arc::clone(&store), 1 << 20);
+        script.runs(commands, replies).client_sends("PING");
+        script
+            .moves(Ending::Drained)
+            .master_gets(&exists)
+            .master_says("*1 :0");
+        script
+    };
+    // This proxy has not seen the body. A lone call may get NOSCRIPT, but a transaction must not.
+    caller(&call, ":1").master_gets("PING");
+    assert!(
+        caller(&format!("MULTI; {call}; DISCARD"), "+OK +QUEUED +OK")
+            .conversation
+            .is_refused()
+    );
+
+    let mut loader = Script::with(Arc::clone(&store), 1 << 20);
+    loader.conversation.receive(&load);
+    assert_eq!(loader.passed(), load);
+    loader
+        .master_says(&format!("$40 {SHA}"))
+        .client_sends("PING")
+        .moves(Ending::Drained);
+    loader
+        .master_gets(&exists)
+        .master_says("*1 :1")
+        .master_gets("PING");
+
+    let mut other = caller(&call, ":1");
+    assert_eq!(other.passed(), load);
+    other.master_says(&format!("$40 {SHA}")).master_gets("PING");
+}
+
+#[test]
+fn a_client_beyond_the_budget_is_kept_again_once_it_has_its_replies() {
+    let mut script = Script::with(Arc::default(), 0);
+    let set = format!("SET a {}", "x".repeat(100_000));
+    script.runs(&format!("PING; {set}; PING"), "+PONG");
+    assert!(!script.is_kept(Ending::Drained));
+    script
+        .master_says("+OK")
+        .moves(Ending::Drained)
+        .master_gets("PING")
+        .master_says("+PONG");
+    script.runs(&format!("MULTI; {set}"), "+OK +QUEUED");
+    assert!(!script.is_kept(Ending::Drained));
+    assert!(script.runs("EXEC", "*1 +OK").is_kept(Ending::Drained));
+}
+
+proptest! {
+    /// Each step lets the client send some bytes, lets the master answer some commands, and may end with a handover.
+    #[test]
+    fn each_command_runs_once_and_in_order_wherever_a_handover_cuts_it(
+        sizes in prop::collection::vec(prop_oneof![9 => 0..40_usize, 1 => 60_000..70_000_usize], 1..8),
+        steps in prop::collection::vec((0..50_000_usize, 0..3_usize, any::<bool>()), 0..12),
+    ) {
+        let commands = Vec::from_iter(sizes.iter().enumerate().map(|(at, size)| encoded(&format!("SET {at} {}", "x".repeat(*size)))));
+        let (all, mut script) = (commands.concat(), Script::with(Arc::default(), 1 << 30));
+        let (mut rest, mut at_master, mut answered) = (&all[..], Vec::new(), 0);
+        for (bytes, answers, hands_over) in steps.into_iter().chain([(usize::MAX, usize::MAX, false)]) {
+            let sent;
+            (sent, rest) = rest.split_at(bytes.min(rest.len()));
+            script.conversation.receive(sent);
+            script.conversation.pass(bytes.min(1 << 30), || at(0), |bytes| at_master.extend(bytes));
+            for command in commands[answered..].iter().take(answers) {
+                if at_master.len() < command.len() {
+                    break;
+                }
+                prop_assert!(at_master.drain(..command.len()).eq(command.iter().copied()));
+                script.master_says("+OK");
+                answered += 1;
+            }
+            if hands_over {
+                script.moves(Ending::Drained);
+                at_master.clear();
+            }
+        }
+        prop_assert_eq!((answered, at_master.len()), (commands.len(), 0));
+    }
+}

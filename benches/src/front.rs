@@ -147,7 +147,10 @@ async fn rates(programs: Option<PathBuf>, goals: &mut Goals) -> Result<(), Strin
         },
         None => Options::default().arg("proxy", "--keep-clients=none"),
     };
-    let mut clusters = [start(baseline).await, start(Options::default()).await];
+    let mut clusters = [
+        start(baseline).await,
+        start(Options::default().arg("proxy", "--keep-clients=all")).await,
+    ];
     let mut table =
         markdown("load | baseline: operations/s | proxy's µs | kept clients: operations/s | proxy's µs");
     for load in loads() {

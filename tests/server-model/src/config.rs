@@ -74,6 +74,8 @@ pub struct Config {
     pub save_time: Duration,
     /// The version that `INFO` reports. The model behaves as Redis 7.0 in any case.
     pub version: &'static str,
+    /// Sees each command that the server executes.
+    pub on_command: fn(&[bytes::Bytes]),
 }
 
 impl Config {
@@ -93,6 +95,7 @@ impl Config {
             load_time: Duration::ZERO,
             save_time: Duration::ZERO,
             version: crate::rdb::REDIS_VERSION,
+            on_command: |_| (),
         };
         for words in args.chunk_by(|_, next| !next.starts_with("--")) {
             let name = words[0].strip_prefix("--");

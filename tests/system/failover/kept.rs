@@ -206,7 +206,7 @@ async fn a_fronts_client_outlives_the_only_cell() {
             .await
             .contains("passes clients on")
     );
-    cluster.stop("proxy-1").await;
+    cluster.dev("stop", "proxy-1").await;
     assert!(
         wait_for_route(metrics, "/ready", 503)
             .await

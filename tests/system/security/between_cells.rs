@@ -96,10 +96,15 @@ async fn only_cells_and_fronts_may_forward_clients_over_the_tls_peer_port() {
         eventually("the front", SOON, || ask(&**env.net(), &address, "DBSIZE\r\n")).await,
         ":2"
     );
-    let tail = ["tail", "--endpoints", &cluster.endpoints().join(",")];
-    let (code, out, err) = redoubt_with_env(&tls, &tail).await;
+    let rdb = cluster.dir.join("stolen.rdb");
+    let export = format!(
+        "export --to rdb {} --endpoints {}",
+        rdb.display(),
+        cluster.endpoints().join(",")
+    );
+    let (code, out, err) = redoubt_with_env(&tls, &words_of(&export)).await;
     assert!(
-        code != 0 && !out.contains("written") && err.contains("the role front"),
+        code != 0 && !rdb.exists() && err.contains("the role front"),
         "{out}{err}"
     );
 }

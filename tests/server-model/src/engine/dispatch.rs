@@ -172,6 +172,7 @@ impl Engine {
     }
 
     pub(super) fn execute(&mut self, id: ClientId, command: &Command, args: &[Bytes]) {
+        (self.config.on_command)(args);
         let outcome = match command.handler {
             Handler::Data(run) => run(&mut self.keyspace(id), args),
             Handler::Server(run) => run(self, id, args),

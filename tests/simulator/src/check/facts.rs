@@ -107,17 +107,22 @@ pub(super) fn had_epoch_at(journal: ClusterId, time: Duration) -> bool {
     first.is_some_and(|granted| granted <= time)
 }
 
-/// Checks an answered read that began at `began`. The read's connection got its first reply at `connected`. Fails if an epoch was granted
-/// between these two times.
+/// Checks an answered read that began at `began`, and that `server` has executed. The read's connection got its first reply at `connected`.
 ///
-/// A connection belongs to one epoch. Once a later epoch is granted, the next writer may acknowledge writes at any moment.
-pub(crate) fn check_read(journal: ClusterId, connected: Duration, began: Duration) {
+/// Once an epoch is granted, its writer may acknowledge writes at any moment. So no server of an earlier epoch may answer a later read.
+pub(crate) fn check_read(journal: ClusterId, connected: Duration, began: Duration, server: &str) {
     // Without a forced promotion, the other region's epochs count too (R2).
     let is_pair = cluster().setup.regions.is_some() && cluster().regions.agree_since(connected);
+    let mut cells = cluster().journals.get().into_iter().flat_map(|it| it.cells.get());
+    let cell = cells
+        .find(|cell| cell.server.name == server)
+        .expect("only cells' servers get reads");
     let later_epoch = FACTS.with_borrow(|facts| {
         let journals = facts.grants.iter().filter(|(id, _)| is_pair || **id == journal);
         let mut grants = journals.flat_map(|(_, grants)| grants);
-        let found = grants.find(|(_, (at, _))| (connected..began).contains(at));
+        let own = grants.clone().filter(|(_, (_, name))| *name == cell.name);
+        let since = own.map(|(_, (at, _))| *at).fold(connected, Duration::max);
+        let found = grants.find(|(_, (at, _))| since < *at && *at < began);
         found.map(|(epoch, (at, _))| (*epoch, *at))
     });
     if let Some((epoch, at)) = later_epoch {

@@ -59,6 +59,7 @@ fn model_config(pid: u32, args: &[String], setup: &Setup) -> redoubt_server_mode
     let mut config =
         redoubt_server_model::Config::from_args(args, pid).expect("the model knows the arguments");
     (config.load_time, config.save_time) = (setup.extras.load_time, setup.extras.save_time);
+    config.on_command = super::readers::note_server;
     config
 }
 

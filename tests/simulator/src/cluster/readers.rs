@@ -8,15 +8,32 @@ use super::{Cell, Cluster, Journal};
 use crate::check::history::{LISTS_PER_DB, List, Token};
 use crate::check::{durable, facts};
 use crate::machine::{clock, process};
+use bytes::Bytes;
 use redoubt_env::Env;
 use redoubt_resp::reply::Value;
 use redoubt_resp_client::{Connection, Error};
-use std::collections::VecDeque;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// A reader connects again once this many of its reads have no reply.
 const UNANSWERED_MAX: usize = 40;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
+
+/// Each read of a key that nobody writes has a key of its own, which begins like this.
+const UNUSED: &str = "{unused}";
+
+thread_local! {
+    /// For each such key that awaits its reply, the server that has last read it.
+    static SERVERS: RefCell<BTreeMap<Vec<u8>, String>> = RefCell::default();
+}
+
+/// Records which server executes a read. A kept connection moves between masters, so its client can't tell.
+pub(super) fn note_server(command: &[Bytes]) {
+    if let Some(key) = command.get(1).filter(|key| key.starts_with(UNUSED.as_bytes())) {
+        SERVERS.with_borrow_mut(|servers| servers.insert(key.to_vec(), process::current_name()));
+    }
+}
 
 pub(super) struct Reader {
     pub(super) env: Env,
@@ -60,19 +77,19 @@ impl Reader {
         let list = process::draw("requests", |random| {
             random.one_in(2).then(|| List(0, random.below(LISTS_PER_DB)))
         });
-        let key = list.map_or("unused".to_owned(), List::key);
         let (mut unanswered, mut burst_end) = (VecDeque::new(), self.cluster.burst_end.subscribe());
         let (mut pause, mut first_reply_at) = (self.env.timer(Duration::ZERO), None);
         while unanswered.len() < UNANSWERED_MAX {
             tokio::select! {
                 biased;
                 reply = connection.reply() => {
-                    let (reply, Some(began)) = (reply?, unanswered.pop_front()) else { break };
+                    let (reply, Some((began, key))) = (reply?, unanswered.pop_front()) else { break };
                     if let Some(list) = list {
                         self.journal.note_read(list, &reply, began);
                     }
-                    if reply.as_error().is_none() {
-                        facts::check_read(self.journal.id, *first_reply_at.get_or_insert(clock::now()), began);
+                    let server = SERVERS.with_borrow_mut(|servers| servers.remove(String::as_bytes(&key)));
+                    if let Some(server) = server.filter(|_| reply.as_error().is_none()) {
+                        facts::check_read(self.journal.id, *first_reply_at.get_or_insert(clock::now()), began, &server);
                     }
                     if !self.cluster.is_in_burst() || !unanswered.is_empty() {
                         continue;
@@ -81,7 +98,8 @@ impl Reader {
                 _ = burst_end.changed() => {}
                 () = &mut pause => {}
             }
-            unanswered.push_back(clock::now());
+            let key = list.map_or_else(|| format!("{UNUSED}{}", self.env.random_nonzero()), List::key);
+            unanswered.push_back((clock::now(), key.clone()));
             connection.send(&[&["LINDEX", &key, "-1"]]).await?;
             pause = self
                 .env

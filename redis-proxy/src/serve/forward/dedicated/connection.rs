@@ -188,6 +188,7 @@ impl Connection {
         requests.holds_behind_blocked = true;
         requests.backlog = Some(Arc::clone(&session.services.backlog));
         requests.cursor_tag = Some(CursorTag::of(session.epoch));
+        requests.repeats_removals = session.shard().is_some();
         Connection {
             send_permit: SendPermit::new(Arc::clone(session)),
             pauses: Pauses::new(Arc::clone(session), env.clone()),

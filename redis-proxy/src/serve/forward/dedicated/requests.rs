@@ -153,6 +153,8 @@ pub struct Requests {
     pub(super) unanswered: Option<UnansweredCommands>,
     /// The tag for the cursors of scans.
     pub(super) cursor_tag: Option<CursorTag>,
+    /// Whether a client may repeat the removal of a password, as it must at a shard.
+    pub(super) repeats_removals: bool,
     /// The server's backlog, which a `CONFIG SET maxmemory` may have to shrink.
     pub(super) backlog: Option<Arc<Mutex<Backlog>>>,
     /// The replies with cursors that were requested since the last `take_scans`.
@@ -199,6 +201,7 @@ impl Requests {
             counts: CommandCounts::default(),
             unanswered: None,
             cursor_tag: None,
+            repeats_removals: false,
             backlog: None,
             scans: Vec::new(),
             paused: None,

@@ -263,7 +263,7 @@ proptest! {
     ) {
         let commands = Vec::from_iter(sizes.iter().enumerate().map(|(at, size)| encoded(&format!("SET {at} {}", "x".repeat(*size)))));
         let (all, mut script) = (commands.concat(), Script::with(Arc::default(), 1 << 30));
-        let (mut rest, mut at_master, mut answered) = (&all[..], Vec::new(), 0);
+        let (mut rest, mut at_master, mut answered) = (&all[..], Vec::<u8>::new(), 0);
         for (bytes, answers, hands_over) in steps.into_iter().chain([(usize::MAX, usize::MAX, false)]) {
             let sent;
             (sent, rest) = rest.split_at(bytes.min(rest.len()));

@@ -43,7 +43,7 @@ impl Requests {
                 .extend(number.map(|number| ScanReply { number, queued }));
             return None;
         }
-        if head.is(0, "acl") && head.is(1, "setuser") && self.peers.shard().is_some() {
+        if head.is(0, "acl") && head.is(1, "setuser") && self.repeats_removals {
             // The user may have `nopass`, or be gone, by the time that the server executes this command.
             let may_run_late = self.transaction.is_open() || self.is_blocked(self.counts.replies);
             if may_run_late || self.settings.may_drop_passwords() {
@@ -85,7 +85,7 @@ mod tests {
     /// Passes inline commands in epoch 1. Returns the server's bytes, and the replies to tag.
     fn pass(is_shard: bool, lines: &str) -> (Vec<u8>, Awaited) {
         let mut requests = Requests::new(Peers::default(), "MARKER-".into());
-        requests.cursor_tag = is_shard.then(|| CursorTag::of(Epoch::FIRST));
+        (requests.cursor_tag, requests.repeats_removals) = (Some(CursorTag::of(Epoch::FIRST)), is_shard);
         let mut output = BytesMut::new();
         requests.pass(&mut BytesMut::from(lines), &mut output, usize::MAX);
         let scans = requests.take_scans().into_iter().flat_map(|(_, scans)| scans);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_shard_removes_tags() {
+    fn the_server_gets_cursors_without_tags() {
         let lines = format!("scan {OWN} COUNT 5\nHSCAN {OWN} {FOREIGN}\nSSCAN k 17\nZSCAN k\n");
         let sent = [
             encoded("scan 17 COUNT 5"),
@@ -104,8 +104,7 @@ mod tests {
             b"SSCAN k 17\nZSCAN k\n".to_vec(),
         ];
         let awaited = Vec::from_iter((1..=4).map(|number| (number, None)));
-        assert_eq!(pass(true, &lines), (sent.concat(), awaited));
-        assert_eq!(pass(false, &lines), (lines.clone().into_bytes(), Vec::new()));
+        assert_eq!(pass(false, &lines), (sent.concat(), awaited));
     }
 
     #[test]
@@ -127,6 +126,7 @@ mod tests {
     fn a_removal_stays_unchanged_behind_nopass_or_a_blocked_command_and_in_a_transaction() {
         let removal = "ACL SETUSER a <old\n";
         assert_eq!(pass(true, removal).0, encoded("ACL SETUSER a <old >old <old"));
+        assert_eq!(pass(false, removal).0, removal.as_bytes());
         for before in [
             "ACL SETUSER a nopass\n",
             "ACL DELUSER a\n",
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn a_removal_is_repeatable_once_the_blocked_command_has_its_reply() {
         let mut requests = Requests::new(Peers::default(), "MARKER-".into());
-        requests.cursor_tag = Some(CursorTag::of(Epoch::FIRST));
+        (requests.cursor_tag, requests.repeats_removals) = (Some(CursorTag::of(Epoch::FIRST)), true);
         requests.pass(
             &mut BytesMut::from("BLPOP k 1\n"),
             &mut BytesMut::new(),

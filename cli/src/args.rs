@@ -198,7 +198,7 @@ pub(crate) enum Command {
     },
     /// Show which cell served when, why that changed, and the administrators' actions.
     Events(Events),
-    /// Hand over to another cell in an orderly way. Writes pause briefly, and clients reconnect.
+    /// Hand over to another cell in an orderly way. Commands pause briefly, and some clients must reconnect.
     Failover {
         #[command(flatten)]
         journal: Journal,

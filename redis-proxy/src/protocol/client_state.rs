@@ -275,7 +275,7 @@ impl ClientState {
         if let Some(queued) = &self.transaction {
             rounds.extend([vec![Repeated::new(&[b"MULTI"], true)], queued.clone()]);
         }
-        (!self.is_incomplete).then_some(rounds)
+        (!self.is_incomplete && !self.has_doubtful_login).then_some(rounds)
     }
 }
 

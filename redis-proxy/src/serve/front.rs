@@ -21,7 +21,10 @@ use redoubt_types::limits::DRAIN_CLIENTS_MAX;
 use serde_json::json;
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
 /// Runs a front until `stop` is ready. Its clients then get the replies to the commands that they have sent.
 pub(crate) async fn run(
@@ -60,6 +63,7 @@ pub(crate) async fn run(
         client_limit: ClientLimit::new(config.clients_max),
         keeper: keeper.clone(),
     };
+    let _warnings = env.spawn(status.clone().warn_while_unready());
     let _metrics = match config.metrics.clone() {
         Some(address) => {
             let port = MetricsPort {
@@ -152,13 +156,30 @@ impl Status {
         let location = self.location.borrow();
         let Some(cell) = location.other_serving_cell() else {
             return Err(match location.writer() {
-                Some(_) => "no cell serves: run `redoubt health`".to_owned(),
+                Some(_) => "no cell serves: run `redoubt health`, and restart the front if the cluster was recovered or replaced".to_owned(),
                 None => "no journal node has named the serving cell: check --endpoints, --journal and the front's certificate".to_owned(),
             });
         };
         match self.env.failing_loops().first() {
             Some(warning) => Err(warning.to_string()),
             None => Ok(format!("passes clients on to {} at {}", cell.cell, cell.address)),
+        }
+    }
+
+    /// Logs each reason that lasts longer than a takeover does.
+    async fn warn_while_unready(self) {
+        let (mut last, mut logged) = (None, None);
+        loop {
+            let reason = self.readiness().err();
+            if reason == last && reason != logged {
+                match &reason {
+                    Some(reason) => tracing::warn!("the front's clients wait, because {reason}"),
+                    None => tracing::info!("the front forwards its clients again"),
+                }
+                logged.clone_from(&reason);
+            }
+            last = reason;
+            self.env.sleep(WARN_AFTER).await;
         }
     }
 

@@ -69,13 +69,19 @@ async fn a_handover_during_a_slow_read_loses_no_job() {
 
         reader.expect("+OK\r\n", SOON).await;
         producer.expect(":1\r\n", SOON).await;
-        let delivered = String::from_utf8(worker.read_until_closed(SOON, "the worker").await).unwrap();
+        // A standby keeps its worker, which then gets the job from one master or the other.
+        let delivered = match is_forwarded {
+            true => worker.read(SOON).await.unwrap(),
+            false => worker.read_until_closed(SOON, "the worker").await,
+        };
+        let delivered = String::from_utf8(delivered).unwrap();
         let left: Option<String> = query(&mut cluster.connect(standby.proxy).await, ("RPOP", "jobs")).await;
         let expected = match left {
-            Some(_) => "",
-            None => "*2\r\n$4\r\njobs\r\n$3\r\njob\r\n",
+            Some(_) if !is_forwarded => "",
+            _ => "*2\r\n$4\r\njobs\r\n$3\r\njob\r\n",
         };
         assert_eq!(delivered, expected, "at {proxy}, with {left:?} in the list");
+        assert!(left.is_none() || delivered.is_empty(), "the job is doubled");
     }
     cluster.down().await;
 }
@@ -123,15 +129,18 @@ async fn a_handover_waits_for_no_subscriber_paused_client_or_client_that_reads_n
         paused.send(&[b"INCR", b"paused"]).await;
         closed.push(paused);
     }
+    let mut kept = closed.pop().unwrap();
     hand_over(&cluster).await;
 
+    // The pause ends with its master. The standby has kept its client.
+    kept.expect(":1\r\n", SOON).await;
     for mut client in closed {
         client
             .assert_closed_without_data(SOON, "a subscriber or a paused client")
             .await;
     }
-    let has_run: bool = query(&mut cluster.connect(standby.proxy).await, ("EXISTS", "paused")).await;
-    assert!(!has_run, "a paused write ran without a reply");
+    let runs: u64 = query(&mut cluster.connect(standby.proxy).await, ("GET", "paused")).await;
+    assert_eq!(runs, 1, "a paused write ran without a reply");
     let log = cluster.log(serving.proxy);
     assert!(!log.contains("some clients still wait for replies"), "{log}");
     drop(non_readers);

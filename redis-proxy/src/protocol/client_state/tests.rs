@@ -58,12 +58,7 @@ fn h31_an_unclear_command_makes_the_identity_uncertain() {
     for commands in [
         &["-HELLO 3 AUTH u pw SETNAME bad", "SELECT 1"][..],
         &["-HELLO 3 SETNAME me AUTH u pw"],
-    ] {
-        assert_eq!(after(commands).identity(), None, "{commands:?}");
-        assert!(!repeated(commands).unwrap().contains("AUTH"));
-    }
-    for commands in [
-        &["HELLO 4"][..],
+        &["HELLO 4"],
         &["HELLO 3 LATER x"],
         &["MULTI", "AUTH u pw", "EXEC"],
         &["MULTI", "-DISCARD", "SELECT 1"],

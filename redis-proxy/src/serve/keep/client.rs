@@ -131,6 +131,7 @@ impl AsyncRead for KeptClient {
             let (conversation, env) = (&mut this.conversation, &this.env);
             if conversation.pass(buf.remaining(), || env.now(), |bytes| buf.put_slice(bytes))
                 || buf.remaining() == 0
+                || conversation.is_cut
             {
                 return Poll::Ready(Ok(()));
             }

@@ -31,8 +31,8 @@ use unanswered::Unanswered;
 
 /// An idle client keeps its input buffer if no read has needed more than this.
 const IDLE_BYTES_MAX: usize = 512;
-/// An error's first bytes show whether the server has refused a script.
-const REPLY_START_BYTES: usize = 3;
+/// A reply's first bytes show whether the server has refused a script, or has it.
+const REPLY_START_BYTES: usize = 256;
 const REFUSED: &str = "the new master refuses the client's login, database, scripts or transaction";
 
 /// The piece of a command that the scanner returns together with its head.
@@ -67,6 +67,8 @@ pub(super) struct Conversation {
     scripts: ClientScripts,
     /// Whether the client watches keys at an earlier master. Its next transaction must not run, because the keys may have changed.
     has_lost_watch: bool,
+    /// Whether that transaction's `EXEC` has come while replies can't be matched. The master then gets the end of the input instead.
+    pub(super) is_cut: bool,
     /// Whether the open transaction has a command whose bytes were dropped.
     has_partial_transaction: bool,
     /// Since when the oldest unanswered command has waited for its reply.
@@ -98,6 +100,7 @@ impl Conversation {
             state: ClientState::default(),
             scripts: ClientScripts::new(store),
             has_lost_watch: false,
+            is_cut: false,
             has_partial_transaction: false,
             waiting_since: BootTime::default(),
             resumed_command: 0,
@@ -149,7 +152,7 @@ impl Conversation {
         mut send: impl FnMut(&[u8]),
     ) -> bool {
         let full_room = room;
-        while room > 0 {
+        while room > 0 && !self.is_cut {
             if self.output.is_empty() {
                 match self.next_output(&now) {
                     Some(output) => self.output = output,
@@ -254,9 +257,9 @@ impl Conversation {
     /// Answers an `EXEC` as if a watched key had changed, and discards the transaction at the master.
     fn abort_transaction(&mut self, exec: FirstPiece) -> Option<Bytes> {
         if self.obstacle.is_some() || !exec.is_last {
-            // The replies can't be matched, so the master must close the connection.
             self.give_up("the client has lost its WATCH");
-            return Some(Bytes::from_static(b"*x\r\n"));
+            self.is_cut = true;
+            return None;
         }
         self.state.record(&exec.bytes, false);
         (self.has_lost_watch, self.has_partial_transaction) = (false, false);

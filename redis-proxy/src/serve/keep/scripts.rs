@@ -63,11 +63,17 @@ impl ScriptStore {
     }
 }
 
+/// Returns the line for each script in a reply to `SCRIPT EXISTS`.
+fn answers(reply: &[u8]) -> impl Iterator<Item = &[u8]> {
+    reply.split(|byte| *byte == b'\n').skip(1)
+}
+
 /// The scripts of one client.
 pub(super) struct ClientScripts {
     store: Arc<ScriptStore>,
     /// Each script with whether the client needs it, the oldest first. A client that has only called a script outside a transaction
-    /// doesn't need it. That client can't know who has loaded the script, so it must handle `NOSCRIPT`.
+    /// doesn't need it. That client can't know who has loaded the script, so it must handle `NOSCRIPT`. So must a client that has used
+    /// `EVAL`, because a server may evict such a script.
     used: Vec<(Sha, bool)>,
 }
 
@@ -83,16 +89,17 @@ impl ClientScripts {
         let Some(head) = RequestHead::whole(command).filter(|_| !reply.starts_with(b"-NO")) else {
             return;
         };
-        // After another error, the script may not even compile.
         let is_accepted = !reply.starts_with(b"-");
         if is_any(&head, 0, &["eval", "eval_ro"]) {
-            self.add(self.store.add(head.arg(1)), is_accepted);
+            self.add(self.store.add(head.arg(1)), false);
         } else if !head.is(0, "script") {
             self.add_named(head.arg(1), in_transaction && is_accepted);
         } else if head.is(1, "load") && is_accepted {
             self.add(self.store.add(head.arg(2)), true);
         } else if head.is(1, "exists") && is_accepted {
-            head.args[2..].iter().for_each(|sha| self.add_named(sha, true));
+            let mut answers = answers(reply);
+            let found = head.args[2..].iter().filter(|_| answers.next() != Some(b":0\r"));
+            found.for_each(|sha| self.add_named(sha, true));
         } else if head.is(1, "flush") && is_accepted && !in_transaction {
             self.used.clear();
         }
@@ -125,10 +132,7 @@ impl ClientScripts {
     /// Returns the commands that load the scripts which the master's `answer` does not confirm. Returns `None` if the client needs a
     /// script whose body is unknown.
     pub(super) fn loads(&self, answer: &[u8]) -> Option<Vec<Repeated>> {
-        let mut exists = answer
-            .split(|byte| *byte == b'\n')
-            .skip(1)
-            .map(|line| line == b":1\r");
+        let mut exists = answers(answer).map(|line| line == b":1\r");
         let mut loads = Vec::new();
         for (sha, is_needed) in self.used.iter().filter(|_| exists.next() != Some(true)) {
             let body = lock(&self.store.0).by_sha.get(sha).cloned();

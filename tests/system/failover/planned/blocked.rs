@@ -40,9 +40,17 @@ async fn a_planned_event_runs_no_command_behind_a_blocked_command() {
             Some(cell) => restart(&cluster, proxies[cell]).await,
             None => hand_over(&cluster).await,
         }
+        let mut blocked = clients.len();
         for mut client in clients {
-            client.assert_closed_without_data(SOON, event).await;
+            if (used, stopped) != (1, None) {
+                client.assert_closed_without_data(SOON, event).await;
+                continue;
+            }
+            // The standby keeps its clients. They block at the new master, until they leave.
+            wait_for_blocked(&cluster, &wait_for_roles(&cluster).await[0], blocked).await;
+            blocked -= 1;
         }
+        wait_for_blocked(&cluster, &wait_for_roles(&cluster).await[0], 0).await;
         assert_no_write_ran(&cluster, event).await;
     }
     cluster.down().await;

@@ -18,14 +18,19 @@ async fn a_client_that_reads_late_and_sends_first_gets_all_replies_after_a_hando
             let pipeline = format!("GET {size}\r\nSET {proxy}{size} ran\r\n");
             client.send_bytes(pipeline.as_bytes()).await;
             wait_for_key(&admin, &format!("{proxy}{size}"), SOON).await;
-            clients.push((client, size));
+            clients.push((client, size, proxy == standby.proxy));
         }
     }
     hand_over(&cluster).await;
     // The clients are late by more than the second for which a standby keeps a silent connection.
     tokio::time::sleep(Duration::from_millis(1200)).await;
-    for (mut client, size) in clients {
+    for (mut client, size, is_kept) in clients {
         client.send(&[b"PING"]).await;
+        if is_kept {
+            let replies = format!("${size}\r\n{}x\r\n+OK\r\n+PONG\r\n", "\0".repeat(size - 1));
+            client.expect(&replies, SOON).await;
+            continue;
+        }
         let replies = client.read_until_closed(SOON, "a late client").await;
         let (count, is_whole) = (replies.len(), replies.ends_with(b"x\r\n+OK\r\n"));
         assert!(count > size && is_whole, "{count} of {size} bytes");

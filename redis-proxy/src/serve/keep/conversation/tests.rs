@@ -197,6 +197,13 @@ fn a_transaction_after_a_lost_watch_does_not_run() {
         .master_gets("UNWATCH; MULTI");
     script.moves(Ending::Drained).master_gets("UNWATCH; MULTI");
     script.master_says("+OK +OK").master_gets("EXEC");
+
+    let mut script = Script::new();
+    script.runs("WATCH a", "+OK").moves(Ending::Drained);
+    script
+        .runs("CLIENT NO-EVICT on", "+OK")
+        .client_sends("MULTI; EXEC; INCR a");
+    assert!(script.master_gets("MULTI").conversation.is_cut);
 }
 
 #[test]
@@ -220,6 +227,22 @@ fn missing_scripts_are_loaded_before_the_clients_commands() {
             .conversation
             .is_refused()
     );
+
+    assert!(caller(&exists, "*1 :1").conversation.is_refused());
+    let mut asker = Script::new();
+    asker.runs(&exists, "*1 :0").client_sends("PING");
+    asker.moves(Ending::Drained).master_gets("PING");
+
+    // This user may run EVAL, but not SCRIPT.
+    let (mut user, sha) = (Script::new(), "11f6ad8ec52a2984abaafd7c3b516503785c2072");
+    user.runs("EVAL x 0", ":1")
+        .client_sends("PING")
+        .moves(Ending::Drained);
+    user.master_gets(&format!("SCRIPT EXISTS {sha}"))
+        .master_says("-NOPERM");
+    user.master_gets("SCRIPT LOAD x")
+        .master_says("-NOPERM")
+        .master_gets("PING");
 
     let mut loader = Script::with(Arc::clone(&store), 1 << 20);
     loader.conversation.receive(&load);

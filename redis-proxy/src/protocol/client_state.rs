@@ -246,6 +246,11 @@ impl ClientState {
         (!self.is_incomplete && !self.has_doubtful_login && !is_changing).then_some(&self.identity)
     }
 
+    /// Whether no transaction is open, and no change waits for its reply.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.transaction.is_none() && self.pending.is_empty()
+    }
+
     pub(crate) fn protocol(&self) -> Protocol {
         self.identity.protocol
     }

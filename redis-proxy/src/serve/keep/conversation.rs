@@ -11,6 +11,7 @@
 //! that may have run, and only [`Ending::Drained`] proves that it has not.
 
 mod own_commands;
+mod runs;
 mod unanswered;
 
 use super::budget::Share;
@@ -33,6 +34,7 @@ use unanswered::Unanswered;
 const IDLE_BYTES_MAX: usize = 512;
 /// A reply's first bytes show whether the server has refused a script, or has it.
 const REPLY_START_BYTES: usize = 256;
+const OVER_BUDGET: &str = "the client has more unanswered commands than --kept-bytes-max allows";
 const REFUSED: &str = "the new master refuses the client's login, database, scripts or transaction";
 
 /// The piece of a command that the scanner returns together with its head.
@@ -48,6 +50,8 @@ pub(super) struct Conversation {
     input: BytesMut,
     has_large_input: bool,
     scanner: RequestScanner,
+    /// Whether the scanner has seen the start of `input`, and waits for more.
+    is_scanning: bool,
     /// A command that has left `input`, and waits for the replies before it.
     held: Option<Box<FirstPiece>>,
     /// The kind of the command that is being passed on.
@@ -87,6 +91,7 @@ impl Conversation {
             input,
             has_large_input: true,
             scanner: RequestScanner::new(),
+            is_scanning: false,
             held: None,
             kind: Kind::Ordinary,
             output: Bytes::new(),
@@ -186,10 +191,14 @@ impl Conversation {
         if self.is_bypassed() {
             return Some(self.input.split().freeze());
         }
+        if let Some(run) = self.take_run(now) {
+            return Some(run);
+        }
         let (head, event) = match self.scanner.next(&mut self.input) {
             Ok(Some(RequestEvent::Head(head))) => (Some(head), self.scanner.next(&mut self.input)),
             event => (None, event),
         };
+        self.is_scanning = matches!(event, Ok(None)) && !self.input.is_empty();
         match (head, event) {
             (Some(head), Ok(Some(RequestEvent::Body { bytes, last }))) => self.begin_command(
                 FirstPiece {
@@ -210,6 +219,25 @@ impl Conversation {
                 Some(self.input.split().freeze())
             }
         }
+    }
+
+    /// Takes the [run](runs) at the start of the input, if none of its commands needs attention.
+    fn take_run(&mut self, now: &impl Fn() -> BootTime) -> Option<Bytes> {
+        let is_between_commands = self.scanner.at_boundary() && !self.is_scanning;
+        let is_new = self.commands >= self.resumed_command;
+        if !(is_between_commands && is_new && self.state.is_settled() && self.obstacle.is_none()) {
+            return None;
+        }
+        let (len, count) = runs::measure(&self.input);
+        let run = (count > 0).then(|| self.input.split_to(len).freeze())?;
+        if self.unanswered.is_empty() {
+            self.waiting_since = now();
+        }
+        self.commands += count;
+        if !self.unanswered.push_run(run.clone(), count) {
+            self.give_up(OVER_BUDGET);
+        }
+        Some(run)
     }
 
     /// Returns the bytes that the master gets for the start of a command, unless the command must wait.
@@ -250,7 +278,7 @@ impl Conversation {
 
     fn keep(&mut self, piece: &Bytes, is_last: bool) {
         if self.obstacle.is_none() && !self.unanswered.push(piece.clone(), is_last, self.kind) {
-            self.give_up("the client has had more unanswered commands than --kept-bytes-max allows");
+            self.give_up(OVER_BUDGET);
         }
     }
 
@@ -334,9 +362,9 @@ impl Conversation {
     /// Returns why the client can't go on with another master after `ending`. A read is repeated only within `wait_max`.
     pub(super) fn obstacle(&self, ending: Ending, now: BootTime, wait_max: Duration) -> Option<&'static str> {
         let Some((commands, _)) = self.unanswered.all().filter(|_| !self.has_partial_transaction) else {
-            return Some("the client has more unanswered commands than --kept-bytes-max allows");
+            return Some(OVER_BUDGET);
         };
-        let mut heads = commands.filter_map(RequestHead::whole);
+        let mut heads = commands.iter().filter_map(RequestHead::whole);
         let may_have_run = ending == Ending::Interrupted && !self.unanswered.is_empty();
         match () {
             () if self.obstacle.is_some() => self.obstacle,
@@ -373,7 +401,7 @@ impl Conversation {
         }
         let mut input = BytesMut::new();
         if let Some((commands, partial)) = self.unanswered.all() {
-            commands.for_each(|command| input.extend_from_slice(command));
+            input.extend(commands);
             input.extend_from_slice(partial);
         }
         input.extend(self.held.take().map(|first| first.bytes));
@@ -381,7 +409,7 @@ impl Conversation {
         self.unanswered.clear();
         self.state.forget_pending();
         (self.input, self.has_large_input, self.output) = (input, true, Bytes::new());
-        (self.scanner, self.reply_scanner) = Default::default();
+        (self.scanner, self.is_scanning, self.reply_scanner) = Default::default();
         self.commands = self.replies;
         self.has_lost_watch = self.state.is_watching() && !planted::on("kept_watch_is_forgotten");
         let rounds = self

@@ -2,6 +2,7 @@
 
 use super::super::budget::Share;
 use super::super::commands::Kind;
+use super::runs;
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 
@@ -10,11 +11,20 @@ const ENTRY_BYTES: usize = 64;
 /// An empty queue frees its memory if it has room for more commands than this.
 const IDLE_ENTRIES_MAX: usize = 16;
 
+/// One command, or a [run](runs).
+struct Entry {
+    bytes: Bytes,
+    kind: Kind,
+    /// The number of its commands, and of those that have no reply.
+    count: u64,
+    left: u64,
+}
+
 /// The unanswered commands of one client, the oldest first.
 pub(super) struct Unanswered {
     /// The number of commands before `commands` whose bytes were dropped.
     forgotten: u64,
-    commands: VecDeque<(Bytes, Kind)>,
+    commands: VecDeque<Entry>,
     /// The bytes so far of a command that is passed on in pieces. `None` if they were dropped.
     partial: Option<BytesMut>,
     /// The charge for `commands` and `partial`.
@@ -38,11 +48,11 @@ impl Unanswered {
 
     /// Returns the number of whole commands.
     pub(super) fn len(&self) -> u64 {
-        self.forgotten + self.commands.len() as u64
+        self.forgotten + self.commands.iter().map(|entry| entry.left).sum::<u64>()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.forgotten == 0 && self.commands.is_empty()
     }
 
     /// Adds a piece of a command. Returns `false` if the budget forces this type to drop a command whose reply matters.
@@ -54,38 +64,66 @@ impl Unanswered {
             return true;
         };
         self.bytes += piece.len() + if is_last { ENTRY_BYTES } else { 0 };
-        if is_last && partial.is_empty() {
-            self.commands.push_back((piece, kind));
-        } else {
-            partial.extend_from_slice(&piece);
-            if is_last {
-                self.commands.push_back((std::mem::take(partial).freeze(), kind));
+        let whole = match is_last && partial.is_empty() {
+            true => Some(piece),
+            false => {
+                partial.extend_from_slice(&piece);
+                is_last.then(|| std::mem::take(partial).freeze())
             }
-        }
+        };
+        self.commands.extend(whole.map(|bytes| Entry {
+            bytes,
+            kind,
+            count: 1,
+            left: 1,
+        }));
+        self.charge(is_last, kind)
+    }
+
+    /// Works like [`Unanswered::push`], for a run of `count` commands. No transaction may queue them.
+    pub(super) fn push_run(&mut self, bytes: Bytes, count: u64) -> bool {
+        let kind = Kind::Ordinary;
+        self.bytes += bytes.len() + ENTRY_BYTES;
+        self.commands.push_back(Entry {
+            bytes,
+            kind,
+            count,
+            left: count,
+        });
+        self.charge(true, kind)
+    }
+
+    /// Drops all bytes if they exceed the budget. The arguments and the result are those of [`Unanswered::push`].
+    fn charge(&mut self, is_last: bool, kind: Kind) -> bool {
         if self.share.set(self.bytes + self.queued_bytes) {
             return true;
         }
+        (self.forgotten, self.bytes) = (self.len(), 0);
         let dropped = std::mem::take(&mut self.commands);
-        (self.forgotten, self.bytes) = (self.forgotten + dropped.len() as u64, 0);
         self.partial.take_if(|_| !is_last);
         self.share.set(self.queued_bytes);
-        kind == Kind::Ordinary && dropped.iter().all(|(_, kind)| *kind == Kind::Ordinary)
+        kind == Kind::Ordinary && dropped.iter().all(|entry| entry.kind == Kind::Ordinary)
     }
 
     /// Returns the kind of the command that the next reply belongs to.
     pub(super) fn next_kind(&self) -> Kind {
         let next = self.commands.front().filter(|_| self.forgotten == 0);
-        next.map_or(Kind::Ordinary, |(_, kind)| *kind)
+        next.map_or(Kind::Ordinary, |entry| entry.kind)
     }
 
-    /// Removes the oldest command. Returns its bytes, unless they were dropped. With `stays_queued`, they stay charged until
+    /// Removes the oldest command. Returns its bytes, unless they were dropped or its run goes on. With `stays_queued`, they stay charged until
     /// [`Unanswered::settle`] ends the transaction.
     pub(super) fn pop(&mut self, stays_queued: bool) -> Option<Bytes> {
         if self.forgotten > 0 {
             self.forgotten -= 1;
             return None;
         }
-        let (bytes, _) = self.commands.pop_front()?;
+        let oldest = self.commands.front_mut()?;
+        oldest.left -= 1;
+        if oldest.left > 0 {
+            return None;
+        }
+        let bytes = self.commands.pop_front()?.bytes;
         self.bytes -= bytes.len() + ENTRY_BYTES;
         self.queued_bytes += if stays_queued {
             bytes.len() + ENTRY_BYTES
@@ -105,9 +143,18 @@ impl Unanswered {
     }
 
     /// Returns the whole commands and the bytes after them, unless some were dropped.
-    pub(super) fn all(&self) -> Option<(impl Iterator<Item = &Bytes> + Clone, &[u8])> {
+    pub(super) fn all(&self) -> Option<(Vec<Bytes>, &[u8])> {
         let partial = self.partial.as_deref().filter(|_| self.forgotten == 0)?;
-        Some((self.commands.iter().map(|(bytes, _)| bytes), partial))
+        let mut commands = Vec::new();
+        for entry in &self.commands {
+            let mut rest = entry.bytes.clone();
+            for later in (1..entry.count).rev() {
+                let command = rest.split_to(rest.len() - runs::command(&rest)?.1.len());
+                commands.extend((later < entry.left).then_some(command));
+            }
+            commands.push(rest);
+        }
+        Some((commands, partial))
     }
 
     /// Removes all commands. They stay charged until the next change, because the caller keeps their bytes for the next master.

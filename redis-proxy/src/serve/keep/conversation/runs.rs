@@ -1,0 +1,127 @@
+//! Finds *runs*: whole commands in a row that leave no state. The proxy only counts them, so a pipeline costs no allocation per command.
+//!
+//! A run ends before any unusual input, which is left to the [`RequestScanner`](redoubt_resp::request::RequestScanner).
+
+use redoubt_resp::command_table::is_known;
+
+/// The commands that may change a client's state, its scripts, or the way in which it gets replies.
+const STATEFUL: &[&str] = &[
+    "auth",
+    "client",
+    "discard",
+    "eval",
+    "eval_ro",
+    "evalsha",
+    "evalsha_ro",
+    "exec",
+    "hello",
+    "monitor",
+    "multi",
+    "psubscribe",
+    "punsubscribe",
+    "quit",
+    "readonly",
+    "readwrite",
+    "reset",
+    "script",
+    "select",
+    "ssubscribe",
+    "subscribe",
+    "sunsubscribe",
+    "unsubscribe",
+    "unwatch",
+    "watch",
+];
+
+fn leaves_no_state(name: &[u8]) -> bool {
+    is_known(name) && !STATEFUL.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
+}
+
+/// Returns the number in a header of the type `kind`, and the bytes after that header.
+fn header(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let (mut rest, mut number) = (bytes.strip_prefix(&[kind])?, 0_usize);
+    while let [digit @ b'0'..=b'9', after @ ..] = rest {
+        (rest, number) = (
+            after,
+            number.checked_mul(10)?.checked_add(usize::from(digit - b'0'))?,
+        );
+    }
+    (number > 0 && bytes[1] != b'0').then_some((number, rest.strip_prefix(b"\r\n")?))
+}
+
+/// Returns an argument, and the bytes after it.
+fn argument(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = header(b'$', bytes)?;
+    let (argument, rest) = rest.split_at_checked(len)?;
+    Some((argument, rest.strip_prefix(b"\r\n")?))
+}
+
+/// Returns the name of the first command, and the bytes after that command.
+pub(super) fn command(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (count, rest) = header(b'*', bytes)?;
+    let (name, rest) = argument(rest)?;
+    Some((
+        name,
+        (1..count).try_fold(rest, |rest, _| Some(argument(rest)?.1))?,
+    ))
+}
+
+/// Returns the length of the run at the start of `input`, in bytes and in commands.
+pub(super) fn measure(input: &[u8]) -> (usize, u64) {
+    let (mut rest, mut count, mut last_name) = (input, 0, &b""[..]);
+    while let Some((name, after)) =
+        command(rest).filter(|(name, _)| *name == last_name || leaves_no_state(name))
+    {
+        (rest, count, last_name) = (after, count + 1, name);
+    }
+    (input.len() - rest.len(), count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::client_state::ClientState;
+    use crate::serve::keep::commands::Kind;
+    use crate::test_support::head;
+
+    #[test]
+    fn a_run_ends_before_state_and_before_unusual_input() {
+        let get = "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n";
+        for rest in [
+            "",
+            "*1\r\n$5\r\nMULTI\r\n",
+            "*1\r\n$7\r\nUNKNOWN\r\n",
+            "*2\r\n$3\r\nGET\r\n$1\r\nk\r",
+            "*2\r\n$3\r\nGET\r\n$01\r\nk\r\n",
+            "*2\r\n$3\r\nGET\r\n$1\r\nkk\r\n",
+            "*99999999999999999999\r\n",
+            "*0\r\n",
+            "PING\r\n",
+        ] {
+            assert_eq!(
+                measure(format!("{get}{get}{rest}").as_bytes()),
+                (2 * get.len(), 2),
+                "{rest:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn no_command_of_a_run_concerns_the_clients_state() {
+        let known = include_str!("../../../../../lib/resp/src/command_table/known.txt");
+        let names = Vec::from_iter(
+            known
+                .split_whitespace()
+                .filter(|name| leaves_no_state(name.as_bytes())),
+        );
+        assert!(names.len() > 200);
+        for (name, args) in names
+            .into_iter()
+            .flat_map(|name| ["", " 1", " reply x", " debug x"].map(|it| (name, it)))
+        {
+            let (head, mut state) = (head(&format!("{name}{args}")), ClientState::default());
+            state.on_command(1, &head, true);
+            assert!(Kind::of(&head) == Kind::Ordinary && state.is_settled(), "{name}");
+        }
+    }
+}

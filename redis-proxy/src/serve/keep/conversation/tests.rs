@@ -265,7 +265,8 @@ fn missing_scripts_are_loaded_before_the_clients_commands() {
 fn a_client_beyond_the_budget_is_kept_again_once_it_has_its_replies() {
     let mut script = Script::with(Arc::default(), 0);
     let set = format!("SET a {}", "x".repeat(100_000));
-    script.runs(&format!("PING; {set}; PING"), "+PONG");
+    script.runs(&format!("PING; {set}"), "+PONG");
+    script.client_sends("PING").master_gets("PING");
     assert!(!script.is_kept(Ending::Drained));
     script
         .master_says("+OK")

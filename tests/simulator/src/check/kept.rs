@@ -17,6 +17,7 @@ use crate::cluster::service::Service;
 use crate::cluster::steady::{DB, Habit, PASSWORD, SCANNED_KEYS, SteadyClient, USER};
 use crate::cluster::users::call;
 use crate::cluster::{Cluster, Journal, Shared, front};
+use crate::faults::CLOCK_JUMPS;
 use crate::machine::random::{self, Random};
 use crate::machine::{self, clock};
 use crate::simulation::fail;
@@ -89,7 +90,9 @@ pub(crate) async fn check(cluster: &'static Cluster) {
     let (setup, mut random) = (&cluster.setup, random::sequence("kept clients"));
     let journal = cluster.journal(0);
     let is_plain = !setup.is_sharded && setup.regions.is_none() && journal.instance.get().is_none();
-    if is_plain && journal.standbys() > 0 && cluster.lasting_faults.get() == 0 {
+    // After a clock's jump, a new master may wait for longer than the release deadline.
+    let is_well = cluster.lasting_faults.get() == 0 && !machine::counts().contains_key(CLOCK_JUMPS);
+    if is_plain && journal.standbys() > 0 && is_well {
         let event = random.pick(&[
             Event::Handover,
             Event::Handover,

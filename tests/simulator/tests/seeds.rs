@@ -73,8 +73,17 @@ fn a_planned_fault_and_the_last_event_answer_every_command() {
     let paths = [
         "a planned fault answers every command",
         "a serving proxy's stop answers every command",
+        "a crash keeps the clients without a write",
     ];
     assert_reaches(&["0", "--focus", "hand-over@proxy"], &paths);
+}
+
+#[test]
+fn clients_that_never_reconnect_outlast_a_handover() {
+    assert_reaches(
+        &["5", "--focus", "front,hand-over@proxy"],
+        &["a handover keeps its clients"],
+    );
 }
 
 #[test]

@@ -162,6 +162,7 @@ async fn wait_parked(
         biased;
         () = drain_requested(common) => None,
         _ = other_region_serves(common) => None,
-        due = is_due => due,
+        // A client with a command is due at once, and must not return to a session that is about to end.
+        due = is_due => due.filter(|()| !*common.draining.borrow()),
     }
 }

@@ -33,7 +33,7 @@ eventually has_counted 1
 eventually status_has '[.cells[] | select(.unfit == null)] | length == 2'
 # The second time, that cell certainly serves already.
 for _ in 1 2; do
-    run 'redoubt failover'
+    run 'redoubt failover --to'
     printed 'proxy-1 serves'
 done
 epoch=$(redoubt status --output json | jq .epoch)

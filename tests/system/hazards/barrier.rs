@@ -219,16 +219,15 @@ async fn h09_a_redirected_upstream_address_never_shows_another_servers_data() {
     new_client
         .assert_silent(Duration::from_secs(2), "another server's data")
         .await;
+    wait_for_log_with_all(&["has restarted or was replaced"], SOON, || proxy.log()).await;
+    // The session is over, so the kept client waits for the next one.
+    served.send(&[b"GET", b"k"]).await;
     served
-        .assert_closed_without_data(SOON, "the session is over")
+        .assert_silent(Duration::from_millis(300), "another server's data")
         .await;
-    assert!(
-        proxy.log().contains("has restarted or was replaced"),
-        "{}",
-        proxy.log()
-    );
 
     forward.set_target(cluster.port("master-1"));
+    served.expect("$1\r\nv\r\n", RECOVERY_TIMEOUT).await;
     eventually("service", RECOVERY_TIMEOUT, || async {
         let mut conn = try_connect(port).await?;
         let read: String = try_query(&mut conn, ("GET", "k")).await?;

@@ -49,7 +49,8 @@ async fn h13_a_backlog_overrun_during_a_capture_cut_causes_a_full_sync() {
     reader.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
     barrier.hold();
     exec(&mut master, ("SET", "direct:0", "dirty")).await;
-    reader.send(&[b"GET", b"direct:0"]).await;
+    // The proxy would repeat a `GET` in the next session, and that reply would look like the held one.
+    reader.send(&[b"GETEX", b"direct:0"]).await;
     reader
         .assert_silent(Duration::from_millis(300), "a reply without a fence")
         .await;

@@ -54,9 +54,15 @@ async fn assert_no_read_after_a_pause(reads: &str, clock: Option<PausePoint>) {
         .assert_silent(Duration::from_secs(3), "a read that may be of the past")
         .await;
     cluster.signal_nodes(Signal::CONT);
-    reader
-        .assert_closed_without_data(Duration::from_secs(20), "a read under an epoch that was fenced")
-        .await;
+    // The proxy repeats the read in its next epoch. It closes the client instead if the release deadline has passed.
+    let reply = reader
+        .read(Duration::from_secs(20))
+        .await
+        .expect("a reply or a close");
+    assert!(
+        reply.is_empty() || reply == b"$3\r\nnew\r\n",
+        "a read under an epoch that was fenced was released: {reply:?}"
+    );
     wait_for_log_with_all(
         &["the session ended", "fenced: epoch"],
         Duration::from_secs(5),

@@ -283,17 +283,20 @@ fn differs_after_a_handover(command: &grammar::Command) -> bool {
     ["cluster", "connection", "pubsub", "server"].contains(&category) || names.contains(&name)
 }
 
-/// Compares replies at the proxy's `port` until `is_over`, and returns their number.
+/// Compares replies at the proxy's `port` until `is_over`, and returns their number. Drops `started` after the first replies.
 fn compare_kept_clients(
     mut generator: Generator,
     [plain, port]: [u16; 2],
+    started: tokio::sync::oneshot::Sender<()>,
     is_over: &AtomicBool,
 ) -> Result<u64, String> {
     let (mut both, mut covered) = (Comparison::open_sharing(plain, port, port), Coverage::default());
     both.call_both(&[b"FLUSHALL".to_vec()]);
     both.call_both(&[b"FUNCTION".to_vec(), b"FLUSH".to_vec()]);
     prepare_servers(&mut generator, &mut both);
+    let mut started = Some(started);
     while !is_over.load(Ordering::Relaxed) {
+        started.take_if(|_| covered.total() > 0);
         // These connections block only with a timeout.
         let mut step = generator.step(&both.states(), |connection| connection < 4);
         if step.commands.iter().any(|sent| sent.silent) {
@@ -330,8 +333,10 @@ async fn during_handovers_kept_clients_are_answered_as_by_a_plain_server() {
             [plain.port, cluster.port(proxy)],
         );
         let is_over = Arc::new(AtomicBool::new(false));
-        let told = Arc::clone(&is_over);
-        let comparing = tokio::task::spawn_blocking(move || compare_kept_clients(generator, ports, &told));
+        let (told, (started, start)) = (Arc::clone(&is_over), tokio::sync::oneshot::channel());
+        let comparing =
+            tokio::task::spawn_blocking(move || compare_kept_clients(generator, ports, started, &told));
+        start.await.unwrap_err();
         let mut seconds = tokio::time::interval_at(
             (Instant::now() + Duration::from_millis(500)).into(),
             Duration::from_secs(1),

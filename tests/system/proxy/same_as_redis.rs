@@ -294,6 +294,8 @@ fn compare_kept_clients(
     both.call_both(&[b"FLUSHALL".to_vec()]);
     both.call_both(&[b"FUNCTION".to_vec(), b"FLUSH".to_vec()]);
     prepare_servers(&mut generator, &mut both);
+    // A client that has loaded scripts is closed if its later user may not load them again.
+    both.call_both(&[b"SCRIPT".to_vec(), b"FLUSH".to_vec()]);
     let mut started = Some(started);
     while !is_over.load(Ordering::Relaxed) {
         started.take_if(|_| covered.total() > 0);

@@ -40,7 +40,7 @@ const DATA_MODULES: &[&str] = &["bf", "cf", "cms", "ft", "json", "tdigest", "top
 /// A shorter timeout could be rounded down to 0, which means for ever.
 const TIMEOUT_MIN: Duration = Duration::from_millis(10);
 
-/// What a command means for keeping its client.
+/// The effect of a command on whether its client can be kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// The command leaves no state, or only state that a [`ClientState`](crate::protocol::client_state::ClientState) records.

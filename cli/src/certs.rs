@@ -3,6 +3,7 @@
 use crate::args::Certs;
 use crate::failure::Failure;
 use crate::{output, small_files};
+use CertificateRole::{Front, Mirror, Plain};
 use redoubt_env::Env;
 use redoubt_env::files::write_private;
 use redoubt_security::{Authority, AuthorityError, Caller, ClusterTls, Pem, Role, Subject};
@@ -11,8 +12,6 @@ use std::io;
 use std::path::Path;
 use time::OffsetDateTime;
 
-/// The role of a front, which is not a [`Role`].
-pub(crate) const FRONT: &str = "front";
 /// The CA's certificate. Every host gets a copy.
 const CA: &str = "ca.pem";
 /// The CA's private key.
@@ -20,6 +19,47 @@ const CA_KEY: &str = "ca-key.pem";
 /// The certificate in each subject's directory.
 const CERT: &str = "cert.pem";
 const KEY: &str = "key.pem";
+
+/// The role that a certificate names. Mirrors and fronts are readers with further rights, and have no [`Role`] of their own.
+#[derive(Clone, Copy)]
+pub(crate) enum CertificateRole {
+    Plain(Role),
+    Mirror,
+    Front,
+}
+
+impl CertificateRole {
+    pub(crate) fn role(self) -> Role {
+        match self {
+            Plain(role) => role,
+            Mirror | Front => Role::Reader,
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Plain(role) => role.name(),
+            Mirror => "mirror",
+            Front => "front",
+        }
+    }
+
+    /// Returns a new certificate with this role, and its key. It is valid for all journals if `journals` is empty.
+    pub(crate) fn sign(
+        self,
+        env: &Env,
+        authority: &Authority,
+        subject: &Subject,
+        journals: &[&str],
+    ) -> Result<Pem, Failure> {
+        let signed = match self {
+            Plain(_) => authority.sign_limited(subject, journals, now(env)),
+            Mirror => authority.sign_mirror(subject, journals, now(env)),
+            Front => authority.sign_front(subject, journals, now(env)),
+        };
+        signed.map_err(|e| Failure::failed(format!("can't issue a certificate for {}: {e}", subject.name)))
+    }
+}
 
 /// Issues and revokes the requested certificates, and prints their paths.
 ///
@@ -35,22 +75,18 @@ pub(crate) fn issue_and_revoke(env: &Env, args: &Certs) -> Result<(), Failure> {
         revoke(env, args, &authority)?;
     }
     let journals: Vec<_> = args.journals.iter().map(JournalName::as_str).collect();
-    let mut subjects: Vec<_> = subjects(args).into_iter().map(|s| (s, &journals[..])).collect();
+    let mut subjects = Vec::from_iter(requested(args).map(|(kind, name)| (kind, name, &journals[..])));
     if is_new && args.admin.is_empty() {
-        subjects.push((subject(Role::Admin, "admin", args.days), &[]));
+        subjects.push((Plain(Role::Admin), "admin", &[]));
     }
     if subjects.is_empty() && args.revoke.is_empty() {
         return Err(Failure::failed(
             "the certificate authority exists already, and no certificate was requested: add --node, --cell, --reader, --mirror, --front or --admin",
         ));
     }
-    for (mut subject, journals) in subjects {
-        let kind = match subject.role {
-            Role::Reader if args.mirror.contains(&subject.name) => "mirror",
-            Role::Reader if args.front.contains(&subject.name) => FRONT,
-            role => role.name(),
-        };
-        let mut role = kind.to_owned();
+    for (kind, name, journals) in subjects {
+        let mut subject = subject(kind.role(), name, args.days);
+        let mut role = kind.name().to_owned();
         if let Some(first) = journals.first() {
             // Add the journal to the name, which is also the directory's name. Cells of different journals may share a host, and must not
             // overwrite each other's files.
@@ -96,19 +132,17 @@ fn copy_ca(env: &Env, dir: &Path, ca: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn subjects(args: &Certs) -> Vec<Subject> {
+fn requested(args: &Certs) -> impl Iterator<Item = (CertificateRole, &str)> {
     let all = [
-        (Role::Node, &args.node),
-        (Role::Writer, &args.cell),
-        (Role::Reader, &args.reader),
-        (Role::Reader, &args.mirror),
-        (Role::Reader, &args.front),
-        (Role::Admin, &args.admin),
+        (Plain(Role::Node), &args.node),
+        (Plain(Role::Writer), &args.cell),
+        (Plain(Role::Reader), &args.reader),
+        (Mirror, &args.mirror),
+        (Front, &args.front),
+        (Plain(Role::Admin), &args.admin),
     ];
-    let named = all
-        .into_iter()
-        .flat_map(|(role, names)| names.iter().map(move |name| (role, name)));
-    named.map(|(role, name)| subject(role, name, args.days)).collect()
+    all.into_iter()
+        .flat_map(|(role, names)| names.iter().map(move |name| (role, name.as_str())))
 }
 
 /// Builds a subject. For a node or a cell, `name` lists all its host names, separated by commas. Readers and admins have no host.
@@ -160,16 +194,10 @@ fn sign(
     authority: &Authority,
     subject: &Subject,
     journals: &[&str],
-    role: &str,
+    role: CertificateRole,
 ) -> Result<(), Failure> {
     check_directory(env, dir, subject)?;
-    let signed = match role {
-        "mirror" => authority.sign_mirror(subject, journals, now(env)),
-        FRONT => authority.sign_front(subject, journals, now(env)),
-        _ => authority.sign_limited(subject, journals, now(env)),
-    };
-    let signed = signed
-        .map_err(|e| Failure::failed(format!("can't issue a certificate for {}: {e}", subject.name)))?;
+    let signed = role.sign(env, authority, subject, journals)?;
     let subject_dir = dir.join(&subject.name);
     env.files()
         .create_dir(&subject_dir)
@@ -208,7 +236,7 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), Failure> {
     write_private(path, text.as_bytes()).map_err(Failure::at("write", path))
 }
 
-pub(crate) fn now(env: &Env) -> OffsetDateTime {
+fn now(env: &Env) -> OffsetDateTime {
     let seconds = env.wall().ms() / 1000;
     OffsetDateTime::from_unix_timestamp(seconds as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
@@ -222,21 +250,19 @@ pub(crate) fn files_in(dir: &Path) -> ClusterTls {
     }
 }
 
-/// Issues a certificate for the loopback address in `dir`. `dev up` issues new ones at each start. The name [`FRONT`] gives that role.
-pub(crate) fn for_loopback(env: &Env, dir: &Path, role: Role, name: &str) -> Result<ClusterTls, Failure> {
+/// Issues a certificate for the loopback address in `dir`. `dev up` issues new ones at each start.
+pub(crate) fn for_loopback(
+    env: &Env,
+    dir: &Path,
+    role: CertificateRole,
+    name: &str,
+) -> Result<ClusterTls, Failure> {
     let subject = Subject {
         name: name.to_owned(),
-        role,
+        role: role.role(),
         hosts: vec!["127.0.0.1".to_owned(), "localhost".to_owned()],
         days: 3650,
     };
-    sign(
-        env,
-        dir,
-        &authority(env, dir)?.0,
-        &subject,
-        &[],
-        if name == FRONT { FRONT } else { role.name() },
-    )?;
+    sign(env, dir, &authority(env, dir)?.0, &subject, &[], role)?;
     Ok(files_in(&dir.join(name)))
 }

@@ -17,6 +17,7 @@ use super::supervisor::{Setup, Supervisor};
 use super::{orphans, ports};
 use crate::args::{ComponentKind, Health, Ui, Up};
 use crate::certs;
+use crate::certs::CertificateRole::{Front, Plain};
 use crate::failure::Failure;
 use crate::output;
 use crate::small_files;
@@ -67,8 +68,11 @@ pub(crate) async fn up(env: &Env, options: Up) -> Result<(), Failure> {
 /// Enables TLS for the journal nodes and their clients. It adds flags to `programs`, and changes `env` for this process.
 fn enable_tls(env: &mut Env, paths: &Paths, programs: &mut Programs) -> Result<(), Failure> {
     let issue = |role, name| certs::for_loopback(env, &paths.tls(), role, name);
-    let (node, cell) = (issue(Role::Node, "node")?, issue(Role::Writer, "cell")?);
-    let (admin, front) = (issue(Role::Admin, "admin")?, issue(Role::Reader, certs::FRONT)?);
+    let (node, cell) = (
+        issue(Plain(Role::Node), "node")?,
+        issue(Plain(Role::Writer), "cell")?,
+    );
+    let (admin, front) = (issue(Plain(Role::Admin), "admin")?, issue(Front, "front")?);
     *env = admin.towards_nodes(env).map_err(|e| Failure::io("use TLS", &e))?;
     let variables = admin.variables().into_iter();
     let variables: Vec<_> = variables.map(|(name, file)| format!("{name}={file}")).collect();

@@ -12,6 +12,7 @@ use super::passwords::FormerPasswords;
 use super::plan::{self, ARCHIVE_ENV, CA, CONFIG, FRONT, REMOTE, SERVER_CONFIG, Secrets, Texts};
 use super::server_lines;
 use crate::args::Setup;
+use crate::certs::CertificateRole::{self, Front, Plain};
 use crate::failure::Failure;
 use crate::{archive, certs};
 use redoubt_archive::Archive;
@@ -173,11 +174,11 @@ pub(super) fn write(draft: &Draft<'_>, should_renew: bool) -> Result<Vec<Host>, 
         );
     }
     if should_renew || !dir.has_certificate(ADMIN) {
-        files.extend(sign(env, &authority, ADMIN, Role::Admin, None)?);
+        files.extend(sign(env, &authority, ADMIN, Plain(Role::Admin), None)?);
     }
     files.insert(format!("{FRONT}/ca.pem"), ca.clone());
     if should_renew || !dir.has_certificate(FRONT) {
-        files.extend(sign(env, &authority, FRONT, Role::Reader, None)?);
+        files.extend(sign(env, &authority, FRONT, Front, None)?);
     }
     let mut changed = Vec::new();
     for host in &choices.hosts {
@@ -187,7 +188,7 @@ pub(super) fn write(draft: &Draft<'_>, should_renew: bool) -> Result<Vec<Host>, 
         let may_keep = !should_renew && last.as_ref().is_some_and(|last| last.hosts.contains(host));
         for (folder, role) in CERTIFICATES {
             if !(may_keep && dir.has_certificate(&format!("{host}/{folder}"))) {
-                own.extend(sign(env, &authority, folder, role, Some(host))?);
+                own.extend(sign(env, &authority, folder, Plain(role), Some(host))?);
             }
         }
         if own.iter().any(|(name, text)| {
@@ -202,7 +203,7 @@ pub(super) fn write(draft: &Draft<'_>, should_renew: bool) -> Result<Vec<Host>, 
             choices: choices.clone(),
         };
         own.insert(MANIFEST.to_owned(), to_json(&manifest)?);
-        own.extend(sign(env, &authority, BOOTSTRAP, Role::Admin, Some(host))?);
+        own.extend(sign(env, &authority, BOOTSTRAP, Plain(Role::Admin), Some(host))?);
         files.extend(
             own.into_iter()
                 .map(|(name, text)| (format!("{host}/{name}"), text)),
@@ -404,16 +405,15 @@ fn sign(
     env: &Env,
     authority: &Authority,
     folder: &str,
-    role: Role,
+    role: CertificateRole,
     host: Option<&Host>,
 ) -> Result<Texts, Failure> {
     let subject = Subject {
         name: match host {
-            Some(host) => format!("{role}-{host}"),
-            None if folder == FRONT => certs::FRONT.to_owned(),
-            None => role.to_string(),
+            Some(host) => format!("{}-{host}", role.name()),
+            None => role.name().to_owned(),
         },
-        role,
+        role: role.role(),
         hosts: Vec::from_iter(host.map(Host::to_string)),
         days: if folder == BOOTSTRAP {
             BOOTSTRAP_DAYS
@@ -421,12 +421,7 @@ fn sign(
             CERTIFICATE_DAYS
         },
     };
-    let signed = match folder {
-        FRONT => authority.sign_front(&subject, &[], certs::now(env)),
-        _ => authority.sign(&subject, certs::now(env)),
-    };
-    let signed = signed
-        .map_err(|e| Failure::failed(format!("can't issue a certificate for {}: {e}", subject.name)))?;
+    let signed = role.sign(env, authority, &subject, &[])?;
     Ok(Texts::from([
         (format!("{folder}/cert.pem"), signed.cert),
         (format!("{folder}/key.pem"), signed.key),

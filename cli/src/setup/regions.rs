@@ -6,7 +6,7 @@ use super::choices::OtherRegion;
 use super::directory::{self, CERTIFICATE_DAYS, Draft};
 use super::{plan, steps};
 use crate::args::Setup;
-use crate::certs;
+use crate::certs::CertificateRole;
 use crate::failure::Failure;
 use redoubt_env::Env;
 use redoubt_security::{Role, Subject};
@@ -79,9 +79,7 @@ fn introduce(env: &Env, draft: &mut Draft<'_>, other: &Draft<'_>, is_source: boo
         hosts: Vec::new(),
         days: CERTIFICATE_DAYS,
     };
-    let signed = authority.sign_mirror(&subject, &[], certs::now(env));
-    let signed = signed
-        .map_err(|e| Failure::failed(format!("can't issue a certificate for the other region: {e}")))?;
+    let signed = CertificateRole::Mirror.sign(env, &authority, &subject, &[])?;
     draft.secrets.remote = [ca, signed.cert, signed.key];
     draft.choices.other_region = Some(OtherRegion {
         dir: other.absolute.clone(),

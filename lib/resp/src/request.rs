@@ -46,6 +46,25 @@ pub enum RequestError {
     UnbalancedQuotes,
 }
 
+/// Returns the name of the command at the start of `bytes`, and the bytes after that command. It allocates nothing.
+///
+/// Returns `None` unless the command is a whole, well-formed array. The [`RequestScanner`] reads all other input.
+#[inline]
+pub fn skip_command(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (count, header) = parse_complete_header(b'*', bytes)?;
+    let (name, rest) = split_argument(&bytes[header..])?;
+    let rest = (0..count.checked_sub(1)?).try_fold(rest, |rest, _| Some(split_argument(rest)?.1))?;
+    Some((name, rest))
+}
+
+/// Returns the argument at the start of `bytes`, and the bytes after it.
+#[inline]
+fn split_argument(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, header) = parse_complete_header(b'$', bytes)?;
+    let (argument, rest) = bytes[header..].split_at_checked(usize::try_from(len).ok()?)?;
+    Some((argument, rest.strip_prefix(b"\r\n")?))
+}
+
 /// The part of a command that is known before it is forwarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestHead {

@@ -6,7 +6,7 @@ use super::accept::client_limit::ClientLimit;
 use super::accept::{CellParts, Options, serve_cell};
 use super::health::json_response;
 use super::keep::Keeper;
-use super::ports::Ports;
+use super::ports::{Ports, serve_metrics};
 use crate::cell::holder;
 use crate::cell::serving_cell::{WriterLocation, follow_renewals, follow_writer};
 use crate::error::Error;
@@ -14,7 +14,7 @@ use crate::session::config::{Arguments, Config};
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, ServiceState};
-use redoubt_metrics::{JsonResponse, MetricsPort, Page};
+use redoubt_metrics::{JsonResponse, Page};
 use redoubt_security::Reloads;
 use redoubt_types::JournalName;
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
@@ -64,23 +64,9 @@ pub(crate) async fn run(
         keeper: keeper.clone(),
     };
     let _warnings = env.spawn(status.clone().warn_while_unready());
-    let _metrics = match config.metrics.clone() {
-        Some(address) => {
-            let port = MetricsPort {
-                address: address.clone(),
-                token_file: config.metrics_token_file.clone(),
-                ports: ports.options,
-            };
-            let (metrics, health) = (status.clone(), status.clone());
-            let (page, routes) = (
-                move || ready(metrics.page()),
-                move |path: String, _| ready(health.respond(&path)),
-            );
-            let serving = redoubt_metrics::serve_with(&env, port, page, routes).await;
-            Some(serving.map_err(|source| Error::listen(address, source))?)
-        }
-        None => None,
-    };
+    let (metrics, health) = (status.clone(), status.clone());
+    let routes = move |path: String, _| ready(health.respond(&path));
+    let _metrics = serve_metrics(&env, &config, ports.options, move || metrics.page(), routes).await?;
 
     let (no_session, draining) = (watch::Sender::new(None), watch::Sender::new(false));
     let options = Options {

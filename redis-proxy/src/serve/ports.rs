@@ -1,16 +1,18 @@
-//! Opens the ports for clients, for Sentinel clients and for stale reads. Each kind has a plain port and a TLS port.
+//! Opens the ports for clients, Sentinel clients, stale reads and metrics. Each kind of client has a plain port and a TLS port.
 
 use super::accept::listeners::{ClientPort, open_ports, prepared};
 use crate::cell::peer_tls::PeerPort;
 use crate::error::Error;
 use crate::protocol::port_kind::PortKind;
 use crate::session::config::Config;
-use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
 use redoubt_env::net::{Listener, Listeners};
+use redoubt_env::{Env, Task};
+use redoubt_metrics::{JsonResponse, MetricsPort, Page};
 use redoubt_security::limits::{Limited, PortOptions, Protocol};
 use redoubt_security::{Reloads, Role};
 use redoubt_types::HostPort;
+use std::future::ready;
 
 /// The open ports, at which no task accepts connections yet.
 pub(crate) struct Ports {
@@ -112,4 +114,24 @@ async fn listen_for_readers(
         ports.push((listener, kind));
     }
     Ok(ports)
+}
+
+/// Serves the metrics and the health routes, if the proxy has a port for them.
+pub(super) async fn serve_metrics<R: Future<Output = Option<JsonResponse>> + Send + 'static>(
+    env: &Env,
+    config: &Config,
+    ports: PortOptions,
+    page: impl Fn() -> Page + Send + Sync + 'static,
+    health_routes: impl Fn(String, String) -> R + Send + Sync + 'static,
+) -> Result<Option<Task<()>>, Error> {
+    let Some(address) = config.metrics.clone() else {
+        return Ok(None);
+    };
+    let port = MetricsPort {
+        address: address.clone(),
+        token_file: config.metrics_token_file.clone(),
+        ports,
+    };
+    let serving = redoubt_metrics::serve_with(env, port, move || ready(page()), health_routes).await;
+    serving.map(Some).map_err(|source| Error::listen(address, source))
 }

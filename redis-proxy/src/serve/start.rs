@@ -6,7 +6,7 @@ use super::accept::{CellParts, Options, serve_cell};
 use super::health::Health;
 use super::keep::Keeper;
 use super::metrics::MetricSources;
-use super::ports::Ports;
+use super::ports::{Ports, serve_metrics};
 use super::replica::{Replica, ReplicaCell};
 use super::sentinel;
 use crate::cell::shard::ShardCell;
@@ -15,8 +15,6 @@ use crate::protocol::port_kind::PortKind;
 use crate::session::Session;
 use crate::takeover::Cell;
 use redoubt_env::{Env, ServiceState, Task, planted};
-use redoubt_metrics::MetricsPort;
-use redoubt_security::limits::PortOptions;
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -45,8 +43,10 @@ impl Serving {
             peer_port: ports.peer,
             ..Options::from(config)
         };
-        let limit = client_limit.clone();
-        let reached_limit = Box::new(move || limit.is_reached().then(|| limit.taken()));
+        let (draining, mut replica) = (watch::Sender::new(false), None);
+        let (limit, stops) = (client_limit.clone(), draining.subscribe());
+        // A proxy that stops takes all free slots itself.
+        let reached_limit = Box::new(move || (limit.is_reached() && !*stops.borrow()).then(|| limit.taken()));
         let (tasks, status) = cell.start_reporting(ports.options.reloads.clone(), reached_limit);
         let mut tasks = Vec::from(tasks);
         if !ports.sentinel.is_empty() {
@@ -64,7 +64,6 @@ impl Serving {
                 .map(|shard| env.spawn(async move { shard.follow_map().await })),
         );
 
-        let (draining, mut replica) = (watch::Sender::new(false), None);
         let replica_cell = |links_max| {
             let cell = (context(), status.clone());
             ReplicaCell::new(
@@ -97,7 +96,13 @@ impl Serving {
             keeper: keeper.clone(),
             replica: replica.as_ref().map(|replica| Arc::clone(&replica.cell)),
         };
-        tasks.extend(serve_metrics(env, ports.options, sources).await?);
+        let health = Health {
+            context: context(),
+            cell_status: status.clone(),
+            started: env.now(),
+        };
+        let routes = move |path, query| health.clone().respond(path, query);
+        tasks.extend(serve_metrics(env, config, ports.options, move || sources.page(), routes).await?);
         let parts = CellParts {
             replica: replica.clone().filter(|_| shard.is_some()),
             shard,
@@ -140,32 +145,6 @@ impl Serving {
             );
         }
     }
-}
-
-/// Serves the metrics and the health routes, if the proxy has a port for them.
-async fn serve_metrics(
-    env: &Env,
-    ports: PortOptions,
-    sources: MetricSources,
-) -> Result<Option<Task<()>>, Error> {
-    let config = &sources.context.config;
-    let Some(address) = config.metrics.clone() else {
-        return Ok(None);
-    };
-    let port = MetricsPort {
-        address: address.clone(),
-        token_file: config.metrics_token_file.clone(),
-        ports,
-    };
-    let health = Health {
-        context: Arc::clone(&sources.context),
-        cell_status: sources.status.clone(),
-        started: env.now(),
-    };
-    let page = move || std::future::ready(sources.page());
-    let health_routes = move |path, query| health.clone().respond(path, query);
-    let serving = redoubt_metrics::serve_with(env, port, page, health_routes).await;
-    serving.map(Some).map_err(|source| Error::listen(address, source))
 }
 
 /// Reports to the service manager whether this cell serves, whenever that changes.

@@ -3,6 +3,7 @@
 //! A run ends before any unusual input, which is left to the [`RequestScanner`](redoubt_resp::request::RequestScanner).
 
 use redoubt_resp::command_table::is_known;
+use redoubt_resp::request::skip_command;
 
 /// The commands that may change a client's state, its scripts, or the way in which it gets replies.
 const STATEFUL: &[&str] = &[
@@ -37,40 +38,11 @@ fn leaves_no_state(name: &[u8]) -> bool {
     is_known(name) && !STATEFUL.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
 }
 
-/// Returns the number in a header of the type `kind`, and the bytes after that header.
-fn header(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
-    let (mut rest, mut number) = (bytes.strip_prefix(&[kind])?, 0_usize);
-    while let [digit @ b'0'..=b'9', after @ ..] = rest {
-        (rest, number) = (
-            after,
-            number.checked_mul(10)?.checked_add(usize::from(digit - b'0'))?,
-        );
-    }
-    (number > 0 && bytes[1] != b'0').then_some((number, rest.strip_prefix(b"\r\n")?))
-}
-
-/// Returns an argument, and the bytes after it.
-fn argument(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (len, rest) = header(b'$', bytes)?;
-    let (argument, rest) = rest.split_at_checked(len)?;
-    Some((argument, rest.strip_prefix(b"\r\n")?))
-}
-
-/// Returns the name of the first command, and the bytes after that command.
-pub(super) fn command(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (count, rest) = header(b'*', bytes)?;
-    let (name, rest) = argument(rest)?;
-    Some((
-        name,
-        (1..count).try_fold(rest, |rest, _| Some(argument(rest)?.1))?,
-    ))
-}
-
 /// Returns the length of the run at the start of `input`, in bytes and in commands.
 pub(super) fn measure(input: &[u8]) -> (usize, u64) {
     let (mut rest, mut count, mut last_name) = (input, 0, &b""[..]);
     while let Some((name, after)) =
-        command(rest).filter(|(name, _)| *name == last_name || leaves_no_state(name))
+        skip_command(rest).filter(|(name, _)| *name == last_name || leaves_no_state(name))
     {
         (rest, count, last_name) = (after, count + 1, name);
     }

@@ -2,8 +2,8 @@
 
 use super::super::budget::Share;
 use super::super::commands::Kind;
-use super::runs;
 use bytes::{Bytes, BytesMut};
+use redoubt_resp::request::skip_command;
 use std::collections::VecDeque;
 
 /// The memory that a command needs beside its bytes.
@@ -11,7 +11,7 @@ const ENTRY_BYTES: usize = 64;
 /// An empty queue frees its memory if it has room for more commands than this.
 const IDLE_ENTRIES_MAX: usize = 16;
 
-/// One command, or a [run](runs).
+/// One command, or a [run](super::runs).
 struct Entry {
     bytes: Bytes,
     kind: Kind,
@@ -149,7 +149,7 @@ impl Unanswered {
         for entry in &self.commands {
             let mut rest = entry.bytes.clone();
             for later in (1..entry.count).rev() {
-                let command = rest.split_to(rest.len() - runs::command(&rest)?.1.len());
+                let command = rest.split_to(rest.len() - skip_command(&rest)?.1.len());
                 commands.extend((later < entry.left).then_some(command));
             }
             commands.push(rest);

@@ -139,6 +139,8 @@ impl Site {
     /// Lets systemd stop a host's services in order, and waits until the host is off.
     pub(super) async fn shut_down(&mut self, name: &str) {
         let host = self.host(name);
+        // Without this file, the kernel would delete the host's link at some moment after the shutdown.
+        let _network = std::fs::File::open(format!("/proc/{}/ns/net", host.pid())).unwrap();
         host.try_run("systemctl --no-block poweroff");
         let is_off = || async { ensure(!host.try_run("true").0, "its services are stopping") };
         eventually("a host's shutdown", SOON, is_off).await;

@@ -245,6 +245,8 @@ struct LatencyRecorder {
     gets: Histogram<u64>,
     wrong: u64,
     first_wrong: Option<String>,
+    /// Whether the clients must stop after their next replies.
+    is_over: bool,
 }
 
 impl LatencyRecorder {
@@ -255,6 +257,7 @@ impl LatencyRecorder {
             gets: histogram(),
             wrong: 0,
             first_wrong: None,
+            is_over: false,
         }
     }
 
@@ -385,9 +388,12 @@ impl ClientSet {
         let recorder = Arc::new(Mutex::new(LatencyRecorder::new()));
         let began = Instant::now();
         let never = began + Duration::from_secs(u32::MAX.into());
-        let mut working = self.start(load, target, began..never, &recorder);
+        let working = self.start(load, target, began..never, &recorder);
         let result = work.await;
-        working.shutdown().await;
+        // The slowest operation may still wait for its reply.
+        recorder.lock().expect("no client has failed").is_over = true;
+        let ended = tokio::time::timeout(CLIENT_TIMEOUT, working.join_all()).await;
+        ended.map_err(|_| format!("clients wait for answers for {CLIENT_TIMEOUT:?}"))?;
         let mut recorded = recorder.lock().expect("no client has failed");
         match recorded.first_wrong.take() {
             Some(wrong) => Err(wrong),

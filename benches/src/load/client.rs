@@ -85,7 +85,7 @@ impl Client {
         {
             schedule.next = Instant::now() + self.random_interval(schedule.interval);
         }
-        loop {
+        while !recorder.lock().expect("no client has failed").is_over {
             let mut began = Instant::now();
             if let Some(schedule) = &mut schedule {
                 if schedule.next >= end {

@@ -52,6 +52,10 @@ use thread_choice::ThreadLoads;
 use thread_state::{ThreadContext, drain_requested};
 use tokio::sync::{Semaphore, watch};
 
+/// How many clients may connect to the server at one time. A connection beyond the server's `tcp-backlog` waits a second for its next SYN,
+/// and older kernels cut that backlog to 128.
+const CONNECT_TURNS: usize = 100;
+
 /// Accepts as many clients as `client_limit` allows, and serves each under the session in `serving`. Dropping the future drops every
 /// connection.
 ///
@@ -117,6 +121,7 @@ pub(crate) async fn serve_cell(
     let nonce = u128::from_le_bytes(env.random_bytes());
     let marker_prefix: Arc<str> = format!("REDOUBT-REFUSED-{nonce:032x}-").into();
     let dedicated_permits = Arc::new(Semaphore::new(options.own_max.min(Semaphore::MAX_PERMITS)));
+    let connect_turns = Arc::new(Semaphore::new(CONNECT_TURNS));
     let log = Arc::new(PacedLog::new(&env));
     let (mut threads, mut worker_tasks) = (Vec::new(), Vec::new());
     for thread in 0..env.threads() {
@@ -128,6 +133,7 @@ pub(crate) async fn serve_cell(
             marker_prefix: Arc::clone(&marker_prefix),
             worker_sender: watch::Sender::new(None),
             dedicated_permits: Arc::clone(&dedicated_permits),
+            connect_turns: Arc::clone(&connect_turns),
             log: Arc::clone(&log),
             shard: parts.shard.clone(),
             may_have_virtual_ip: Arc::clone(&may_have_virtual_ip),

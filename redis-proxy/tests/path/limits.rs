@@ -157,7 +157,36 @@ async fn a_subscriber_that_does_not_read_is_dropped_by_the_server_and_no_sooner(
     assert!(got.len() < dropped * 1_000_100, "{} bytes", got.len());
 }
 
+/// Returns how many connections wait until the listener at `address` accepts them.
+fn accept_queue(address: &str) -> usize {
+    let port = address.parse::<std::net::SocketAddr>().unwrap().port();
+    let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    let (_, listener) = sockets
+        .split_once(&format!(":{port:04X} 00000000:0000 0A 00000000:"))
+        .unwrap();
+    usize::from_str_radix(&listener[..8], 16).unwrap()
+}
+
+async fn many_new_clients_do_not_overflow_the_servers_backlog() {
+    let lab = Lab::with(|options| options.clients_max = 200).await;
+    lab.commit_forever();
+    let (mut direct, mut clients) = (lab.direct_client().await, Vec::new());
+    direct.send("DEBUG SLEEP 0.5\r\n").await;
+    for _ in 0..200 {
+        let mut client = lab.client().await;
+        client.send("SELECT 1\r\n").await;
+        clients.push(client);
+    }
+    lab.env.sleep(QUIET_PERIOD).await;
+    let waiting = accept_queue(&lab.server.addr);
+    assert!(waiting <= 128, "{waiting} connections wait");
+    for client in &mut clients {
+        client.expect("+OK\r\n").await;
+    }
+}
+
 crate::mode::in_both_modes! {
+    many_new_clients_do_not_overflow_the_servers_backlog,
     the_servers_setting_limits_an_arguments_length,
     a_command_may_have_as_many_arguments_as_the_server_takes,
     a_query_beyond_the_servers_buffer_closes_the_connection,

@@ -77,6 +77,8 @@ pub(crate) struct ThreadContext {
     pub(crate) worker_sender: watch::Sender<Option<mpsc::Sender<IncomingClient>>>,
     /// Limits the number of dedicated connections and forwarded clients.
     pub(crate) dedicated_permits: Arc<Semaphore>,
+    /// Limits the number of dedicated connections that are being opened.
+    pub(crate) connect_turns: Arc<Semaphore>,
     /// The rate-limited log for warnings that any client can cause.
     pub(crate) log: Arc<PacedLog>,
     pub(crate) shard: Option<Arc<ShardCell>>,

@@ -68,9 +68,14 @@ pub(crate) async fn wait_for_proven_connection(
 ) -> Result<Proven, Option<String>> {
     let mut proving = pin!(prove_until_session_ends(common, session));
     let mut busy = session.hold.busy_tracker().subscribe();
+    // A client gives its turn back when a script keeps the server busy, because a slow client could then keep it for long.
+    let in_turn = async {
+        let _turn = common.connect_turns.acquire().await;
+        proving.as_mut().await
+    };
     tokio::select! {
         biased;
-        proven = &mut proving => return proven,
+        proven = in_turn => return proven,
         () = wait_until(&mut busy, Option::is_some) => {}
         () = common.env.sleep(common.options.release_deadline) => return Err(None),
     }

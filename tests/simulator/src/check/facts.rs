@@ -113,14 +113,12 @@ pub(super) fn had_epoch_at(journal: ClusterId, time: Duration) -> bool {
 pub(crate) fn check_read(journal: ClusterId, connected: Duration, began: Duration, server: &str) {
     // Without a forced promotion, the other region's epochs count too (R2).
     let is_pair = cluster().setup.regions.is_some() && cluster().regions.agree_since(connected);
-    let mut cells = cluster().journals.get().into_iter().flat_map(|it| it.cells.get());
-    let cell = cells
-        .find(|cell| cell.server.name == server)
-        .expect("only cells' servers get reads");
+    // A recovery may have removed the cell while the reply was on its way, so only the name remains.
+    let cell = server.replace("server", "cell");
     let later_epoch = FACTS.with_borrow(|facts| {
         let journals = facts.grants.iter().filter(|(id, _)| is_pair || **id == journal);
         let mut grants = journals.flat_map(|(_, grants)| grants);
-        let own = grants.clone().filter(|(_, (_, name))| *name == cell.name);
+        let own = grants.clone().filter(|(_, (_, name))| *name == cell);
         let since = own.map(|(_, (at, _))| *at).fold(connected, Duration::max);
         let found = grants.find(|(_, (at, _))| since < *at && *at < began);
         found.map(|(epoch, (at, _))| (*epoch, *at))

@@ -161,6 +161,11 @@ impl Session {
         self.pressure.next_barrier(|| self.hold.request_barrier()).await;
     }
 
+    /// Waits until the server has answered a barrier that is sent after this call. That proves that the server has lived until now.
+    pub(crate) async fn later_barrier(&self) {
+        self.pressure.later_barrier(|| self.hold.request_barrier()).await;
+    }
+
     /// Waits until the journal has committed everything that the server has executed so far.
     pub(crate) async fn commit_barrier(&self) {
         let mut waiter = self.hold.waiter();

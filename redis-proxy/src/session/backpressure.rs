@@ -202,6 +202,15 @@ impl Pressure {
         barrier_replied.await;
     }
 
+    /// Works like [`Pressure::next_barrier`], but only a barrier that is sent after this call counts.
+    pub(crate) async fn later_barrier(&self, request_barrier: impl Fn()) {
+        // With one byte more, the later barriers have a mark that no earlier one has.
+        let mark = self.passed.fetch_add(1, Ordering::Relaxed) + 1;
+        while self.passed_at_barrier.load(Ordering::Acquire) < mark {
+            self.next_barrier(&request_barrier).await;
+        }
+    }
+
     /// Returns a receiver whose value is `true` while clients must stop sending.
     pub fn watch(&self) -> watch::Receiver<bool> {
         self.is_active.subscribe()
@@ -212,9 +221,23 @@ impl Pressure {
 mod tests {
     use super::*;
     use crate::test_support::offset;
+    use futures_util::FutureExt;
 
     fn is_active(p: &Pressure) -> bool {
         *p.watch().borrow()
+    }
+
+    #[test]
+    fn the_reply_to_an_earlier_barrier_is_no_later_barrier() {
+        let p = Pressure::new(1000, offset(0));
+        let (earlier, requests) = (p.mark(), AtomicU64::new(0));
+        let mut later = Box::pin(p.later_barrier(|| _ = requests.fetch_add(1, Ordering::Relaxed)));
+        assert_eq!(later.as_mut().now_or_never(), None);
+        p.on_barrier_offset(offset(0), earlier);
+        assert_eq!(later.as_mut().now_or_never(), None);
+        assert_eq!(requests.load(Ordering::Relaxed), 2);
+        p.on_barrier_offset(offset(0), p.mark());
+        assert_eq!(later.now_or_never(), Some(()));
     }
 
     #[test]

@@ -76,7 +76,7 @@ impl Visit {
             (Ending::Closed, Some(session)) => tokio::select! {
                 biased;
                 _ = session.wait_end() => Ending::Interrupted,
-                () = session.next_barrier() => Ending::Closed,
+                () = session.later_barrier() => Ending::Closed,
                 () = env.sleep(PROOF_WAIT) => Ending::Closed,
             },
             (ending, _) => ending,

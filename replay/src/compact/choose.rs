@@ -88,7 +88,9 @@ impl Compaction<'_> {
         let (mut tried, mut last_error) = (Vec::new(), CompactionError::NoReplica);
         let mut candidates = self.wait_for_candidates().await;
         while !candidates.is_empty() {
-            for server in candidates {
+            for next in 0..candidates.len() {
+                self.postpone_silent(&mut candidates[next..]).await;
+                let server = candidates[next].clone();
                 self.report_progress(&format!(
                     "reading the dataset of {server} to compare it with the new base"
                 ));
@@ -109,6 +111,22 @@ impl Compaction<'_> {
             candidates.retain(|server| server.is_trusted && !tried.contains(&server.address));
         }
         Err(last_error)
+    }
+
+    /// Moves the first candidate to the end until one answers. A read would wait a minute for a paused server, because a fork is silent too.
+    async fn postpone_silent(&self, candidates: &mut [Candidate]) {
+        for _ in 1..candidates.len() {
+            let server = &candidates[0];
+            let Ok(env) = env_towards(self.shared, self.config, server) else {
+                return;
+            };
+            let login = live_replica::try_login(&env, &server.address, auth_for(self.shared, server), false);
+            let Err(error @ LiveError::Silent(_)) = login.await else {
+                return;
+            };
+            tracing::info!("the compaction tries {server} last, because {error}");
+            candidates.rotate_left(1);
+        }
     }
 
     /// Returns the candidate servers. If no replica is online, it first waits briefly for one. A replica that has just loaded its base does

@@ -9,6 +9,7 @@ use redoubt_tests::{
     write_all_types,
 };
 use redoubt_types::{Base, BaseName};
+use rustix::process::Signal;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -410,6 +411,23 @@ async fn the_compact_command_compacts_at_once_and_reports_the_result() {
     next_base(&cluster, Some(base.name)).await;
     run_commands(&mut proxy, "SET another 2").await;
     succeeded(cluster.redoubt(&compact).await);
+}
+
+#[tokio::test]
+async fn a_compaction_waits_for_no_paused_replica() {
+    let cluster = DevCluster::start(Options::default().no_sync_delay()).await;
+    let mut proxy = cluster.connect("proxy-1").await;
+    run_commands(&mut proxy, "SET k v").await;
+    wait_equal(
+        &mut cluster.connect("replica-1").await,
+        &mut cluster.connect("master-1").await,
+    )
+    .await;
+    cluster.signal("replica-1", Signal::STOP);
+    // A read of that replica would fail only after 60 s.
+    let compacted = cluster.admin(&["compact", "--timeout", "40s"]).await;
+    cluster.signal("replica-1", Signal::CONT);
+    assert!(succeeded(compacted).contains("1 keys"));
 }
 
 #[tokio::test]

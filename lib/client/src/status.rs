@@ -4,8 +4,9 @@ use crate::client::Client;
 use crate::convert;
 use crate::error::ClientError;
 use crate::fault::NodeFault;
-use crate::types::NodeStatus;
+use crate::types::{CompactionStatus, NodeStatus};
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use redoubt_proto::{closed, reports, required, v1, vitals};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::Warning;
@@ -61,6 +62,25 @@ impl Client {
     /// Like [`Client::status_of`], and also returns the nodes' vitals and the codes of their failures.
     pub async fn survey(&self, journal: &JournalName) -> Survey {
         self.ask_all_nodes(journal, true).await
+    }
+
+    /// Returns the leader's status of the journal's compaction. Unlike [`Client::status`], it waits for no other node.
+    pub async fn compaction_status(&self) -> Option<CompactionStatus> {
+        let nodes = &self.inner.nodes;
+        let ask = |node| Box::pin(self.ask_node(node, &self.inner.name, false));
+        let (mut asked, mut unlisted_leader) = (FuturesUnordered::from_iter((0..nodes.len()).map(ask)), None);
+        while let Some(answer) = asked.next().await {
+            let Ok((status, _)) = answer else { continue };
+            if status.fold.is_some() {
+                return status.fold;
+            }
+            if unlisted_leader.is_none() {
+                let leader = status.leader.and_then(|leader| nodes.find_or_learn(&leader));
+                unlisted_leader = leader.filter(|node| *node >= nodes.len());
+                asked.extend(unlisted_leader.map(ask));
+            }
+        }
+        None
     }
 
     async fn ask_all_nodes(&self, journal: &JournalName, wants_vitals: bool) -> Survey {

@@ -13,7 +13,7 @@ use crate::machine::{self, clock};
 use crate::monitor::{Survey, WRITE_EVERY, Writer, describe};
 use crate::simulation::fail;
 use futures_util::future::join_all;
-use redoubt_verdict::{Kind, Problem};
+use redoubt_verdict::Kind;
 use std::time::Duration;
 
 /// How long the verdict may take to show a problem.
@@ -135,7 +135,7 @@ async fn lose_serving_cell(cluster: &Cluster, journal: &Journal) {
 
 /// Checks the third rule. Call it when the last fault has ended.
 pub(crate) async fn check_return(cluster: &Cluster) {
-    let (mut until, mut gap_closed_by) = (clock::now() + RETURN_BOUND, Duration::ZERO);
+    let mut until = clock::now() + RETURN_BOUND;
     if machine::counts().contains_key(CLOCK_JUMPS) {
         until += CLOCK_WAIT_MAX;
     }
@@ -153,24 +153,17 @@ pub(crate) async fn check_return(cluster: &Cluster) {
         for instance in cluster.journals.get().iter().filter_map(|it| it.instance.get()) {
             until = until.max(instance.tasks.lock().changed_at + 2 * NOTICE_BOUND);
         }
-        // An archiver waits ten minutes before it leaves a gap, and the verdict rightly reports that wait. If the wait ends sooner, the
-        // archiver still has to copy a base.
-        let is_of_archive =
-            |problem: &Problem| matches!(problem.kind, Kind::ArchiveFails | Kind::ArchiveDamaged);
-        for journal in cluster.journals.get() {
-            if let Some(problems) = problems.get_mut(&journal.name)
-                && problems.iter().any(is_of_archive)
-                && archiver_waits_before_a_gap(&journal.client(&cluster.env)).await
+        // An archiver waits ten minutes before it leaves a gap, and the verdict rightly reports that wait.
+        for journal in cluster.journals.get().into_iter().filter(|_| began >= until) {
+            if archiver_waits_before_a_gap(&journal.client(&cluster.env)).await
+                && let Some(problems) = problems.get_mut(&journal.name)
             {
-                match began >= until {
-                    true => problems.retain(|problem| !is_of_archive(problem)),
-                    false => gap_closed_by = began + RETURN_BOUND,
-                }
+                problems.retain(|problem| !matches!(problem.kind, Kind::ArchiveFails | Kind::ArchiveDamaged));
             }
         }
         match problems.iter().find(|(_, problems)| !problems.is_empty()) {
             None if undecided.is_empty() => break,
-            Some((name, problems)) if began >= until.max(gap_closed_by) => fail(&format!(
+            Some((name, problems)) if began >= until => fail(&format!(
                 "the verdict does not return to well: {name}: {}",
                 describe(problems)
             )),

@@ -142,7 +142,9 @@ impl Site {
         // Without this file, the kernel would delete the host's link at some moment after the shutdown.
         let _network = std::fs::File::open(format!("/proc/{}/ns/net", host.pid())).unwrap();
         host.try_run("systemctl --no-block poweroff");
-        let is_off = || async { ensure(!host.try_run("true").0, "its services are stopping") };
+        // A command would hang: systemd stops all processes before it kills them, and `nsenter` then stops itself for good.
+        let init = format!("/proc/{}", host.pid());
+        let is_off = || async { ensure(!std::fs::exists(&init).unwrap(), "its services are stopping") };
         eventually("a host's shutdown", SOON, is_off).await;
         self.kill(&[name]);
     }

@@ -266,6 +266,7 @@ async fn clients_with_users_and_databases_are_answered_as_by_a_plain_server() {
 fn differs_after_a_handover(command: &grammar::Command) -> bool {
     let (category, name) = (command.category.as_str(), command.name.split('|').next().unwrap());
     let names = [
+        "dump",
         "evalsha",
         "evalsha_ro",
         "migrate",

@@ -280,6 +280,7 @@ fn differs_after_a_handover(command: &grammar::Command) -> bool {
         "xinfo",
         "xpending",
         "xread",
+        "xreadgroup",
     ];
     ["cluster", "connection", "pubsub", "server"].contains(&category) || names.contains(&name)
 }

@@ -107,18 +107,19 @@ pub(super) fn had_epoch_at(journal: ClusterId, time: Duration) -> bool {
     first.is_some_and(|granted| granted <= time)
 }
 
-/// Checks an answered read that began at `began`, and that `server` has executed. The read's connection got its first reply at `connected`.
+/// Checks an answered read that began at `began`, and that `servers` have executed. The read's connection got its first reply at
+/// `connected`. The newest writer among them has answered, because a proxy closes its link to a master before it repeats a read.
 ///
 /// Once an epoch is granted, its writer may acknowledge writes at any moment. So no server of an earlier epoch may answer a later read.
-pub(crate) fn check_read(journal: ClusterId, connected: Duration, began: Duration, server: &str) {
+pub(crate) fn check_read(journal: ClusterId, connected: Duration, began: Duration, servers: &[String]) {
     // Without a forced promotion, the other region's epochs count too (R2).
     let is_pair = cluster().setup.regions.is_some() && cluster().regions.agree_since(connected);
     // A recovery may have removed the cell while the reply was on its way, so only the name remains.
-    let cell = server.replace("server", "cell");
+    let cells = Vec::from_iter(servers.iter().map(|server| server.replace("server", "cell")));
     let later_epoch = FACTS.with_borrow(|facts| {
         let journals = facts.grants.iter().filter(|(id, _)| is_pair || **id == journal);
         let mut grants = journals.flat_map(|(_, grants)| grants);
-        let own = grants.clone().filter(|(_, (_, name))| *name == cell);
+        let own = grants.clone().filter(|(_, (_, name))| cells.contains(name));
         let since = own.map(|(_, (at, _))| *at).fold(connected, Duration::max);
         let found = grants.find(|(_, (at, _))| since < *at && *at < began);
         found.map(|(epoch, (at, _))| (*epoch, *at))

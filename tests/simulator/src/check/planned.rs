@@ -198,6 +198,10 @@ pub(super) async fn hand_over(cluster: &Cluster, journal: &Journal) {
         };
         next = eventually(&cluster.env, SETTLE_BOUND / 2, ask).await;
         wait_until(cluster, || is_done() || facts::term(journal.id) != term).await;
+        if !is_done() {
+            // A new term begins before the old leader learns of it. That leader would accept the next request, and forget it too.
+            drop(client.describe(DEADLINE).await);
+        }
     }
 }
 

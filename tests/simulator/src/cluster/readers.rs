@@ -24,14 +24,19 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 const UNUSED: &str = "{unused}";
 
 thread_local! {
-    /// For each such key that awaits its reply, the server that has last read it.
-    static SERVERS: RefCell<BTreeMap<Vec<u8>, String>> = RefCell::default();
+    /// For each such key that awaits its reply, the servers that have read it.
+    static SERVERS: RefCell<BTreeMap<Vec<u8>, Vec<String>>> = RefCell::default();
 }
 
 /// Records which server executes a read. A kept connection moves between masters, so its client can't tell.
 pub(super) fn note_server(command: &[Bytes]) {
     if let Some(key) = command.get(1).filter(|key| key.starts_with(UNUSED.as_bytes())) {
-        SERVERS.with_borrow_mut(|servers| servers.insert(key.to_vec(), process::current_name()));
+        SERVERS.with_borrow_mut(|servers| {
+            servers
+                .entry(key.to_vec())
+                .or_default()
+                .push(process::current_name())
+        });
     }
 }
 
@@ -87,9 +92,9 @@ impl Reader {
                     if let Some(list) = list {
                         self.journal.note_read(list, &reply, began);
                     }
-                    let server = SERVERS.with_borrow_mut(|servers| servers.remove(String::as_bytes(&key)));
-                    if let Some(server) = server.filter(|_| reply.as_error().is_none()) {
-                        facts::check_read(self.journal.id, *first_reply_at.get_or_insert(clock::now()), began, &server);
+                    let servers = SERVERS.with_borrow_mut(|servers| servers.remove(String::as_bytes(&key)));
+                    if let Some(servers) = servers.filter(|_| reply.as_error().is_none()) {
+                        facts::check_read(self.journal.id, *first_reply_at.get_or_insert(clock::now()), began, &servers);
                     }
                     if !self.cluster.is_in_burst() || !unanswered.is_empty() {
                         continue;

@@ -1,6 +1,7 @@
 //! Keeps a program running on its host, as a service manager does.
 
 use super::{Cluster, Shared, leak};
+use crate::machine;
 use crate::machine::disk::Disk;
 use crate::machine::host::Host;
 use crate::machine::process::{self, Main, Pid};
@@ -14,6 +15,8 @@ use tokio::sync::oneshot;
 
 /// The pause before a program that has exited with an error is started again.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
+/// Counts the exits of a node whose small file has one torn copy and one rotten copy.
+pub(crate) const LOSES_BOTH_COPIES: &str = "a node loses both copies of a file";
 
 /// The arguments of one start of a program.
 pub(crate) struct Launch {
@@ -83,6 +86,9 @@ impl Service {
                 self.kill();
                 if let Some(Err(message)) = process::exit_of(pid) {
                     tracing::info!("{} exits: {message}", self.name);
+                    if message.contains("both copies of the data") {
+                        machine::count(LOSES_BOTH_COPIES);
+                    }
                     if !self.may_fail.get() {
                         fail(&format!("a program exits: {}: {message}", self.name));
                     }

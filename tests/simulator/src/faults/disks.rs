@@ -3,6 +3,7 @@
 use super::Injection;
 use crate::check::facts;
 use crate::cluster::programs::{DIR, DISK_BYTES};
+use crate::cluster::service::LOSES_BOTH_COPIES;
 use crate::cluster::{Cluster, Node, Stage};
 use crate::machine;
 use crate::simulation::fail;
@@ -29,9 +30,12 @@ async fn wipe_and_replace(cluster: &Cluster, node: Node, meanwhile: impl Future<
     crate::check::retention::check_new_member(cluster, node).await;
 }
 
-/// Replaces `node` once a repair reports that the records which it needs have been trimmed. The manual demands this replacement.
+/// Replaces `node` once a repair reports that the records which it needs have been trimmed, or both copies of a small file are damaged.
+/// The manual demands this replacement.
 async fn replace_if_not_repaired(cluster: &Cluster, node: Node) {
-    let attempts = || machine::counts().get("a repair needs trimmed records").copied();
+    let attempts = || {
+        ["a repair needs trimmed records", LOSES_BOTH_COPIES].map(|name| machine::counts().get(name).copied())
+    };
     let earlier = attempts();
     while attempts() == earlier {
         cluster.env.sleep(Duration::from_secs(2)).await;

@@ -33,10 +33,29 @@ pub(super) struct Query {
     pub(super) slot: Option<u16>,
     pub(super) kind: QueryKind,
     pub(super) reads_fields: bool,
-    pub(super) loads_script: bool,
+    pub(super) script_use: ScriptUse,
+}
+
+/// The relation of a [`Query`] to a server's cache of scripts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ScriptUse {
+    Loads,
+    /// The command is `SCRIPT EXISTS`.
+    Asks,
+    Other,
 }
 
 impl Query {
+    /// Whether the master must answer too, while either server may get the client's next script. So both servers load a script, and the
+    /// master may know one that the standby's server lacks.
+    pub(super) fn needs_masters_scripts(&self, standbys_reply: &[u8]) -> bool {
+        match self.script_use {
+            ScriptUse::Loads => true,
+            ScriptUse::Asks => standbys_reply.windows(2).any(|bytes| bytes == b":0"),
+            ScriptUse::Other => standbys_reply.starts_with(b"-NOSCRIPT"),
+        }
+    }
+
     /// Appends the bytes for a server.
     pub(super) fn encode(&self, output: &mut BytesMut) {
         let (begin, end) = self.transaction.map_or((&[][..], &[][..]), |_| (MULTI, EXEC));
@@ -324,7 +343,11 @@ impl Commands {
             keys,
             slot,
             kind,
-            loads_script: head.is(0, "script") && head.is(1, "load"),
+            script_use: match head.is(0, "script") {
+                true if head.is(1, "load") => ScriptUse::Loads,
+                true if head.is(1, "exists") => ScriptUse::Asks,
+                _ => ScriptUse::Other,
+            },
             reads_fields: head
                 .name()
                 .first()

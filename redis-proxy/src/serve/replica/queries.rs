@@ -217,11 +217,8 @@ impl<'a> Queries<'a> {
             .old_reads()
             .is_some_and(|freshness| self.master_helps(freshness))
         {
-            // Either server may get the client's next script. So both load it, and the master may know one that this server lacks.
             let mut answers = reads.queries.iter().zip(&reads.replies);
-            if let Some(at) =
-                answers.position(|(query, reply)| query.loads_script || reply.starts_with(b"-NOSCRIPT"))
-            {
+            if let Some(at) = answers.position(|(query, reply)| query.needs_masters_scripts(reply)) {
                 reads.replies.truncate(at);
                 reads.end = at;
             }

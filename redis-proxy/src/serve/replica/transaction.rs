@@ -1,6 +1,6 @@
 //! Collects the commands between `MULTI` and `EXEC`. No server gets them before `EXEC`. This module is pure.
 
-use super::commands::{CROSSSLOT, Class, Query, QueryKind, Route};
+use super::commands::{CROSSSLOT, Class, Query, QueryKind, Route, ScriptUse};
 use super::expiry::Evidence;
 use super::requests::{REQUEST_BYTES_MAX, Request};
 
@@ -62,7 +62,7 @@ impl Transaction {
             slot: None,
             kind: QueryKind::Read(Evidence::Probe),
             reads_fields: false,
-            loads_script: false,
+            script_use: ScriptUse::Other,
         };
         let mut bytes = Vec::new();
         for (request, route) in self.queued {

@@ -29,7 +29,9 @@ pub(in crate::serve::replica) fn table(is_shard: bool) -> Commands {
         "select 2; fast",
     ];
     let config = described("config -2", &["config|set -4; admin", "config|get -3; admin"]);
-    let commands = plain.iter().map(|line| described(line, &[])).chain([config]);
+    let script = described("script -2", &["script|load 3", "script|exists -3"]);
+    let commands = plain.iter().map(|line| described(line, &[]));
+    let commands = commands.chain([config, script]);
     Commands::of(&Value::Array(commands.collect()), is_shard)
 }
 
@@ -143,5 +145,22 @@ fn only_the_first_arguments_of_a_long_read_are_split_off() {
             args[0] = "EVAL_RO";
         }
         assert!(query.kind == kind && query.bytes == encode(&args), "{start:?}");
+    }
+}
+
+#[test]
+fn the_master_answers_for_a_script_that_the_standby_lacks() {
+    for (line, standbys_reply, needs_master) in [
+        ("SCRIPT LOAD code", "$1\r\na\r\n", true),
+        ("SCRIPT EXISTS a b", "*2\r\n:1\r\n:0\r\n", true),
+        ("SCRIPT EXISTS a b", "*2\r\n:1\r\n:1\r\n", false),
+        ("EVAL_RO code 0", "-NOSCRIPT No matching script\r\n", true),
+        ("EXISTS a", ":0\r\n", false),
+    ] {
+        let Route::Query(query) = table(false).route(&Request::of(line), false) else {
+            panic!("{line} is no query");
+        };
+        let found = query.needs_masters_scripts(standbys_reply.as_bytes());
+        assert_eq!(found, needs_master, "{line}");
     }
 }

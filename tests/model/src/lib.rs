@@ -7,6 +7,7 @@
 //!
 //! [`Config`] sets the size of the model, its faults, and the rules that are broken on purpose. README.md explains how to run a search.
 
+pub mod bases;
 mod bugs;
 mod config;
 mod graph;

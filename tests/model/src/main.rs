@@ -1,6 +1,6 @@
 //! Searches the states of the model that the command line describes. README.md explains the arguments.
 
-use redoubt_model::{Bug, Config, Fault, mirrored_shards, regions, search, shards};
+use redoubt_model::{Bug, Config, Fault, bases, mirrored_shards, regions, search, shards};
 use std::process::ExitCode;
 
 /// The default limit on states. A search of this size takes at most half a minute and a gigabyte of memory.
@@ -29,6 +29,11 @@ fn usage() {
     for (_, name, description) in regions::Bug::ALL {
         println!("  {name:32}{description}");
     }
+    println!("\nWith compactions=1 or more, the world has two standbys that make bases.");
+    println!("settings: writes damages unseen copies reloads restarts\n\nbugs:");
+    for (_, name, description) in bases::Bug::ALL {
+        println!("  {name:34}{description}");
+    }
     println!("\nWith mirrors=2 or mirrors=3, the world has that many shards, each with a mirror.");
     println!("settings: slots moves writes switches forces resets elections stalls\n\nbugs:");
     for (_, name, description) in mirrored_shards::Bug::ALL {
@@ -55,6 +60,8 @@ fn main() -> ExitCode {
         mirrored_shards::Config::parse(&world).map(|config| mirrored_shards::search(&config, states_max))
     } else if has("shards=") {
         shards::Config::parse(&world).map(|config| shards::search(&config, states_max))
+    } else if has("compactions=") {
+        bases::Config::parse(&world).map(|config| bases::search(&config, states_max))
     } else if has("regions=") {
         regions::Config::parse(&world).map(|config| regions::search(&config, states_max))
     } else {

@@ -2,6 +2,7 @@
 //!
 //! A *world* is one set of model settings. Each world is searched completely, in a few seconds at most. README.md explains the settings.
 
+mod bases;
 mod mirrored_shards;
 mod moves;
 mod regions;

@@ -10648,6 +10648,45 @@ pub struct ReportCompactionResponse {
     #[prost(bool, tag = "2")]
     pub needs_space: bool,
 }
+/// A replay's message to the other replays of its journal. The leader keeps it in memory, until the replay has been silent for 3 s.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayNote {
+    /// The id of the replay's process. It is never 0.
+    #[prost(fixed64, tag = "1")]
+    pub holder: u64,
+    /// Grows with each change of the content. The leader keeps the note with the highest number.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// At most 4,096 bytes. Only replays read them, so replays can extend the format without an upgrade of the nodes.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub content: ::prost::bytes::Bytes,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExchangeNotesRequest {
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub journal: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub note: ::core::option::Option<ReplayNote>,
+    /// The `version` of the last response, or 0.
+    #[prost(fixed64, tag = "4")]
+    pub known_version: u64,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExchangeNotesResponse {
+    #[prost(message, optional, tag = "1")]
+    pub refused: ::core::option::Option<Refusal>,
+    /// At most 64.
+    #[prost(message, repeated, tag = "2")]
+    pub notes: ::prost::alloc::vec::Vec<ReplayNote>,
+    /// Identifies these notes.
+    #[prost(fixed64, tag = "3")]
+    pub version: u64,
+}
 /// Why a node's copy of a journal is closed. Treat an unknown value as a failed copy.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -11040,6 +11079,32 @@ pub mod reports_client {
                 .insert(GrpcMethod::new("redoubt.v1.Reports", "ReportCompaction"));
             self.inner.unary(req, path, codec).await
         }
+        /// Stores a replay's note, and returns the notes of the other replays. With these notes, two replays compare their servers for a new
+        /// base. The leader waits for up to a second until the other notes change. Leader only. A caller needs the writer's role.
+        pub async fn exchange_notes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExchangeNotesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExchangeNotesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PreallocatingCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.Reports/ExchangeNotes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.Reports", "ExchangeNotes"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -11083,6 +11148,15 @@ pub mod reports_server {
             request: tonic::Request<super::ReportCompactionRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ReportCompactionResponse>,
+            tonic::Status,
+        >;
+        /// Stores a replay's note, and returns the notes of the other replays. With these notes, two replays compare their servers for a new
+        /// base. The leader waits for up to a second until the other notes change. Leader only. A caller needs the writer's role.
+        async fn exchange_notes(
+            &self,
+            request: tonic::Request<super::ExchangeNotesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExchangeNotesResponse>,
             tonic::Status,
         >;
     }
@@ -11328,6 +11402,51 @@ pub mod reports_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportCompactionSvc(inner);
+                        let codec = crate::PreallocatingCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redoubt.v1.Reports/ExchangeNotes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExchangeNotesSvc<T: Reports>(pub Arc<T>);
+                    impl<
+                        T: Reports,
+                    > tonic::server::UnaryService<super::ExchangeNotesRequest>
+                    for ExchangeNotesSvc<T> {
+                        type Response = super::ExchangeNotesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExchangeNotesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Reports>::exchange_notes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExchangeNotesSvc(inner);
                         let codec = crate::PreallocatingCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,6 +1,7 @@
 //! Does the leader's part in compaction: it chooses the replay that makes the next base, and commits that base.
 
 use super::due::{History, Length, WriteMeter};
+use super::notes::Notes;
 use super::{CompactionSchedule, CompactionState, CompactionThresholds, Offer, Retention};
 use crate::admission::AdmissionOutcome;
 use crate::base::commit::{BaseChecker, BaseCommand};
@@ -33,6 +34,7 @@ pub(crate) struct Compaction {
     pub(crate) pace: Mutex<Pace>,
     /// Notified when somebody requests a compaction.
     pub(crate) requests: watch::Sender<()>,
+    pub(crate) notes: Notes,
 }
 
 /// Whether a replay takes *routine* compactions: those that are due by cost or by age.

@@ -91,6 +91,8 @@ impl Offer {
 struct Assignment {
     holder: HolderId,
     assigned_at: BootTime,
+    /// The replay's load at that time.
+    load: u32,
     /// Whether the compaction was explicitly requested.
     wanted: bool,
 }
@@ -223,6 +225,7 @@ impl CompactionSchedule {
             self.assignment = Some(Assignment {
                 holder,
                 assigned_at: now,
+                load: offer.load,
                 wanted: std::mem::take(&mut self.wanted),
             });
             self.last = (offer.replay, "begins".to_owned());
@@ -253,6 +256,7 @@ impl CompactionSchedule {
                 let begins = Assignment {
                     holder: offer.holder,
                     assigned_at: now,
+                    load: offer.load,
                     wanted: false,
                 };
                 self.assignment = Some(own_assignment.unwrap_or(begins));
@@ -264,6 +268,11 @@ impl CompactionSchedule {
                 self.last.1 = "done".to_owned();
             }
             (CompactionState::Failed(why), Some(_)) => self.record_failure(why.clone(), now),
+            // The replay declines, for example because its standby has just become the master.
+            (CompactionState::Idle, Some(assignment)) if offer.load > assignment.load => {
+                self.wanted |= assignment.wanted;
+                self.assignment = None;
+            }
             (CompactionState::Idle, Some(assignment)) if now.since(assignment.assigned_at) >= SILENCE_MAX => {
                 self.record_failure(
                     format!(

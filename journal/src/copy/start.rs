@@ -199,6 +199,7 @@ impl JournalCopy {
                 schedule: Mutex::default(),
                 pace: Mutex::default(),
                 requests: watch::Sender::default(),
+                notes: Default::default(),
             },
             fetcher: BaseFetcher {
                 env: env.clone(),

@@ -7,7 +7,7 @@ use crate::base::commit::BaseCommand;
 use crate::base::{Incoming, PutError, ReadBaseError};
 use crate::budget::Account;
 use crate::compaction::leader::Routine;
-use crate::compaction::{CompactionState, Offer};
+use crate::compaction::{CompactionState, Offer, notes};
 use crate::copy::JournalCopy;
 use crate::open_copy::OpenCopy;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -309,6 +309,22 @@ pub(crate) async fn offer(
         .answer_offer(offer, routine)
         .await
         .map_err(proposal_refusal)
+}
+
+/// Stores a replay's note. Returns the notes of the other replays, and their version.
+pub(crate) async fn exchange_notes(
+    copy: &JournalCopy,
+    r: v1::ExchangeNotesRequest,
+) -> Result<(Vec<v1::ReplayNote>, u64), v1::Refusal> {
+    check(copy, &r.cluster_id, &r.journal)?;
+    let note = r.note.unwrap_or_default();
+    holder("holder", note.holder).map_err(invalid)?;
+    if note.content.len() > notes::CONTENT_BYTES_MAX {
+        return Err(invalid_field("content", "a replay's note is too long"));
+    }
+    let compaction = &copy.compaction;
+    compaction.consensus.leading().map_err(proposal_refusal)?;
+    Ok(compaction.notes.exchange(copy.env(), note, r.known_version).await)
 }
 
 /// Requests a compaction.

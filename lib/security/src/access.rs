@@ -41,7 +41,9 @@ pub fn needed(path: &str) -> Role {
         ("redoubt.v1.ShardMasters", "NextQuestion") => Role::Writer,
         ("redoubt.v1.Reads", "ConfirmTail") | ("redoubt.v1.Regions", "GetRegion") => Role::Reader,
         ("redoubt.v1.Reports", "GetStatus") => Role::Reader,
-        ("redoubt.v1.Reports", "Report" | "ReportReplay" | "ReportCompaction") => Role::Writer,
+        ("redoubt.v1.Reports", "Report" | "ReportReplay" | "ReportCompaction" | "ExchangeNotes") => {
+            Role::Writer
+        }
         _ => Role::Admin,
     }
 }
@@ -89,6 +91,7 @@ mod tests {
         assert_eq!(needed("/redoubt.v1.Reports/Report"), Role::Writer);
         assert_eq!(needed("/redoubt.v1.Reports/ReportReplay"), Role::Writer);
         assert_eq!(needed("/redoubt.v1.Reports/ReportCompaction"), Role::Writer);
+        assert_eq!(needed("/redoubt.v1.Reports/ExchangeNotes"), Role::Writer);
         assert_eq!(needed(""), Role::Admin);
         assert_eq!(needed("/redoubt.v1.Journal/Other"), Role::Admin);
     }

@@ -34,6 +34,16 @@ fn the_last_resort_waits_for_another_replay_but_not_for_ever() {
 }
 
 #[test]
+fn a_replay_whose_load_has_risen_passes_its_turn_on() {
+    let mut schedule = CompactionSchedule::default();
+    assert!(!schedule.hear(idle(2, 5), false, at(0)));
+    schedule.want();
+    assert!(schedule.hear(idle(1, 1), false, at(3)));
+    assert!(!schedule.hear(idle(1, 9), false, at(3)) && schedule.hear(idle(2, 5), false, at(3)));
+    assert_eq!(schedule.failures(), 0);
+}
+
+#[test]
 fn the_state_is_failed_when_no_replay_can_compact() {
     let mut schedule = CompactionSchedule::default();
     let unable = |n| offer(n, 0, Failed("too old".into()));

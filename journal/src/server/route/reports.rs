@@ -134,4 +134,17 @@ impl Reports for Router {
         response.needs_space = open.copy.compaction.needs_space();
         Ok(Response::new(response))
     }
+
+    async fn exchange_notes(
+        &self,
+        request: Request<v1::ExchangeNotesRequest>,
+    ) -> RpcResult<v1::ExchangeNotesResponse> {
+        let open = self.copy_for(&request, |r| &r.journal).await?;
+        let mut response = v1::ExchangeNotesResponse::default();
+        match base::exchange_notes(&open.copy, request.into_inner()).await {
+            Ok(others) => (response.notes, response.version) = others,
+            Err(refusal) => response.refused = Some(refusal),
+        }
+        Ok(Response::new(response))
+    }
 }

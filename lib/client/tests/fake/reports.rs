@@ -54,5 +54,6 @@ impl Reports for Service {
     unimplemented_calls! { "the fake journal has no cells":
         report(v1::ReportRequest) -> v1::ReportResponse;
         report_compaction(v1::ReportCompactionRequest) -> v1::ReportCompactionResponse;
+        exchange_notes(v1::ExchangeNotesRequest) -> v1::ExchangeNotesResponse;
     }
 }

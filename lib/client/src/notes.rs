@@ -1,0 +1,57 @@
+//! Exchanges notes with the other replays of a journal, through its leader.
+
+use crate::Client;
+use crate::error::WriterError;
+use crate::refusal::NodeError;
+use bytes::Bytes;
+use redoubt_proto::v1;
+use redoubt_types::HolderId;
+use std::time::Duration;
+
+/// The notes of the other replays.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplayNotes {
+    /// The id of each replay's process, and the content of its note.
+    pub notes: Vec<(HolderId, Bytes)>,
+    version: u64,
+}
+
+impl Client {
+    /// Stores the note of the replay `holder`, and returns the other notes. Each new `content` needs a higher `number`. The leader waits
+    /// for up to a second until the notes differ from `known`. Returns `None` if the node is too old for notes.
+    ///
+    /// # Errors
+    /// When the leader refuses, or does not respond within `deadline`.
+    pub async fn exchange_notes(
+        &self,
+        holder: HolderId,
+        (number, content): (u64, &Bytes),
+        known: &ReplayNotes,
+        deadline: Duration,
+    ) -> Result<Option<ReplayNotes>, WriterError> {
+        let nodes = &self.inner.nodes;
+        let send_request = |node, cluster_id, timeout| async move {
+            let mut note = v1::ReplayNote::default();
+            (note.holder, note.number, note.content) = (holder.get(), number, content.clone());
+            let mut request = v1::ExchangeNotesRequest::default();
+            (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
+            (request.note, request.known_version) = (Some(note), known.version);
+            let mut service = nodes.reports(node)?;
+            let response = nodes.call_if_known(timeout, service.exchange_notes(request));
+            let Some(response) = response.await? else {
+                return Ok(None);
+            };
+            if let Some(refusal) = &response.refused {
+                return Err(NodeError::refused(refusal));
+            }
+            let notes = response.notes.into_iter();
+            let notes = notes.filter_map(|note| Some((HolderId::new(note.holder)?, note.content)));
+            Ok(Some(ReplayNotes {
+                notes: notes.collect(),
+                version: response.version,
+            }))
+        };
+        self.call_leader(deadline, send_request).await
+    }
+}

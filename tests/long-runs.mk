@@ -202,11 +202,13 @@ client-mode: servers release
 # The first test takes three minutes, and the second a quarter of an hour.
 FOLDS ?= 20
 FOLD_KILLS ?= 100
-help.folds = $(FOLDS) compactions under load, then $(FOLD_KILLS) kills during compactions (FOLDS=N, FOLD_KILLS=N)
+help.folds = $(FOLDS) compactions under load, then $(FOLD_KILLS) kills during compactions, with one cell and with three (FOLDS=N, FOLD_KILLS=N)
 folds: servers release
-	FOLDS=$(FOLDS) FOLD_KILLS=$(FOLD_KILLS) $(LONG_RUN) --test system -- --exact --nocapture --test-threads=1 \
-		bases::compaction::a_compacted_journal_stays_bounded_and_equals_a_full_replay \
-		bases::compaction::kills_during_compaction_lose_nothing_and_leave_no_files_behind
+	for cells in 1 3; do \
+		FOLD_CELLS=$$cells FOLDS=$(FOLDS) FOLD_KILLS=$(FOLD_KILLS) $(LONG_RUN) --test system -- --exact --nocapture --test-threads=1 \
+			bases::compaction::a_compacted_journal_stays_bounded_and_equals_a_full_replay \
+			bases::compaction::kills_during_compaction_lose_nothing_and_leave_no_files_behind || exit; \
+	done
 
 ADOPT_KEYS ?= 1000000
 help.adoption = a server with $(ADOPT_KEYS) keys is adopted while it is written to, and exported again (ADOPT_KEYS=N)

@@ -1,23 +1,38 @@
 //! Compacts the journal into a new base, while normal operation continues.
 //!
-//! A temporary *scratch* server replicates the journal's base and the stream after it, up to one exact offset (H20). The scratch server
-//! writes its RDB while it is still a replica, because otherwise the RDB would lack the selected database. The result is then compared with
-//! a *live* server (a running replica or the master), which must hold the same data at the same offset (H19). A comparison with the scratch
-//! server itself would prove nothing.
+//! A new base must equal a second server's data at the same offset, and one of the two servers must have seen only a base and the stream
+//! (H19). That server is a *qualified* standby if there is one. Otherwise it is a temporary *scratch* server, which replicates the journal up
+//! to that offset (H20). Either writes its RDB as a replica, because otherwise the RDB would lack the selected database.
 //!
 //! Only if the data matches is the RDB uploaded to the nodes and committed as the base. If any step fails, the old base and all editlogs
-//! are unchanged, and the scratch directory is removed.
+//! are unchanged, and the temporary files are removed.
 //!
-//! The [`schedule`] module waits until the leader picks this replay to compact. The [`candidates`] and [`choose`] modules select the live
-//! server. The [`build`] module then runs one compaction, and uses [`live_replica`] to read the live server's dataset and offset. The
-//! [`trial`] module finds obstacles in advance, and [`remedy`] says how to mend each failure.
+//! | module | job |
+//! |---|---|
+//! | `schedule` | Waits until the leader picks this replay |
+//! | `trial`, `remedy`, `error` | Find obstacles in advance; say how to mend each failure |
+//! | `build` | Runs one compaction |
+//! | `pair`, `witness`, `notes` | Read two cells' servers at one offset |
+//! | `evidence`, `compactor` | Decide whether such a pair proves a base; remember whether the standby is qualified |
+//! | `memory` | Checks that a scratch server fits, and otherwise reloads the standby |
+//! | `choose`, `candidates`, `servers` | Select the live server that a scratch server is compared with |
+//! | `inspect`, `live_replica` | Read a live server's state, and its dataset |
 
 mod build;
 mod candidates;
 mod choose;
+mod compactor;
+mod error;
+mod evidence;
+mod inspect;
 mod live_replica;
+mod memory;
+mod notes;
+mod pair;
 mod remedy;
 mod schedule;
+mod servers;
 mod trial;
+mod witness;
 
 pub(crate) use schedule::run_compactions;

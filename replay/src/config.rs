@@ -212,3 +212,23 @@ pub(crate) const RDB_READ_BYTES: usize = 64 * 1024;
 pub(crate) const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
 /// Small entries are gathered into writes of this size for a replica that is behind.
 pub(crate) const LINK_BUFFER_BYTES: usize = 64 * 1024;
+/// Compaction: how long a held standby may wait, beyond the time of the two forks.
+pub(crate) const HOLD_MAX: Duration = Duration::from_millis(250);
+/// Compaction: how often a server is asked for its offset during a hold.
+pub(crate) const HOLD_POLL_EVERY: Duration = Duration::from_millis(1);
+/// Compaction: how often the journal is asked for its epoch during a hold.
+pub(crate) const TAKEOVER_POLL_EVERY: Duration = Duration::from_millis(20);
+/// Compaction: how often a server is asked whether its child has ended.
+pub(crate) const CHILD_POLL_EVERY: Duration = Duration::from_millis(100);
+/// Compaction: the pause of a replay that can't exchange notes.
+pub(crate) const NOTES_PAUSE: Duration = Duration::from_millis(500);
+/// Compaction: how long another replay's note stays valid after the leader has last listed it. A new leader begins without notes.
+pub(crate) const NOTE_KEPT_FOR: Duration = Duration::from_secs(5);
+/// Compaction: how long a standby may take to load the base and to catch up.
+pub(crate) const RELOAD_DEADLINE: Duration = Duration::from_secs(1800);
+/// Compaction: the shortest time between two full syncs that only qualify a standby. The standby can't take over during such a sync.
+pub(crate) const RELOAD_PAUSE: Duration = Duration::from_secs(600);
+/// Compaction: how many chunks of a live server's RDB may wait for the thread that reads them.
+pub(crate) const RDB_CHUNKS_AHEAD: usize = 8;
+/// Compaction: the largest such chunk.
+pub(crate) const RDB_CHUNK_BYTES: usize = 256 * 1024;

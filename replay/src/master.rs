@@ -5,6 +5,7 @@ mod budget;
 mod counters;
 mod failing;
 mod full_sync;
+mod hold;
 mod link;
 mod password;
 mod ports;
@@ -14,6 +15,7 @@ mod save;
 mod shared;
 
 pub(crate) use accept::accept;
+pub(crate) use hold::Hold;
 pub(crate) use link::handshake;
 pub(crate) use password::PortPassword;
 pub(crate) use ports::{exposures, listen_on, listen_with_tls};

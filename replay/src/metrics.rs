@@ -81,6 +81,16 @@ pub(crate) async fn page(shared: Arc<Shared>) -> Page {
         "Compactions that failed",
         compactions.failed,
     );
+    page.counter(
+        "standby_compactions",
+        "Compactions whose base came from the standby, without a scratch server",
+        compactions.from_standby,
+    );
+    page.gauge(
+        "longest_compaction_hold_seconds",
+        "The longest time for which a compaction has held the standby",
+        compactions.longest_hold,
+    );
     if let Some((base, duration)) = compactions.last {
         page.gauge(
             "last_compaction_duration_seconds",

@@ -171,6 +171,12 @@ pub(crate) fn check_space(env: &Env, config: &ScratchConfig) -> Result<(), Scrat
     }
 }
 
+/// Creates a new directory for a scratch server, or for a live server's RDB.
+pub(crate) fn work_dir(env: &Env, config: &ScratchConfig) -> Result<WorkDir, ScratchError> {
+    let dir = config.dir.clone();
+    WorkDir::create(env, &dir).map_err(|source| ScratchError::Directory { dir, source })
+}
+
 /// A scratch server's process. Dropping it kills the server and removes the directory.
 struct Process {
     /// This field comes before `dir`, so that a drop kills the server first. There is no need to wait: the file system frees the server's
@@ -187,10 +193,7 @@ impl Process {
         renames: &Lines,
         (rdb, arguments): (Option<&Path>, &[&str]),
     ) -> Result<Self, ScratchError> {
-        let dir = WorkDir::create(env, &config.dir).map_err(|source| ScratchError::Directory {
-            dir: config.dir.clone(),
-            source,
-        })?;
+        let dir = work_dir(env, config)?;
         let linked = rdb.map_or(Ok(()), |rdb| std::fs::hard_link(rdb, dir.path.join(RDB)));
         // Every user of the host could read a new name among the arguments.
         let file = (!renames.is_empty()).then_some(LINES);
@@ -374,7 +377,7 @@ impl Scratch {
         progress("checking the scratch server's RDB".to_owned());
         let read = content::read(&self.process.dir.env, self.rdb());
         let mut content = tokio::join!(self.process.child.kill(), read).1?;
-        check(&content.summary, saved.replid, &saved.position)?;
+        check_position(&content.summary, saved.replid, &saved.position).map_err(ScratchError::Rdb)?;
         if content.unparsed.is_some() {
             content.summary.keys = saved.keys;
         }
@@ -389,14 +392,13 @@ impl Scratch {
 
 /// Checks that the RDB matches `position`. The RDB must have a checksum, which the reader has already verified. The RDB must name the
 /// offset and the replid up to which the server was fed. It must also name the database that the stream has selected at that offset (H19).
-fn check(rdb: &Summary, replid: ReplId, position: &StreamPosition) -> Result<(), ScratchError> {
-    let wrong = |detail: String| Err(ScratchError::Rdb(detail));
+pub(crate) fn check_position(rdb: &Summary, replid: ReplId, position: &StreamPosition) -> Result<(), String> {
     if !rdb.checksummed {
-        return wrong("the RDB has no checksum".to_owned());
+        return Err("the RDB has no checksum".to_owned());
     }
     if rdb.repl_offset != Some(position.at) || rdb.repl_id != Some(replid) {
         let (at, id) = (rdb.repl_offset.map(Offset::get), rdb.repl_id);
-        return wrong(format!(
+        return Err(format!(
             "the RDB's fields are `repl-offset`: {at:?}, `repl-id`: {id:?}, but should be {} and {replid}",
             position.at
         ));
@@ -404,7 +406,7 @@ fn check(rdb: &Summary, replid: ReplId, position: &StreamPosition) -> Result<(),
     // Both -1 and a missing field mean that no database is selected, as before the stream's first SELECT.
     if rdb.stream_db.unwrap_or_default() != position.db {
         let (db, want) = (rdb.stream_db, position.db.get());
-        return wrong(format!(
+        return Err(format!(
             "the stream has database {want} selected, but the RDB does not (its `repl-stream-db` field: {db:?})"
         ));
     }

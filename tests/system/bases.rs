@@ -12,3 +12,4 @@ mod restore_latest;
 mod restore_saved;
 mod retention;
 mod single_cell;
+mod standbys;

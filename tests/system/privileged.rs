@@ -2,6 +2,7 @@
 
 mod deploy;
 mod hosts;
+mod low_memory;
 pub(crate) mod packages;
 mod small_disks;
 mod three_hosts;

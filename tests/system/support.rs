@@ -1,5 +1,6 @@
 //! Helpers that several test modules share. The helpers contain no tests.
 
+pub(crate) mod cells;
 pub(crate) mod client_mode;
 pub(crate) mod lone_service;
 pub(crate) mod queue_load;

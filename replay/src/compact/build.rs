@@ -1,105 +1,43 @@
-//! Runs one compaction, from the start of the scratch server to the commit of the new base. The *scratch server* is a temporary Redis
-//! server that loads the journal and saves it as an RDB file. That file becomes the new *base* only if its data matches the data of a *live
-//! server*, which is a running replica or the master.
+//! Runs one compaction. The new *base* is the RDB of this cell's standby if a second server proves it. Otherwise a *scratch server*, a
+//! temporary Redis server, loads the journal and saves the base. That file must match a *live server*: a running replica or the master.
 
 use super::candidates::Candidate;
-use super::live_replica::{LiveDataset, LiveError};
+use super::compactor::Compactor;
+use super::error::CompactionError;
+use super::evidence::{Content, Evidence, Finding, Stamp};
+use super::live_replica::LiveDataset;
+use super::memory::Shortage;
+use super::pair::{AskedWitness, NoPair, Pair};
 use crate::config::{COMMIT_DEADLINE, COMPACTION_CONFIRM_DEADLINE, CompactionConfig};
 use crate::master::Shared;
 use crate::scratch::{
-    RdbContent, Scratch, ScratchError, WorkDir, difference, difference_by_server, remove_orphans,
-    uncompared_warning,
+    RdbContent, Scratch, check_position, difference, difference_by_server, remove_orphans,
+    uncompared_warning, work_dir,
 };
-use redoubt_client::{ClientError, NoMajority, WriterError};
+use crate::source::position_after_tail;
+use redoubt_client::Description;
 use redoubt_env::{planted, simulation};
 use redoubt_rdb::{Digest, Summary};
-use redoubt_types::{Base, Offset, ReplId};
+use redoubt_types::{Base, Offset};
+use std::path::Path;
 use std::time::Duration;
 
 /// The name of the live server's RDB, in a directory of its own.
 const LIVE_RDB: &str = "live.rdb";
 
-/// Why a compaction failed. The old base and all editlogs are unchanged.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum CompactionError {
-    #[error("can't get the journal's tail from its nodes: {0}")]
-    Journal(#[from] ClientError),
-    #[error("the scratch server failed: {0}")]
-    Scratch(#[from] ScratchError),
-    #[error("the scratch server is unsuitable for compaction: {0}; see --redis-server")]
-    Unfit(String),
-    #[error("the scratch server writes RDB version {version}, which the master's {master} can't load")]
-    OneWay { version: u32, master: String },
-    #[error("can't use TLS to connect to replicas: {0}")]
-    Tls(std::io::Error),
-    #[error(
-        "can't check a new base, because this replay reaches no live replica or master: start a replica, or start the \
-         serving cell's replay with --compact on"
-    )]
-    NoReplica,
-    #[error("this replay reaches no live server to compare a base with: {0}")]
-    Unreachable(String),
-    #[error("can't compare the new base with {server}: {source}")]
-    Live { server: String, source: LiveError },
-    #[error(
-        "{0} requires a password, but the replay logs in only to a replica that has itself sent that password: set that \
-         server's masterauth"
-    )]
-    Untrusted(String),
-    #[error("{0} requires TLS: set the replay's --tls-client-ca")]
-    NeedsTls(String),
-    #[error(
-        "can't compare the new base with {server}: its data (offset {at} of replid {replid}) is not committed in this journal"
-    )]
-    Lineage {
-        server: String,
-        at: Offset,
-        replid: ReplId,
-    },
-    #[error("{server} is at offset {at}, which the current base already covers: nothing to compact")]
-    NothingNew { server: String, at: Offset },
-    #[error("{server} differs from the journal at offset {at}: {detail}; {}", outcome(*.is_reloaded))]
-    Differs {
-        server: String,
-        at: Offset,
-        detail: String,
-        is_reloaded: bool,
-    },
-    #[error(
-        "{server} differs from the journal at offset {at}: {detail}; the dataset has an unknown type, so that finding is less \
-         certain: the replay does not reload that server, which can still take over"
-    )]
-    DigestsDiffer {
-        server: String,
-        at: Offset,
-        detail: String,
-    },
-    #[error(
-        "{server} ({theirs}) differs from the scratch server ({ours}) at {at}: {detail}; their products or versions differ, so the \
-         replay can't tell which one is wrong"
-    )]
-    DifferentServers {
-        server: String,
-        at: Offset,
-        detail: String,
-        ours: String,
-        theirs: String,
-    },
-    #[error(transparent)]
-    NoMajority(#[from] NoMajority),
-    #[error("can't commit the new base to the journal: {0}")]
-    Commit(WriterError),
-}
-
-fn outcome(is_reloaded: bool) -> &'static str {
-    match is_reloaded {
-        true => "the replay disconnects that server and gives it a full sync",
-        false => "that server keeps its data, and the journal keeps its base",
-    }
+/// A live server that a scratch server is compared with.
+pub(super) struct LiveServer {
+    pub(super) server: Candidate,
+    pub(super) live: LiveDataset,
+    /// The offset of the new base. Only a master's dataset can be ahead of it.
+    pub(super) committed: Offset,
+    /// The server's stamp when it forked, if it is this cell's standby.
+    pub(super) stamp: Option<Stamp>,
 }
 
 /// A compaction in progress.
 pub(super) struct Compaction<'a> {
+    pub(super) compactor: &'a Compactor,
     pub(super) shared: &'a Shared,
     pub(super) config: &'a CompactionConfig,
     /// Whether the base may have a format that the master's server can't load.
@@ -109,21 +47,88 @@ pub(super) struct Compaction<'a> {
 }
 
 impl Compaction<'_> {
-    /// Builds a new base, uploads it and commits it. Fails if the base differs from the live server's data. Also returns the scratch
-    /// server's time for its load and its save.
+    /// Builds a new base, uploads it and commits it. Also returns the time for which a server has loaded and saved the dataset.
     pub(super) async fn run(self) -> Result<(Base, Duration), CompactionError> {
+        let compactor = self.compactor;
         remove_orphans(&self.shared.env, &self.config.scratch.dir);
+        let mut pair = loop {
+            let pair = compactor.read_pair(self.progress).await;
+            let (pair, why, may_need_reload) = match pair {
+                Ok(pair) if pair.finding == Finding::Proven => match self.manifest_of(&pair).await? {
+                    Ok(base) => return self.commit_pair(pair, base).await,
+                    Err(why) => (
+                        Some(pair),
+                        format!("the standby's RDB can't be a base: {why}"),
+                        false,
+                    ),
+                },
+                Ok(pair) => {
+                    let finding = pair.finding;
+                    let may_need_reload = matches!(finding, Finding::Differs | Finding::Unqualified);
+                    (Some(pair), finding.to_string(), may_need_reload)
+                }
+                Err(NoPair::Failed(error @ CompactionError::Journal(_))) => return Err(error),
+                Err(why) => (None, why.to_string(), matches!(why, NoPair::Unqualified)),
+            };
+            let Some(Shortage { needed, free }) = compactor.shortage(&compactor.describe().await?).await
+            else {
+                tracing::info!("the compaction uses a scratch server, because {why}");
+                break pair;
+            };
+            let no_memory = |instead| CompactionError::Memory {
+                needed,
+                free,
+                instead,
+            };
+            if !may_need_reload || compactor.has_reloaded() {
+                // The standby has only just seen the same bytes as a scratch server would.
+                if let Some(pair) =
+                    pair.filter(|it| may_need_reload && compactor.qualifies(it.stamp.as_ref()))
+                {
+                    pair.witness.tell(pair.finding);
+                }
+                return Err(no_memory(why));
+            }
+            drop(pair);
+            compactor.reload(self.progress).await.map_err(no_memory)?;
+        };
         let mut stores_live_rdb = false;
         loop {
-            match self.attempt(stores_live_rdb).await? {
+            match self.use_scratch_server(pair.take(), stores_live_rdb).await? {
                 Some(done) => return Ok(done),
                 None => stores_live_rdb = true,
             }
         }
     }
 
+    /// Returns the manifest of the standby's RDB, or the reason why a server could not continue the stream from that RDB.
+    async fn manifest_of(&self, pair: &Pair<'_>) -> Result<Result<Base, String>, CompactionError> {
+        let (shared, live) = (self.shared, &pair.live);
+        let at = self.committed_offset(&pair.standby, live, &pair.journal).await?;
+        let mut position = position_after_tail(&shared.env, &shared.client, &pair.journal, at).await?;
+        position.captured = position.captured.max(pair.latest_captured);
+        let checked = check_position(&live.content.summary, live.replid, &position);
+        Ok(checked.map(|()| position.manifest(live.replid, &live.content.summary, live.content.checksum)))
+    }
+
+    async fn commit_pair(&self, pair: Pair<'_>, base: Base) -> Result<(Base, Duration), CompactionError> {
+        self.compactor.standby().qualified = pair.stamp;
+        pair.witness.tell(Finding::Proven);
+        self.commit(&base, &pair.rdb, &pair.journal).await?;
+        simulation::reached("a standby makes a base");
+        tracing::info!("{} has made the new base, without a scratch server", pair.standby);
+        self.shared.compaction_counters().from_standby += 1;
+        Ok((base, pair.save_time))
+    }
+
+    /// Makes a base in a scratch server. With a `pair`, the scratch server decides about both its servers.
+    ///
     /// Returns `None` if the parser can't read an RDB, and the live server's RDB was not stored. Only a scratch server can compare such files.
-    async fn attempt(&self, stores_live_rdb: bool) -> Result<Option<(Base, Duration)>, CompactionError> {
+    async fn use_scratch_server(
+        &self,
+        pair: Option<Pair<'_>>,
+        stores_live_rdb: bool,
+    ) -> Result<Option<(Base, Duration)>, CompactionError> {
         let Compaction { shared, config, .. } = *self;
         self.report_progress("starting a scratch server");
         let (journal, region) = shared
@@ -146,18 +151,27 @@ impl Compaction<'_> {
             .base
             .as_ref()
             .is_some_and(|base| base.digest.to_be_bytes() == Digest::UNKNOWN.to_bytes());
-        let create_dir = || {
-            let dir = config.scratch.dir.clone();
-            WorkDir::create(&shared.env, &dir).map_err(|source| ScratchError::Directory { dir, source })
+        let (read, live_dir, witness) = match pair {
+            Some(pair) => {
+                let read = LiveServer {
+                    committed: self.committed_offset(&pair.standby, &pair.live, &journal).await?,
+                    server: pair.standby,
+                    live: pair.live,
+                    stamp: pair.stamp,
+                };
+                (read, Some(pair.dir), Some(pair.witness))
+            }
+            None => {
+                let dir =
+                    (stores_live_rdb || had_unknown_type).then(|| work_dir(&shared.env, &config.scratch));
+                let dir = dir.transpose()?;
+                let path = dir.as_ref().map(|dir| dir.path.join(LIVE_RDB));
+                let read = self.read_live_server(&journal, &program, path.as_deref()).await?;
+                (read, dir, None)
+            }
         };
-        let live_dir = (stores_live_rdb || had_unknown_type)
-            .then(create_dir)
-            .transpose()?;
-        let live_rdb = live_dir.as_ref().map(|dir| dir.path.join(LIVE_RDB));
-        let (server, live, at) = self
-            .read_live_server(&journal, &program, live_rdb.as_deref())
-            .await?;
-        let lacks_file = |content: &RdbContent| content.unparsed.is_some() && live_rdb.is_none();
+        let (server, live, at) = (&read.server, &read.live, read.committed);
+        let lacks_file = |content: &RdbContent| content.unparsed.is_some() && live_dir.is_none();
         if lacks_file(&live.content) {
             return Ok(None);
         }
@@ -166,7 +180,7 @@ impl Compaction<'_> {
         let mut uncommitted = None;
         if at < live.at {
             let part = (live.replid, at..live.at);
-            uncommitted = Some(self.read_master_stream(&server, part).await?);
+            uncommitted = Some(self.read_master_stream(server, part).await?);
         }
         let saved = scratch.save_at(&shared.client, journal.base.clone(), at, self.progress);
         let saved = saved.await?;
@@ -190,23 +204,43 @@ impl Compaction<'_> {
         if lacks_file(compared) {
             return Ok(None);
         }
-        self.compare(&server, compared, &live).await?;
+        self.judge_servers(compared, &read, witness);
+        self.compare(server, compared, live).await?;
         drop(live_dir);
         let base = saved
             .position
             .manifest(live.replid, &content.summary, content.checksum);
-        let previous = journal.base.as_ref().map(|b| b.name);
-        let rate = config.bytes_per_second_max;
-        let rdb = scratch.rdb();
-        let upload = shared
-            .client
-            .upload_base(&base, &rdb, rate, |text| self.report_progress(&text));
+        self.commit(&base, &scratch.rdb(), &journal).await?;
+        Ok(Some((base, saved.dataset_time)))
+    }
+
+    /// Qualifies the standby and the witness's server, if they match the scratch server's RDB.
+    fn judge_servers(&self, scratch: &RdbContent, read: &LiveServer, witness: Option<AskedWitness<'_>>) {
+        let scratch = Evidence {
+            content: Content::of(scratch),
+            is_qualified: true,
+        };
+        let live = self.compactor.evidence(&read.live.content, None);
+        let mut standby = self.compactor.standby();
+        standby.needs_scratch = live.content.is_none() || !read.live.content.summary.checksummed;
+        let finding = scratch.compare(&live);
+        standby.qualified = read.stamp.clone().filter(|_| finding == Finding::Proven);
+        if let Some(witness) = witness {
+            let finding = scratch.compare(&witness.evidence);
+            witness.tell(finding);
+        }
+    }
+
+    /// Uploads the file `rdb`, and makes it the base in place of that of `journal`.
+    async fn commit(&self, base: &Base, rdb: &Path, journal: &Description) -> Result<(), CompactionError> {
+        let (client, previous) = (&self.shared.client, journal.base.as_ref().map(|b| b.name));
+        let rate = self.config.bytes_per_second_max;
+        let upload = client.upload_base(base, rdb, rate, |text| self.report_progress(&text));
         upload.await?;
         self.report_progress("committing the new base to the journal");
         simulation::delay_at("an uploaded base is committed late").await;
-        let committed = shared.client.commit_base(&base, previous, COMMIT_DEADLINE).await;
-        committed.map_err(CompactionError::Commit)?;
-        Ok(Some((base, saved.dataset_time)))
+        let committed = client.commit_base(base, previous, COMMIT_DEADLINE).await;
+        committed.map_err(CompactionError::Commit)
     }
 
     pub(super) fn report_progress(&self, text: &str) {

@@ -19,6 +19,9 @@ use std::net::IpAddr;
 /// offers to compact.
 pub(super) const LAST_RESORT_LOAD: u32 = u32::MAX;
 
+/// The load that a replay without a standby reports while another replay has one. That replay may need no scratch server.
+const NO_STANDBY_LOAD: u32 = LAST_RESORT_LOAD - 1;
+
 /// A server that may be compared with a new base.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Candidate {
@@ -58,12 +61,37 @@ impl KnownServers<'_> {
     ///
     /// If there is a master, but this replay has no replicas and can't reach any cell's server, it reports the highest load. The leader
     /// picks a replay with a lower load, such as the replay of the master's cell, which can at least compare the base with the master.
-    pub(super) fn load(&self) -> u32 {
+    pub(super) fn load(&self, has_other_standby: bool) -> u32 {
         let master_is_known = self.upstreams.iter().any(|upstream| upstream.is_master);
         match self.own_replicas.len() {
             0 if master_is_known && self.reachable().next().is_none() => LAST_RESORT_LOAD,
+            _ if has_other_standby && self.own_standby().is_none() => NO_STANDBY_LOAD,
             replicas => replicas as u32,
         }
+    }
+
+    /// Returns the cell's server, if it is an online replica of this replay. Only a server that a proxy's settings name, or that knows the
+    /// password, may supply a base (H28).
+    pub(super) fn own_standby(&self) -> Option<Candidate> {
+        let is_online =
+            |link: &String| (self.own_replicas.iter()).any(|it| it.address == *link && it.is_online);
+        let mut candidates = self.candidates(&[]);
+        candidates.retain(|it| it.is_trusted && matches!(&it.own_links[..], [only] if is_online(only)));
+        let here = Vec::from_iter(self.upstreams.iter().filter(|it| self.shares_network(it)));
+        let is_cells = |it: &&Candidate| match &here[..] {
+            // The proxy may reach its server at another address than the server announces.
+            [only] => only.address == it.address,
+            _ => it.own_links[0] == it.address && self.reachable().any(|u| u.address == it.address),
+        };
+        let has_announced = |it: &&Candidate| it.own_links[0] == it.address;
+        let found = candidates.iter().find(is_cells);
+        found.or(candidates.iter().find(has_announced)).cloned()
+    }
+
+    /// Returns the server that this replay reads for another replay's compaction: its own standby, or else the master.
+    pub(super) fn witness(&self) -> Option<Candidate> {
+        let master = || self.candidates(&[]).into_iter().find(|it| it.is_master);
+        self.own_standby().or_else(master)
     }
 
     /// Whether the master is the only server that this replay knows.

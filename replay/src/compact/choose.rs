@@ -1,90 +1,28 @@
-//! Finds a live server whose dataset is at a committed offset after the base.
+//! Finds a live server whose dataset is at a committed offset after the base, to compare a scratch server with.
 
-use super::build::{Compaction, CompactionError};
-use super::candidates::{Candidate, KnownServers};
+use super::build::{Compaction, LiveServer};
+use super::candidates::Candidate;
+use super::error::CompactionError;
+use super::inspect::{inspect, unchanged_stamp};
 use super::live_replica::{self, LiveDataset, LiveError};
-use crate::config::{
-    COMMIT_POLL_EVERY, COMPACTION_CONFIRM_DEADLINE, CompactionConfig, LIVE_REPLICA_WAIT, MASTER_COMMIT_WAIT,
-};
-use crate::master::Shared;
+use super::servers::{auth_for, env_towards, fork, live_error, other_replicas, servers};
+use crate::config::{COMMIT_POLL_EVERY, COMPACTION_CONFIRM_DEADLINE, LIVE_REPLICA_WAIT, MASTER_COMMIT_WAIT};
 use crate::scratch::ServerProgram;
 use bytes::Bytes;
 use redoubt_client::Description;
-use redoubt_env::Env;
-use redoubt_resp::psync::Auth;
-use redoubt_resp_client::without_arguments;
 use redoubt_types::{Offset, ReplId};
 use std::ops::Range;
 use std::path::Path;
 
-/// Returns the servers that the replay knows now.
-pub(super) fn servers(shared: &Shared) -> KnownServers<'_> {
-    KnownServers {
-        network: &shared.network,
-        own_replicas: shared.registry().followers(),
-        upstreams: shared.upstreams(),
-    }
-}
-
-/// Returns the online replicas that other replays feed. Returns none if this replay has an online replica itself.
-pub(super) async fn other_replicas(shared: &Shared, servers: &KnownServers<'_>) -> Vec<String> {
-    if servers.own_replicas.iter().any(|replica| replica.is_online) {
-        return Vec::new();
-    }
-    let nodes = shared.client.status().await;
-    let reports = nodes.into_iter().filter_map(|(_, status)| status.ok());
-    let mut others: Vec<String> = reports
-        .flat_map(|status| status.replicas)
-        .filter(|(_, report, _)| report.state == "online")
-        .map(|(_, report, _)| report.address)
-        .filter(|address| servers.own_replicas.iter().all(|own| own.address != *address))
-        .collect();
-    others.sort();
-    others.dedup();
-    others
-}
-
-pub(super) fn auth_for(shared: &Shared, server: &Candidate) -> Option<Auth> {
-    shared.login().filter(|_| server.is_trusted)
-}
-
-/// Returns an `Env` that can connect to `server`, with TLS if needed.
-pub(super) fn env_towards(
-    shared: &Shared,
-    config: &CompactionConfig,
-    server: &Candidate,
-) -> Result<Env, CompactionError> {
-    let files = config.tls.as_ref().filter(|_| server.is_tls != Some(false));
-    if files.is_none() && server.is_tls == Some(true) {
-        return Err(CompactionError::NeedsTls(server.to_string()));
-    }
-    let env = shared.tls_to_servers.get(&shared.env, files);
-    env.map_err(CompactionError::Tls)
-}
-
-/// Adds the server's name to its failure.
-pub(super) fn live_error(shared: &Shared, server: &Candidate, error: LiveError) -> CompactionError {
-    let is_withheld = !server.is_trusted && shared.login().is_some();
-    let source = match error {
-        LiveError::Refused(why) if is_withheld && why.starts_with("NOAUTH") => {
-            return CompactionError::Untrusted(server.to_string());
-        }
-        LiveError::Refused(why) => LiveError::Refused(without_arguments(&why).to_owned()),
-        other => other,
-    };
-    let server = server.to_string();
-    CompactionError::Live { server, source }
-}
-
 impl Compaction<'_> {
-    /// Reads the dataset of the first candidate server that a new base can be compared with. Also returns the offset at which that base
-    /// must be built. With a `path`, the dataset is stored there, and the scratch server's `program` must be able to load it.
+    /// Reads the dataset of the first candidate server that a new base can be compared with.
+    /// With a `path`, the dataset is stored there, and the scratch server's `program` must be able to load it.
     pub(super) async fn read_live_server(
         &self,
         journal: &Description,
         program: &ServerProgram,
         path: Option<&Path>,
-    ) -> Result<(Candidate, LiveDataset, Offset), CompactionError> {
+    ) -> Result<LiveServer, CompactionError> {
         let (mut tried, mut last_error) = (Vec::new(), CompactionError::NoReplica);
         let mut candidates = self.wait_for_candidates().await;
         while !candidates.is_empty() {
@@ -95,7 +33,7 @@ impl Compaction<'_> {
                     "reading the dataset of {server} to compare it with the new base"
                 ));
                 match self.read(&server, journal, program, path).await {
-                    Ok((live, committed)) => return Ok((server, live, committed)),
+                    Ok(read) => return Ok(read),
                     Err(error @ CompactionError::Journal(_)) => return Err(error),
                     Err(error) => {
                         tracing::warn!("{error}");
@@ -152,24 +90,42 @@ impl Compaction<'_> {
         journal: &Description,
         program: &ServerProgram,
         path: Option<&Path>,
-    ) -> Result<(LiveDataset, Offset), CompactionError> {
-        let env = env_towards(self.shared, self.config, server)?;
-        let auth = auth_for(self.shared, server);
-        let version = program.identity.announced_version();
-        let read = live_replica::read(&env, &server.address, auth, version, path).await;
+    ) -> Result<LiveServer, CompactionError> {
+        let (shared, config) = (self.shared, self.config);
+        let mut stamp = None;
+        if servers(shared).own_standby().as_ref() == Some(server) {
+            stamp = (inspect(shared, config, server).await.ok()).and_then(|before| before.stamp.ok());
+        }
+        let forked = fork(shared, config, server, program.identity.announced_version()).await?;
+        let read = forked.read(path).await;
         let read = read.and_then(|live| match live.content.summary.version {
             version if path.is_some() && version > program.rdb_version => Err(LiveError::Newer(version)),
             _ => Ok(live),
         });
         let live = read.map_err(|error| live_error(self.shared, server, error))?;
-        let committed = self.wait_until_committed(server, &live).await?;
-        if committed <= journal.base.as_ref().map_or(Offset::ZERO, |base| base.at()) {
-            return Err(CompactionError::NothingNew {
-                server: server.to_string(),
-                at: committed,
-            });
+        let stamp = unchanged_stamp(shared, config, server, stamp).await;
+        let committed = self.committed_offset(server, &live, journal).await?;
+        Ok(LiveServer {
+            server: server.clone(),
+            live,
+            committed,
+            stamp,
+        })
+    }
+
+    /// Returns the offset at which a base must be built to be compared with `live`.
+    pub(super) async fn committed_offset(
+        &self,
+        server: &Candidate,
+        live: &LiveDataset,
+        journal: &Description,
+    ) -> Result<Offset, CompactionError> {
+        let at = self.wait_until_committed(server, live).await?;
+        if at <= journal.base.as_ref().map_or(Offset::ZERO, |base| base.at()) {
+            let server = server.to_string();
+            return Err(CompactionError::NothingNew { server, at });
         }
-        Ok((live, committed))
+        Ok(at)
     }
 
     /// Reads a part of the master's stream.

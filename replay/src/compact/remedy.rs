@@ -1,6 +1,6 @@
 //! Says how to mend each failure of a compaction. This module is pure.
 
-use super::build::CompactionError;
+use super::error::CompactionError;
 use super::live_replica::LiveError;
 use crate::scratch::ScratchError;
 use crate::server::ServerError;
@@ -37,6 +37,10 @@ impl CompactionError {
                  and restart the replay."
             }
             CompactionError::Unreachable(_) => NO_SERVER,
+            CompactionError::Memory { .. } => {
+                "Free that memory on the replay's host or raise its memory limit. Or run a redoubt-replay on another host that reaches a \
+                 live server (docs/run/bases.md)."
+            }
             CompactionError::Untrusted(_) => {
                 "Run `CONFIG SET masterauth PASSWORD` and `CLIENT KILL TYPE master` on that server, with the password in the replay's \
                  `replica-password-file`."
@@ -93,7 +97,7 @@ pub(super) fn login_remedy(why: &str, user: Option<&str>) -> Option<String> {
         "WRONGPASS" => format!(
             "Write the password of the servers' user {user} into the `replica-password-file` of redoubt-replay. No restart is needed."
         ),
-        "NOPERM" => format!("Run `ACL SETUSER {user} +ping +replconf +psync` through redoubt-proxy."),
+        "NOPERM" => format!("Run `ACL SETUSER {user} +ping +replconf +psync +info` through redoubt-proxy."),
         "DENIED" => "Run `CONFIG SET protected-mode no` on that server, or give it a password.".to_owned(),
         _ if why.contains("without any password configured") => {
             "Remove `replica-password-file` from the settings of redoubt-replay, and restart the replay.".to_owned()

@@ -7,8 +7,10 @@
 
 use super::build::Compaction;
 use super::candidates::LAST_RESORT_LOAD;
-use super::choose::servers;
-use super::trial;
+use super::compactor::Compactor;
+use super::notes::Offer;
+use super::servers::servers;
+use super::{trial, witness};
 use crate::config::CompactionConfig;
 use crate::master::Shared;
 use crate::scratch::remove_orphans;
@@ -24,9 +26,9 @@ use tokio::sync::watch;
 /// A compaction uses about one core. With the rests, compactions use one of this many cores on average.
 const CORES_PER_COMPACTION: u32 = 8;
 
-/// Returns the rest after a compaction whose scratch server needed `dataset_time` to load and to save.
+/// Returns the rest after a compaction whose server needed `dataset_time`: a standby to save, or a scratch server to load and to save.
 ///
-/// The live server's save, the checks and the upload take about as long again. They are not measured, because they may include waits for a
+/// The second server's save, the checks and the upload take about as long again. They are not measured, because they may include waits for a
 /// stalled peer. The stream does not count: it costs the same however seldom compactions run.
 fn rest_after(dataset_time: Duration, cores: usize) -> Duration {
     let cores = cores.clamp(1, CORES_PER_COMPACTION as usize) as u32;
@@ -48,6 +50,16 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
     let Some(holder) = HolderId::new(env.random_nonzero()) else {
         return;
     };
+    let compactor = Arc::new(Compactor::new(shared.clone(), config.clone(), holder));
+    let _witnessing = env.spawn({
+        let compactor = compactor.clone();
+        async move {
+            tokio::join!(
+                compactor.notes.exchange(&compactor.shared),
+                witness::run(&compactor)
+            );
+        }
+    });
     let mut running: Option<RunningCompaction> = None;
     // The result of the last compaction. It is kept until the leader has received it.
     let mut last_result: Option<CompactionReport> = None;
@@ -83,12 +95,14 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
             (None, None, Some(warning)) => (CompactionReport::Failed(warning.to_string()), Some(warning)),
             (None, None, None) => (CompactionReport::Idle, None),
         };
-        let load = if is_one_way {
-            LAST_RESORT_LOAD
-        } else {
-            servers(&shared).load()
+        let current_load = || match is_one_way {
+            true => LAST_RESORT_LOAD,
+            false => {
+                let offers = compactor.notes.offers();
+                servers(&shared).load(offers.iter().any(|(offer, _)| *offer != Offer::Master))
+            }
         };
-        let load = (load, env.now() < rests_until);
+        let load = (current_load(), env.now() < rests_until);
         // The leader holds an idle offer for this period, so one is always waiting there.
         next_offer = env.now().plus(COMPACTION_OFFER_EVERY);
         let differing = shared.registry().unreported_differing();
@@ -119,8 +133,11 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
                 if last_result.take().is_some() {
                     next_offer = env.now();
                 }
-                if has_turn && report == CompactionReport::Idle {
-                    running = Some(RunningCompaction::start(&shared, &config, is_one_way));
+                if has_turn && current_load() > load.0 {
+                    // The leader has chosen by an outdated load. The next offer lets it choose again.
+                    next_offer = env.now();
+                } else if has_turn && report == CompactionReport::Idle {
+                    running = Some(RunningCompaction::start(compactor.clone(), is_one_way));
                 }
             }
             (Ok(true), Some(_)) => {}
@@ -136,15 +153,16 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
 }
 
 impl RunningCompaction {
-    fn start(shared: &Arc<Shared>, config: &CompactionConfig, may_be_one_way: bool) -> Self {
+    fn start(compactor: Arc<Compactor>, may_be_one_way: bool) -> Self {
         let (latest_progress, progress) = watch::channel("starting the compaction".to_owned());
-        let (shared, config) = (shared.clone(), config.clone());
-        let env = shared.env.clone();
+        let env = compactor.shared.env.clone();
         let started_at = env.now();
         let task = env.spawn(async move {
+            let Compactor { shared, config, .. } = &*compactor;
             let compaction = Compaction {
-                shared: &shared,
-                config: &config,
+                compactor: &compactor,
+                shared,
+                config,
                 may_be_one_way,
                 progress: &|text| drop(latest_progress.send_replace(text)),
             };

@@ -5,11 +5,11 @@
 //! one live server, which neither forks nor logs anything. It tries the right to send `PSYNC` only after a change, because the server
 //! counts that as an error reply.
 
-use super::build::CompactionError;
 use super::candidates::Candidate;
-use super::choose::{auth_for, env_towards, live_error, other_replicas, servers};
+use super::error::CompactionError;
 use super::live_replica::{LiveError, try_login};
 use super::remedy::login_remedy;
+use super::servers::{auth_for, env_towards, live_error, other_replicas, servers};
 use crate::config::{
     COMPACTION_CHECK_EVERY, CompactionConfig, TRIAL_EVERY, TRIAL_REFUSED_FOR, TRIAL_RIGHTS_EVERY,
     TRIAL_SETTLE, TRIAL_TICK, TRIAL_UNREACHABLE_FOR,

@@ -8,7 +8,11 @@ use std::time::Duration;
 pub(crate) struct CompactionCounters {
     /// The number of compactions that committed a new base.
     pub(crate) done: u64,
+    /// The number of those bases that a standby has made.
+    pub(crate) from_standby: u64,
     pub(crate) failed: u64,
+    /// The longest time for which a standby has waited for two forks.
+    pub(crate) longest_hold: Duration,
     /// The base of the last successful compaction, and how long that compaction ran.
     pub(crate) last: Option<(Base, Duration)>,
 }
@@ -18,5 +22,9 @@ impl CompactionCounters {
     pub(crate) fn done(&mut self, base: &Base, duration: Duration) {
         self.done += 1;
         self.last = Some((base.clone(), duration));
+    }
+
+    pub(crate) fn held(&mut self, duration: Duration) {
+        self.longest_hold = self.longest_hold.max(duration);
     }
 }

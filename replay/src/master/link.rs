@@ -6,6 +6,7 @@
 
 use super::budget::Share;
 use super::full_sync::{FullSync, check_loadable, continue_from_min};
+use super::hold;
 use super::registry::address;
 use super::shared::Shared;
 use crate::config::{
@@ -54,6 +55,8 @@ pub(crate) enum LinkError {
     Plan(#[from] PlanError),
     #[error("the replica's data differs from the journal, so the replica must do a full sync")]
     Differs,
+    #[error("a compaction gives the replica a full sync")]
+    Reloads,
     #[error("the replica has stopped reading, so the replay gives its buffer memory to another replica")]
     Stalled,
     #[error("the link served only to read the replica's dataset, so the replica must reconnect")]
@@ -107,10 +110,6 @@ impl Replica {
             true => self.shared.client.clone(),
             false => self.shared.client.with_small_buffers(),
         }
-    }
-
-    fn sent(&self, sent: Offset) {
-        self.shared.registry().sent(&self.address, self.id, sent);
     }
 
     fn acked(&self, acked: Offset) {
@@ -341,12 +340,12 @@ async fn reply_to_psync<'a>(
         let why = "redoubt-replay needs replicas with capa psync2, and this replica did not announce it";
         return refuse(conn, why, SAME_PROGRAM).await;
     }
-    let (had_base, differs) = {
+    let (had_base, needs_base) = {
         let registry = shared.registry();
         let had_base = registry.full_syncs(&replica.address) > 0;
-        (had_base, registry.is_differing(&replica.address))
+        (had_base, registry.needs_base(&replica.address))
     };
-    let ask = if (shared.span.is_some() && !had_base) || differs {
+    let ask = if (shared.span.is_some() && !had_base) || needs_base {
         PsyncAsk::Full
     } else {
         request.ask
@@ -483,7 +482,7 @@ async fn stream(
     let next = tokio::select! {
         biased;
         gone = read_acks(replica, &mut reader, input) => return gone.map(|never| match never {}),
-        () = wait_until_expelled(replica) => return Err(LinkError::Differs),
+        why = wait_until_expelled(replica) => return Err(why),
         () = share.replaced() => return Err(LinkError::Stalled),
         never = mark_online(replica) => match never {},
         fed = sending => fed?,
@@ -514,13 +513,17 @@ async fn mark_online(replica: &Replica) -> std::convert::Infallible {
     pending().await
 }
 
-/// Waits until the link must close because the replica differs from the journal.
-async fn wait_until_expelled(replica: &Replica) {
+/// Waits until the link must close because the replica needs a full sync, and returns the reason.
+async fn wait_until_expelled(replica: &Replica) -> LinkError {
     let mut differing = replica.shared.differing.subscribe();
     while !replica.shared.registry().is_expelled(replica.id) {
         if differing.changed().await.is_err() {
             return pending().await;
         }
+    }
+    match replica.shared.registry().is_differing(&replica.address) {
+        true => LinkError::Differs,
+        false => LinkError::Reloads,
     }
 }
 
@@ -580,10 +583,11 @@ async fn feed(
                         span.record_entry(&entry);
                     }
                     let bytes = plan.sendable_part(entry.start, entry.bytes, entry.replid)?;
-                    // Record the offset as sent before writing the bytes. Otherwise the replica's acknowledgement of these bytes could
-                    // arrive before they count as sent.
-                    replica.sent(plan.position());
-                    share.write(env, writer.write_all(&bytes)).await?;
+                    let (link, part) = (
+                        (&*replica.address, replica.id),
+                        (entry.start, bytes, entry.captured),
+                    );
+                    hold::send(&replica.shared, link, part, (share, &mut *writer)).await?;
                     plan.next_action()?
                 }
                 TailEvent::Lineage(step) => plan.learn_step(&step)?,

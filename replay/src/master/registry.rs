@@ -5,7 +5,7 @@
 //! are counted per address, across all links of that address.
 
 use redoubt_client::ReplicaReport;
-use redoubt_types::{HostPort, Offset, ReplId};
+use redoubt_types::{HostPort, Offset, ReplId, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::{DIFFERING_REPORTED_MAX, REPLICA_ADDRESSES_MAX};
@@ -60,6 +60,10 @@ struct Link {
     state: LinkState,
     acked: Offset,
     sent: Offset,
+    /// The offset at which a hold stops the link.
+    limit: Option<Offset>,
+    /// Whether the link has bytes beyond that limit.
+    withholds: bool,
     /// `None` until the PSYNC is answered.
     replid: Option<ReplId>,
     showed_password: bool,
@@ -94,8 +98,12 @@ pub(crate) struct Registry {
     /// The replicas that differ from the journal but follow another replay. Each stays here until it has been reported to the journal's
     /// leader.
     unreported_differing: BTreeSet<String>,
-    /// The ids of the links that must close because their replica differs from the journal.
+    /// The replica that must get a full sync although it may be right.
+    reloading: Option<String>,
+    /// The ids of the links that must close because their replica needs a full sync.
     expelled: BTreeSet<u64>,
+    /// The latest capture time of all bytes that were sent.
+    pub(crate) latest_captured: WallTime,
 }
 
 impl Registry {
@@ -174,10 +182,45 @@ impl Registry {
         }
     }
 
-    /// Records that connection `id` was sent everything before `sent`.
-    pub(crate) fn sent(&mut self, address: &str, id: u64, sent: Offset) {
+    /// Returns how far connection `id` may send an entry that ends at `end`, and records those bytes as sent.
+    pub(crate) fn send_up_to(&mut self, address: &str, id: u64, end: Offset, captured: WallTime) -> Offset {
+        let Some(link) = self.link(address, id) else {
+            return end;
+        };
+        let allowed = link.limit.map_or(end, |limit| limit.min(end));
+        link.withholds = allowed < end;
+        if std::mem::replace(&mut link.sent, allowed) < allowed {
+            self.latest_captured = self.latest_captured.max(captured);
+        }
+        allowed
+    }
+
+    /// Returns the end of the bytes that connection `id` was sent.
+    pub(crate) fn sent_offset(&mut self, address: &str, id: u64) -> Option<Offset> {
+        Some(self.link(address, id)?.sent)
+    }
+
+    /// Stops the link of `address` at `from`, or at its position if that is later. Returns the link's id and that limit.
+    pub(crate) fn hold(&mut self, address: &str, from: Offset) -> Option<(u64, Offset)> {
+        let link = self.links.get_mut(address);
+        let link = link.filter(|link| link.state == LinkState::Online)?;
+        Some((link.id, *link.limit.insert(link.sent.max(from))))
+    }
+
+    /// Returns the offset at which connection `id` is held.
+    pub(crate) fn limit(&mut self, address: &str, id: u64) -> Option<Offset> {
+        self.link(address, id)?.limit
+    }
+
+    /// Whether connection `id` has reached its limit, and has further bytes.
+    pub(crate) fn withholds(&mut self, address: &str, id: u64) -> bool {
+        self.link(address, id).is_some_and(|link| link.withholds)
+    }
+
+    /// Raises or removes the limit of connection `id`.
+    pub(crate) fn set_limit(&mut self, address: &str, id: u64, limit: Option<Offset>) {
         if let Some(link) = self.link(address, id) {
-            link.sent = sent;
+            (link.limit, link.withholds) = (limit, false);
         }
     }
 
@@ -197,8 +240,28 @@ impl Registry {
                 link.state = LinkState::CatchingUp;
                 self.differing.remove(address);
                 self.sent_base.remove(address);
+                if !self.expelled.contains(&id) {
+                    self.reloading.take_if(|reloading| reloading == address);
+                }
             }
         }
+    }
+
+    /// Records that the link of `address` must close, and that the replica's next sync must be a full sync.
+    pub(crate) fn reload(&mut self, address: &str) {
+        self.expelled.extend(self.links.get(address).map(|link| link.id));
+        self.reloading = Some(address.to_owned());
+    }
+
+    /// Whether the replica at `address` has loaded the base that [`Registry::reload`] asked for, and has caught up.
+    pub(crate) fn is_reloaded(&self, address: &str) -> bool {
+        let link = self.links.get(address);
+        !self.needs_base(address) && link.is_some_and(|link| link.state == LinkState::Online)
+    }
+
+    /// Whether the replica at `address` must get a base, whatever offset it claims.
+    pub(crate) fn needs_base(&self, address: &str) -> bool {
+        self.is_differing(address) || self.reloading.as_deref() == Some(address)
     }
 
     /// Records that the replica at `address` differs from the journal. Its link must close, and its next sync must be a full sync.
@@ -229,7 +292,7 @@ impl Registry {
             .retain(|address| !reported.contains(address));
     }
 
-    /// Whether the replica at `address` must get a base, whatever offset it claims.
+    /// Whether the replica at `address` differs from the journal.
     pub(crate) fn is_differing(&self, address: &str) -> bool {
         self.differing.contains(address)
     }
@@ -341,7 +404,7 @@ mod tests {
         assert!(r.reports().is_empty(), "nothing is known of it yet");
         assert_eq!(r.record_reply("h:1", 1, replid(), Offset::ZERO, true), 1);
         assert_eq!(r.reports()[0].state, "sync");
-        r.sent("h:1", 1, Offset::new(9));
+        r.send_up_to("h:1", 1, Offset::new(9), WallTime::default());
         r.acked("h:1", 1, Offset::new(7));
         // The replica comes back before its old connection is known to be gone.
         r.record_psync("h:1", 2);
@@ -424,6 +487,45 @@ mod tests {
         assert_eq!(r.unreported_differing(), ["h:1"]);
         r.mark_reported(&["h:1".to_owned()]);
         assert_eq!(r.unreported_differing(), [""; 0]);
+    }
+
+    #[test]
+    fn a_held_link_stops_at_its_limit() {
+        let mut r = Registry::default();
+        r.record_psync("h:1", 1);
+        r.record_reply("h:1", 1, replid(), Offset::new(10), false);
+        assert_eq!(r.hold("h:1", Offset::ZERO), None, "it still catches up");
+        r.mark_online("h:1", 1);
+        assert_eq!(r.hold("h:1", Offset::new(5)), Some((1, Offset::new(10))));
+        let send = |r: &mut Registry| {
+            let allowed = r.send_up_to("h:1", 1, Offset::new(30), WallTime::from_ms(7));
+            (allowed.get(), r.latest_captured)
+        };
+        assert_eq!(send(&mut r), (10, WallTime::default()));
+        assert!(r.withholds("h:1", 1));
+        r.set_limit("h:1", 1, Some(Offset::new(20)));
+        assert!(!r.withholds("h:1", 1));
+        assert_eq!(send(&mut r), (20, WallTime::from_ms(7)));
+        r.set_limit("h:1", 1, None);
+        assert_eq!(send(&mut r).0, 30);
+    }
+
+    #[test]
+    fn a_reloaded_replica_gets_a_base_without_counting_as_differing() {
+        let mut r = Registry::default();
+        r.record_psync("h:1", 1);
+        r.record_reply("h:1", 1, replid(), Offset::ZERO, true);
+        r.reload("h:1");
+        r.acked("h:1", 1, Offset::new(1));
+        r.mark_online("h:1", 1);
+        assert!(r.is_expelled(1) && r.needs_base("h:1") && !r.is_reloaded("h:1"));
+        assert_eq!(r.differing(), [""; 0]);
+        r.record_psync("h:1", 2);
+        r.record_reply("h:1", 2, replid(), Offset::ZERO, true);
+        r.acked("h:1", 2, Offset::new(1));
+        assert!(!r.needs_base("h:1") && !r.is_reloaded("h:1"));
+        r.mark_online("h:1", 2);
+        assert!(r.is_reloaded("h:1"));
     }
 
     #[test]

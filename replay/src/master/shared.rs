@@ -82,8 +82,10 @@ pub(crate) struct Shared {
     pub(super) failing_replicas: Mutex<FailingReplicas>,
     pub(super) budget: Budget,
     pub(super) upstreams: watch::Sender<Option<(BootTime, Vec<Upstream>)>>,
-    /// Notified whenever a replica is found to differ from the journal.
+    /// Notified whenever a replica must get a full sync.
     pub(super) differing: watch::Sender<()>,
+    /// Notified whenever the limit of a held link changes.
+    pub(super) limits: watch::Sender<()>,
     pub(super) registry: Mutex<Registry>,
     pub(super) compaction_counters: Mutex<CompactionCounters>,
 }
@@ -107,6 +109,7 @@ impl Shared {
             failing_replicas: Mutex::default(),
             budget: Budget::default(),
             differing: watch::Sender::new(()),
+            limits: watch::Sender::new(()),
             upstreams: watch::Sender::new(None),
             registry: Mutex::default(),
             compaction_counters: Mutex::default(),
@@ -145,6 +148,12 @@ impl Shared {
     /// be promoted. The replica gets the stream again only after a full sync. `was_fed` says that this replay fed the replica a moment ago.
     pub(crate) fn mark_differing(&self, address: &str, was_fed: bool) {
         self.registry().mark_differing(address, was_fed);
+        self.differing.send_replace(());
+    }
+
+    /// Closes the link of the replica at `address`, and gives that replica a full sync.
+    pub(crate) fn reload(&self, address: &str) {
+        self.registry().reload(address);
         self.differing.send_replace(());
     }
 

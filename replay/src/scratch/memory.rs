@@ -11,19 +11,27 @@ const RESERVE_DIVISOR: u64 = 10;
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 const FILE_BYTES_MAX: usize = 64 * 1024;
 
-/// The mount point of the cgroups, and the names of a cgroup's limit, its usage, and the cache that the kernel can free at once.
-const CGROUP_V2: [&str; 4] = ["/sys/fs/cgroup", "memory.max", "memory.current", "inactive_file"];
+/// The mount point of the cgroups, the names of a cgroup's limit and its usage, and the prefix of its statistics.
+const CGROUP_V2: [&str; 4] = ["/sys/fs/cgroup", "memory.max", "memory.current", ""];
 const CGROUP_V1: [&str; 4] = [
     "/sys/fs/cgroup/memory",
     "memory.limit_in_bytes",
     "memory.usage_in_bytes",
-    "total_inactive_file",
+    "total_",
 ];
 
 /// Whether `bytes` more would leave the reserve free. That counts as true on a system that does not tell.
 pub(crate) fn has_room_for(env: &Env, bytes: u64) -> bool {
-    let read = |path: &Path| String::from_utf8(read_small(&**env.files(), path, FILE_BYTES_MAX).ok()?).ok();
-    room(&read).is_none_or(|room| room > bytes)
+    room(&reader(env), true).is_none_or(|room| room > bytes)
+}
+
+/// Returns how much more memory could be used before the kernel kills a process, or `None` on a system that does not tell.
+pub(crate) fn free_bytes(env: &Env) -> Option<u64> {
+    room(&reader(env), false)
+}
+
+fn reader(env: &Env) -> impl Fn(&Path) -> Option<String> {
+    |path| String::from_utf8(read_small(&**env.files(), path, FILE_BYTES_MAX).ok()?).ok()
 }
 
 /// Returns once the reserve is no longer free.
@@ -33,20 +41,25 @@ pub(crate) async fn wait_for_shortage(env: &Env) {
     }
 }
 
-/// Returns the fewest free bytes beyond the reserve, of the host and of this process's cgroups. `read` returns a file's text.
-fn room(read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
+/// Returns the fewest free bytes of the host and of this process's cgroups. `read` returns a file's text. If it `keeps_reserve`, neither the
+/// reserve nor a cgroup's active cache counts as free.
+fn room(read: &impl Fn(&Path) -> Option<String>, keeps_reserve: bool) -> Option<u64> {
+    let reserve = |total: u64| u64::from(keeps_reserve) * (total / RESERVE_DIVISOR);
     let host = read(Path::new("/proc/meminfo")).and_then(|text| {
         let (total, free) = (field(&text, "MemTotal:")?, field(&text, "MemAvailable:")?);
-        Some(1024 * free.saturating_sub(total / RESERVE_DIVISOR))
+        Some(1024 * free.saturating_sub(reserve(total)))
     });
     let memberships = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     let in_cgroups = memberships
         .lines()
         .flat_map(cgroups)
-        .filter_map(|(dir, [_, limit, usage, cache])| {
+        .filter_map(|(dir, [_, limit, usage, prefix])| {
             let number = |name| read(&dir.join(name))?.trim().parse::<u64>().ok();
-            let (limit, cache) = (number(limit)?, field(&read(&dir.join("memory.stat"))?, cache)?);
-            Some((limit - limit / RESERVE_DIVISOR).saturating_sub(number(usage)?.saturating_sub(cache)))
+            let (limit, statistics) = (number(limit)?, read(&dir.join("memory.stat"))?);
+            let cache = |name| field(&statistics, &format!("{prefix}{name}"));
+            let active = cache("active_file").filter(|_| !keeps_reserve);
+            let used = number(usage)?.saturating_sub(cache("inactive_file")? + active.unwrap_or(0));
+            Some((limit - reserve(limit)).saturating_sub(used))
         });
     in_cgroups.chain(host).min()
 }
@@ -77,13 +90,13 @@ fn field(text: &str, name: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn room_with(files: &[(&str, &str)]) -> Option<u64> {
-        room(&|path| {
-            files
-                .iter()
-                .find(|(name, _)| Path::new(name) == path)
-                .map(|(_, text)| (*text).to_owned())
-        })
+    /// Returns the room beyond the reserve, and the free bytes.
+    fn room_with(files: &[(&str, &str)]) -> Option<(u64, u64)> {
+        let read = |path: &Path| {
+            let file = files.iter().find(|(name, _)| Path::new(name) == path);
+            file.map(|(_, text)| (*text).to_owned())
+        };
+        room(&read, true).zip(room(&read, false))
     }
 
     #[test]
@@ -93,7 +106,7 @@ mod tests {
             "MemTotal:  1000 kB\nMemFree: 1 kB\nMemAvailable:  300 kB\n",
         );
         assert_eq!(room_with(&[]), None);
-        assert_eq!(room_with(&[host]), Some(200 * 1024));
+        assert_eq!(room_with(&[host]), Some((200 * 1024, 300 * 1024)));
         let slice = [
             host,
             ("/proc/self/cgroup", "0::/slice/unit\n"),
@@ -105,7 +118,7 @@ mod tests {
                 "active_file 5\ninactive_file 250\n",
             ),
         ];
-        assert_eq!(room_with(&slice), Some(200));
+        assert_eq!(room_with(&slice), Some((200, 305)));
         let container = [
             host,
             ("/proc/self/cgroup", "3:cpu:/docker/1\n4:memory:/docker/1\n"),
@@ -116,6 +129,6 @@ mod tests {
                 "inactive_file 500\ntotal_inactive_file 10\n",
             ),
         ];
-        assert_eq!(room_with(&container), Some(0));
+        assert_eq!(room_with(&container), Some((0, 60)));
     }
 }

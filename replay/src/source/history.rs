@@ -3,7 +3,7 @@
 //! values for its own offset.
 
 use crate::config::JOURNAL_SILENCE_MAX;
-use redoubt_client::{Client, TailError, TailEvent, TailedEntry};
+use redoubt_client::{Client, Description, TailError, TailEvent, TailedEntry};
 use redoubt_env::{Elapsed, Env};
 use redoubt_rdb::Summary;
 use redoubt_resp::stream::{StreamError, StreamScanner};
@@ -197,6 +197,41 @@ impl PositionSearch {
             false => Err(HistoryError::Within(self.tail)),
         }
     }
+}
+
+/// Returns the stream's position at `at`, which is not before the tail of `journal`. It reads none of the stream between the base and that
+/// tail. So the capture time is too early if a writer's clock has gone back in that part.
+///
+/// # Errors
+/// When the stream can't be read, or no transaction ends at `at`.
+pub(crate) async fn position_after_tail(
+    env: &Env,
+    client: &Client,
+    journal: &Description,
+    at: Offset,
+) -> Result<StreamPosition, HistoryError> {
+    let (tail, mut from) = (journal.position, StreamPosition::at_base(journal.base.as_ref()));
+    if tail.tail > from.at {
+        let mut last_byte = client.tail(Offset::new(tail.tail.get() - 1), true);
+        let captured = loop {
+            match env.timeout(JOURNAL_SILENCE_MAX, last_byte.next()).await?? {
+                TailEvent::Entry(entry) => break entry.captured,
+                TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
+                TailEvent::End => return Err(HistoryError::Short(tail.tail)),
+            }
+        };
+        from = StreamPosition {
+            at: tail.tail,
+            chain: tail.tail_chain,
+            transactions: tail.groups,
+            db: tail.db,
+            captured: from.captured.max(captured),
+        };
+    }
+    let position = find_position(env, client, from, Moment::Tail, at).await?;
+    (position.at == at)
+        .then_some(position)
+        .ok_or(HistoryError::Within(at))
 }
 
 /// Reads the stream from `from`, and returns the state after the last transaction at or before `moment`. It stops at `tail`, which must be

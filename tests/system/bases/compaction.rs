@@ -36,6 +36,26 @@ fn options(retain: &str) -> Options {
     Options::default().flags("journal", &flags).no_sync_delay()
 }
 
+/// Returns the number of cells in the two tests of `make folds`. With the variable `FOLD_CELLS`, standbys make most bases.
+fn cells() -> usize {
+    env_number("FOLD_CELLS").map_or(1, |n| n as usize)
+}
+
+/// Asserts that standbys have made bases, if there are any.
+fn assert_standbys_have_compacted(cluster: &DevCluster) {
+    let logs = String::from_iter((1..=cells()).map(|cell| cluster.log(&format!("replay-{cell}"))));
+    let [all, from_standbys] =
+        ["the compaction is done", "without a scratch server"].map(|text| logs.matches(text).count());
+    println!("standbys have made {from_standbys} of {all} bases");
+    assert_eq!(from_standbys * 2 > all, cells() > 1);
+}
+
+/// Connects to the serving cell's server.
+async fn master(cluster: &DevCluster) -> MultiplexedConnection {
+    let proxy = cluster.describe(SOON).await.writer.holder_name;
+    cluster.connect(&proxy.replace("proxy", "master")).await
+}
+
 /// A load that writes keys of all types until it is dropped, so that compaction sees varied data.
 struct Load(Arc<AtomicBool>);
 
@@ -177,7 +197,7 @@ fn rounds() -> u32 {
 #[tokio::test]
 async fn a_compacted_journal_stays_bounded_and_equals_a_full_replay() {
     let retain = format!("--retain-bytes={}", 3 * COMPACT_AT_BYTES);
-    let mut cluster = DevCluster::start(options(&retain)).await;
+    let mut cluster = DevCluster::start(options(&retain).cells(cells())).await;
     let recording = RecordedStream::start(&cluster.journal());
     let port = cluster.port("proxy-1");
     write_all_types(&mut connect(port).await).await;
@@ -226,8 +246,9 @@ async fn a_compacted_journal_stays_bounded_and_equals_a_full_replay() {
     println!("served again after {acked} acknowledgements");
     drop(load);
     let outcome = tokens.stop().await;
+    assert_standbys_have_compacted(&cluster);
     let mut servers = [
-        cluster.connect("master-1").await,
+        master(&cluster).await,
         cluster.connect("replica-1").await,
         fresh.connect().await,
     ];
@@ -261,7 +282,8 @@ fn scratch_server_pid(cluster: &DevCluster) -> Option<u32> {
 
 /// Returns the scratch directories that compactions have left behind.
 fn leftover_directories(cluster: &DevCluster) -> Vec<String> {
-    let entries = std::fs::read_dir(cluster.dir.join("replay-1")).unwrap();
+    let list = |cell| std::fs::read_dir(cluster.dir.join(format!("replay-{cell}"))).unwrap();
+    let entries = (1..=cells()).flat_map(list);
     let names = entries.flatten().map(|e| e.file_name().display().to_string());
     names.filter(|n| n.starts_with("redoubt-scratch")).collect()
 }
@@ -298,7 +320,7 @@ fn kills() -> u32 {
 
 #[tokio::test]
 async fn kills_during_compaction_lose_nothing_and_leave_no_files_behind() {
-    let mut cluster = DevCluster::start(options("--retain-seconds=0")).await;
+    let mut cluster = DevCluster::start(options("--retain-seconds=0").cells(cells())).await;
     let journal = cluster.journal();
     let recording = RecordedStream::start(&journal);
     let port = cluster.port("proxy-1");
@@ -314,13 +336,25 @@ async fn kills_during_compaction_lose_nothing_and_leave_no_files_behind() {
         // Request a compaction, so that it starts without the pause that follows a failed compaction.
         let _unless_no_leader = journal.compact(SOON).await;
         eventually("a fold that runs", COMPACTION_TIMEOUT, || async {
-            scratch_server_pid(&cluster).ok_or("no scratch server runs")
+            // A standby's compaction may begin and end between two checks.
+            let has_ended = cells() > 1 && base(&cluster).await.map(|b| b.name) != last;
+            ensure(
+                has_ended || !leftover_directories(&cluster).is_empty(),
+                "none runs",
+            )
         })
         .await;
         tokens.full_speed_for(Duration::from_secs(2));
-        rng.pause(0, 1500).await;
+        let cell = cells() - rng.below(cells().max(2) as u64 - 1) as usize;
+        if cells() == 1 {
+            rng.pause(0, 1500).await;
+        } else {
+            let _unless_no_leader = journal.compact(SOON).await;
+            rng.pause(0, 150).await;
+        }
         let victim = match rng.below(5) {
-            0 => "replay-1".to_owned(),
+            0 => format!("replay-{cell}"),
+            1 if cells() > 1 => format!("master-{cell}"),
             1 => "scratch".to_owned(),
             2 => "replica-1".to_owned(),
             3 => cluster.leader().await,
@@ -345,10 +379,8 @@ async fn kills_during_compaction_lose_nothing_and_leave_no_files_behind() {
     next_base(&cluster, last).await;
     drop(load);
     let outcome = tokens.stop().await;
-    let mut servers = [
-        cluster.connect("master-1").await,
-        cluster.connect("replica-1").await,
-    ];
+    assert_standbys_have_compacted(&cluster);
+    let mut servers = [master(&cluster).await, cluster.connect("replica-1").await];
     let tail = wait_until_idle(&cluster, &mut servers).await;
     let replayed = recording.replay_until(tail).await;
     let mut replayed = replayed.server.connect().await;

@@ -72,11 +72,11 @@ fn h28_only_configured_addresses_and_authenticated_replicas_get_the_password() {
 #[test]
 fn the_masters_replay_compacts_while_the_standby_is_down() {
     let cells = [upstream("a", SERVER, true)];
-    assert_eq!(servers("a", &[], &cells).load(), 0);
-    assert_eq!(servers("b", &[], &cells).load(), LAST_RESORT_LOAD);
+    assert_eq!(servers("a", &[], &cells).load(false), 0);
+    assert_eq!(servers("b", &[], &cells).load(false), LAST_RESORT_LOAD);
     assert_eq!(order(&servers("b", &[], &cells), &[]), [""; 0]);
     assert_eq!(
-        servers("b", &[], &[upstream("a", "redis-a:7201", true)]).load(),
+        servers("b", &[], &[upstream("a", "redis-a:7201", true)]).load(false),
         0
     );
 }

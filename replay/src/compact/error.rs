@@ -1,0 +1,96 @@
+//! Defines the failures of a compaction.
+
+use super::live_replica::LiveError;
+use crate::scratch::ScratchError;
+use crate::source::HistoryError;
+use redoubt_client::{ClientError, NoMajority, WriterError};
+use redoubt_types::{Offset, ReplId};
+
+const MIB: u64 = 1024 * 1024;
+
+/// Why a compaction failed. The old base and all editlogs are unchanged.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CompactionError {
+    #[error("can't get the journal's tail from its nodes: {0}")]
+    Journal(#[from] ClientError),
+    #[error("the scratch server failed: {0}")]
+    Scratch(#[from] ScratchError),
+    #[error("the scratch server is unsuitable for compaction: {0}; see --redis-server")]
+    Unfit(String),
+    #[error("the scratch server writes RDB version {version}, which the master's {master} can't load")]
+    OneWay { version: u32, master: String },
+    #[error("can't use TLS to connect to replicas: {0}")]
+    Tls(std::io::Error),
+    #[error(
+        "can't check a new base, because this replay reaches no live replica or master: start a replica, or start the \
+         serving cell's replay with --compact on"
+    )]
+    NoReplica,
+    #[error("this replay reaches no live server to compare a base with: {0}")]
+    Unreachable(String),
+    #[error("can't compare the new base with {server}: {source}")]
+    Live { server: String, source: LiveError },
+    #[error(
+        "{0} requires a password, but the replay logs in only to a replica that has itself sent that password: set that \
+         server's masterauth"
+    )]
+    Untrusted(String),
+    #[error("{0} requires TLS: set the replay's --tls-client-ca")]
+    NeedsTls(String),
+    #[error(
+        "can't compare the new base with {server}: its data (offset {at} of replid {replid}) is not committed in this journal"
+    )]
+    Lineage {
+        server: String,
+        at: Offset,
+        replid: ReplId,
+    },
+    #[error("{server} is at offset {at}, which the current base already covers: nothing to compact")]
+    NothingNew { server: String, at: Offset },
+    #[error("{server} differs from the journal at offset {at}: {detail}; {}", outcome(*.is_reloaded))]
+    Differs {
+        server: String,
+        at: Offset,
+        detail: String,
+        is_reloaded: bool,
+    },
+    #[error(
+        "{server} differs from the journal at offset {at}: {detail}; the dataset has an unknown type, so that finding is less \
+         certain: the replay does not reload that server, which can still take over"
+    )]
+    DigestsDiffer {
+        server: String,
+        at: Offset,
+        detail: String,
+    },
+    #[error(
+        "{server} ({theirs}) differs from the scratch server ({ours}) at {at}: {detail}; their products or versions differ, so the \
+         replay can't tell which one is wrong"
+    )]
+    DifferentServers {
+        server: String,
+        at: Offset,
+        detail: String,
+        ours: String,
+        theirs: String,
+    },
+    #[error(
+        "a scratch server needs {} MiB of memory, but only {} MiB are free, and {instead}",
+        .needed.div_ceil(MIB),
+        .free / MIB
+    )]
+    Memory { needed: u64, free: u64, instead: String },
+    #[error("can't find the standby's offset in the journal: {0}")]
+    Position(#[from] HistoryError),
+    #[error(transparent)]
+    NoMajority(#[from] NoMajority),
+    #[error("can't commit the new base to the journal: {0}")]
+    Commit(WriterError),
+}
+
+fn outcome(is_reloaded: bool) -> &'static str {
+    match is_reloaded {
+        true => "the replay disconnects that server and gives it a full sync",
+        false => "that server keeps its data, and the journal keeps its base",
+    }
+}

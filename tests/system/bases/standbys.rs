@@ -1,0 +1,132 @@
+//! A standby makes the base if a second server proves it. Otherwise a scratch server decides.
+//!
+//! A new leader collects offers for 3 s, and each test compacts several times. So some tests take more than ten seconds.
+
+use crate::support::cells::{Cells, Maker};
+use redoubt_tests::{
+    CellProcesses, DEBUGGABLE, REDIS_SERVER, TokenWriters, bloom_module, connect, ensure, eventually, exec,
+    info_field, on_path, query, run_commands, stock_server, try_query, write_all_types,
+};
+use std::path::Path;
+use std::time::Duration;
+
+const SOON: Duration = Duration::from_secs(60);
+
+async fn start(count: usize, program: &Path, flags: &str) -> Cells {
+    let cells = Cells::start(count, program, |cell| {
+        cell.server.add_flags(&format!("{DEBUGGABLE} {flags}"))
+    })
+    .await;
+    write_all_types(&mut cells.client().await).await;
+    assert_eq!(
+        cells.compact().await,
+        Maker::Scratch,
+        "no standby is qualified yet"
+    );
+    cells
+}
+
+async fn forks(cell: &CellProcesses) -> String {
+    info_field(&mut connect(cell.server_port).await, "stats", "total_forks").await
+}
+
+async fn makes_bases_after_handovers_and_under_load(program: &Path) {
+    let cells = start(3, program, "--maxmemory 100mb --maxmemory-policy allkeys-lfu").await;
+    assert_eq!(cells.compact().await, Maker::Standby);
+    assert_eq!(forks(cells.roles().await.0).await, "0");
+    // After the second handover, only the former master can be qualified.
+    for next in cells.roles().await.1 {
+        cells.wait_for_offers(2, Some(2)).await;
+        cells.nodes.run(&["failover", "--to", &next.name]).await;
+        cells.wait_for_offers(2, Some(1)).await;
+        assert_eq!(cells.compact().await, Maker::Standby, "{}", next.name);
+    }
+    // The stream has selected another database than 0 at the base.
+    let mut client = cells.client().await;
+    run_commands(&mut client, "SELECT 3|SET before 1").await;
+    cells.nodes.run(&["compact"]).await;
+    run_commands(&mut client, "SET after 1").await;
+    cells.assert_base_is_right().await;
+    assert_eq!(cells.logged("uses a scratch server"), 1);
+    // Under writes, a busy machine may end each hold early. So either server may make this base.
+    let tokens = TokenWriters::start(cells.roles().await.0.port, 4, "standbys");
+    tokens.wait_for_progress(20, SOON).await;
+    cells.compact().await;
+    tokens
+        .stop()
+        .await
+        .assert_kept_by(&mut cells.client().await)
+        .await;
+    cells.assert_base_is_right().await;
+}
+
+#[tokio::test]
+async fn standbys_of_redis_7_0_make_bases() {
+    makes_bases_after_handovers_and_under_load(&on_path(REDIS_SERVER)).await;
+}
+
+#[tokio::test]
+async fn standbys_of_the_newest_servers_make_bases() {
+    let [redis, valkey] = ["redis-8.8.0", "valkey-9.1.2"].map(stock_server);
+    tokio::join!(
+        makes_bases_after_handovers_and_under_load(&redis),
+        makes_bases_after_handovers_and_under_load(&valkey)
+    );
+}
+
+#[tokio::test]
+async fn a_single_standby_is_compared_with_the_master_once_its_snapshot_has_ended() {
+    let cells = start(2, &on_path(REDIS_SERVER), "--rdb-key-save-delay 30000").await;
+    let (master, standbys) = cells.roles().await;
+    for cell in [master, standbys[0]] {
+        exec(&mut connect(cell.server_port).await, "BGSAVE").await;
+    }
+    assert_eq!(cells.compact().await, Maker::Standby);
+    assert_eq!(cells.logged("the compaction tries again"), 0);
+    cells.assert_base_is_right().await;
+}
+
+#[tokio::test]
+async fn h19_two_standbys_with_the_same_direct_write_make_no_base() {
+    let cells = start(3, &on_path(REDIS_SERVER), "").await;
+    assert_eq!(cells.compact().await, Maker::Standby);
+    let standbys = cells.roles().await.1;
+    for standby in &standbys {
+        let commands = "CONFIG SET replica-read-only no|SET s tampered|CONFIG SET replica-read-only yes";
+        run_commands(&mut connect(standby.server_port).await, commands).await;
+    }
+    exec(&mut cells.client().await, ("SET", "another", 1)).await;
+    // Each failed attempt reloads a standby. A request ends the pause after a failure.
+    eventually("two right standbys", SOON, || async {
+        let _may_have_nothing_to_do = cells.journal.compact(SOON).await;
+        for standby in &standbys {
+            let value: Result<String, _> =
+                try_query(&mut connect(standby.server_port).await, ("GET", "s")).await;
+            ensure(
+                value.as_deref() == Ok("v"),
+                format!("{}: {value:?}", standby.name),
+            )?;
+        }
+        Ok::<_, String>(())
+    })
+    .await;
+    cells.assert_base_is_right().await;
+}
+
+#[tokio::test]
+async fn a_scratch_server_makes_the_bases_of_a_dataset_with_a_modules_value() {
+    let module = bloom_module().display().to_string();
+    let cells = Cells::start(2, &stock_server("redis-7.4.1"), |cell| {
+        cell.server.set_flag("--loadmodule", &module);
+        cell.replay.set_flag("--redis-module", &module);
+    })
+    .await;
+    assert_eq!(cells.compact().await, Maker::Scratch);
+    assert_eq!(cells.compact().await, Maker::Standby);
+    let _: i64 = query(&mut cells.client().await, ("BF.ADD", "filter", "a")).await;
+    assert_eq!(cells.compact().await, Maker::Scratch);
+    let master = cells.roles().await.0;
+    let before = forks(master).await;
+    assert_eq!(cells.compact().await, Maker::Scratch);
+    assert_eq!(forks(master).await, before, "the master is no witness in vain");
+}

@@ -1,0 +1,47 @@
+//! A replay starts no scratch server that would not fit. Each replay runs in a mount namespace, whose `/proc/meminfo` shows a full host.
+
+use crate::support::cells::{Cells, Maker};
+use redoubt_tests::{
+    CellProcesses, DEBUGGABLE, Process, REDIS_SERVER, assert_contains, binary, exec, on_path, redoubt,
+    write_all_types,
+};
+
+fn fill_the_memory(cell: &mut CellProcesses) {
+    let file = cell.dir().join("meminfo");
+    std::fs::write(&file, "MemTotal: 1000000 kB\nMemAvailable: 100 kB\n").unwrap();
+    let script = format!(
+        "mount --bind {} /proc/meminfo && exec \"$0\" \"$@\"",
+        file.display()
+    );
+    let replay = binary("redoubt-replay").display().to_string();
+    let wrapper = ["--mount", "sh", "-c", &script, &replay].map(str::to_owned);
+    let unshare = on_path("unshare").display().to_string();
+    let mut wrapped = Process::new(&unshare, "", cell.dir().join("replay.log"));
+    wrapped.args = [&wrapper[..], &cell.replay.args].concat();
+    cell.replay = wrapped;
+    cell.server.add_flags(DEBUGGABLE);
+}
+
+#[tokio::test]
+async fn a_full_sync_qualifies_a_standby_where_a_scratch_server_would_not_fit() {
+    let cells = Cells::start(3, &on_path(REDIS_SERVER), fill_the_memory).await;
+    write_all_types(&mut cells.client().await).await;
+    for _ in 0..2 {
+        assert_eq!(cells.compact().await, Maker::Standby);
+        assert_eq!(cells.logged("gets a full sync"), 1);
+    }
+    cells.assert_base_is_right().await;
+}
+
+#[tokio::test]
+async fn a_single_cell_names_the_memory_that_its_compaction_lacks() {
+    let cells = Cells::start(1, &on_path(REDIS_SERVER), fill_the_memory).await;
+    exec(&mut cells.client().await, ("SET", "large", "v".repeat(5 << 20))).await;
+    let (code, out, err) = redoubt(&["compact", "--endpoints", &cells.nodes.endpoints()]).await;
+    assert_eq!(code, 1, "{out}{err}");
+    let parts = [
+        "MiB of memory, but only 0 MiB are free",
+        "Free that memory on the replay's host",
+    ];
+    assert_contains(&err, &parts);
+}

@@ -25,7 +25,7 @@ mod master;
 mod replica;
 
 pub(crate) use client::{ClientId, Flow};
-pub use faults::Fault;
+pub use faults::{Damage, Fault};
 pub use script::{BUSY_SCRIPT, SPIN_SCRIPT};
 
 use crate::config::Config;
@@ -127,6 +127,10 @@ struct Stats {
     /// The bytes of all RDBs and streams that the server has received from its masters.
     replication_input_bytes: u64,
     evicted_keys: u64,
+    /// The number of keys in the last RDB that the server has loaded.
+    loaded_keys: u64,
+    /// The number of calls of each command that concerns the server.
+    calls: BTreeMap<&'static str, u64>,
     sync_full: u64,
     sync_partial_ok: u64,
     sync_partial_err: u64,
@@ -203,8 +207,9 @@ impl Engine {
         Ok(())
     }
 
-    fn load(&self, file: &[u8]) -> Result<(Dataset, redoubt_rdb::Summary), String> {
+    fn load(&mut self, file: &[u8]) -> Result<(Dataset, redoubt_rdb::Summary), String> {
         let (data, summary) = rdb::load(file)?;
+        self.stats.loaded_keys = summary.keys;
         if data
             .databases()
             .any(|(db, _)| i64::from(db) >= self.config.number("databases"))

@@ -4,7 +4,7 @@ mod connection;
 mod disk;
 
 use crate::engine::{Action, CRON_EVERY, ClientId, Engine, Now};
-use crate::{Config, Dataset, Fault};
+use crate::{Config, Damage, Dataset, Fault};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use redoubt_env::net::{BoxFuture, Conn, Listener, UNIX};
@@ -75,6 +75,11 @@ impl Server {
             }
             poll_fn(|cx| event_loop.poll(cx)).await
         })
+    }
+
+    /// Adds the list `key` to the dataset, without the master's stream.
+    pub fn damage(&self, key: &str, damage: Damage) {
+        self.lock().engine.damage(key, damage);
     }
 
     /// Begins a fault. It lasts until each call has had its call of [`Server::end_fault`].

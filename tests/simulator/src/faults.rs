@@ -4,6 +4,7 @@
 
 mod administrator;
 mod bases;
+mod damage;
 mod declaration;
 mod disks;
 mod hosts;
@@ -202,7 +203,7 @@ impl Injection {
             Kind::Eviction => self.evict_keys().await,
             Kind::StallStream => self.stall_stream().await,
             Kind::OverrunBacklog => self.overrun_backlog().await,
-            Kind::StrayWrite => self.write_to_standby().await,
+            Kind::StrayWrite => self.damage_standbys().await,
             Kind::WrongBase => {
                 let _may_be_left_out = self.offer_wrong_base().await;
             }

@@ -175,7 +175,10 @@ impl Engine {
         (self.config.on_command)(args);
         let outcome = match command.handler {
             Handler::Data(run) => run(&mut self.keyspace(id), args),
-            Handler::Server(run) => run(self, id, args),
+            Handler::Server(run) => {
+                *self.stats.calls.entry(command.name).or_default() += 1;
+                run(self, id, args)
+            }
         };
         if let Some(tracked) = self
             .client(id)

@@ -3,6 +3,8 @@
 use super::{ClientId, Engine};
 use crate::dataset::Expiry;
 use crate::wire::Reply;
+use bytes::BytesMut;
+use redoubt_resp::stream::encode_command;
 
 const SNAPSHOT_ERROR: &str = "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands \
                               that may modify the data set are disabled, because this instance is configured to report errors during \
@@ -30,7 +32,37 @@ pub enum Fault {
     ExtraReply,
 }
 
+/// A cause for which a replica's data differs from its master's. Each leaves its own trace in `INFO`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Damage {
+    /// The memory or the server has a fault. That leaves no trace.
+    Unseen,
+    /// A command of the stream has failed.
+    SkippedCommand,
+    /// The replica does not ignore `maxmemory`.
+    Eviction,
+    /// The replica has loaded an old file with `DEBUG RELOAD NOSAVE`.
+    OldFile,
+    /// The server has been a master, and a script has kept a write out of its stream.
+    FormerMaster,
+}
+
 impl Engine {
+    pub(crate) fn damage(&mut self, key: &str, damage: Damage) {
+        let mut command = BytesMut::new();
+        encode_command(&[b"RPUSH", key.as_bytes(), b"element"], &mut command);
+        let _is_no_list = self.data.apply_stream(&mut 0, &command);
+        let stats = &mut self.stats;
+        match damage {
+            Damage::Unseen => {}
+            Damage::SkippedCommand => stats.unexpected_error_replies += 1,
+            Damage::Eviction => stats.evicted_keys += 1,
+            Damage::OldFile => *stats.calls.entry("debug").or_default() += 1,
+            Damage::FormerMaster => *stats.calls.entry("replicaof").or_default() += 2,
+        }
+    }
+
     /// Follows `writeCommandsDeniedByDiskError`.
     pub(super) fn disk_refusal(&self) -> Option<&'static str> {
         if self.faults.contains(&Fault::FailedSnapshot)

@@ -17,14 +17,16 @@ impl Page {
 
 type Section = fn(&Engine, &mut Page);
 
-const SECTIONS: [(&str, Section); 10] = [
+const SECTIONS: [(&str, Section); 12] = [
     ("Server", server),
     ("Clients", clients),
+    ("Memory", |_, page| page.field("used_memory", 1_000_000)),
     ("Persistence", persistence),
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", cpu),
     ("Modules", |_, _| {}),
+    ("Commandstats", commandstats),
     ("Errorstats", errorstats),
     ("Cluster", |_, page| page.field("cluster_enabled", 1)),
     ("Keyspace", keyspace),
@@ -36,7 +38,9 @@ impl Engine {
         let wants_all = args.len() == 1 || ["default", "all", "everything"].into_iter().any(names);
         let mut page = Page(String::with_capacity(512));
         for (name, write_section) in SECTIONS {
-            if (wants_all || names(name)) && (name != "Cluster" || self.cluster.is_some()) {
+            if ((wants_all && name != "Commandstats") || names(name))
+                && (name != "Cluster" || self.cluster.is_some())
+            {
                 let separator = if page.0.is_empty() { "" } else { "\r\n" };
                 page.0.extend([separator, "# ", name, "\r\n"]);
                 write_section(self, &mut page);
@@ -90,9 +94,17 @@ fn persistence(engine: &Engine, page: &mut Page) {
     let has = |fault| engine.faults.contains(&fault);
     let status = |fault| if has(fault) { "err" } else { "ok" };
     page.field("loading", u8::from(engine.is_loading()));
+    page.field("rdb_bgsave_in_progress", u8::from(engine.has_child()));
+    page.field("rdb_last_load_keys_loaded", engine.stats.loaded_keys);
     page.field("rdb_last_bgsave_status", status(Fault::FailedSnapshot));
     page.field("aof_enabled", u8::from(has(Fault::FailedAof)));
     page.field("aof_last_write_status", status(Fault::FailedAof));
+}
+
+fn commandstats(engine: &Engine, page: &mut Page) {
+    for (name, calls) in &engine.stats.calls {
+        page.field(format_args!("cmdstat_{name}"), format_args!("calls={calls}"));
+    }
 }
 
 fn errorstats(engine: &Engine, page: &mut Page) {

@@ -182,6 +182,10 @@ impl Engine {
         Ok(Reply::Nothing)
     }
 
+    pub(super) fn has_child(&self) -> bool {
+        (self.replicas.values()).any(|replica| matches!(replica.phase, Phase::AwaitsChild { .. }))
+    }
+
     fn is_diskless(&self, id: ClientId) -> bool {
         self.clients[&id].announced.eof && self.config.is_on("repl-diskless-sync")
     }

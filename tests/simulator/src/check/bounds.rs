@@ -28,7 +28,8 @@ pub(super) async fn check(cluster: &Cluster) {
 /// Checks that each server's process has needed only its first full sync. Further full syncs are allowed after a trim. They are also
 /// allowed for a former master, if its journal could fail over to another cell, or if a client has written to a slot that had moved.
 fn check_full_syncs(cluster: &Cluster) -> Result<(), String> {
-    if cluster.may_need_full_syncs.get() || machine::counts().contains_key("a log is trimmed") {
+    let causes = ["a log is trimmed", "a full sync qualifies a standby"];
+    if cluster.may_need_full_syncs.get() || causes.iter().any(|cause| machine::counts().contains_key(cause)) {
         return Ok(());
     }
     for cells in cluster.journals.get().iter().map(|journal| journal.cells.get()) {

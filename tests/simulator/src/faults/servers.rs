@@ -1,22 +1,21 @@
 //! Injects the faults of a server's own state, and the commands of an administrator who bypasses the proxy.
 
-use super::{INJECTED, Injection, Target};
-use crate::cluster::admin::DEADLINE;
+use super::{Injection, Target};
+use crate::cluster::ServerSetup;
 use crate::cluster::programs::SERVER_PORT;
-use crate::cluster::{ServerSetup, Stage};
-use crate::machine;
-use crate::simulation::fail;
+use crate::machine::{self, host::Host};
 use redoubt_resp_client::Connection;
 use redoubt_server_model::Fault;
 use std::time::Duration;
 
-/// The key that only a standby's server has.
-const STRAY: &str = "stray";
-
 impl Injection {
     /// Sends `commands` at once, and waits a moment for the first reply.
     async fn send_to_server(&self, commands: &[&[&str]]) {
-        let (env, address) = (&self.cluster.env, format!("{}:{SERVER_PORT}", self.host.ip()));
+        self.send_to_server_on(self.host, commands).await;
+    }
+
+    pub(super) async fn send_to_server_on(&self, host: Host, commands: &[&[&str]]) {
+        let (env, address) = (&self.cluster.env, format!("{}:{SERVER_PORT}", host.ip()));
         let send = async {
             let mut connection = Connection::new(env.net().connect(&address).await?, 4096);
             connection.send(commands).await?;
@@ -61,52 +60,6 @@ impl Injection {
                 &["EXEC"],
             ])
             .await;
-        }
-    }
-
-    /// Adds a key to a standby's server. The next compaction must notice it.
-    pub(super) async fn write_to_standby(&self) {
-        let (Target::Cell(cell), cluster) = (self.target, self.cluster) else {
-            return;
-        };
-        if cell
-            .model
-            .get()
-            .is_none_or(|server| server.is_master() || server.full_syncs() == 0)
-        {
-            return;
-        }
-        self.begin(&format!("{} gets a write directly", cell.server.name));
-        let process = cell.server.pid();
-        let read_only = |value| ["CONFIG", "SET", "replica-read-only", value];
-        self.send_to_server(&[&read_only("no"), &["RPUSH", STRAY, "element"], &read_only("yes")])
-            .await;
-        let has_stray = || {
-            cell.model
-                .get()
-                .is_some_and(|it| !it.dataset().list(0, STRAY.as_bytes()).is_empty())
-        };
-        // A paused server may execute the write at any later time.
-        let is_pending = !has_stray();
-        // A compaction that has begun earlier may have read the server already.
-        let (client, mut bases) = (self.journal.client(&cluster.env), Vec::new());
-        while bases.len() < 3 && has_stray() && *cluster.stage.borrow() == Stage::Faults {
-            let _may_be_refused = client.compact(DEADLINE).await;
-            bases.extend(client.describe(DEADLINE).await.map(|journal| journal.base));
-            bases.dedup();
-            cluster.env.sleep(Duration::from_millis(500)).await;
-        }
-        // A server that has ended may have left the key in its RDB file.
-        if has_stray() || is_pending || cell.server.pid() != process {
-            if bases.len() == 3 && self.journal.cells.lock().len() == 2 && machine::counts()[INJECTED] == 1 {
-                fail(&format!(
-                    "a compaction overlooks a difference: {} has a stray key",
-                    cell.server.name
-                ));
-            }
-            *cluster.is_disturbed.lock() |= cell.model.get().is_some_and(|it| it.is_master());
-            cell.server.kill();
-            cell.server.disk.set(cluster.new_disk());
         }
     }
 

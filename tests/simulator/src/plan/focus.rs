@@ -49,6 +49,7 @@ pub(crate) enum Setting {
     Administrator,
     ShortHistory,
     Front,
+    ThreeCells,
 }
 
 pub(super) fn name_of(value: &impl ValueEnum) -> String {
@@ -113,6 +114,7 @@ impl Focus {
         match self {
             Focus::Kind(WrongJournal | CreateAgain) => setup.cells.resize(2, 2),
             Focus::Kind(Recover) => setup.cells.truncate(1),
+            Focus::Setting(Setting::ThreeCells) => setup.cells.fill(3),
             Focus::Scripted(fault) => Focus::Kind(fault.kind).adapt(setup),
             Focus::Setting(Setting::Archiver) | Focus::Kind(ObjectStore) => setup.has_archiver = true,
             Focus::Setting(Setting::QuorumReads) => setup.quorum_reads = true,

@@ -92,7 +92,8 @@ cells:
     args: []
     # Sources of variables, such as a secretRef with the credentials of an object store.
     envFrom: []
-    # Compaction holds a copy of the dataset here. Without a request or limit for memory, the replay requests as much as the server.
+    # A compaction may hold a copy of the dataset here. Without a request or limit for memory, the replay requests as much as the
+    # server. With three cells or more, it requests 256Mi.
     resources:
       requests:
         cpu: 100m

@@ -33,11 +33,17 @@ helm.sh/chart: {{ include "redoubt.versionLabel" (printf "%s-%s" .root.Chart.Nam
 {{ .Values.ipv6 | default false | ternary "[::]" "0.0.0.0" }}
 {{- end -}}
 
-{{/* Compaction holds a copy of the dataset in the replay's container. Without a figure of its own, the replay requests the server's. */}}
+{{/*
+A scratch server holds a copy of the dataset in the replay's container. Without a figure of its own, the replay requests the server's.
+With two standbys, a compaction can do without that copy.
+*/}}
 {{- define "redoubt.replayResources" -}}
 {{- $own := .Values.cells.replay.resources | default dict | deepCopy -}}
 {{- $server := .Values.cells.server.resources | default dict -}}
 {{- $memory := ($server.requests).memory | default ($server.limits).memory -}}
+{{- if and $memory (ge (int .Values.cells.count) 3) -}}
+{{- $memory = "256Mi" -}}
+{{- end -}}
 {{- if and $memory (not ($own.requests).memory) (not ($own.limits).memory) -}}
 {{- $own = set $own "requests" (set ($own.requests | default dict) "memory" $memory) -}}
 {{- end -}}

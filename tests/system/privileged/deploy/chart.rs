@@ -109,7 +109,7 @@ fn the_chart_can_run_an_image_of_the_last_release() {
 }
 
 #[test]
-fn a_replay_requests_the_memory_of_its_server_by_default() {
+fn a_replay_requests_the_memory_of_its_server_unless_there_are_three_cells() {
     let [_, _, install, _] = Page::read("helm.md").take("Install");
     for (values, expected) in [
         ("", Some("1Gi")),
@@ -119,6 +119,7 @@ fn a_replay_requests_the_memory_of_its_server_by_default() {
             Some("128Mi"),
         ),
         ("--set cells.replay.resources.limits.memory=512Mi", None),
+        ("--set cells.count=3", Some("256Mi")),
     ] {
         let all = resources(&install, values);
         let mut sidecars = all

@@ -10,6 +10,7 @@ mod duration;
 mod report;
 mod restart;
 mod retention;
+mod standbys;
 mod stock;
 mod writer;
 
@@ -20,11 +21,15 @@ use redoubt_tests::ensure;
 use report::Report;
 use stock::Stock;
 
+/// With these flags, the nodes compact only on request.
+const ONLY_ON_REQUEST: &str = "--compact-at-bytes 1TiB --compact-at-editlogs 1000000";
+
 #[derive(clap::Args)]
 pub(crate) struct CompactionArgs {
     /// Only this part.
     part: Option<Part>,
-    /// The sizes of the datasets in a server's memory. [default: 1mb,200mb,2gb for restart; 1mb,2gb for cost; 20mb,2gb for duration]
+    /// The sizes of the datasets in a server's memory. [default: 1mb,200mb,2gb for restart; 1mb,2gb for cost; 20mb,2gb for duration;
+    /// 200mb,2gb for three cells]
     #[arg(long, value_delimiter = ',')]
     dataset: Vec<Size>,
     /// The sizes of the values. [default: both for restart and for the duration of 2gb, otherwise small]
@@ -36,6 +41,9 @@ pub(crate) struct CompactionArgs {
     /// The SETs that each client sends at once, in the part `cost`.
     #[arg(long, value_delimiter = ',', default_value = "1,16", value_parser = value_parser!(u32).range(1..=1024))]
     pipeline: Vec<u32>,
+    /// The percentages of the full rate, in the part `loaded-restart`.
+    #[arg(long, value_delimiter = ',', default_value = "50,100", value_parser = value_parser!(u32).range(1..=100))]
+    percent: Vec<u32>,
     /// The nodes' setting in the part `retention`.
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u32).range(1..))]
     retain_seconds: u32,
@@ -51,6 +59,10 @@ enum Part {
     Duration,
     /// The time until a deleted value has left the nodes' files.
     Retention,
+    /// Three cells: the time and the memory of a compaction, and a failover during it.
+    Standbys,
+    /// Three cells: a restart of one cell under a steady load.
+    LoadedRestart,
 }
 
 impl CompactionArgs {
@@ -70,6 +82,12 @@ impl CompactionArgs {
                 matches!(size, Size::Mb20 | Size::Gb2),
                 is_small || size == Size::Gb2,
             ),
+            (Part::Standbys, matches!(size, Size::Mb200 | Size::Gb2), is_small),
+            (
+                Part::LoadedRestart,
+                matches!(size, Size::Mb200 | Size::Gb2),
+                is_small,
+            ),
         ];
         let selected = defaults.into_iter().filter(|&(part, uses_size, uses_values)| {
             self.runs(part)
@@ -84,6 +102,10 @@ struct Reports {
     restart: Report,
     cost: Report,
     duration: Report,
+    standby_time: Report,
+    standby_memory: Report,
+    failover: Report,
+    loaded_restart: Report,
 }
 
 /// Runs the benchmark. Prints each row at once, and the tables at the end.
@@ -96,6 +118,10 @@ pub(crate) async fn run(args: CompactionArgs) -> Result<(), String> {
         restart: Report::new("Restart", restart::COLUMNS),
         cost: Report::new("Cost", cost::COLUMNS),
         duration: Report::new("Duration", duration::COLUMNS),
+        standby_time: Report::new("Time with three cells", standbys::TIME_COLUMNS),
+        standby_memory: Report::new("Memory with three cells", standbys::MEMORY_COLUMNS),
+        failover: Report::new("Failover", standbys::FAILOVER_COLUMNS),
+        loaded_restart: Report::new("Restart under load", restart::LOADED_COLUMNS),
     };
     let mut failures = Vec::new();
     if args.runs(Part::Retention) {
@@ -103,13 +129,17 @@ pub(crate) async fn run(args: CompactionArgs) -> Result<(), String> {
     }
     for dataset in Dataset::all() {
         let parts = args.parts_for(dataset);
-        if parts.is_empty() {
-            continue;
-        }
-        let mut cluster = Cluster::start(dataset).await;
-        if let Err(error) = measure(&mut cluster, &parts, &args, &mut reports).await {
-            eprintln!("{dataset}: {error}\n{}", cluster.last_log_lines());
-            failures.push(format!("{dataset}: {error}"));
+        let has_one_cell = |part: &Part| !matches!(part, Part::Standbys | Part::LoadedRestart);
+        for parts in parts.chunk_by(|a, b| has_one_cell(a) && has_one_cell(b)) {
+            let mut cluster = match parts[0] {
+                Part::Standbys => Cluster::start(dataset, 3, ONLY_ON_REQUEST).await,
+                Part::LoadedRestart => Cluster::start(dataset, 3, "").await,
+                _ => Cluster::start(dataset, 1, "").await,
+            };
+            if let Err(error) = measure(&mut cluster, parts, &args, &mut reports).await {
+                eprintln!("{dataset}: {error}\n{}", cluster.last_log_lines());
+                failures.push(format!("{dataset}: {error}"));
+            }
         }
     }
     ensure(failures.is_empty(), failures.join("\n"))
@@ -123,6 +153,16 @@ async fn measure(
     reports: &mut Reports,
 ) -> Result<(), String> {
     cluster.fill().await?;
+    if parts == [Part::Standbys] {
+        standbys::time_and_memory(cluster, [&mut reports.standby_time, &mut reports.standby_memory]).await?;
+        return standbys::failover(cluster, &mut reports.failover).await;
+    }
+    if parts == [Part::LoadedRestart] {
+        for percent in &args.percent {
+            restart::under_load(cluster, f64::from(*percent) / 100.0, &mut reports.loaded_restart).await?;
+        }
+        return Ok(());
+    }
     let mut histories = args.writes.iter().filter(|_| parts.contains(&Part::Restart));
     let first = match histories.next() {
         Some(millions) => Some(restart::at_once(cluster, *millions).await?),

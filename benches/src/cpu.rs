@@ -27,6 +27,20 @@ pub(crate) fn exited_children_seconds() -> f64 {
     time(std::process::id(), 16).expect("this process runs")
 }
 
+/// Returns the machine's idle and total clock ticks so far. Waiting for the disk counts as idle.
+pub(crate) fn machine_ticks() -> (f64, f64) {
+    let stat = std::fs::read_to_string("/proc/stat").expect("/proc is mounted");
+    let fields = stat.split_whitespace().skip(1).take(8);
+    let ticks: Vec<f64> = fields.map(|n| n.parse().expect("a number")).collect();
+    (ticks[3] + ticks[4], ticks.iter().sum())
+}
+
+/// Returns the CPU seconds that the whole machine has used so far.
+pub(crate) fn busy_seconds() -> f64 {
+    let (idle, total) = machine_ticks();
+    (total - idle) / rustix::param::clock_ticks_per_second() as f64
+}
+
 /// Returns user time plus system time, in seconds. Reads the user time from field number `first` of `/proc/PID/stat`, and the system time
 /// from the next field. The fields are numbered from 1, as in the man page.
 fn time(pid: u32, first: usize) -> Option<f64> {

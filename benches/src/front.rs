@@ -1,7 +1,7 @@
 //! Measures what it costs to keep clients: the delay of a handover, the rates of the serving cell's clients, and a front beside HAProxy.
 
 use crate::connections::raise_open_file_limit;
-use crate::cpu::processes_of;
+use crate::cpu::{busy_seconds, processes_of};
 use crate::load::{ClientSet, Load, Run, Target, Test, Timing, add_user, fill, ms};
 use crate::open::mib;
 use crate::targets::goals::Goals;
@@ -90,25 +90,29 @@ async fn handovers(goals: &mut Goals) -> Result<(), String> {
             .arg("proxy", "--keep-clients=all"),
     )
     .await;
-    let mut table = markdown("1,000 clients at | longest delay of each handover, ms");
+    let mut table =
+        markdown("1,000 clients at | busy cores before a handover | longest delay of each handover, ms");
     for (place, proxy) in [
         ("a front", "front-1"),
         ("the serving cell", "proxy-1"),
         ("the standby", "proxy-2"),
     ] {
-        let (target, mut longest) = (target(cluster.port(proxy)), Vec::new());
+        let (target, mut longest, mut busy) = (target(cluster.port(proxy)), Vec::new(), Vec::new());
         for _ in 0..ROUNDS {
             hand_over(&cluster, "proxy-1").await;
             let clients = ClientSet::connect(target, CLIENTS).await;
             let event = async {
+                let before = busy_seconds();
                 tokio::time::sleep(Duration::from_secs(1)).await;
+                busy.push(busy_seconds() - before);
                 hand_over(&cluster, "proxy-2").await;
                 tokio::time::sleep(Duration::from_secs(1)).await;
             };
             let load = Load::new(Test::Mix, CLIENTS, BYTES).at_rate(RATE);
             longest.push(ms(&clients.run_during(load, target, event).await?.0, 1.0));
         }
-        table.add_row([place.to_owned(), format!("{longest:.0?}")]);
+        let busy = median_of(busy.into_iter());
+        table.add_row([place.to_owned(), format!("{busy:.1}"), format!("{longest:.0?}")]);
         let label = format!("longest delay of a handover at {place}, ms");
         goals
             .main

@@ -1,11 +1,13 @@
-//! Runs three nodes and one cell, and observes their compactions. No supervisor runs, because it would delay and order a restart.
+//! Runs three nodes and their cells, and observes their compactions. No supervisor runs, because it would delay and order a restart.
 
 use super::dataset::Dataset;
 use super::writer::Writer;
 use crate::bases::poll_until;
+use futures_util::future::{join_all, try_join_all};
 use redoubt_client::Client;
 use redoubt_tests::{
-    CellPlan, CellProcesses, NodeSet, connect, ensure, info_field, query, try_connect, try_exec,
+    CellPlan, CellProcesses, NodeSet, Scrape, connect, ensure, free_address, info_field, query, try_connect,
+    try_exec,
 };
 use std::time::{Duration, Instant};
 
@@ -40,6 +42,8 @@ pub(super) struct Sample {
     pub(super) base: Place,
     pub(super) rdb_bytes: u64,
     pub(super) is_compacting: bool,
+    /// Whether the running compaction sends its base to the nodes.
+    pub(super) is_uploading: bool,
     /// Whether a requested compaction waits for the replay.
     pub(super) is_requested: bool,
 }
@@ -57,22 +61,89 @@ impl Sample {
 pub(super) struct Cluster {
     pub(super) writer: Writer,
     pub(super) client: Client,
-    cell: CellProcesses,
+    /// The first cell gets the writes.
+    pub(super) cells: Vec<CellProcesses>,
+    /// The addresses of the replays' metrics.
+    metrics: Vec<String>,
     pub(super) nodes: NodeSet,
 }
 
 impl Cluster {
-    pub(super) async fn start(dataset: Dataset) -> Cluster {
-        let nodes = NodeSet::start(NODE_FLAGS).await;
-        let mut cell = CellPlan::new("cell", &nodes.endpoints()).in_temp_dir();
-        cell.server.add_flags(SERVER_FLAGS);
-        cell.start_processes();
+    /// Starts `count` cells. The nodes also get `node_flags`.
+    pub(super) async fn start(dataset: Dataset, count: usize, node_flags: &str) -> Cluster {
+        let nodes = NodeSet::start(&format!("{NODE_FLAGS} {node_flags}")).await;
+        let (mut cells, mut metrics) = (Vec::new(), Vec::new());
+        for number in 0..count {
+            let mut cell = CellPlan::new(&format!("cell-{number}"), &nodes.endpoints()).in_temp_dir();
+            cell.server.add_flags(SERVER_FLAGS);
+            metrics.push(free_address());
+            cell.replay.set_flag("--metrics", &metrics[number]);
+            cell.start_processes();
+            cell.wait_until_serving().await;
+            cells.push(cell);
+        }
         Cluster {
-            writer: Writer::new(dataset, cell.port),
+            writer: Writer::new(dataset, cells[0].port),
             client: nodes.client("default"),
-            cell,
+            cells,
+            metrics,
             nodes,
         }
+    }
+
+    /// Returns the cells that don't serve.
+    pub(super) async fn standbys(&self) -> Result<Vec<&CellProcesses>, String> {
+        let journal = self.client.describe(COMPACTION_TIMEOUT).await;
+        let serving = journal.map_err(|error| error.to_string())?.writer.holder_name;
+        Ok(Vec::from_iter(
+            self.cells.iter().filter(|cell| *cell.name != *serving),
+        ))
+    }
+
+    /// Waits until the standbys are online, and have all writes so far.
+    pub(super) async fn wait_for_standbys(&self) -> Result<(), String> {
+        let tail = self.sample().await?.tail.bytes;
+        poll_until("the standbys", async || {
+            let status = self.client.status().await.swap_remove(0).1.ok()?;
+            let replicas = status.replicas.iter().map(|(_, report, _)| report);
+            let ready = replicas.filter(|it| it.state == "online" && it.acked.get() >= tail);
+            (ready.count() + 1 == self.cells.len()).then_some(())
+        })
+        .await
+    }
+
+    async fn metric_of_replays(&self, name: &str) -> Result<Vec<f64>, String> {
+        let scrapes = try_join_all(self.metrics.iter().map(|address| Scrape::fetch(address))).await?;
+        Ok(Vec::from_iter(scrapes.iter().map(|scrape| scrape.value(name))))
+    }
+
+    /// Returns the number of bases that standbys have made.
+    pub(super) async fn standby_compactions(&self) -> Result<f64, String> {
+        let counts = self
+            .metric_of_replays("redoubt_standby_compactions_total")
+            .await?;
+        Ok(counts.into_iter().sum())
+    }
+
+    /// Returns the seconds of the longest hold of a standby.
+    pub(super) async fn longest_hold(&self) -> Result<f64, String> {
+        let holds = self
+            .metric_of_replays("redoubt_longest_compaction_hold_seconds")
+            .await?;
+        Ok(holds.into_iter().fold(0.0, f64::max))
+    }
+
+    /// Kills the master, and returns the seconds until a write at a standby's proxy is acknowledged. Then starts that server again.
+    pub(super) async fn kill_master(&mut self) -> Result<f64, String> {
+        let standbys = Vec::from_iter(self.standbys().await?.iter().map(|cell| cell.port));
+        self.cells.sort_by_key(|cell| !standbys.contains(&cell.port));
+        self.writer.port = self.cells[0].port;
+        let (began, last) = (Instant::now(), self.cells.len() - 1);
+        self.cells[last].server.kill().await;
+        self.wait_for_write().await?;
+        let seconds = began.elapsed().as_secs_f64();
+        self.cells[last].server.start();
+        Ok(seconds)
     }
 
     /// Writes every key once.
@@ -81,7 +152,7 @@ impl Cluster {
         let (dataset, began) = (self.writer.dataset, Instant::now());
         self.writer.write(dataset.keys()).await?;
         let memory = info_field(
-            &mut connect(self.cell.server_port).await,
+            &mut connect(self.cells[0].server_port).await,
             "memory",
             "used_memory_human",
         )
@@ -96,31 +167,32 @@ impl Cluster {
     /// Repeats a write of one further key until it is acknowledged.
     async fn wait_for_write(&self) -> Result<(), String> {
         poll_until("an acknowledged write", async || {
-            let mut conn = try_connect(self.cell.port).await.ok()?;
+            let mut conn = try_connect(self.cells[0].port).await.ok()?;
             try_exec(&mut conn, ("SET", "started", 1)).await.ok()
         })
         .await
     }
 
-    /// Kills all processes, starts them together, and checks the data. Returns the seconds from the start to an acknowledged write.
+    /// Kills all processes, starts the nodes and the first cell together, and checks the data. Returns the seconds from the start to an acknowledged write.
     pub(super) async fn restart(&mut self) -> Result<f64, String> {
-        tokio::join!(self.nodes.kill_all(), self.cell.kill());
+        let cells = join_all(self.cells.iter_mut().map(CellProcesses::kill));
+        tokio::join!(self.nodes.kill_all(), cells);
         // A child that the server has just forked keeps the server's port for a moment.
         let is_free = async || {
-            std::net::TcpListener::bind(crate::load::local(self.cell.server_port))
+            std::net::TcpListener::bind(crate::load::local(self.cells[0].server_port))
                 .ok()
                 .map(drop)
         };
         poll_until("the server's port", is_free).await?;
-        let has_rdb = self.cell.dir().join("dump.rdb").exists();
+        let has_rdb = self.cells[0].dir().join("dump.rdb").exists();
         ensure(!has_rdb, "the server has an RDB of its own".to_owned())?;
         let began = Instant::now();
         (0..3).for_each(|node| self.nodes.start_node(node));
-        self.cell.start_processes();
+        self.cells[0].start_processes();
         self.wait_for_write().await?;
         let seconds = began.elapsed().as_secs_f64();
 
-        let keys: u64 = query(&mut connect(self.cell.port).await, "DBSIZE").await;
+        let keys: u64 = query(&mut connect(self.cells[0].port).await, "DBSIZE").await;
         let written = self.writer.dataset.keys() + 1;
         ensure(
             keys == written,
@@ -151,6 +223,7 @@ impl Cluster {
                 .unwrap_or_default(),
             rdb_bytes: base.map_or(0, |base| base.bytes),
             is_compacting: compaction.state == "folding",
+            is_uploading: compaction.state == "folding" && compaction.message.starts_with("uploading"),
             is_requested: compaction.state == "wanted",
         })
     }
@@ -214,8 +287,11 @@ impl Cluster {
 
     /// Returns the end of each log, to explain a failure.
     pub(super) fn last_log_lines(&self) -> String {
-        let cell = [&self.cell.replay, &self.cell.server, &self.cell.proxy];
-        let all = cell.into_iter().chain(self.nodes.processes());
+        let cells = self
+            .cells
+            .iter()
+            .flat_map(|it| [&it.replay, &it.server, &it.proxy]);
+        let all = cells.chain(self.nodes.processes());
         all.map(|process| process.end_of_log(10)).collect()
     }
 }

@@ -137,6 +137,7 @@ mod tests {
             base: place(base),
             rdb_bytes: 1200,
             is_compacting,
+            is_uploading: false,
             is_requested: false,
         };
         let samples = [

@@ -1,12 +1,17 @@
 //! Measures the time from the start of all processes to the first acknowledged write.
 
-use super::cluster::{COMPACTION_TIMEOUT, Cluster, Sample};
+use super::cluster::{COMPACTION_TIMEOUT, Cluster, SAMPLE_EVERY, Sample};
 use super::dataset::Dataset;
 use super::report::Report;
+use super::stock::Stock;
+use std::cell::Cell;
 use std::time::Instant;
 
 pub(super) const COLUMNS: &str = "dataset | million writes | a stock server loads, s | limit, s | \
     killed at full load (stream after the base) | reached at full load | killed after the load, at the longest stream | reached";
+
+pub(super) const LOADED_COLUMNS: &str = "dataset | a stock server loads, s | limit, s | share of the full rate | writes/s | \
+    killed just before a new base (stream after the base) | reached";
 
 /// The longest stream is approached in steps of this part of the keys, or of this many writes.
 const STEP_DIVISOR: u64 = 40;
@@ -52,6 +57,40 @@ pub(super) async fn at_longest_stream(cluster: &mut Cluster) -> Result<Restart, 
         }
     }
     Err(format!("no compaction has begun after {COMPACTION_TIMEOUT:?}"))
+}
+
+/// Restarts one of three cells under a steady load. The kill comes during a compaction's upload, when the stream is longest. `share` is the
+/// part of the full rate.
+pub(super) async fn under_load(cluster: &mut Cluster, share: f64, report: &mut Report) -> Result<(), String> {
+    cluster.catch_up().await?;
+    let load_seconds = Stock::load_base(&cluster.client).await?.load_seconds;
+    let (writer, is_over) = (&cluster.writer, Cell::new(false));
+    let rate = writer.full_rate().await? * share;
+    let watching = async {
+        let (mut bases, began) = (vec![cluster.sample().await?.base], Instant::now());
+        // The first base ends the stream that the full rate has left.
+        let before = loop {
+            tokio::time::sleep(SAMPLE_EVERY).await;
+            let sample = cluster.sample().await?;
+            bases.extend((bases.last() != Some(&sample.base)).then_some(sample.base));
+            if (bases.len() > 2 && sample.is_uploading) || began.elapsed() > COMPACTION_TIMEOUT {
+                break sample;
+            }
+        };
+        is_over.set(true);
+        Ok(before)
+    };
+    let (first, began) = (writer.sent(), Instant::now());
+    let ((), before) = tokio::try_join!(writer.write_at(rate, || !is_over.get()), watching)?;
+    let rate = (writer.sent() - first) as f64 / began.elapsed().as_secs_f64();
+    let restart = measure(cluster, before).await?;
+    let limit = 3.0 + 2.0 * load_seconds;
+    let mut cells = vec![restart.dataset.to_string()];
+    cells.extend([load_seconds, limit, share].map(|it| format!("{it:.2}")));
+    cells.extend([format!("{rate:.0}"), restart.to_string()]);
+    report.add(cells, restart.seconds <= limit);
+    cluster.cells.iter_mut().for_each(|cell| cell.start_processes());
+    cluster.wait_for_standbys().await
 }
 
 async fn measure(cluster: &mut Cluster, before: Sample) -> Result<Restart, String> {

@@ -12,6 +12,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -26,11 +27,15 @@ const BATCH_BYTES: u64 = 100_000;
 const BATCHES_IN_FLIGHT: usize = 8;
 /// The number of latest writes whose values are checked.
 const CHECKED_WRITES: u64 = 500;
+const FULL_RATE_FOR: Duration = Duration::from_secs(5);
+/// At a fixed rate, the writes of this period are sent together.
+const RATE_STEP: Duration = Duration::from_millis(100);
 const OK: &[u8] = b"+OK\r\n";
 
 pub(super) struct Writer {
     pub(super) dataset: Dataset,
-    port: u16,
+    /// The port of the proxy that gets the writes.
+    pub(super) port: u16,
     text: String,
     sent: Cell<u64>,
 }
@@ -77,6 +82,28 @@ impl Writer {
         let (end, batch) = (self.sent() + count, BATCH_BYTES / self.dataset.value_bytes());
         self.run_client(BATCHES_IN_FLIGHT, || batch.min(end - self.sent()))
             .await
+    }
+
+    /// Writes at full speed for a while, and returns the writes per second.
+    pub(super) async fn full_rate(&self) -> Result<f64, String> {
+        let (began, first, batch) = (
+            Instant::now(),
+            self.sent(),
+            BATCH_BYTES / self.dataset.value_bytes(),
+        );
+        let batch_size = || batch * u64::from(began.elapsed() < FULL_RATE_FOR);
+        self.run_client(BATCHES_IN_FLIGHT, batch_size).await?;
+        Ok((self.sent() - first) as f64 / began.elapsed().as_secs_f64())
+    }
+
+    /// Sends `rate` writes per second, while `goes_on` holds.
+    pub(super) async fn write_at(&self, rate: f64, goes_on: impl Fn() -> bool) -> Result<(), String> {
+        let mut steps = tokio::time::interval(RATE_STEP);
+        while goes_on() {
+            steps.tick().await;
+            self.write((rate * RATE_STEP.as_secs_f64()) as u64).await?;
+        }
+        Ok(())
     }
 
     /// Sends batches of `batch_size()` writes on a new connection, until that size is 0. At most `in_flight_max` batches wait for replies.

@@ -25,9 +25,10 @@ pub(super) async fn watch(pids: &[u32], period: Duration) -> Activity {
     let processes: Vec<(String, u32)> = pids.iter().map(|pid| (pid.to_string(), *pid)).collect();
     let cpu_seconds = || cpu::times(&processes).values().sum::<f64>();
     let before = Threads::sample(&processes);
-    let (began, used, flushed, (idle, total)) = (Instant::now(), cpu_seconds(), flushes(), ticks());
+    let (began, used, flushed, (idle, total)) =
+        (Instant::now(), cpu_seconds(), flushes(), cpu::machine_ticks());
     tokio::time::sleep(period).await;
-    let (seconds, (idle_now, total_now)) = (began.elapsed().as_secs_f64(), ticks());
+    let (seconds, (idle_now, total_now)) = (began.elapsed().as_secs_f64(), cpu::machine_ticks());
     let threads = Threads::sample(&processes).per_operation(&before, 1);
     Activity {
         cpu_percent: 100.0 * (cpu_seconds() - used) / seconds,
@@ -80,14 +81,6 @@ fn field(text: &str, name: &str) -> u64 {
     text.lines()
         .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
         .unwrap_or(0)
-}
-
-/// Returns the machine's idle and total clock ticks so far. Waiting for the disk counts as idle.
-fn ticks() -> (f64, f64) {
-    let stat = std::fs::read_to_string("/proc/stat").expect("/proc is mounted");
-    let fields = stat.split_whitespace().skip(1).take(8);
-    let ticks: Vec<f64> = fields.map(|n| n.parse().expect("a number")).collect();
-    (ticks[3] + ticks[4], ticks.iter().sum())
 }
 
 /// Returns the number of flushes so far. The kernel shows none for a partition, or for a device without a write cache.

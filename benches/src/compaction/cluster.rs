@@ -120,7 +120,7 @@ impl Cluster {
     /// Returns the number of bases that standbys have made.
     pub(super) async fn standby_compactions(&self) -> Result<f64, String> {
         let counts = self
-            .metric_of_replays("redoubt_standby_compactions_total")
+            .metric_of_replays("redoubt_replay_standby_compactions_total")
             .await?;
         Ok(counts.into_iter().sum())
     }
@@ -128,7 +128,7 @@ impl Cluster {
     /// Returns the seconds of the longest hold of a standby.
     pub(super) async fn longest_hold(&self) -> Result<f64, String> {
         let holds = self
-            .metric_of_replays("redoubt_longest_compaction_hold_seconds")
+            .metric_of_replays("redoubt_replay_longest_compaction_hold_seconds")
             .await?;
         Ok(holds.into_iter().fold(0.0, f64::max))
     }

@@ -101,6 +101,9 @@ pub(super) async fn time_and_memory(cluster: &Cluster, [time, used]: [&mut Repor
             saves[round], costs[round].seconds
         );
     }
+    // The cells' servers also hold a backlog.
+    let server_bytes = info_field(&mut connect(stock.port).await, "memory", "used_memory_rss").await;
+    let server_bytes = server_bytes.parse::<u64>().map_err(|error| error.to_string())?;
     drop(stock);
     let (snapshot_bytes, host_bytes) = memory_under_writes(cluster).await?;
 
@@ -133,7 +136,6 @@ pub(super) async fn time_and_memory(cluster: &Cluster, [time, used]: [&mut Repor
         slowest <= 1.0 + 3.0 * save,
     );
 
-    let server_bytes = memory(cluster.cells[0].server.program().pid(), "VmRSS");
     let idle_bytes = costs.iter().map(|it| it.bytes).max().unwrap_or(0);
     let figures = [
         server_bytes,

@@ -28,8 +28,8 @@ const BATCHES_IN_FLIGHT: usize = 8;
 /// The number of latest writes whose values are checked.
 const CHECKED_WRITES: u64 = 500;
 const FULL_RATE_FOR: Duration = Duration::from_secs(5);
-/// At a fixed rate, the writes of this period are sent together.
-const RATE_STEP: Duration = Duration::from_millis(100);
+/// At a fixed rate, the writer pauses this long, and then sends the writes that are due.
+const RATE_STEP: Duration = Duration::from_millis(5);
 const OK: &[u8] = b"+OK\r\n";
 
 pub(super) struct Writer {
@@ -98,10 +98,11 @@ impl Writer {
 
     /// Sends `rate` writes per second, while `goes_on` holds.
     pub(super) async fn write_at(&self, rate: f64, goes_on: impl Fn() -> bool) -> Result<(), String> {
-        let mut steps = tokio::time::interval(RATE_STEP);
+        let (began, first) = (Instant::now(), self.sent());
         while goes_on() {
-            steps.tick().await;
-            self.write((rate * RATE_STEP.as_secs_f64()) as u64).await?;
+            tokio::time::sleep(RATE_STEP).await;
+            let due = first + (rate * began.elapsed().as_secs_f64()) as u64;
+            self.write((due - self.sent()).min(rate as u64)).await?;
         }
         Ok(())
     }

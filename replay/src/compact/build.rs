@@ -86,6 +86,11 @@ impl Compaction<'_> {
                     pair.filter(|it| may_need_reload && compactor.qualifies(it.stamp.as_ref()))
                 {
                     pair.witness.tell(pair.finding);
+                    if pair.finding == Finding::Differs {
+                        let why = "another cell's server differs from the journal: if `redoubt status` names the master, run \
+                                   `redoubt failover`";
+                        return Err(no_memory(why.to_owned()));
+                    }
                 }
                 return Err(no_memory(why));
             }
@@ -113,6 +118,7 @@ impl Compaction<'_> {
 
     async fn commit_pair(&self, pair: Pair<'_>, base: Base) -> Result<(Base, Duration), CompactionError> {
         self.compactor.standby().qualified = pair.stamp;
+        self.compactor.standby().needs_scratch = false;
         pair.witness.tell(Finding::Proven);
         self.commit(&base, &pair.rdb, &pair.journal).await?;
         simulation::reached("a standby makes a base");

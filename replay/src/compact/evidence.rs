@@ -25,6 +25,9 @@ const WATCHED_COMMANDS: [&str; 11] = [
     "module|unload",
 ];
 
+/// The proxy tries its rights with invalid calls of these commands. Such a call changes nothing.
+const REHEARSED_COMMANDS: [&str; 2] = ["replicaof", "cluster|failover"];
+
 /// Counts the events that could make a replica differ from its master's stream. Between two equal stamps, no such event has happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
@@ -39,10 +42,16 @@ impl Stamp {
     /// # Errors
     /// Says why the server can't qualify.
     pub(super) fn of(info: Info<'_>) -> Result<Self, &'static str> {
-        let calls = |command: &str| {
+        let count = |command: &str, field: &str| -> u64 {
             let statistics = info.get(&format!("cmdstat_{command}"));
-            let count = statistics.and_then(|text| text.split(',').find_map(|it| it.strip_prefix("calls=")));
+            let count = statistics.and_then(|text| text.split(',').find_map(|it| it.strip_prefix(field)));
             count.and_then(|count| count.parse().ok()).unwrap_or(0)
+        };
+        let calls = |command: &str| {
+            let failed = REHEARSED_COMMANDS
+                .contains(&command)
+                .then(|| count(command, "failed_calls="));
+            count(command, "calls=").saturating_sub(failed.unwrap_or(0))
         };
         let is_blind = planted::on("h19_stamp_is_the_run_id");
         if info.number("slave_read_only") != Some(1) && !is_blind {
@@ -55,7 +64,9 @@ impl Stamp {
         }
         // The counters could reach their former values again.
         if calls("config|resetstat") > 0 {
-            return Err("CONFIG RESETSTAT has reset its counters since its start");
+            return Err(
+                "CONFIG RESETSTAT has reset its counters, and only a restart of that server mends that",
+            );
         }
         let (Some(run_id), Some(evicted_keys), 1..) =
             (info.get("run_id"), info.number("evicted_keys"), calls("info"))
@@ -159,13 +170,13 @@ mod tests {
     #[test]
     fn h19_a_stamp_shows_each_event_that_could_change_a_replicas_data() {
         let first = stamp(INFO).unwrap();
-        let harmless = format!("{}cmdstat_get:calls=1\r\n", INFO.replace("calls=3", "calls=4"));
+        let harmless = INFO.replace("calls=3", "calls=4") + "cmdstat_replicaof:calls=1,failed_calls=1\r\n";
         assert_eq!(stamp(&harmless), Ok(first.clone()));
         for (old, new) in [
             ("run_id:a", "run_id:b"),
             ("evicted_keys:0", "evicted_keys:1"),
             ("calls=2", "calls=4"),
-            ("usec=9", "usec=9\r\ncmdstat_debug:calls=1"),
+            ("usec=9", "usec=9\r\ncmdstat_debug:calls=1,failed_calls=1"),
             ("usec=9", "usec=9\r\ncmdstat_slaveof:calls=2"),
             ("usec=9", "usec=9\r\ncmdstat_cluster|failover:calls=1"),
         ] {

@@ -39,11 +39,11 @@ pub(super) enum NoPair {
     NoWitness,
     #[error("no standby is qualified yet")]
     Unqualified,
-    #[error("this cell's standby can't make a base, because {0}")]
+    #[error("this cell's standby can't make a base: {0}")]
     Unsuitable(&'static str),
     #[error("the other cell's replay has failed: {0}")]
     Witness(String),
-    #[error("the two servers have not forked at the same offset, because {0}")]
+    #[error("the two servers have not forked at the same offset: {0}")]
     Apart(&'static str),
     #[error(transparent)]
     Failed(#[from] CompactionError),
@@ -149,7 +149,8 @@ impl Compactor {
                 return Err(NoPair::NoWitness);
             }
             let mut inspector = Inspector::connect(&self.shared, &self.config, &standby).await?;
-            let is_qualified = self.check_standby(&inspector.inspect().await?).await?;
+            let inspection = inspector.inspect().await?;
+            let is_qualified = self.check_standby(&inspection).await?;
             let attempts = |holder: &u64| tried.iter().filter(|it| *it == holder).count();
             let witnesses = offers.into_iter().filter(|(offer, holder)| match offer {
                 Offer::QualifiedStandby => attempts(holder) < ATTEMPTS_PER_STANDBY,
@@ -158,7 +159,8 @@ impl Compactor {
             });
             let next = witnesses.min_by_key(|(offer, holder)| (*offer == Offer::Master, attempts(holder)));
             let Some((_, witness)) = next else {
-                return Err(last_error.unwrap_or(NoPair::Unqualified));
+                let cannot_qualify = inspection.stamp.err().map(NoPair::Unsuitable);
+                return Err(last_error.or(cannot_qualify).unwrap_or(NoPair::Unqualified));
             };
             tried.push(witness);
             match self.read_with(witness, &standby, inspector, progress).await {
@@ -176,7 +178,9 @@ impl Compactor {
         if !is_qualified {
             self.standby().qualified = None;
         }
-        if self.standby().needs_scratch {
+        let (journal, needs_scratch) = (self.describe().await?, self.standby().needs_scratch);
+        // Only a scratch server or another RDB can show that this has changed.
+        if needs_scratch && self.shortage(&journal).await.is_none() {
             let why = "its last RDB had a module's value, an unknown type or no checksum";
             return Err(NoPair::Unsuitable(why));
         }
@@ -186,7 +190,7 @@ impl Compactor {
             let own = ServerCapabilities::new(&standby.identity, databases, standby.modules.clone());
             own.name() == master.name() && own.passes_over(master).is_none()
         };
-        if !writer_of(&self.describe().await?).is_some_and(|master| is_like(&master)) {
+        if !writer_of(&journal).is_some_and(|master| is_like(&master)) {
             let why = "its version or its modules differ from the master's";
             return Err(NoPair::Unsuitable(why));
         }
@@ -316,7 +320,9 @@ impl Compactor {
                 }
                 Some(since) if env.now().since(since) > wait_max => {
                     shared.compaction_counters().held(waited_since(waits_since));
-                    return Err(NoPair::Apart("the other server is slow, or lags behind"));
+                    return Err(NoPair::Apart(
+                        "the other server lags behind, or its repl-diskless-sync-delay is not 0",
+                    ));
                 }
                 _ => env.sleep(HOLD_POLL_EVERY).await,
             }
@@ -342,7 +348,9 @@ impl Compactor {
         shared
             .compaction_counters()
             .held(waited + waited_since(waits_since));
-        let forked = forked.ok_or(NoPair::Apart("this cell's standby forks too late"))??;
+        let forked = forked.ok_or(NoPair::Apart(
+            "this cell's standby is slow, or its repl-diskless-sync-delay is not 0",
+        ))??;
         let Fork { run_id, replid, at } = theirs;
         if run_id == state.identity.run_id.to_string() {
             return Err(NoPair::Witness("it reads this cell's server".to_owned()));

@@ -15,14 +15,15 @@ const REASON_CHARS_MAX: usize = 500;
 /// Offers a server, and answers one request after the other, for ever.
 pub(super) async fn run(compactor: &Compactor) {
     let (notes, env) = (&compactor.notes, &compactor.shared.env);
-    let (mut others, mut last_id, mut standby_address) = (notes.others.subscribe(), None, None);
+    let (mut others, mut last_id) = (notes.others.subscribe(), None);
     loop {
-        let server = servers(&compactor.shared).witness();
-        match &server {
-            Some(it) if !it.is_master => standby_address = Some(it.address.clone()),
-            // The promotion has changed the standby's stamp.
-            Some(it) if standby_address.as_ref() == Some(&it.address) => compactor.standby().qualified = None,
-            _ => {}
+        let mut server = servers(&compactor.shared).witness();
+        let is_former_standby =
+            |it: &&mut Candidate| it.is_master && compactor.shared.registry().has_fed(&it.address);
+        if let Some(master) = server.as_mut().filter(is_former_standby) {
+            // The promotion has changed the server's stamp. After a failover, the server will return to this replay.
+            compactor.standby().qualified = None;
+            master.own_links = vec![master.address.clone()];
         }
         let offer = server.as_ref().map(|server| match server.is_master {
             true => Offer::Master,
@@ -119,22 +120,21 @@ impl Witness<'_> {
             .await
             .ok()
             .and_then(|it| self.step(&it));
-        match result {
-            Some(Step::Matches) => self.compactor.standby().qualified = stamp,
-            _ if server.is_master => tracing::warn!(
-                "{server} differs from the journal at offset {}, so each compaction needs a scratch server: run `redoubt failover`",
-                live.at
-            ),
-            _ => {
-                simulation::reached("a witness differs from the journal");
-                tracing::error!(
-                    "{server} differs from the journal at offset {}: it gets a full sync",
-                    live.at
-                );
-                self.compactor.standby().qualified = None;
-                (server.own_links.iter()).for_each(|address| shared.mark_differing(address, true));
-            }
+        if result == Some(Step::Matches) {
+            self.compactor.standby().qualified = stamp;
+            return Ok(());
         }
+        simulation::reached("a witness differs from the journal");
+        let outcome = match server.is_master {
+            true => "run `redoubt failover`, because each compaction needs a scratch server until then",
+            false => "it gets a full sync",
+        };
+        tracing::error!(
+            "{server} differs from the journal at offset {}: {outcome}",
+            live.at
+        );
+        self.compactor.standby().qualified = None;
+        (server.own_links.iter()).for_each(|address| shared.mark_differing(address, true));
         Ok(())
     }
 }

@@ -87,6 +87,8 @@ pub(crate) struct Registry {
     /// The replid that the last PSYNC was answered with.
     last_replid: Option<ReplId>,
     full_syncs: BTreeMap<String, u64>,
+    /// The addresses that have sent PSYNC.
+    fed: BTreeSet<String>,
     /// The total of full syncs, including those of forgotten addresses.
     all_full_syncs: u64,
     /// The last reason why the journal could not be sent to a link.
@@ -114,6 +116,14 @@ impl Registry {
             ..Link::default()
         };
         self.links.insert(address.to_owned(), link);
+        if self.fed.len() < REPLICA_ADDRESSES_MAX {
+            self.fed.insert(address.to_owned());
+        }
+    }
+
+    /// Whether the server at `address` has been a replica of this replay.
+    pub(crate) fn has_fed(&self, address: &str) -> bool {
+        self.fed.contains(address)
     }
 
     /// Records the reply on connection `id`: the stream of `replid` starts at `from`, after a full sync if `full`. Returns how many full

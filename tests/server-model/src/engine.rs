@@ -129,8 +129,8 @@ struct Stats {
     evicted_keys: u64,
     /// The number of keys in the last RDB that the server has loaded.
     loaded_keys: u64,
-    /// The number of calls of each command that concerns the server.
-    calls: BTreeMap<&'static str, u64>,
+    /// The number of calls of each command that concerns the server, and how many of them have failed.
+    calls: BTreeMap<&'static str, (u64, u64)>,
     sync_full: u64,
     sync_partial_ok: u64,
     sync_partial_err: u64,

@@ -32,6 +32,8 @@ async fn forks(cell: &CellProcesses) -> String {
 
 async fn makes_bases_after_handovers_and_under_load(program: &Path) {
     let cells = start(3, program, "--maxmemory 100mb --maxmemory-policy allkeys-lfu").await;
+    // After a change of the users, each proxy tries its rights at its server.
+    exec(&mut cells.client().await, ("ACL", "SETUSER", "new")).await;
     assert_eq!(cells.compact().await, Maker::Standby);
     assert_eq!(forks(cells.roles().await.0).await, "0");
     // After the second handover, only the former master can be qualified.
@@ -84,6 +86,35 @@ async fn a_single_standby_is_compared_with_the_master_once_its_snapshot_has_ende
     assert_eq!(cells.compact().await, Maker::Standby);
     assert_eq!(cells.logged("the compaction tries again"), 0);
     cells.assert_base_is_right().await;
+}
+
+#[tokio::test]
+async fn h19_a_master_that_differs_is_named_and_gets_a_full_sync_after_a_failover() {
+    let cells = start(2, &on_path(REDIS_SERVER), "").await;
+    let port = cells.roles().await.0.server_port;
+    let script = "redis.set_repl(redis.REPL_NONE) return redis.call('SET', 'ghost', 1)";
+    exec(&mut connect(port).await, ("EVAL", script, 0)).await;
+    assert_eq!(cells.compact().await, Maker::Scratch);
+    eventually("the master's name", SOON, || async {
+        let named = cells
+            .journal
+            .status()
+            .await
+            .remove(0)
+            .1
+            .unwrap()
+            .fold
+            .unwrap()
+            .differing;
+        ensure(named == [format!("127.0.0.1:{port}")], format!("{named:?}"))
+    })
+    .await;
+    cells.nodes.run(&["failover"]).await;
+    eventually("the full sync", SOON, || async {
+        let count: Result<u64, _> = try_query(&mut connect(port).await, ("EXISTS", "ghost")).await;
+        ensure(matches!(count, Ok(0)), format!("{count:?}"))
+    })
+    .await;
 }
 
 #[tokio::test]

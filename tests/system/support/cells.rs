@@ -54,6 +54,17 @@ impl Cells {
 
     /// Waits until the replays offer the master and so many `standbys` for a comparison, of which so many are `qualified`.
     pub(crate) async fn wait_for_offers(&self, standbys: usize, qualified: Option<usize>) {
+        // A standby's link closes once after a takeover. It has done so if the standby has a new write.
+        exec(&mut self.client().await, ("INCR", "waits")).await;
+        let tail = self.journal.describe(SOON).await.unwrap().position.tail;
+        eventually("the standbys", SOON, || async {
+            let replicas = self.journal.status().await.remove(0).1.unwrap().replicas;
+            let current = replicas
+                .iter()
+                .filter(|(_, it, _)| it.state == "online" && it.acked >= tail);
+            ensure(current.count() == standbys, format!("{replicas:?}"))
+        })
+        .await;
         eventually("the replays' offers", SOON, || async {
             let (holder, none) = (HolderId::new(1).unwrap(), Default::default());
             let notes = self

@@ -176,8 +176,10 @@ impl Engine {
         let outcome = match command.handler {
             Handler::Data(run) => run(&mut self.keyspace(id), args),
             Handler::Server(run) => {
-                *self.stats.calls.entry(command.name).or_default() += 1;
-                run(self, id, args)
+                self.stats.calls.entry(command.name).or_default().0 += 1;
+                let outcome = run(self, id, args);
+                self.stats.calls.entry(command.name).or_default().1 += u64::from(outcome.is_err());
+                outcome
             }
         };
         if let Some(tracked) = self

@@ -58,8 +58,8 @@ impl Engine {
             Damage::Unseen => {}
             Damage::SkippedCommand => stats.unexpected_error_replies += 1,
             Damage::Eviction => stats.evicted_keys += 1,
-            Damage::OldFile => *stats.calls.entry("debug").or_default() += 1,
-            Damage::FormerMaster => *stats.calls.entry("replicaof").or_default() += 2,
+            Damage::OldFile => stats.calls.entry("debug").or_default().0 += 1,
+            Damage::FormerMaster => stats.calls.entry("replicaof").or_default().0 += 2,
         }
     }
 

@@ -102,8 +102,11 @@ fn persistence(engine: &Engine, page: &mut Page) {
 }
 
 fn commandstats(engine: &Engine, page: &mut Page) {
-    for (name, calls) in &engine.stats.calls {
-        page.field(format_args!("cmdstat_{name}"), format_args!("calls={calls}"));
+    for (name, (calls, failed)) in &engine.stats.calls {
+        page.field(
+            format_args!("cmdstat_{name}"),
+            format_args!("calls={calls},failed_calls={failed}"),
+        );
     }
 }
 

@@ -5,6 +5,7 @@ use super::candidates::Candidate;
 use super::compactor::Compactor;
 use super::error::CompactionError;
 use super::evidence::{Content, Evidence, Finding, Stamp};
+use super::inspect::inspect;
 use super::live_replica::LiveDataset;
 use super::memory::Shortage;
 use super::pair::{AskedWitness, NoPair, Pair};
@@ -35,6 +36,15 @@ pub(super) struct LiveServer {
     pub(super) stamp: Option<Stamp>,
 }
 
+/// The work of the server that has made a base.
+#[derive(Clone, Copy)]
+pub(super) enum Cost {
+    /// The time in which a scratch server has loaded and saved the dataset, or a standby has saved it.
+    Elapsed(Duration),
+    /// The CPU time of a standby's save.
+    Cpu(Duration),
+}
+
 /// A compaction in progress.
 pub(super) struct Compaction<'a> {
     pub(super) compactor: &'a Compactor,
@@ -47,8 +57,8 @@ pub(super) struct Compaction<'a> {
 }
 
 impl Compaction<'_> {
-    /// Builds a new base, uploads it and commits it. Also returns the time for which a server has loaded and saved the dataset.
-    pub(super) async fn run(self) -> Result<(Base, Duration), CompactionError> {
+    /// Builds a new base, uploads it and commits it. Also returns the cost.
+    pub(super) async fn run(self) -> Result<(Base, Cost), CompactionError> {
         let compactor = self.compactor;
         remove_orphans(&self.shared.env, &self.config.scratch.dir);
         let mut pair = loop {
@@ -116,7 +126,7 @@ impl Compaction<'_> {
         Ok(checked.map(|()| position.manifest(live.replid, &live.content.summary, live.content.checksum)))
     }
 
-    async fn commit_pair(&self, pair: Pair<'_>, base: Base) -> Result<(Base, Duration), CompactionError> {
+    async fn commit_pair(&self, pair: Pair<'_>, base: Base) -> Result<(Base, Cost), CompactionError> {
         self.compactor.standby().qualified = pair.stamp;
         self.compactor.standby().needs_scratch = false;
         pair.witness.tell(Finding::Proven);
@@ -124,7 +134,15 @@ impl Compaction<'_> {
         simulation::reached("a standby makes a base");
         tracing::info!("{} has made the new base, without a scratch server", pair.standby);
         self.shared.compaction_counters().from_standby += 1;
-        Ok((base, pair.save_time))
+        let mut cpu_time = None;
+        if let Some(before) = pair.children_time
+            && let Ok(after) = inspect(self.shared, self.config, &pair.standby).await
+        {
+            // A child counts only once the server has noticed its end.
+            let after = after.children_time.filter(|after| *after > before);
+            cpu_time = after.map(|after| pair.save_time.min(after - before));
+        }
+        Ok((base, cpu_time.map_or(Cost::Elapsed(pair.save_time), Cost::Cpu)))
     }
 
     /// Makes a base in a scratch server. With a `pair`, the scratch server decides about both its servers.
@@ -134,7 +152,7 @@ impl Compaction<'_> {
         &self,
         pair: Option<Pair<'_>>,
         stores_live_rdb: bool,
-    ) -> Result<Option<(Base, Duration)>, CompactionError> {
+    ) -> Result<Option<(Base, Cost)>, CompactionError> {
         let Compaction { shared, config, .. } = *self;
         self.report_progress("starting a scratch server");
         let (journal, region) = shared
@@ -217,7 +235,7 @@ impl Compaction<'_> {
             .position
             .manifest(live.replid, &content.summary, content.checksum);
         self.commit(&base, &scratch.rdb(), &journal).await?;
-        Ok(Some((base, saved.dataset_time)))
+        Ok(Some((base, Cost::Elapsed(saved.dataset_time))))
     }
 
     /// Qualifies the standby and the witness's server, if they match the scratch server's RDB.

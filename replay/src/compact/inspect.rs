@@ -30,6 +30,8 @@ pub(super) struct Inspection {
     pub(super) has_child: bool,
     /// How long the server's last fork took.
     pub(super) fork_time: Duration,
+    /// The CPU time of the server's children that have ended.
+    pub(super) children_time: Option<Duration>,
     /// The memory that a copy of the dataset would need.
     pub(super) dataset_bytes: u64,
     /// The number of keys in the last RDB that the server has loaded.
@@ -62,7 +64,10 @@ impl<'a> Inspector<'a> {
         self.ask(&["default", "commandstats"], |text| {
             let info = parse_info(text);
             let sum = |names: &[&str]| names.iter().filter_map(|name| info.number(name)).sum::<u64>();
+            let seconds = |name| Duration::try_from_secs_f64(info.get(name)?.parse().ok()?).ok();
+            let children = seconds("used_cpu_sys_children").zip(seconds("used_cpu_user_children"));
             Ok(Inspection {
+                children_time: children.map(|(system, user)| system.saturating_add(user)),
                 identity: parse_server(text)?,
                 modules: info.modules(),
                 stamp: Stamp::of(info),

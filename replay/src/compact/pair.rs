@@ -66,6 +66,8 @@ pub(super) struct Pair<'a> {
     pub(super) witness: AskedWitness<'a>,
     /// How long the standby needed to send its RDB.
     pub(super) save_time: Duration,
+    /// The CPU time of the standby's children, before it forked.
+    pub(super) children_time: Option<Duration>,
 }
 
 /// A witness that has read its server, and waits for the result.
@@ -256,6 +258,7 @@ impl Compactor {
             stamp,
             journal,
             save_time,
+            children_time: before.children_time,
         })
     }
 

@@ -5,7 +5,7 @@
 //!
 //! A replay with a newer server than the master's offers only while the journal needs space, and then as the last resort (H24).
 
-use super::build::Compaction;
+use super::build::{Compaction, Cost};
 use super::candidates::LAST_RESORT_LOAD;
 use super::compactor::Compactor;
 use super::notes::Offer;
@@ -26,13 +26,18 @@ use tokio::sync::watch;
 /// A compaction uses about one core. With the rests, compactions use one of this many cores on average.
 const CORES_PER_COMPACTION: u32 = 8;
 
-/// Returns the rest after a compaction whose server needed `dataset_time`: a standby to save, or a scratch server to load and to save.
+/// Returns the rest after a compaction that has lasted for `duration`.
 ///
-/// The second server's save, the checks and the upload take about as long again. They are not measured, because they may include waits for a
-/// stalled peer. The stream does not count: it costs the same however seldom compactions run.
-fn rest_after(dataset_time: Duration, cores: usize) -> Duration {
+/// The checks and the upload take about as long again as the server's `cost`. They are not measured, because they may include waits for a
+/// stalled peer. The stream does not count: it costs the same however seldom compactions run. If the CPU time is known, the remainder of
+/// `duration` was a rest already.
+fn rest_after(cost: Cost, duration: Duration, cores: usize) -> Duration {
     let cores = cores.clamp(1, CORES_PER_COMPACTION as usize) as u32;
-    2 * dataset_time * (CORES_PER_COMPACTION - cores) / cores
+    let (work, passed) = match cost {
+        Cost::Elapsed(time) => (2 * time, 2 * time),
+        Cost::Cpu(time) => (2 * time, duration),
+    };
+    (work * CORES_PER_COMPACTION / cores).saturating_sub(passed)
 }
 
 /// A running compaction.
@@ -167,7 +172,7 @@ impl RunningCompaction {
                 progress: &|text| drop(latest_progress.send_replace(text)),
             };
             match compaction.run().await {
-                Ok((base, dataset_time)) => {
+                Ok((base, cost)) => {
                     let duration = shared.env.now().since(started_at);
                     shared.compaction_counters().done(&base, duration);
                     let (at, bytes, keys) = (base.at().get(), base.bytes, base.keys);
@@ -179,7 +184,7 @@ impl RunningCompaction {
                     );
                     (
                         CompactionReport::Done,
-                        rest_after(dataset_time, shared.env.cores()),
+                        rest_after(cost, duration, shared.env.cores()),
                     )
                 }
                 Err(e) => {
@@ -203,7 +208,9 @@ mod tests {
 
     #[test]
     fn compactions_take_at_most_an_eighth_of_the_cores() {
-        let rests = [1, 2, 4, 8, 64].map(|cores| rest_after(Duration::from_secs(5), cores).as_secs());
-        assert_eq!(rests, [70, 30, 10, 0, 0]);
+        let [time, duration] = [5, 25].map(Duration::from_secs);
+        let rests = |cost| [1, 2, 4, 8, 64].map(|cores| rest_after(cost, duration, cores).as_secs());
+        assert_eq!(rests(Cost::Elapsed(time)), [70, 30, 10, 0, 0]);
+        assert_eq!(rests(Cost::Cpu(time)), [55, 15, 0, 0, 0]);
     }
 }

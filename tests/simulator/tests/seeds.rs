@@ -64,6 +64,17 @@ fn a_node_restarts_from_a_checkpoint_of_an_adopted_journal() {
 }
 
 #[test]
+fn h19_standbys_make_bases_but_none_with_their_damage() {
+    let focus = "three-cells,stray-write@standby-server,stray-write@standby-server";
+    let paths = [
+        "a standby makes a base",
+        "two standbys have the same damage",
+        "a witness differs from the journal",
+    ];
+    assert_reaches(&["0", "--focus", focus], &paths);
+}
+
+#[test]
 fn a_kill_causes_no_longer_outage_than_the_manual_says() {
     assert_reaches(&["0", "--focus", "one-fault,kill"], &["an outage is timed"]);
 }

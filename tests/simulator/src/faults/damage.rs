@@ -27,8 +27,12 @@ fn is_loaded_replica(cell: &Cell) -> bool {
     (cell.model.get()).is_some_and(|server| !server.is_master() && server.full_syncs() > 0)
 }
 
-fn has_stray(cell: &Cell) -> bool {
-    (cell.model.get()).is_some_and(|server| !server.dataset().list(0, STRAY.as_bytes()).is_empty())
+/// Returns the key of a damage. An unseen fault is random, so no other server has the same.
+fn key_of(damage: Option<Damage>, cell: &Cell) -> String {
+    match damage {
+        Some(Damage::Unseen) => format!("{STRAY}:{}", cell.server.name),
+        _ => STRAY.to_owned(),
+    }
 }
 
 impl Injection {
@@ -61,10 +65,14 @@ impl Injection {
             let read_only = |value| ["CONFIG", "SET", "replica-read-only", value];
             let write: &[&[&str]] = &[&read_only("no"), &["RPUSH", STRAY, "element"], &read_only("yes")];
             match damage.zip(cell.model.get()) {
-                Some((damage, server)) => server.damage(STRAY, damage),
+                Some((damage, server)) => server.damage(&key_of(Some(damage), cell), damage),
                 None => self.send_to_server_on(cell.server.host, write).await,
             }
         }
+        let has_stray = |cell: &Cell| {
+            let key = key_of(damage, cell);
+            (cell.model.get()).is_some_and(|server| !server.dataset().list(0, key.as_bytes()).is_empty())
+        };
         // A paused server may execute the write at any later time. A server that has skipped a command stays unfit.
         let must_restart =
             damage == Some(Damage::SkippedCommand) || !cells.iter().all(|cell| has_stray(cell));

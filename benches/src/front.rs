@@ -111,7 +111,7 @@ async fn handovers(goals: &mut Goals) -> Result<(), String> {
             let load = Load::new(Test::Mix, CLIENTS, BYTES).at_rate(RATE);
             longest.push(ms(&clients.run_during(load, target, event).await?.0, 1.0));
         }
-        let busy = median_of(busy.into_iter());
+        let busy = median_of(busy);
         table.add_row([place.to_owned(), format!("{busy:.1}"), format!("{longest:.0?}")]);
         let label = format!("longest delay of a handover at {place}, ms");
         goals

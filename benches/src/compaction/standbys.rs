@@ -47,6 +47,7 @@ async fn with_peak<T>(level: impl Fn() -> u64, work: impl Future<Output = T>) ->
         }
     };
     let result = tokio::select! {
+        biased;
         result = work => result,
         never = watching => never,
     };
@@ -118,7 +119,7 @@ pub(super) async fn time_and_memory(cluster: &Cluster, [time, used]: [&mut Repor
     let scratch = compact(cluster, false).await?;
 
     let (save, slowest) = (
-        median_of(saves.into_iter()),
+        median_of(saves),
         costs.iter().map(|it| it.seconds).fold(0.0, f64::max),
     );
     let cpu_seconds = median_of(costs.iter().map(|it| it.cpu_seconds));

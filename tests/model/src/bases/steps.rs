@@ -265,11 +265,8 @@ impl Steps<'_> {
                 world.cells[me].was_qualified = cell.qualified == stamp;
                 world.cells[me].limit = is_compacting.then_some(world.tail);
             }),
-            (Read::Inspected(before), _) if !is_compacting => {
-                if limit.is_some_and(|limit| cell.data.0 >= limit) {
-                    self.add("forks as a witness", fork(before));
-                }
-            }
+            (Read::Inspected(_), _) if !is_compacting && limit.is_none_or(|limit| cell.data.0 < limit) => {}
+            (Read::Inspected(before), _) if !is_compacting => self.add("forks as a witness", fork(before)),
             (Read::Inspected(_), Some((at, _))) if limit.is_some_and(|limit| limit < at) => {
                 self.add("feeds its standby up to the witness", |world| {
                     world.cells[me].limit = Some(at)

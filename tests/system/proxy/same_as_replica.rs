@@ -15,7 +15,7 @@ mod systems;
 
 use crate::proxy::compare::grammar;
 use crate::support::read_ports::Mode;
-use differences::Place;
+use differences::{Place, When};
 use program::Program;
 use redoubt_tests::{REDIS_SERVER, env_number, env_seed, on_path, query, stock_server};
 use std::time::Instant;
@@ -46,17 +46,14 @@ async fn compare(mode: Mode, server: &str) {
         .into_iter()
         .zip(systems.cells.both());
     let mut problems = differences::problems_of_the_table();
+    let check_examples =
+        |at, port| differences::problems_of_the_examples(server, at, port, systems.replica.port);
     // These conversations count subscribers, so they come before all others that subscribe.
     for (place, port) in ports.clone() {
         problems.extend(conversations::compare_small(place, port, systems.replica.port));
-        problems.extend(differences::problems_of_the_examples(
-            server,
-            place,
-            port,
-            systems.replica.port,
-        ));
+        problems.extend(check_examples((place, When::AtOnce), port));
     }
-    for (place, port) in ports {
+    for (place, port) in ports.clone() {
         let start = Instant::now();
         problems.extend(conversations::compare_large(place, port, systems.replica.port));
         println!(
@@ -65,6 +62,12 @@ async fn compare(mode: Mode, server: &str) {
         );
         let program = Program::new(seed, &commands, place, port);
         problems.extend(program.run(&systems, wanted).await);
+    }
+    if mode == Mode::MayBeOld {
+        differences::wait_until_the_standby_answers_alone(systems.cells.standby.reads).await;
+    }
+    for (place, port) in ports {
+        problems.extend(check_examples((place, When::Later), port));
     }
     assert!(
         problems.is_empty(),

@@ -5,7 +5,9 @@ use super::{DEFAULT, REDIS, VALKEY};
 use crate::proxy::compare::frame::Frame;
 use crate::proxy::compare::generate::SentCommand;
 use crate::support::read_ports::Mode;
+use redoubt_tests::eventually;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 const MANUAL: &str = include_str!("../../../../docs/setup/reads.md");
 
@@ -38,6 +40,7 @@ struct Known {
     is_at_stock: bool,
     /// A command whose name begins in one of these ways may show the difference in a random program.
     commands: &'static [&'static str],
+    when: When,
 }
 
 const fn everywhere(row: &'static str, example: &'static str, text: &'static str) -> Known {
@@ -49,6 +52,7 @@ const fn everywhere(row: &'static str, example: &'static str, text: &'static str
         text,
         is_at_stock: false,
         commands: &[],
+        when: When::AtOnce,
     }
 }
 
@@ -68,6 +72,13 @@ impl Known {
     const fn at_stock(self) -> Known {
         Known {
             is_at_stock: true,
+            ..self
+        }
+    }
+
+    const fn later(self) -> Known {
+        Known {
+            when: When::Later,
             ..self
         }
     }
@@ -97,7 +108,7 @@ const KNOWN: &[Known] = &[
     everywhere("Transactions", "MULTI|SELECT 1|EXEC", "-EXECABORT"),
     everywhere("Tracking", "CLIENT TRACKING ON REDIRECT 999999", "can't redirect"),
     everywhere("Tracking", "HELLO 3|SUBSCRIBE c|CLIENT TRACKING ON", "can't use tracking").only_at(&[MAY_BE_OLD]),
-    everywhere("Tracking", LOAD_WHILE_TRACKING, "*1|:0|").only_at(&[MAY_BE_OLD]),
+    everywhere("Tracking", LOAD_WHILE_TRACKING, "*1|:0|").only_at(&[MAY_BE_OLD]).later(),
     everywhere("Commands without effect", "READONLY", "+OK").only_on(&[DEFAULT, REDIS]).also_in(&["readonly", "readwrite"]),
     everywhere("Commands without effect", "CLIENT CAPA redirect|GET k", "$1|1").only_on(&[VALKEY]),
     everywhere("Errors", "PING|AUTH reader wrong", "-WRONGPASS").only_on(&[REDIS]),
@@ -131,14 +142,37 @@ pub(super) fn is_listed(place: Place, sent: &SentCommand, stock: &Frame, ours: &
     })
 }
 
+/// The time at which an example is tried. In the first seconds of a standby's proxy, the master also answers for the scripts that the
+/// standby's server lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum When {
+    AtOnce,
+    /// After [`wait_until_the_standby_answers_alone`].
+    Later,
+}
+
+/// Waits until the standby at `port`, whose reads may be old, no longer asks the master for a script.
+pub(super) async fn wait_until_the_standby_answers_alone(port: u16) {
+    eventually(
+        "the end of the master's help",
+        Duration::from_secs(10),
+        || async {
+            let replies = replies_to(port, LOAD_WHILE_TRACKING);
+            replies.ends_with("*1|:0|").then_some(()).ok_or(replies)
+        },
+    )
+    .await;
+}
+
 /// Returns the examples that show their difference at the wrong ports, or on the wrong servers.
 pub(super) fn problems_of_the_examples(
     server: &str,
-    place: Place,
+    (place, when): (Place, When),
     port: u16,
     stock_port: u16,
 ) -> Vec<String> {
-    Vec::from_iter(KNOWN.iter().filter_map(|known| {
+    let examples = KNOWN.iter().filter(|known| known.when == when);
+    Vec::from_iter(examples.filter_map(|known| {
         let Known { row, example, .. } = known;
         let (ours, stock) = (replies_to(port, example), replies_to(stock_port, example));
         let problem = match (known.places.contains(&place), known.occurs(&stock, &ours)) {

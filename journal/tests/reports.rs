@@ -135,3 +135,21 @@ async fn the_status_of_an_unknown_journal_has_no_vitals() {
         (v1::NodeRole::NotBootstrapped, None)
     );
 }
+
+#[tokio::test]
+async fn h08_a_restarted_leader_takes_no_report_before_it_is_elected_again() {
+    let mut trio = Trio::start().await;
+    let leader = trio.acquire(1).await.0;
+    // The leader stops last, so its vote on disk still names itself.
+    for node in [1, 2, 0].map(|step| (leader + step) % 3) {
+        trio.nodes[node].stop().await;
+    }
+    trio.start_again(leader).await;
+    let address = format!("http://{}", trio.nodes[leader].address);
+    let mut reports = ReportsClient::connect(address).await.unwrap();
+    let response = message(reports.report(cell_report(&trio, 1, "", &[]))).await;
+    let refused = response.refused.expect("the node acts as the leader");
+    assert_eq!(refused.reason(), v1::Reason::NotReady);
+    assert!(refused.message.contains("no leader is known"), "{refused:?}");
+    trio.nodes[leader].stop().await;
+}

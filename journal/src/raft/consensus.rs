@@ -205,9 +205,15 @@ impl Consensus {
         let raft = self.raft()?;
         let term = {
             let leader = raft.as_leader().map_err(|f| not_leader_error(&f))?;
+            let metrics = raft.metrics();
+            let metrics = metrics.borrow_watched();
             // A stopped Raft still names its last leader, and would log an error for each proposal.
-            if let Err(fatal) = &raft.metrics().borrow_watched().running_state {
+            if let Err(fatal) = &metrics.running_state {
                 return Err(ProposeError::NotReady(fatal.to_string()));
+            }
+            // `as_leader` reads the vote on disk, which still names a former leader after its restart (H8). Only a leader replicates.
+            if metrics.replication.is_none() {
+                return Err(not_leader_error(&ForwardToLeader::empty()));
             }
             leader.term()
         };

@@ -124,8 +124,9 @@ impl CellReports {
 
     fn drop_plan_of_silent_successor(&mut self, now: BootTime) {
         self.catching_up.take_if(|(planned, _)| {
+            // The first report of a term removes the successor's earlier report.
             let report = self.cells.get(&planned.to.get());
-            report.is_none_or(|(_, at)| now.since(*at) > SUCCESSOR_SILENCE_MAX)
+            now.since(report.map_or(self.term.1, |(_, at)| *at)) > SUCCESSOR_SILENCE_MAX
         });
     }
 

@@ -204,6 +204,23 @@ fn a_handover_needs_a_report_of_the_successor_from_after_the_request() {
 }
 
 #[test]
+fn a_handover_outlasts_the_reports_of_an_earlier_term() {
+    for (successor_reports_at, begins) in [(500, true), (6000, false)] {
+        let cells = Cells::default();
+        cells.lead(1, at(0));
+        cells.put(cell(2, 50, ""), at(0));
+        cells
+            .plan((Epoch::FIRST, id(1), Offset::new(50)), None, at(100))
+            .unwrap();
+        cells.lead(2, at(200));
+        cells.put(cell(1, 50, ""), at(200));
+        let now = at(successor_reports_at);
+        cells.put(cell(2, 50, ""), now);
+        assert_eq!(cells.must_hand_over(Epoch::FIRST, now), begins);
+    }
+}
+
+#[test]
 fn a_writer_gives_way_once_and_only_to_a_fit_standby() {
     let (cells, writer) = (Cells::default(), (Epoch::FIRST, id(1), Offset::new(50)));
     cells.put(cell(2, 50, "its disk is full too"), at(0));

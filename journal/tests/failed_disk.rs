@@ -29,9 +29,10 @@ async fn a_failed_write_or_sync_ends_the_node() {
     for (call, fault, verb) in [(Call::Sync, Fault::Io, "sync"), (Call::Write, Fault::Io, "write")] {
         let files = SimFiles::new(1);
         let mut node = SimNode::new("n1", files.clone());
-        // Make the editlog large enough for all writes of this test. The node then prepares no spare editlog during the test, so the fault
-        // hits a write or sync of the log itself.
+        // Make the editlog and its first zeros large enough for all writes of this test. The node then prepares no spare editlog and writes
+        // no further zeros during the test, so the fault hits a write or sync of records.
         node.storage.segment_bytes = Options::default().segment_bytes;
+        node.storage.zero_ahead_bytes = 4 << 20;
         node.boot();
         let addresses = [node.address.clone()];
         within("bootstrap", bootstrap(&addresses)).await.unwrap();
@@ -39,8 +40,7 @@ async fn a_failed_write_or_sync_ends_the_node() {
         let mut written = Written::default();
         let syncs = files.calls(Call::Sync);
         let inject_fault = async {
-            // Wait for ten more syncs. By then, the node has acknowledged some appends. The node has also written the zeros that prepare
-            // the unused part of its editlog for later records.
+            // Wait for ten more syncs. By then, the node has acknowledged some appends.
             while files.calls(Call::Sync) < syncs + 10 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }

@@ -101,6 +101,11 @@ impl Pressure {
         (self.backlog_bytes.load(Ordering::Relaxed) / 32).min(PIPELINE_BATCH_BYTES_MAX as u64) as usize
     }
 
+    /// Whether the capture link is down. Another process may listen at the server's address then.
+    pub(crate) fn is_capture_down(&self) -> bool {
+        self.lock().capture_is_down
+    }
+
     /// Records how far the server's stream is captured and committed. While the capture link is down, clients may not write, because their
     /// writes could not be confirmed as durable (H12).
     pub fn capture(&self, captured: Offset, committed: Offset, is_down: bool) {

@@ -14,6 +14,10 @@
 //! A busy server treats the `PING` as it would treat the client's command: it replies `-BUSY …`, and aborts an open transaction. The only
 //! exception is `WATCH`, which a busy server would have accepted. These replies depend on no data, so they wait for no barrier.
 //!
+//! A restarted server lacks the users, and would refuse a valid login. So the proxy passes on a refused login only while its capture link
+//! shows that the session's server still runs. Otherwise it closes the client. An accepted login grants nothing until it is repeated on the
+//! proven connection.
+//!
 //! If the `PING` succeeds, the script has ended. The client's command then waits for the proven connection, on which the proxy first
 //! restores the client's state.
 
@@ -55,6 +59,11 @@ impl Forwarding {
             Forwarding::Ping
         }
     }
+}
+
+/// Whether the server refuses a login with `reply`.
+fn is_refused_login(head: &RequestHead, reply: &[u8]) -> bool {
+    is_any(head, 0, &["hello", "auth"]) && reply.starts_with(b"-") && !reply.starts_with(b"-BUSY ")
 }
 
 /// Waits for a proven connection for a client, and serves the client meanwhile if a script keeps the server busy.
@@ -236,6 +245,10 @@ impl Client<'_> {
             self.moved.first = Some(head);
             return Some(BusyOutcome::Deferred);
         };
+        let may_be_replaced = self.session.pressure.is_capture_down() || self.session.ended().is_some();
+        if may_be_replaced && is_refused_login(&head, &reply) {
+            return None;
+        }
         let refused = reply.starts_with(b"-");
         if forwarding == Forwarding::Ping {
             if !refused {
@@ -270,6 +283,21 @@ impl Client<'_> {
 mod tests {
     use super::*;
     use crate::test_support::head;
+
+    #[test]
+    fn only_a_refused_login_depends_on_the_servers_users() {
+        for (words, reply, is_refused) in [
+            ("AUTH u p", "-WRONGPASS invalid", true),
+            ("hello 3 auth u p", "-WRONGPASS invalid", true),
+            ("AUTH p", "-ERR AUTH <password> called without any password", true),
+            ("AUTH u p", "+OK", false),
+            ("AUTH u p", "-BUSY Redis is busy", false),
+            ("SCRIPT KILL", "-UNKILLABLE Sorry", false),
+        ] {
+            let found = is_refused_login(&head(words), reply.as_bytes());
+            assert_eq!(found, is_refused, "{words}: {reply}");
+        }
+    }
 
     #[test]
     fn h09_no_data_command_uses_an_unproven_connection() {

@@ -3,11 +3,12 @@
 .PHONY: bench-build bench bench-stock bench-append bench-connections bench-bases bench-compaction bench-journals bench-shards
 .PHONY: bench-standby-reads bench-front bench-regions bench-open
 
-# The benchmarks measure the programs as the packages have them.
+# The benchmarks measure the programs as the packages have them. The feature only changes how a program finds the kernel's vDSO at its
+# start. Without it, a program crashes under valgrind on Linux 6.4 and later.
 bench-build:
-	$(CARGO) build --profile dist $(PROGRAMS) --package redoubt-benches
+	$(CARGO) build --profile dist $(PROGRAMS) --package redoubt-benches --features rustix/use-libc-auxv
 
-help.bench = compare with a stock Redis, WAITAOF and twemproxy; counts system calls if perf is there (ARGS="--proxy NAME=HOST:PORT" adds another proxy)
+help.bench = compare with a stock Redis, WAITAOF and twemproxy; counts system calls with perf and instructions with valgrind, if they are there (ARGS="--proxy NAME=HOST:PORT" adds another proxy)
 bench: servers twemproxy versions networks bench-build
 	$(TARGET)/dist/redoubt-bench targets $(ARGS)
 

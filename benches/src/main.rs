@@ -8,6 +8,7 @@
 
 mod append;
 mod bases;
+mod callgrind;
 mod catch_up;
 mod compaction;
 mod connections;

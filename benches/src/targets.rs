@@ -5,6 +5,7 @@
 
 mod costs;
 pub(crate) mod goals;
+mod instructions;
 mod latency;
 mod lineup;
 mod logins;
@@ -44,8 +45,10 @@ enum Part {
     Logins,
     /// A change of a user, a handover and the GETs of clients that log in, with 100 to 10,000 users.
     Users,
-    /// The system calls, context switches and CPU time of a SET, by program.
+    /// The system calls, context switches and CPU time of a SET, by role.
     Costs,
+    /// The instructions of an append, by role. This part needs valgrind.
+    Instructions,
     /// GETs and SETs a second, and what an append costs.
     Throughput,
     /// The same loads from redis-benchmark. This part runs only if it is named.
@@ -84,8 +87,8 @@ pub(crate) struct TargetsArgs {
     /// Also measure the throughput of a proxy that already runs. This OVERWRITES its keys `row:*` and `key:*`. Can be repeated.
     #[arg(long, value_name = "[NAME=]HOST:PORT", value_parser = named_address)]
     proxy: Vec<(String, SocketAddr)>,
-    /// Also measure the throughput of a cluster whose programs are in this directory, such as the last release's. Build them with the same
-    /// profile. Can be repeated.
+    /// Also measure the throughput and the costs of a cluster whose programs are in this directory, such as the last release's. Build them
+    /// with the same profile. Can be repeated.
     #[arg(long, value_name = "[NAME=]DIR", value_parser = named_build)]
     other_build: Vec<(String, &'static Path)>,
 }
@@ -137,7 +140,7 @@ impl TargetsArgs {
             Part::RoundTrips | Part::Costs => (&[Test::Set], &[1, 50], &[1]),
             Part::Large => (&[Test::Set], &[50, 1000], &[1, 16]),
             Part::Threads => (&[Test::Get, Test::Set], &[1000], &[1]),
-            Part::OneClient | Part::Steps => (&[Test::Set], &[1], &[1]),
+            Part::OneClient | Part::Steps | Part::Instructions => (&[Test::Set], &[1], &[1]),
             Part::Clean => (&[Test::Clean], &[50, 1000], &[1]),
         };
         let bytes = if part == Part::Large { 4096 } else { SMALL_BYTES };
@@ -183,6 +186,7 @@ pub(crate) async fn run(args: TargetsArgs) -> Result<(), String> {
             Part::Logins => logins::run(&args, &mut goals).await?,
             Part::Users => users::run(&args, &mut goals).await?,
             Part::Costs => costs::run(&args, &mut goals).await?,
+            Part::Instructions => instructions::run(&args).await?,
             Part::Throughput => throughput::small(&args, &mut goals).await?,
             Part::RedisBenchmark => throughput::by_redis_benchmark(&args).await?,
             Part::Large => throughput::large(&args).await?,

@@ -17,6 +17,9 @@ const fn keys(bytes: usize) -> u64 {
 
 /// The name under which a system's list of processes shows this process, the load generator.
 pub(crate) const GENERATOR: &str = "load";
+/// The names of the nodes' processes after [`System::name_nodes_by_role`].
+pub(super) const LEADER: &str = "journal-leader";
+pub(super) const FOLLOWER: &str = "journal-follower";
 /// The newest Valkey that `make versions` fetches.
 const VALKEY: &str = "valkey-9.1.2";
 /// How long replicas may take to come online.
@@ -189,16 +192,35 @@ impl System {
     /// Returns the target for a load with values of `bytes` bytes. If the system does not hold values of that size yet, first writes such a
     /// value to every key.
     pub(crate) async fn target(&mut self, bytes: usize) -> Target {
-        let target = Target {
-            waits: self.kind == Kind::Wait,
-            keys: keys(bytes),
-            ..self.target
-        };
+        let target = self.target_without_keys(bytes);
         if self.filled != Some(bytes) {
             fill(target, bytes).await;
             self.filled = Some(bytes);
         }
         target
+    }
+
+    /// Returns the target for a load that reads no key.
+    pub(super) fn target_without_keys(&self, bytes: usize) -> Target {
+        Target {
+            waits: self.kind == Kind::Wait,
+            keys: keys(bytes),
+            ..self.target
+        }
+    }
+
+    /// Names each node's process [`LEADER`] or [`FOLLOWER`], by its present role.
+    pub(super) async fn name_nodes_by_role(&mut self) {
+        let Handles::Cluster(cluster) = &self.handles else {
+            return;
+        };
+        let leader = cluster.leader().await;
+        self.processes = processes_of(cluster).expect("the cluster is healthy");
+        for (name, _) in &mut self.processes {
+            if name.starts_with("journal") {
+                *name = if *name == leader { LEADER } else { FOLLOWER }.to_owned();
+            }
+        }
     }
 
     /// Sets whether the clients of later loads greet the system.

@@ -121,7 +121,7 @@ mod tests {
         let (env, parent) = (Env::real(), tempfile::tempdir().unwrap());
         let dir = WorkDir::create(&env, parent.path()).unwrap();
         for (name, bytes) in [("small.rdb", 1), ("large.rdb", LARGE_BYTES + 1)] {
-            let file = std::fs::File::create(dir.path.join(name)).unwrap();
+            let file = env.files().open(&dir.path.join(name), Mode::CreateNew).unwrap();
             file.set_len(bytes).unwrap();
         }
         let opened = open_large_rdbs(env.files().as_ref(), &dir.path);

@@ -22,7 +22,9 @@ pub(super) use part::PartialBase;
 use super::checksums;
 use bytes::Bytes;
 use error::put_error;
-use redoubt_env::files::{Files, Mode, Volume, is_out_of_space, read_small, remove_if_present, set_aside};
+use redoubt_env::files::{
+    Files, Mode, Volume, if_found, is_out_of_space, read_small, remove_if_present, set_aside,
+};
 use redoubt_env::planted;
 use redoubt_journal_storage::BASES;
 use redoubt_types::limits::BASE_CHUNK_BYTES;
@@ -270,7 +272,7 @@ impl BaseDirectory {
             let is_abandoned = *times > ABANDONED_AFTER_CALLS || (log_lacks_space && *times > 1);
             if is_abandoned && !self.held.contains_key(&name) {
                 tracing::info!(base = %name, "removed a partly received base, because its transfer was abandoned");
-                self.files.remove(&self.path(name, "part"))?;
+                self.files.remove_large(&self.path(name, "part"))?;
             }
         }
         let settled = self
@@ -332,7 +334,7 @@ impl BaseDirectory {
     fn remove_oldest_parts(&self) -> io::Result<()> {
         let parts = self.names_with("part")?;
         for name in &parts[..(parts.len() + 1).saturating_sub(PARTIAL_BASES_MAX)] {
-            self.files.remove(&self.path(*name, "part"))?;
+            self.files.remove_large(&self.path(*name, "part"))?;
         }
         Ok(())
     }
@@ -348,7 +350,9 @@ impl BaseDirectory {
         let found = part.checksum.get();
         if found != name.checksum && !planted::on("h19_unverified_base") {
             // The data is wrong, so the next attempt must start from the beginning.
-            self.files.remove(&part.path).map_err(|e| put_error(name, e))?;
+            self.files
+                .remove_large(&part.path)
+                .map_err(|e| put_error(name, e))?;
             if part.is_resumed {
                 return Err(PutError::Again(name));
             }
@@ -431,7 +435,7 @@ impl BaseDirectory {
         self.held.remove(&name);
         // Remove `sums` first: without it the base no longer counts as held.
         for extension in ["sums", "rdb", "part"] {
-            remove_if_present(&*self.files, &self.path(name, extension))?;
+            if_found(self.files.remove_large(&self.path(name, extension)))?;
         }
         self.files.sync_dir(&self.dir)
     }

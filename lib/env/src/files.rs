@@ -143,6 +143,15 @@ pub trait Files: Send + Sync {
     /// When the system call fails.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
+    /// Removes a file that may have gigabytes. Its name is gone at once. Its space may be freed later and in steps, so that the syncs of
+    /// other files don't wait. A reader that still has the file open may then find it shortened.
+    ///
+    /// # Errors
+    /// When the system call fails.
+    fn remove_large(&self, path: &Path) -> io::Result<()> {
+        self.remove(path)
+    }
+
     /// Removes a directory and its contents, not atomically. The removal is durable after [`Files::sync_dir`] of the parent.
     ///
     /// # Errors
@@ -492,6 +501,10 @@ impl Files for RealFiles {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
+    }
+
+    fn remove_large(&self, path: &Path) -> io::Result<()> {
+        crate::large_files::remove(path)
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {

@@ -12,6 +12,7 @@ pub mod blocking;
 mod child;
 mod clock;
 pub mod files;
+mod large_files;
 mod movable;
 pub mod net;
 mod open_files;

@@ -13,7 +13,7 @@ use crate::config::{
 };
 use crate::scratch::RdbContent;
 use bytes::{Buf, Bytes};
-use redoubt_env::files::{Mode, remove_if_present};
+use redoubt_env::files::{Mode, if_found};
 use redoubt_env::{Elapsed, Env, blocking};
 use redoubt_rdb::{Sketch, Transfer, TransferError};
 use redoubt_resp::info::InfoError;
@@ -275,7 +275,7 @@ fn parse_rdb(
 ) -> Result<Option<RdbContent>, LiveError> {
     // The file may hold the RDB of a server that was tried before.
     let create =
-        |path| remove_if_present(&**env.files(), path).and_then(|_| env.files().open(path, Mode::CreateNew));
+        |path| if_found(env.files().remove_large(path)).and_then(|_| env.files().open(path, Mode::CreateNew));
     let (file, mut written) = (path.map(create).transpose().map_err(LiveError::Store)?, 0);
     let (mut transfer, mut sketch, mut input) = (Transfer::default(), Sketch::default(), Bytes::new());
     while !transfer.is_whole() {

@@ -3,18 +3,15 @@
 //! A directory is in use as long as its lock is held. If a replay is killed, the next replay removes its leftover server and directory.
 
 use redoubt_env::Env;
-use redoubt_env::files::{DirLock, File, Files, Mode};
+use redoubt_env::files::{DirLock, Files};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// The prefix of a scratch directory's name.
 const PREFIX: &str = "redoubt-scratch-";
 /// The number of attempts to remove the directory of a server that is exiting.
 const REMOVALS_MAX: u32 = 50;
-/// A file system may need seconds to free the space of a file that is larger than this.
-const LARGE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// A private, locked directory. Dropping it removes the directory.
 pub(crate) struct WorkDir {
@@ -44,24 +41,16 @@ impl WorkDir {
 
 impl Drop for WorkDir {
     fn drop(&mut self) {
-        // The space of a removed file is freed when the file is closed. This thread must not wait for that, because it feeds the replicas.
-        let large = open_large_rdbs(self.env.files().as_ref(), &self.path);
         remove(&self.env, &self.path);
-        if !large.is_empty() {
-            let _closed_here_on_failure = self.env.spawn_thread("rdb-remove", move || drop(large));
-        }
     }
-}
-
-fn open_large_rdbs(files: &dyn Files, dir: &Path) -> Vec<Arc<dyn File>> {
-    let names = files.list(dir).unwrap_or_default();
-    let rdbs = names.iter().filter(|name| name.ends_with(".rdb"));
-    let opened = rdbs.filter_map(|name| files.open(&dir.join(name), Mode::Read).ok());
-    Vec::from_iter(opened.filter(|file| file.len().is_ok_and(|bytes| bytes > LARGE_BYTES)))
 }
 
 /// Removes a directory and its contents. It retries, because a server that was just killed may still create a file.
 fn remove(env: &Env, dir: &Path) {
+    let names = env.files().list(dir).unwrap_or_default();
+    for rdb in names.iter().filter(|name| name.ends_with(".rdb")) {
+        let _removed_with_the_directory = env.files().remove_large(&dir.join(rdb));
+    }
     for _ in 0..REMOVALS_MAX {
         match env.files().remove_dir(dir) {
             Err(e) if e.kind() == ErrorKind::DirectoryNotEmpty => {}
@@ -110,24 +99,4 @@ fn processes_in(files: &dyn Files, dir: &Path) -> Vec<u32> {
     let pids = pids.iter().filter_map(|name| name.parse::<u32>().ok());
     pids.filter(|pid| std::fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd == dir))
         .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_large_rdb_is_opened_for_its_removal_and_its_name_is_gone_at_once() {
-        let (env, parent) = (Env::real(), tempfile::tempdir().unwrap());
-        let dir = WorkDir::create(&env, parent.path()).unwrap();
-        for (name, bytes) in [("small.rdb", 1), ("large.rdb", LARGE_BYTES + 1)] {
-            let file = env.files().open(&dir.path.join(name), Mode::CreateNew).unwrap();
-            file.set_len(bytes).unwrap();
-        }
-        let opened = open_large_rdbs(env.files().as_ref(), &dir.path);
-        let sizes = Vec::from_iter(opened.iter().map(|file| file.len().unwrap()));
-        assert_eq!(sizes, [LARGE_BYTES + 1]);
-        drop(dir);
-        assert!(env.files().list(parent.path()).unwrap().is_empty());
-    }
 }

@@ -85,6 +85,11 @@ impl Files for SharedFiles {
         self.files.remove(path)
     }
 
+    fn remove_large(&self, path: &Path) -> io::Result<()> {
+        self.handles.detach(path);
+        self.files.remove_large(path)
+    }
+
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
         self.handles.detach(dir);
         self.files.remove_dir(dir)

@@ -83,6 +83,8 @@ pub(super) struct Stream<S> {
     peer: Option<Arc<Peer>>,
     /// How many bytes of a pending write the TLS session holds already.
     buffered_bytes: usize,
+    /// The error of a read. It is reported after the bytes that arrived before it.
+    read_error: Option<io::Error>,
 }
 
 impl<S: Unpin> Stream<S> {
@@ -91,6 +93,7 @@ impl<S: Unpin> Stream<S> {
             inner,
             peer,
             buffered_bytes: 0,
+            read_error: None,
         }
     }
 
@@ -121,7 +124,19 @@ impl<S: AsyncRead + Unpin> AsyncRead for Stream<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.while_open(cx, Direction::Read, |inner, cx| inner.poll_read(cx, buf))
+        // The session reports a bad record before the good records of the same read. Redis 8.8 sends such a record after a whole RDB.
+        let filled = buf.filled().len();
+        loop {
+            let polled = self.while_open(cx, Direction::Read, |inner, cx| inner.poll_read(cx, buf));
+            if buf.filled().len() > filled {
+                return polled;
+            }
+            match (self.read_error.take(), polled) {
+                (Some(error), _) => return Poll::Ready(Err(error)),
+                (None, Poll::Ready(Err(error))) => self.read_error = Some(error),
+                (None, polled) => return polled,
+            }
+        }
     }
 }
 
@@ -155,5 +170,54 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Stream<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.while_open(cx, Direction::Write, AsyncWrite::poll_shutdown)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio_rustls::rustls::pki_types::PrivateKeyDer;
+    use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
+    use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+    #[tokio::test]
+    async fn the_bytes_before_a_bad_record_are_read_before_its_error() {
+        let made = rcgen::generate_simple_self_signed(["server".to_owned()]).unwrap();
+        let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+        let mut roots = RootCertStore::empty();
+        roots.add(made.cert.der().clone()).unwrap();
+        let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
+        let server =
+            ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
+        let server = server.unwrap().with_no_client_auth();
+        let server = server
+            .with_single_cert(vec![made.cert.der().clone()], key)
+            .unwrap();
+        let client = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let client = client
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let (near, far) = tokio::io::duplex(64 * 1024);
+        let (client, server) = tokio::join!(
+            TlsConnector::from(Arc::new(client)).connect("server".try_into().unwrap(), near),
+            TlsAcceptor::from(Arc::new(server)).accept(far)
+        );
+        let (mut client, mut server) = (Stream::new(client.unwrap(), None), server.unwrap());
+
+        server.write_all(&[7; 100]).await.unwrap();
+        let bad_record = [&[23, 3, 3, 0, 32][..], &[0; 32]].concat();
+        server.get_mut().0.write_all(&bad_record).await.unwrap();
+
+        for _ in 0..2 {
+            let mut half = [0; 50];
+            client.read_exact(&mut half).await.unwrap();
+            assert_eq!(half, [7; 50]);
+        }
+        assert_eq!(
+            client.read_u8().await.unwrap_err().kind(),
+            io::ErrorKind::InvalidData
+        );
     }
 }

@@ -18,28 +18,35 @@ const SMALL_BYTES_MAX: u64 = 4 * STEP_BYTES;
 /// The pause after a step is this many times as long as the step. So the syncs have the disk for most of the time.
 const PAUSE_FACTOR: u32 = 3;
 
+/// The `statfs` types of ext4, XFS, overlayfs and tmpfs. Other file systems, such as sshfs, may not count a file's names.
+const COUNT_NAMES: [u32; 4] = [0xef53, 0x5846_5342, 0x794c_7630, 0x0102_1994];
+
 /// A process frees one file at a time.
 static FREEING: Mutex<()> = Mutex::new(());
 
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     if let Some(file) = unlink(path)? {
-        // After an error the file is closed, which frees the rest at once.
+        // Closing the file frees the space that the steps have left.
         let thread = std::thread::Builder::new().name("free-space".to_owned());
         let _detached = thread.spawn(move || free_in_steps(&file));
     }
     Ok(())
 }
 
-/// Removes the name `path`. Returns the file if it is large and has no other name.
+/// Removes the name `path`. Returns the file if it is large.
 fn unlink(path: &Path) -> io::Result<Option<File>> {
     let is_large = fs::symlink_metadata(path)?.len() > SMALL_BYTES_MAX;
     let file = is_large.then(|| OpenOptions::new().write(true).open(path));
     fs::remove_file(path)?;
-    let has_no_name = |file: &File| file.metadata().is_ok_and(|it| it.nlink() == 0);
-    Ok(file.and_then(Result::ok).filter(has_no_name))
+    Ok(file.and_then(Result::ok))
 }
 
+/// Shortens a file that has no name any more.
 fn free_in_steps(file: &File) -> io::Result<()> {
+    let kind = rustix::fs::fstatfs(file)?.f_type as u32;
+    if !COUNT_NAMES.contains(&kind) || file.metadata()?.nlink() > 0 {
+        return Ok(());
+    }
     let _turn = lock(&FREEING);
     let mut len = file.metadata()?.len();
     while len > 0 {
@@ -59,7 +66,7 @@ mod tests {
 
     #[test]
     fn a_large_file_loses_its_name_at_once_and_its_bytes_later() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let path = dir.path().join("base.rdb");
         File::create(&path).unwrap().set_len(LARGE_BYTES).unwrap();
         let file = unlink(&path).unwrap().unwrap();
@@ -81,7 +88,9 @@ mod tests {
         fs::hard_link(&backup, &hard).unwrap();
         std::os::unix::fs::symlink(&backup, &symbolic).unwrap();
         for link in [hard, symbolic] {
-            assert!(unlink(&link).unwrap().is_none());
+            if let Some(file) = unlink(&link).unwrap() {
+                free_in_steps(&file).unwrap();
+            }
             assert!(!link.exists());
         }
         assert_eq!(fs::metadata(&backup).unwrap().len(), LARGE_BYTES);

@@ -41,16 +41,17 @@ impl WorkDir {
 
 impl Drop for WorkDir {
     fn drop(&mut self) {
+        // An orphan is not removed in this way, because another user of the host may have made it, and may replace it with a link.
+        let names = self.env.files().list(&self.path).unwrap_or_default();
+        for rdb in names.iter().filter(|name| name.ends_with(".rdb")) {
+            let _removed_with_the_directory = self.env.files().remove_large(&self.path.join(rdb));
+        }
         remove(&self.env, &self.path);
     }
 }
 
 /// Removes a directory and its contents. It retries, because a server that was just killed may still create a file.
 fn remove(env: &Env, dir: &Path) {
-    let names = env.files().list(dir).unwrap_or_default();
-    for rdb in names.iter().filter(|name| name.ends_with(".rdb")) {
-        let _removed_with_the_directory = env.files().remove_large(&dir.join(rdb));
-    }
     for _ in 0..REMOVALS_MAX {
         match env.files().remove_dir(dir) {
             Err(e) if e.kind() == ErrorKind::DirectoryNotEmpty => {}
@@ -66,8 +67,11 @@ fn remove(env: &Env, dir: &Path) {
 /// Kills the scratch servers below `dir` whose replay is gone, and removes their directories.
 pub(crate) fn remove_orphans(env: &Env, dir: &Path) {
     let names = env.files().list(dir).unwrap_or_default();
-    for name in names.iter().filter(|n| n.starts_with(PREFIX)) {
-        let dir = dir.join(name);
+    let dirs = names
+        .iter()
+        .filter(|n| n.starts_with(PREFIX))
+        .map(|name| dir.join(name));
+    for dir in dirs.filter(|dir| !dir.is_symlink()) {
         match env.files().lock_dir(&dir) {
             Ok(_lock) => {
                 for pid in processes_in(env.files().as_ref(), &dir) {
@@ -99,4 +103,27 @@ fn processes_in(files: &dyn Files, dir: &Path) -> Vec<u32> {
     let pids = pids.iter().filter_map(|name| name.parse::<u32>().ok());
     pids.filter(|pid| std::fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd == dir))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use redoubt_env::files::Mode;
+
+    #[test]
+    fn an_orphan_is_removed_but_a_link_is_not_followed() {
+        let (env, parent) = (Env::real(), tempfile::tempdir().unwrap());
+        let (files, path) = (env.files(), |name: &str| parent.path().join(name));
+        for dir in ["backups", "redoubt-scratch-orphan"].map(path) {
+            files.create_dir(&dir).unwrap();
+            files.open(&dir.join("dump.rdb"), Mode::CreateNew).unwrap();
+        }
+        std::os::unix::fs::symlink(path("backups"), path("redoubt-scratch-link")).unwrap();
+        remove_orphans(&env, parent.path());
+        assert_eq!(
+            files.list(parent.path()).unwrap(),
+            ["backups", "redoubt-scratch-link"]
+        );
+        assert_eq!(files.list(&path("backups")).unwrap(), ["dump.rdb"]);
+    }
 }

@@ -40,7 +40,7 @@ pub(crate) struct CompactionFlags {
     /// Maximum upload rate of a new base. Unlimited by default. Also accepted as --fold-bytes-per-second.
     #[arg(long, alias = "fold-bytes-per-second", value_name = "N", value_parser = bytes(clap::value_parser!(u64).range(RATE_MIN..)))]
     compact_bytes_per_second: Option<u64>,
-    /// The user that logs in to a live server to compare its data with a new base. It needs PSYNC, REPLCONF and PING.
+    /// The user that logs in to a live server to compare its data with a new base. It needs PSYNC, REPLCONF, INFO and PING.
     #[arg(long, value_name = "NAME", requires = "replica_password_file")]
     pub(crate) replica_user: Option<String>,
     /// File with the password of --replica-user, or of the default user. Only the cells' servers get it, and replicas that have sent it

@@ -4,6 +4,7 @@ use super::cluster::{COMPACTION_TIMEOUT, Cluster, SAMPLE_EVERY, Sample};
 use super::dataset::Dataset;
 use super::report::Report;
 use super::stock::Stock;
+use redoubt_tests::ensure;
 use std::cell::Cell;
 use std::time::Instant;
 
@@ -68,14 +69,25 @@ pub(super) async fn under_load(cluster: &mut Cluster, share: f64, report: &mut R
     let rate = writer.full_rate().await? * share;
     let watching = async {
         let (mut bases, began) = (vec![cluster.sample().await?.base], Instant::now());
+        // The leader still reports an upload for a moment after its base is committed.
+        let mut is_upload_new = false;
         // The first base ends the stream that the full rate has left.
         let before = loop {
             tokio::time::sleep(SAMPLE_EVERY).await;
             let sample = cluster.sample().await?;
-            bases.extend((bases.last() != Some(&sample.base)).then_some(sample.base));
-            if (bases.len() > 2 && sample.is_uploading) || began.elapsed() > COMPACTION_TIMEOUT {
+            if bases.last() != Some(&sample.base) {
+                bases.push(sample.base);
+                is_upload_new = false;
+            }
+            is_upload_new |= !sample.is_uploading;
+            if bases.len() > 2 && sample.is_uploading && is_upload_new {
                 break sample;
             }
+            let is_in_time = began.elapsed() < COMPACTION_TIMEOUT;
+            ensure(
+                is_in_time,
+                format!("no third upload after {COMPACTION_TIMEOUT:?}"),
+            )?;
         };
         is_over.set(true);
         Ok(before)

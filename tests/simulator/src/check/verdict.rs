@@ -44,7 +44,7 @@ pub(crate) fn check_outage(cluster: &Cluster, writer: &Writer) {
         .rev()
         .take_while(|survey| survey.began >= failing_since + NOTICE_BOUND);
     // A write that began before the survey may still be on its way over a slow link.
-    let lag = WRITER_LAG + cluster.monitor.first_write_delay();
+    let lag = WRITER_LAG + cluster.monitor.first_write_delay() + quota_delay(cluster, writer);
     for survey in late.filter(|survey| survey.ended + lag <= now) {
         machine::count("a writer fails for 5 s");
         let is_well = |it: &&Journal| survey.is_well(&it.name) && !seems_unused(cluster, it, survey);
@@ -57,6 +57,13 @@ pub(crate) fn check_outage(cluster: &Cluster, writer: &Writer) {
             ));
         }
     }
+}
+
+/// Returns how long a named journal's rate quota delays the largest write. After an outage, the first write may wait behind that one.
+fn quota_delay(cluster: &Cluster, writer: &Writer) -> Duration {
+    let is_named = writer.journals.iter().any(|it| !it.name.is_default());
+    let rate = cluster.setup.bytes_per_second.filter(|_| is_named);
+    Duration::from_millis(rate.map_or(0, |rate| 1000 * cluster.setup.value_bytes_max / rate))
 }
 
 /// Nodes with named journals always carry `default`. Until a cell gets its first epoch, they may not know that `default` has cells.

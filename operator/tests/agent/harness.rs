@@ -6,9 +6,9 @@ use redoubt_agent::{AgentSite, Agents};
 use redoubt_env::Env;
 use redoubt_executor::{Executor, ExecutorFlags, Failure, Weight};
 use redoubt_security::{ClusterTls, Reloads};
-use redoubt_tests::{Program, eventually};
+use redoubt_tests::{Program, eventually, send_signal};
 use redoubt_workload::{Action, Container, Site, Status, Token};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -126,7 +126,7 @@ impl Host {
     }
 
     pub(super) fn signal(&self, name: &str, process: &str, signal: Signal) {
-        kill_process(Pid::from_raw(self.pid(name, process)).unwrap(), signal).unwrap();
+        send_signal(self.pid(name, process) as u32, signal).unwrap();
     }
 }
 

@@ -12,7 +12,7 @@ use super::probe::Probe;
 use super::{array_items, as_text, dns, shell, spawn, volume};
 use crate::lab::output_of;
 use redoubt_tests::binary;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt;
@@ -219,7 +219,7 @@ impl Container {
 
     fn signal(&self, signal: Signal) {
         if let Some(pid) = self.child.as_ref().and_then(Child::id) {
-            kill_process(Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
+            redoubt_tests::send_signal(pid, signal).unwrap();
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{WAIT_TIMEOUT, output_of, script};
 use redis::aio::MultiplexedConnection;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::ffi::OsStr;
 use std::net::{IpAddr, SocketAddr};
@@ -179,7 +179,7 @@ impl Host {
             }
             for pid in pids {
                 // The process may have ended by itself.
-                let _ = kill_process(pid, signal);
+                let _ = redoubt_tests::send_signal(pid.as_raw_pid() as u32, signal);
                 signalled.push(pid);
             }
         }

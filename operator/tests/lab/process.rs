@@ -1,8 +1,8 @@
 //! Starts agents and other programs on hosts, and finds the processes that agents have started.
 
 use super::{Host, Lab, WAIT_TIMEOUT, wait_for};
-use redoubt_tests::{binary, eventually};
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use redoubt_tests::{binary, eventually, send_signal};
+use rustix::process::{Pid, Signal, test_kill_process};
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -118,7 +118,7 @@ impl Process {
 
     /// Sends a signal, unless the process has ended.
     pub(crate) fn signal(&self, signal: Signal) {
-        let _ = kill_process(self.pid, signal);
+        let _ = send_signal(self.pid.as_raw_pid() as u32, signal);
     }
 
     pub(crate) fn freeze(&self) {

@@ -359,8 +359,7 @@ impl DevCluster {
             .component(name)
             .pid
             .unwrap_or_else(|| panic!("{name} is dead"));
-        let raw = Pid::from_raw(pid as i32).expect("a process id");
-        kill_process(raw, signal).unwrap_or_else(|e| panic!("{name} (pid {pid}): {e}"));
+        crate::send_signal(pid, signal).unwrap_or_else(|e| panic!("{name} (pid {pid}): {e}"));
         pid
     }
 

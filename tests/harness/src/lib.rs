@@ -37,6 +37,7 @@ mod restore;
 mod scrape;
 mod server;
 pub mod sharded;
+mod signal;
 mod usage;
 mod versions;
 mod waits;
@@ -73,6 +74,7 @@ pub use redoubt_test_server::{REDIS_SERVER, ensure, eventually};
 pub use restore::{assert_any_moment_is_restored, assert_restored, restore};
 pub use scrape::Scrape;
 pub use server::{Server, config_set, connect, info_field, master_offset, try_connect, try_connect_as};
+pub use signal::send_signal;
 pub use usage::Usage;
 pub use versions::{bloom_module, next_server, stock_server};
 pub use waits::{

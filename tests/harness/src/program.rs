@@ -1,5 +1,6 @@
 //! Runs a single Redoubt program without `redoubt dev up`.
 
+use crate::signal::{describe_threads, send_signal, state_and_parent};
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -69,26 +70,6 @@ pub(crate) fn scratch_servers(dir: &Path) -> Vec<u32> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
     pids.filter(is_scratch).collect()
-}
-
-/// Reads the state and the parent's id from the directory of a process or thread in /proc.
-fn state_and_parent(dir: &Path) -> Option<(char, u32)> {
-    let stat = std::fs::read_to_string(dir.join("stat")).ok()?;
-    let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-    Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
-}
-
-/// Returns a line for each thread of a process: its name, its state, and the kernel function in which it waits.
-fn describe_threads(pid: u32) -> String {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
-        .into_iter()
-        .flatten();
-    let lines = threads.flatten().map(|thread| {
-        let read = |file| std::fs::read_to_string(thread.path().join(file)).unwrap_or_default();
-        let state = state_and_parent(&thread.path()).map_or('?', |(state, _)| state);
-        format!("{} {state} {}\n", read("comm").trim(), read("wchan"))
-    });
-    lines.collect()
 }
 
 /// Sends SIGKILL, unless the process has ended already.
@@ -191,8 +172,7 @@ impl Program {
 
     /// Sends a signal to the program.
     pub fn signal(&self, signal: Signal) {
-        let pid = Pid::from_raw(self.pid() as i32).expect("a process id");
-        kill_process(pid, signal).expect("the program can be signalled");
+        send_signal(self.pid(), signal).expect("the program can be signalled");
     }
 
     /// Sends SIGTERM and waits for the exit.
@@ -217,19 +197,6 @@ impl Program {
             return;
         };
         self.signal(Signal::STOP);
-        let is_running = || {
-            let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
-                .into_iter()
-                .flatten();
-            let mut states = threads
-                .flatten()
-                .filter_map(|thread| state_and_parent(&thread.path()));
-            states.any(|(state, _)| !matches!(state, 'T' | 'Z'))
-        };
-        let end = std::time::Instant::now() + Duration::from_secs(2);
-        while is_running() && std::time::Instant::now() < end {
-            std::thread::sleep(Duration::from_millis(1));
-        }
         for server in scratch_servers(Path::new("/")) {
             let found = state_and_parent(Path::new(&format!("/proc/{server}")));
             if found.is_some_and(|(_, parent)| parent == pid) {
@@ -249,16 +216,6 @@ impl Program {
             panic!("the program of {log} goes on after {timeout:?}. Its threads:\n{threads}")
         });
         ended.expect("the program ends")
-    }
-
-    /// Sends SIGSTOP, and waits until it has taken effect.
-    pub async fn suspend(&self) {
-        self.signal(Signal::STOP);
-        crate::eventually("a stopped process", Duration::from_secs(10), || async {
-            let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap_or_default();
-            crate::ensure(stat.contains(") T "), stat)
-        })
-        .await;
     }
 
     /// Whether the program has exited.

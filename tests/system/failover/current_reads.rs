@@ -235,7 +235,7 @@ async fn each_of_a_hundred_users_reads_with_its_own_current_rights() {
 async fn h33_a_standby_without_proof_gives_the_masters_answer_or_none() {
     let cells = Cells::start(CellOptions::default(), "--release-deadline-ms 2000").await;
     cells.read_own_writes(1).await;
-    cells.standby.replay.program().suspend().await;
+    cells.standby.replay.pause();
     assert_eq!(cells.read_own_writes(5).await, [0, 5]);
     cells.standby.replay.resume();
     cells.assert_own_replies("GET n", "$1|6|").await;
@@ -244,7 +244,7 @@ async fn h33_a_standby_without_proof_gives_the_masters_answer_or_none() {
     writer.assert_replies("GET n", "$1|6|", SOON).await;
     let mut old_reader = RawClient::connect(cells.port).await;
     old_reader.assert_replies("GET n", "$1|6|", SOON).await;
-    cells.nodes.program(0).suspend().await;
+    cells.nodes.program(0).signal(Signal::STOP);
     // Under its lease, the master could still answer for a key without a pending write.
     writer.send(&[b"INCR", b"n"]).await;
     wait_for_value(&connect(cells.master.server_port).await, "n", "7", SOON).await;

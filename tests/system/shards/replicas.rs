@@ -393,7 +393,7 @@ async fn a_standby_has_its_own_users_while_settings_are_off_and_answers_without_
         &["-ERR this CLIENT KILL"],
     );
 
-    dataset.nodes.program(0).suspend().await;
+    dataset.nodes.program(0).signal(rustix::process::Signal::STOP);
     let answers = replies(standby.port, "PING|ROLE|SLOWLOG LEN").await;
     assert_contains(&answers, &["+PONG|*5|$5|slave|", "|-LOADING"]);
 }

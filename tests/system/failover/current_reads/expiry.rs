@@ -24,7 +24,7 @@ async fn extend_deadlines_without_a_commit(cells: &Cells, has_field_deadlines: b
             writes.cmd("HPEXPIRE").arg(("h", ms, "FIELDS", 1, "f"));
         }
         writes.set("ms", ms).exec_async(&mut proxy).await.unwrap();
-        cells.master.proxy.program().suspend().await;
+        cells.master.proxy.pause();
         let mut is_in_time: bool = query(&mut server, words_of("PEXPIRE k 600000")).await;
         if has_field_deadlines {
             is_in_time &=

@@ -3,7 +3,7 @@
 //! All processes use the loopback interface of the test's private network. The processes of each *host* have their own user id, so a routing
 //! rule can drop their packets to another host's ports. Clients always reach every host.
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::io::Write;
 use std::process::{Command, Stdio};
 
@@ -85,7 +85,7 @@ impl Fault {
 
     fn signal(&self, signal: Signal) {
         for pid in &self.victim.pids {
-            kill_process(Pid::from_raw(*pid as i32).unwrap(), signal).unwrap();
+            redoubt_tests::send_signal(*pid, signal).unwrap();
         }
     }
 

@@ -272,7 +272,11 @@ impl BaseDirectory {
             let is_abandoned = *times > ABANDONED_AFTER_CALLS || (log_lacks_space && *times > 1);
             if is_abandoned && !self.held.contains_key(&name) {
                 tracing::info!(base = %name, "removed a partly received base, because its transfer was abandoned");
-                self.files.remove_large(&self.path(name, "part"))?;
+                // The log can't wait for space that is freed in steps.
+                match log_lacks_space {
+                    true => self.files.remove(&self.path(name, "part"))?,
+                    false => self.files.remove_large(&self.path(name, "part"))?,
+                }
             }
         }
         let settled = self

@@ -49,7 +49,7 @@ impl PartialFile {
 
 impl Drop for PartialFile {
     fn drop(&mut self) {
-        let _absent = self.env.files().remove(&self.path);
+        let _absent = self.env.files().remove_large(&self.path);
     }
 }
 

@@ -42,6 +42,8 @@ pub struct Pressure {
     passed: AtomicU64,
     /// The value of `passed` when the newest answered barrier was sent.
     passed_at_barrier: AtomicU64,
+    /// The value of `passed` after the newest batch of a shared connection.
+    passed_at_batch: AtomicU64,
     /// Notified at each barrier.
     barrier_replied: Notify,
 }
@@ -82,6 +84,7 @@ impl Pressure {
             is_active: watch::Sender::new(false),
             passed: AtomicU64::new(0),
             passed_at_barrier: AtomicU64::new(0),
+            passed_at_batch: AtomicU64::new(0),
             barrier_replied: Notify::new(),
         }
     }
@@ -178,6 +181,24 @@ impl Pressure {
     /// Records that `bytes` of requests were forwarded.
     pub(crate) fn passed(&self, bytes: usize) {
         self.passed.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Works like [`Pressure::passed`], for a batch that ends with a barrier.
+    pub(crate) fn passed_batch(&self, bytes: usize) {
+        self.passed(bytes);
+        self.passed_at_batch.fetch_max(self.mark().0, Ordering::Relaxed);
+    }
+
+    /// Waits until a barrier after the batches that were forwarded so far is answered. Returns the server's offset. Cancel-safe.
+    pub(crate) async fn written_after_batches(&self) -> Offset {
+        let mark = self.passed_at_batch.load(Ordering::Relaxed);
+        loop {
+            let barrier_replied = self.barrier_replied.notified();
+            if self.passed_at_barrier.load(Ordering::Acquire) >= mark {
+                return self.lock().written;
+            }
+            barrier_replied.await;
+        }
     }
 
     /// Whether requests may be forwarded before the next barrier.

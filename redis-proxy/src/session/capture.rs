@@ -5,10 +5,11 @@
 //! (H12), and it passes all bytes on unchanged. Clients are held back while capture is down or too far ahead of the journal.
 //!
 //! The bytes pass through [`link`], [`overlap`] and [`buffer`], in that order. The loop in this file then moves them to
-//! [`append`](crate::session::append), as often as `pacing` allows.
+//! [`append`](crate::session::append), as often as `pacing` and `gather` allow.
 
 pub mod acks;
 pub mod buffer;
+mod gather;
 pub mod link;
 pub mod overlap;
 mod pacing;
@@ -21,10 +22,11 @@ use crate::session::{EndReason, Session};
 use acks::Acks;
 use buffer::DoubleBuffer;
 use futures_util::FutureExt;
+use gather::Gathering;
 use link::{AttachError, Link, Target};
 use pacing::Pacing;
 use redoubt_env::net::BoxFuture;
-use redoubt_env::{Env, planted};
+use redoubt_env::{Env, planted, simulation};
 use redoubt_types::limits::ACK_EVERY;
 use redoubt_types::warning::Topic;
 use redoubt_types::{BootTime, Offset};
@@ -174,7 +176,7 @@ impl Capture {
                     if !std::mem::replace(&mut ack_is_due, true) {
                         ack_timer.set(env.sleep(ACK_PAUSE));
                     }
-                    Ok(())
+                    self.gather_writes().await
                 }
                 WakeReason::Appended(Err(reason)) => Err(reason),
                 WakeReason::AckTimer => {
@@ -193,6 +195,31 @@ impl Capture {
             let (captured, committed) = (self.buffer.captured(), self.buffer.committed());
             session.pressure.capture(captured, committed, down);
         }
+    }
+
+    /// Call this after a commit. If writes have waited for that commit, it reads the effects that should share their append.
+    async fn gather_writes(&mut self) -> Result<(), EndReason> {
+        let start = self.buffer.committed();
+        let is_pipelined = self.pacing.next_append_at().is_some();
+        if is_pipelined || start < self.buffer.due_end() || !self.buffer.can_swap() {
+            return Ok(());
+        }
+        let env = self.env.clone();
+        let reading = async {
+            let mut gathering = Gathering::new(start);
+            while self.buffer.may_read()
+                && let Source::Link(link) = &mut self.source
+                && gathering
+                    .expects_more(&self.session.pressure, self.buffer.captured())
+                    .await
+            {
+                simulation::reached("an append gathers writes");
+                let read = link.read(self.buffer.space()).await;
+                self.handle_read(read)?;
+            }
+            Ok(())
+        };
+        env.timeout(gather::WAIT_MAX, reading).await.unwrap_or(Ok(()))
     }
 
     /// Sends the entries that are due. If more entries wait only for their time, it returns that time.

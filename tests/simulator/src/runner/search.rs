@@ -72,6 +72,7 @@ const RARE_PATHS: &[&str] = &[
     "a write comes after its slot has moved",
     "a writer fails for 5 s",
     "a wrong base is refused",
+    "an append gathers writes",
     "an archive is compared",
     "an editlog ends early",
     "an instance settles",

@@ -129,7 +129,7 @@ impl BatchSender {
             .into_iter()
             .for_each(|slot| clients.queue_for_reading(slot));
         if self.probed || !server.outbound.is_empty() {
-            self.session.pressure.passed(server.outbound.len());
+            self.session.pressure.passed_batch(server.outbound.len());
             server.send_barrier();
         }
     }

@@ -46,9 +46,16 @@ async fn count(callgrind: &Callgrind, load: Load) -> Result<(f64, [f64; 3]), Str
         system.target_without_keys(load.bytes),
         system.journal().expect("a cluster"),
     );
-    system.name_nodes_by_role().await;
-    let mut processes = system.processes();
-    processes.retain(|(name, _)| ROLES.iter().any(|role| name.starts_with(role)));
+    let write = async |timing| {
+        let clients = ClientSet::connect(target, load.clients).await;
+        let run = clients.run(load, target, timing, &[]).await;
+        run.first_wrong.map_or(Ok(()), Err)
+    };
+    let processes = processes_with_roles(&mut system).await;
+    try_join_all(processes.iter().map(|(_, pid)| callgrind.begin(*pid))).await?;
+    write(TRANSLATION).await?;
+    // The translation can stall the leader for so long that another node is elected.
+    let processes = processes_with_roles(&mut system).await;
     let take_counts = async || {
         let counts = try_join_all(processes.iter().map(|(_, pid)| callgrind.take_count(*pid))).await?;
         let of = |role| {
@@ -58,13 +65,6 @@ async fn count(callgrind: &Callgrind, load: Load) -> Result<(f64, [f64; 3]), Str
         };
         Ok::<_, String>((ROLES.map(of), Instant::now()))
     };
-    let write = async |timing| {
-        let clients = ClientSet::connect(target, load.clients).await;
-        let run = clients.run(load, target, timing, &[]).await;
-        run.first_wrong.map_or(Ok(()), Err)
-    };
-    try_join_all(processes.iter().map(|(_, pid)| callgrind.begin(*pid))).await?;
-    write(TRANSLATION).await?;
     let (from, (_, began)) = (tail(&journal).await?, take_counts().await?);
     write(COUNTED).await?;
     let (busy, paused) = take_counts().await?;
@@ -78,4 +78,12 @@ async fn count(callgrind: &Callgrind, load: Load) -> Result<(f64, [f64; 3]), Str
         appends,
         std::array::from_fn(|role| busy[role] - scale * idle[role]),
     ))
+}
+
+/// Returns the name and id of each process that has one of [`ROLES`] now.
+async fn processes_with_roles(system: &mut System) -> Vec<(String, u32)> {
+    system.name_nodes_by_role().await;
+    let mut processes = system.processes();
+    processes.retain(|(name, _)| ROLES.iter().any(|role| name.starts_with(role)));
+    processes
 }

@@ -22,6 +22,8 @@ CLIENTS := $(TARGET)/clients
 TOOLS := $(TARGET)/tools
 FETCH := tests/fetch-tools $(TOOLS)
 export PATH := $(abspath $(TOOLS))/bin:$(PATH)
+# If set, the packages and the simulator are built with profile-guided optimization.
+TUNED ?=
 # More arguments for the test runner, such as TESTS='-E "test(adopt)"'.
 TESTS ?=
 # The crate that `make unit` tests, with or without `redoubt-`.
@@ -60,10 +62,14 @@ up: servers
 	$(CARGO) build --release $(PROGRAMS)
 	$(TARGET)/release/redoubt dev up --cells 2 --front --dir $(DIR) $(if $(PORT_BASE),--port-base $(PORT_BASE))
 
-help.packages = build an archive and a Debian package of all programs, into $(TARGET)/packages
-packages:
+help.packages = build an archive and a Debian package of all programs, into $(TARGET)/packages (TUNED=1 for faster programs and a longer build)
+packages: $(if $(TUNED),servers)
 	$(CARGO) build --profile dist $(PROGRAMS) --package redoubt-agent --package redoubt-operator
-	packaging/build $(TARGET)/dist $(TARGET)/packages
+ifneq ($(TUNED),)
+	@$(FETCH) llvm-profdata
+	CARGO="$(CARGO)" packaging/build-tuned $(TARGET)/dist $(TARGET)/tuned
+endif
+	packaging/build $(TARGET)/$(if $(TUNED),tuned/bin,dist) $(TARGET)/packages
 
 help.down = stop that cluster from another terminal, or stop the processes that a killed `make up` left running
 down:

@@ -111,8 +111,6 @@ release:
 SIMULATE_TIME ?= 10m
 SEED ?=
 FOCUS ?=
-# If set, the simulator is built with profile-guided optimization, for long searches.
-TUNED ?=
 # The simulator is optimized like a release, but has the planted bugs and all assertions.
 SIMULATOR := $(TARGET)/$(if $(TUNED),tuned-)simulator/redoubt-simulator
 BUILD_SIMULATOR := $(CARGO) build --workspace --bin redoubt-simulator --features redoubt-env/planted-bugs

@@ -41,6 +41,16 @@ pub(crate) fn busy_seconds() -> f64 {
     (total - idle) / rustix::param::clock_ticks_per_second() as f64
 }
 
+/// Returns the CPU seconds that a hypervisor has given to other guests so far, while this machine had work.
+pub(crate) fn stolen_seconds() -> f64 {
+    let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+    let ticks = stat
+        .split_whitespace()
+        .nth(8)
+        .and_then(|field| field.parse().ok());
+    ticks.unwrap_or(0.0) / rustix::param::clock_ticks_per_second() as f64
+}
+
 /// Returns user time plus system time, in seconds. Reads the user time from field number `first` of `/proc/PID/stat`, and the system time
 /// from the next field. The fields are numbered from 1, as in the man page.
 fn time(pid: u32, first: usize) -> Option<f64> {

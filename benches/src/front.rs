@@ -1,7 +1,7 @@
 //! Measures what it costs to keep clients: the delay of a handover, the rates of the serving cell's clients, and a front beside HAProxy.
 
 use crate::connections::raise_open_file_limit;
-use crate::cpu::{busy_seconds, processes_of};
+use crate::cpu::{busy_seconds, processes_of, stolen_seconds};
 use crate::load::{ClientSet, Load, Run, Target, Test, Timing, add_user, fill, ms};
 use crate::open::mib;
 use crate::targets::goals::Goals;
@@ -20,6 +20,8 @@ const TIMING: Timing = Timing {
     warm_up: Duration::from_millis(500),
     measured: Duration::from_secs(2),
 };
+/// The load goes on for this long after a handover, so that every client has opened its own connection to the new master.
+const AFTER_HANDOVER: Duration = Duration::from_secs(3);
 const SOON: Duration = Duration::from_secs(30);
 const DELAY_MS_MAX: f64 = 500.0;
 const RATE_RATIO_MIN: f64 = 0.9;
@@ -90,14 +92,16 @@ async fn handovers(goals: &mut Goals) -> Result<(), String> {
             .arg("proxy", "--keep-clients=all"),
     )
     .await;
-    let mut table =
-        markdown("1,000 clients at | busy cores before a handover | longest delay of each handover, ms");
+    let mut table = markdown(
+        "1,000 clients at | busy cores before a handover | longest delay of each handover, ms | CPU time that other guests took, ms",
+    );
     for (place, proxy) in [
         ("a front", "front-1"),
         ("the serving cell", "proxy-1"),
         ("the standby", "proxy-2"),
     ] {
         let (target, mut longest, mut busy) = (target(cluster.port(proxy)), Vec::new(), Vec::new());
+        let mut stolen = Vec::new();
         for _ in 0..ROUNDS {
             hand_over(&cluster, "proxy-1").await;
             let clients = ClientSet::connect(target, CLIENTS).await;
@@ -105,14 +109,21 @@ async fn handovers(goals: &mut Goals) -> Result<(), String> {
                 let before = busy_seconds();
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 busy.push(busy_seconds() - before);
+                let before = stolen_seconds();
                 hand_over(&cluster, "proxy-2").await;
-                tokio::time::sleep(Duration::from_secs(1)).await;
+                tokio::time::sleep(AFTER_HANDOVER).await;
+                stolen.push((stolen_seconds() - before) * 1e3);
             };
             let load = Load::new(Test::Mix, CLIENTS, BYTES).at_rate(RATE);
             longest.push(ms(&clients.run_during(load, target, event).await?.0, 1.0));
         }
         let busy = median_of(busy);
-        table.add_row([place.to_owned(), format!("{busy:.1}"), format!("{longest:.0?}")]);
+        table.add_row([
+            place.to_owned(),
+            format!("{busy:.1}"),
+            format!("{longest:.0?}"),
+            format!("{stolen:.0?}"),
+        ]);
         let label = format!("longest delay of a handover at {place}, ms");
         goals
             .main

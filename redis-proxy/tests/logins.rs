@@ -9,7 +9,7 @@ use std::time::Duration;
 const OK: &str = "+OK\r\n";
 
 /// Starts a lab with the users `a` and `b`, which may use only the keys that begin with their names. Also returns a direct connection.
-async fn lab_with_users() -> (Lab, Control) {
+pub(crate) async fn lab_with_users() -> (Lab, Control) {
     let lab = Lab::committing().await;
     let mut admin = lab.server.control(&lab.env).await;
     run(&mut admin, "ACL SETUSER a on >pw ~a* +@all").await;
@@ -17,7 +17,7 @@ async fn lab_with_users() -> (Lab, Control) {
     (lab, admin)
 }
 
-async fn run(admin: &mut Control, command: &str) {
+pub(crate) async fn run(admin: &mut Control, command: &str) {
     assert_eq!(call(admin, command).await.as_error(), None, "{command}");
 }
 
@@ -31,7 +31,7 @@ async fn client_after(lab: &Lab, commands: &str) -> Client {
 }
 
 /// Returns the lines of `CLIENT LIST` that contain all `words`.
-async fn listed(admin: &mut Control, words: &[&str]) -> Vec<String> {
+pub(crate) async fn listed(admin: &mut Control, words: &[&str]) -> Vec<String> {
     let list = call(admin, "CLIENT LIST").await;
     let has_words = |line: &&str| {
         words

@@ -5,6 +5,7 @@ mod busy_scripts;
 mod clean_reads;
 mod dedicated;
 mod fake_journal;
+mod kept_logins;
 mod large;
 mod logins;
 mod mode;

@@ -9,7 +9,7 @@ use super::login::{Step, steps};
 use super::resp_version::Protocol;
 use bytes::Bytes;
 use redoubt_env::planted;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
 use redoubt_resp::stream::encoded;
 use redoubt_types::limits::IDENTITY_CHANGES_MAX;
 use std::collections::VecDeque;
@@ -54,6 +54,35 @@ pub(crate) fn greeting(identity: &Identity, names: &ClientNames) -> Vec<Repeated
     let names = names.commands().into_iter();
     let names = names.map(|args| Repeated::new(&args, false));
     commands.into_iter().flatten().chain(names).collect()
+}
+
+/// The state that a client has had at its former master. A server MUST accept it before the client's next command runs.
+#[derive(Clone)]
+pub(crate) struct FormerLogin {
+    pub(crate) identity: Identity,
+    pub(crate) names: ClientNames,
+}
+
+impl FormerLogin {
+    pub(crate) fn encode(&self) -> Bytes {
+        Repeated::pipeline(&greeting(&self.identity, &self.names))
+    }
+
+    /// Returns `None` unless `bytes` is a result of [`FormerLogin::encode`].
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut state, mut scanner, mut input) =
+            (ClientState::default(), RequestScanner::new(), bytes.into());
+        while let Some(event) = scanner.next(&mut input).ok()? {
+            if let RequestEvent::Body { bytes, .. } = event {
+                state.record(&bytes, false);
+            }
+        }
+        state.login().filter(|login| login.encode() == bytes)
+    }
+
+    pub(crate) fn into_state(self) -> ClientState {
+        ClientState::new(self.identity, self.names)
+    }
 }
 
 /// The effect of a command, if the server accepts it.
@@ -249,6 +278,17 @@ impl ClientState {
     /// Whether no transaction is open, and no change waits for its reply.
     pub(crate) fn is_settled(&self) -> bool {
         self.transaction.is_none() && self.pending.is_empty()
+    }
+
+    /// Returns the state, if the client has logged in or has left database 0, and has no open transaction.
+    pub(crate) fn login(&self) -> Option<FormerLogin> {
+        let identity = self
+            .identity()
+            .filter(|it| self.is_settled() && !it.is_anonymous())?;
+        Some(FormerLogin {
+            identity: identity.clone(),
+            names: self.names.clone(),
+        })
     }
 
     pub(crate) fn protocol(&self) -> Protocol {

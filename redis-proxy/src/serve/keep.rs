@@ -16,7 +16,7 @@
 //! | `ending` | Says what a master proves when it lets a client go |
 //! | `lend` | Gets a connection back from its borrower |
 //!
-//! The next master gets the client's state as ordinary commands. So it judges the login as it judges that of a new client (H31).
+//! The next master's server gets the client's state as ordinary commands. So it judges the login as it judges that of a new client (H31).
 
 mod budget;
 mod client;
@@ -38,10 +38,20 @@ use redoubt_metrics::Page;
 use scripts::ScriptStore;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// How many clients may load their scripts at one time. The later ones then find most scripts at the master.
 const SCRIPT_TURNS: usize = 16;
+/// The range of [`login_delay`], in milliseconds.
+const LOGIN_DELAY_MS: std::ops::Range<u64> = 500..2500;
+
+/// Returns a random delay for a login that no command waits for. Such logins then don't delay the first commands at a new master.
+pub(crate) fn login_delay(env: &Env) -> Duration {
+    Duration::from_millis(
+        LOGIN_DELAY_MS.start + env.random_nonzero() % (LOGIN_DELAY_MS.end - LOGIN_DELAY_MS.start),
+    )
+}
 
 /// The state that all kept clients of a proxy share.
 pub(crate) struct Keeper {

@@ -3,7 +3,8 @@
 mod introduction;
 
 pub(crate) use introduction::{
-    CellLink, begins_with, confirm_introduction, connect_to_cell, is_forwarded, read_first_bytes,
+    CellLink, answer_keeper, begins_with, confirm_introduction, connect_to_cell, is_forwarded,
+    read_first_bytes,
 };
 
 use crate::cell::serving_cell::{ServingCell, WriterLocation};
@@ -51,7 +52,7 @@ pub(crate) async fn relay_client(
         reached = reach(env, &common.options, location, (&arrival.peer, arrival.is_kept), to, retry) => reached,
         () = drain_requested(common) => return None,
     };
-    let mut link = match reached {
+    let link = match reached {
         Ok(reached) => reached,
         Err(error) => {
             if error.kind() != io::ErrorKind::Interrupted {
@@ -65,6 +66,7 @@ pub(crate) async fn relay_client(
             return Some(arrival);
         }
     };
+    let (mut link, first_bytes) = Box::pin(introduction::pass_login(common, link, &mut arrival)).await?;
     // A cell of an earlier release sends no last byte, so it may have closed the client on purpose.
     let without_last_byte = match link.has_last_byte || !arrival.is_kept {
         true => Ending::Interrupted,
@@ -78,7 +80,7 @@ pub(crate) async fn relay_client(
     };
     let ending = tokio::select! {
         biased;
-        ending = copy_until_closed(common, (&mut arrival.conn, &arrival.input), &mut link, to) => ending,
+        ending = copy_until_closed(common, (&mut arrival.conn, first_bytes), &mut link, to) => ending,
         () = is_overdue => return None,
     };
     let client = ClosingClient::new(arrival.conn, b"", ending.unwrap_or(without_last_byte));
@@ -92,13 +94,16 @@ pub(crate) async fn relay_client(
 /// `input` has the bytes that were read from the client already. Returns the ending, if it is known.
 async fn copy_until_closed(
     common: &ThreadContext,
-    (client, input): (&mut Box<dyn Conn>, &[u8]),
+    (client, input): (&mut Box<dyn Conn>, Vec<u8>),
     link: &mut CellLink,
     to: &ServingCell,
 ) -> Option<Ending> {
     let (commands, mut to_client) = tokio::io::split(client);
     let (replies, mut to_remote) = tokio::io::split(&mut link.conn);
-    let (mut commands, mut replies) = (input.chain(commands), (&link.early[..]).chain(replies));
+    let (mut commands, mut replies) = (
+        io::Cursor::new(input).chain(commands),
+        (&link.early[..]).chain(replies),
+    );
     let forwarding = async {
         tokio::select! {
             // The commands that have arrived go first, so that a pipeline stays whole.

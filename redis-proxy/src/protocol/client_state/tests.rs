@@ -102,3 +102,22 @@ fn a_watch_lasts_until_the_server_ends_it() {
         assert_eq!(after(commands).is_watching(), is_watching, "{commands:?}");
     }
 }
+
+#[test]
+fn h31_a_former_login_is_decoded_whole_or_not_at_all() {
+    let state = after(&["HELLO 3 AUTH u pw SETNAME me", "SELECT 2"]);
+    let bytes = state.login().unwrap().encode();
+    let decoded = FormerLogin::decode(&bytes).unwrap();
+    assert_eq!(
+        (Some(&decoded.identity), decoded.encode()),
+        (state.identity(), bytes.clone())
+    );
+    for wrong in [
+        bytes[..bytes.len() - 1].to_vec(),
+        [&bytes[..], &encoded("SET k v")].concat(),
+        [encoded("AUTH u pw extra"), encoded("SELECT 2")].concat(),
+        encoded("HELLO 3"),
+    ] {
+        assert!(FormerLogin::decode(&wrong).is_none(), "{wrong:?}");
+    }
+}

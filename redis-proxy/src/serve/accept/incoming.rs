@@ -2,6 +2,8 @@
 
 use super::client_limit::ClientPermit;
 use crate::protocol::client_names::ClientNames;
+use crate::protocol::client_state::{ClientState, FormerLogin};
+use crate::protocol::identity::Identity;
 use crate::protocol::port_kind::PortKind;
 use crate::protocol::resp_version::Protocol;
 use crate::serve::forward::shared::Anchor;
@@ -32,6 +34,8 @@ pub(crate) struct IncomingClient {
     pub(crate) input: BytesMut,
     pub(crate) names: ClientNames,
     pub(crate) protocol: Protocol,
+    /// The state that a kept client brings along, until this cell's server has accepted it. None of the client's commands may run before.
+    pub(crate) login: Option<Box<FormerLogin>>,
     pub(crate) permit: ClientPermit,
     /// The client's idle dedicated connection, if the client joins a group.
     pub(crate) anchor: Option<Box<Anchor>>,
@@ -50,8 +54,23 @@ impl IncomingClient {
             input: BytesMut::new(),
             names: ClientNames::default(),
             protocol: Protocol::default(),
+            login: None,
             permit,
             anchor: None,
+        }
+    }
+
+    /// Returns the state that a new connection to the server must have before it gets the client's next command.
+    pub(crate) fn state(&self) -> ClientState {
+        match &self.login {
+            Some(login) => login.clone().into_state(),
+            None => ClientState::new(
+                Identity {
+                    protocol: self.protocol,
+                    ..Identity::default()
+                },
+                self.names.clone(),
+            ),
         }
     }
 

@@ -2,12 +2,12 @@
 
 use super::closing::ClosingClient;
 use super::incoming::IncomingClient;
-use super::route::{ShardReplica, identify_client, other_region_serves, route_client};
+use super::route::{ShardReplica, admit_kept_client, identify_client, other_region_serves, route_client};
 use super::thread_state::{ThreadContext, drain_requested, wait_for_session};
 use crate::cell::serving_cell::ServingCell;
 use crate::serve::keep::ending::Ending;
 use crate::serve::keep::lend::{Returned, lend};
-use crate::serve::keep::{Keeper, KeptClient};
+use crate::serve::keep::{Keeper, KeptClient, login_delay};
 use crate::session::watched::wait_until;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -16,8 +16,6 @@ use std::time::Duration;
 
 /// How long a command waits for a new master before it tries the former one, to which only the link may have failed.
 const SAME_MASTER_AFTER: Duration = Duration::from_millis(500);
-/// Idle clients log in at the new master within this range of milliseconds, so that they don't delay the clients with a command.
-const IDLE_DELAY_MS: std::ops::Range<u64> = 500..2500;
 
 /// Serves a client that has just connected.
 pub(super) async fn serve_client(common: Arc<ThreadContext>, replica: ShardReplica, arrival: IncomingClient) {
@@ -29,7 +27,7 @@ pub(super) async fn serve_client(common: Arc<ThreadContext>, replica: ShardRepli
         && !common.may_have_virtual_ip.load(Ordering::Relaxed);
     match &common.keeper {
         _ if arrival.wants_ending => {
-            report_ending(&common, &replica, arrival).await;
+            report_ending(&common, arrival).await;
         }
         Some(keeper) if !arrival.is_forwarded && (keeper.keeps_own_clients || has_found_standby) => {
             keep(&common, keeper, &replica, arrival).await;
@@ -39,16 +37,24 @@ pub(super) async fn serve_client(common: Arc<ThreadContext>, replica: ShardRepli
 }
 
 /// Serves a client that another proxy keeps, and then sends that proxy the last byte.
-async fn report_ending(
-    common: &ThreadContext,
-    replica: &ShardReplica,
-    mut arrival: IncomingClient,
-) -> Option<()> {
+async fn report_ending(common: &ThreadContext, mut arrival: IncomingClient) -> Option<()> {
+    Box::pin(admit_kept_client(common, &mut arrival)).await?;
     let (permit, (lent, returned)) = (arrival.permit.twin(), lend(Box::new(arrival.conn)));
     arrival.conn = lent;
-    Box::pin(route_client(common, replica, arrival)).await;
-    let Returned { conn, is_complete } = returned.await.ok()?;
-    let ending = Box::pin(permit.take_visit().ending(&common.env, is_complete)).await;
+    Box::pin(route_client(common, &None, arrival)).await;
+    let (
+        Returned {
+            conn,
+            is_complete,
+            has_written,
+        },
+        visit,
+    ) = (returned.await.ok()?, permit.take_visit());
+    let ending = match visit.session.is_none() && !has_written {
+        // No session has seen the client, so none of its commands has run.
+        true => Ending::Drained,
+        false => Box::pin(visit.ending(&common.env, is_complete)).await,
+    };
     common
         .closing
         .close(ClosingClient::new(*conn, ending.last_byte(), ending), permit);
@@ -73,14 +79,24 @@ async fn keep(
     let mut client = Box::new(keeper.keep(&common.env, conn, input));
     let wait_max = common.options.release_deadline;
     let ending = loop {
+        // A shard's standby serves the client itself, and so needs the login as commands.
+        let login = common
+            .shard
+            .is_none()
+            .then(|| client.take_login())
+            .flatten()
+            .map(Box::new);
         let (lent, returned) = lend(client);
         let arrival = IncomingClient {
             port,
             is_kept: true,
+            login,
             ..IncomingClient::new(lent, peer.clone(), permit.twin())
         };
         Box::pin(route_client(common, replica, arrival)).await;
-        let Returned { conn, is_complete } = returned.await.ok()?;
+        let Returned {
+            conn, is_complete, ..
+        } = returned.await.ok()?;
         client = conn;
         let visit = permit.take_visit();
         // Don't make a client wait for a barrier that can't save it.
@@ -89,7 +105,7 @@ async fn keep(
             false => Box::pin(visit.ending(&common.env, is_complete)).await,
         };
         if let Some(why) = client.obstacle(ending, wait_max) {
-            if client.is_refused() || (ending != Ending::Closed && !client.has_left()) {
+            if !client.has_left() && (ending != Ending::Closed || client.may_be_refused()) {
                 keeper.lost.fetch_add(1, Ordering::Relaxed);
                 tracing::debug!(
                     peer,
@@ -136,8 +152,7 @@ async fn wait_parked(
     };
     let idle_delay = async {
         next_master().await;
-        let delay = IDLE_DELAY_MS.start + env.random_nonzero() % (IDLE_DELAY_MS.end - IDLE_DELAY_MS.start);
-        env.sleep(Duration::from_millis(delay)).await;
+        env.sleep(login_delay(env)).await;
     };
     let is_due = async {
         tokio::select! {

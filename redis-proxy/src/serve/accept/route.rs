@@ -39,6 +39,20 @@ pub(super) async fn identify_client(
     Some(arrival)
 }
 
+/// Answers the proxy that keeps a client, as soon as this cell can serve the client. That proxy sends no command before, so it can take the
+/// client elsewhere if this cell fails during its takeover. Returns `None` if this cell does not serve the client.
+pub(super) async fn admit_kept_client(common: &ThreadContext, arrival: &mut IncomingClient) -> Option<()> {
+    let (env, deadline) = (&common.env, common.options.release_deadline);
+    let is_served = match env.timeout(deadline, serving_location(common)).await.ok()? {
+        Location::Here | Location::OtherRegion(_) => true,
+        Location::Cell(_) => false,
+        Location::Stopping => return None,
+    };
+    env.timeout(deadline, relay::answer_keeper(arrival, is_served))
+        .await
+        .ok()?
+}
+
 /// Serves a client here, or forwards it to the serving cell. The function may return while another task serves the client.
 pub(super) async fn route_client(
     common: &ThreadContext,
@@ -79,6 +93,8 @@ pub(super) async fn route_client(
                 retry.succeeded();
                 serve_here(common, arrival).await
             }
+            // No client is forwarded twice.
+            Some(_) if arrival.wants_ending => return,
             Some(_) if !arrival.is_kept && common.may_have_virtual_ip.load(Ordering::Relaxed) => {
                 return common.env.sleep(virtual_ip::CLOSE_AFTER).await;
             }
@@ -182,7 +198,7 @@ pub(super) async fn other_region_serves(common: &ThreadContext) -> &'static str 
 /// Serves a client under this cell's session. If another cell has started to serve meanwhile, returns the client to the caller.
 async fn serve_here(common: &ThreadContext, arrival: IncomingClient) -> Option<IncomingClient> {
     if !common.options.shared {
-        return serve_dedicated_only(common, arrival).await;
+        return Box::pin(serve_dedicated_only(common, arrival)).await;
     }
     let peer = arrival.peer.clone();
     let sending = send_to_worker(common, arrival);

@@ -7,19 +7,20 @@
 //!
 //! `connection` moves the bytes. [`requests`] decides what the server gets for each command, and [`replies`] holds the replies. A client
 //! stays on its dedicated connection for as long as `sharing_rules` says. The proxy cannot prove a connection while
-//! a script keeps the server busy, so `while_busy` serves the client during that time.
+//! a script keeps the server busy, so `while_busy` serves the client during that time. `resumed` postpones the dedicated connection of a client that
+//! comes from another master.
 
 pub(crate) mod connection;
 pub mod replies;
 pub mod requests;
+mod resumed;
 mod sharing_rules;
 mod while_busy;
 
 use super::moving_client::{MovingClient, RequestPosition};
 use super::reply_budget::warn_of_eviction;
-use super::shared::{GroupSearch, Groups};
+use super::shared::{AnchorConnection, GroupSearch, Groups};
 use crate::protocol::client_state::ClientState;
-use crate::protocol::identity::Identity;
 use crate::protocol::resp_version::{Protocol, version_of};
 use crate::serve::accept::closing::ClosingClient;
 use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, log_no_serving_cell, reject_client};
@@ -45,18 +46,28 @@ pub(crate) async fn serve_dedicated(
     mut moving: MovingClient,
     groups: Option<Arc<Groups>>,
 ) -> Option<IncomingClient> {
-    let identity = Identity {
-        protocol: moving.arrival.protocol,
-        ..Identity::default()
-    };
-    moving.moved.state = ClientState::new(identity, std::mem::take(&mut moving.arrival.names));
+    moving.moved.state = moving.arrival.state();
     let permit = Arc::clone(&common.dedicated_permits).try_acquire_owned();
+    if moving.arrival.login.is_some()
+        && moving.spare.is_none()
+        && permit.is_ok()
+        && let Some(groups) = &groups
+    {
+        moving = Box::pin(resumed::serve_in_group(&common, &session, groups, moving)).await?;
+    }
     let proven = match moving.spare.take() {
         _ if permit.is_err() => Err(Some(TOO_MANY_CLIENTS.to_owned())),
         Some(proven) => Ok(proven),
-        None => while_busy::wait_for_proven_connection(&common, &session, &mut moving).await,
+        None => {
+            Box::pin(while_busy::wait_for_proven_connection(
+                &common,
+                &session,
+                &mut moving,
+            ))
+            .await
+        }
     };
-    serve_or_reject(&common, session, proven, moving, groups).await
+    Box::pin(serve_or_reject(&common, session, proven, moving, groups)).await
 }
 
 /// Serves a client over a dedicated connection from the start. If the session ends before the proxy has read any of the client's commands,
@@ -66,9 +77,12 @@ pub(crate) async fn serve_dedicated_only(
     arrival: IncomingClient,
 ) -> Option<IncomingClient> {
     let mut moving = MovingClient {
-        arrival,
         // The default table marks no command as shareable, so the client never moves to a shared connection.
-        moved: RequestPosition::default(),
+        moved: RequestPosition {
+            state: arrival.state(),
+            ..RequestPosition::default()
+        },
+        arrival,
         spare: None,
     };
     let (env, mut serving) = (&common.env, common.serving.clone());
@@ -104,7 +118,8 @@ async fn serve_or_reject(
     moving: MovingClient,
     groups: Option<Arc<Groups>>,
 ) -> Option<IncomingClient> {
-    let (arrival, deadline) = (moving.arrival, common.options.release_deadline);
+    let (mut arrival, deadline) = (moving.arrival, common.options.release_deadline);
+    arrival.permit.visit().session = Some(Arc::clone(&session));
     let mut proven = match proven {
         Ok(proven) => proven,
         // Send the error only if no replies are pending. Otherwise the client would mistake the error for a pending reply, or for part of
@@ -131,6 +146,7 @@ async fn serve_or_reject(
         tracing::debug!(arrival.peer, %error, "closing a client: can't repeat its state on a new connection");
         return None;
     }
+    arrival.login = None;
     serve_proven(common, session, proven, arrival, moving.moved, groups).await
 }
 
@@ -199,10 +215,9 @@ async fn serve_proven(
             }
             return Some(arrival);
         };
-        let (back, anchor) = reservation
-            .join(arrival, returning.upstream, common.env.now())
-            .await?;
-        (arrival, upstream) = (back.arrival, anchor);
+        let anchor = AnchorConnection::Open(returning.upstream, common.env.now());
+        let (back, anchor) = reservation.join(arrival, anchor).await?;
+        (arrival, upstream) = (back.arrival, anchor?);
         moved = RequestPosition {
             shareable: Arc::clone(&shareable),
             state: ClientState::new(returning.identity, std::mem::take(&mut arrival.names)),

@@ -23,6 +23,6 @@ mod ready;
 pub mod shareable;
 mod worker;
 
-pub(crate) use anchor::Anchor;
+pub(crate) use anchor::{Anchor, AnchorConnection};
 pub(crate) use groups::{GroupSearch, Groups, Reservation};
 pub(crate) use worker::run_workers;

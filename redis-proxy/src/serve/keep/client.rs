@@ -2,6 +2,7 @@
 
 use super::conversation::Conversation;
 use super::ending::Ending;
+use crate::protocol::client_state::FormerLogin;
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
 use redoubt_types::limits::CLIENT_READ_BYTES_MAX;
@@ -50,9 +51,14 @@ impl KeptClient {
         self.conversation.rewind(ending);
     }
 
-    /// Whether a master has refused the client's state.
-    pub(crate) fn is_refused(&self) -> bool {
-        self.conversation.is_refused()
+    /// See [`Conversation::take_login`].
+    pub(crate) fn take_login(&mut self) -> Option<FormerLogin> {
+        self.conversation.take_login()
+    }
+
+    /// See [`Conversation::may_be_refused`].
+    pub(crate) fn may_be_refused(&self) -> bool {
+        self.conversation.may_be_refused()
     }
 
     pub(crate) fn has_left(&self) -> bool {

@@ -18,7 +18,7 @@ use super::budget::Share;
 use super::commands::{Kind, change_nothing, waits_at_streams_end, with_remaining_timeout};
 use super::ending::Ending;
 use super::scripts::{ClientScripts, ScriptStore};
-use crate::protocol::client_state::{ClientState, Repeated};
+use crate::protocol::client_state::{ClientState, FormerLogin, Repeated};
 use crate::protocol::resp_version::Protocol;
 use bytes::{Buf, Bytes, BytesMut};
 use own_commands::OwnCommands;
@@ -67,6 +67,8 @@ pub(super) struct Conversation {
     /// A reply of the proxy's own, which the client gets before any other bytes.
     pub(super) own_reply: &'static [u8],
     own_commands: Option<Box<OwnCommands>>,
+    /// The number of replies at the last [`Conversation::take_login`] for this master.
+    login_taken_at: Option<u64>,
     state: ClientState,
     scripts: ClientScripts,
     /// Whether the client watches keys at an earlier master. Its next transaction must not run, because the keys may have changed.
@@ -102,6 +104,7 @@ impl Conversation {
             reply_start: Vec::new(),
             own_reply: b"",
             own_commands: None,
+            login_taken_at: None,
             state: ClientState::default(),
             scripts: ClientScripts::new(store),
             has_lost_watch: false,
@@ -134,9 +137,19 @@ impl Conversation {
         self.scripts.question().is_some()
     }
 
-    /// Whether a master has refused the client's state.
-    pub(super) fn is_refused(&self) -> bool {
-        self.obstacle == Some(REFUSED)
+    /// Whether a master has refused the client's state, or has answered nothing since it got the result of [`Conversation::take_login`].
+    pub(super) fn may_be_refused(&self) -> bool {
+        self.obstacle == Some(REFUSED) || self.login_taken_at == Some(self.replies)
+    }
+
+    /// Leaves it to the caller to repeat the login of a parked client, if a command waits and the client has no further state.
+    pub(super) fn take_login(&mut self) -> Option<FormerLogin> {
+        let login = self
+            .state
+            .login()
+            .filter(|_| !self.input.is_empty() && !self.has_scripts())?;
+        (self.own_commands, self.login_taken_at) = (None, Some(self.replies));
+        Some(login).filter(|_| !planted::on("kept_without_login"))
     }
 
     /// Gives up on keeping the client.
@@ -410,7 +423,7 @@ impl Conversation {
         self.state.forget_pending();
         (self.input, self.has_large_input, self.output) = (input, true, Bytes::new());
         (self.scanner, self.is_scanning, self.reply_scanner) = Default::default();
-        self.commands = self.replies;
+        (self.commands, self.login_taken_at) = (self.replies, None);
         self.has_lost_watch = self.state.is_watching() && !planted::on("kept_watch_is_forgotten");
         let rounds = self
             .state

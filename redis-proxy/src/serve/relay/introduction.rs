@@ -14,20 +14,23 @@
 //! the last writer of the old cluster, and that writer may go on serving the old cluster.
 //!
 //! A proxy that [keeps](super::keep) the client asks for the last byte in its introduction. A writer of an earlier release refuses that
-//! introduction, and gets the plain one on a second connection.
+//! introduction, and gets the plain one on a second connection. A writer that accepts it answers the marker itself, once it serves. The
+//! keeping proxy then sends the client's [`FormerLogin`] behind its length, or the length 0, and goes on with the client's commands.
 //!
 //! A writer of a still earlier release can't confirm a holder id. It can confirm only its journal's name, and only if that name is not
 //! `default`. The standby forwards clients to such a writer only while that writer keeps renewing its lease.
 
 use crate::cell::holder;
 use crate::cell::serving_cell::{ServingCell, WriterLocation};
+use crate::protocol::client_state::FormerLogin;
 use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS};
 use crate::serve::accept::thread_state::{Options, ThreadContext};
+use crate::session::upstream::Control;
 use bytes::{Buf, BytesMut};
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, planted};
 use redoubt_resp::stream::encoded;
-use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN};
+use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, REQUEST_HOLD_BYTES_MAX};
 use redoubt_types::{ClusterId, HolderId, JournalName};
 use std::io;
 use std::net::SocketAddr;
@@ -50,6 +53,8 @@ const INTRODUCTION_WAIT: Duration = Duration::from_millis(50);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// The longest reply to `FORWARD_MARKER`.
 const REPLY_BYTES_MAX: usize = 1024;
+/// The longest [`FormerLogin`]. It has at most seven commands, and a proxy records no command that it can't hold.
+const LOGIN_BYTES_MAX: usize = 7 * REQUEST_HOLD_BYTES_MAX;
 
 /// Returns the most specific introduction that `writer` can confirm: its holder id if possible, and otherwise the journal's name.
 fn introduction_for(
@@ -73,7 +78,7 @@ fn introduction_of_journal(journal: &JournalName) -> Option<Vec<u8>> {
 /// Returns the introduction that names `holder` and its cluster. This name contains a space character and a journal's name never does, so
 /// the two can't be confused.
 fn introduction_of_holder(holder: HolderId, cluster: Option<ClusterId>, wants_ending: bool) -> Vec<u8> {
-    let wish = if wants_ending { " with last byte" } else { "" };
+    let wish = if wants_ending { " for a kept client" } else { "" };
     match cluster.filter(|_| !planted::on("h26_writer_of_any_cluster")) {
         Some(cluster) => introduction(&format!("holder {} of {cluster}{wish}", holder.get())),
         None => introduction(&format!("holder {}{wish}", holder.get())),
@@ -102,8 +107,8 @@ pub(crate) async fn begins_with(
     Some(input.starts_with(expected))
 }
 
-/// Confirms an introduction that names this process or its journal. Returns `None` when the client is gone, or is a cell that looks for
-/// another writer.
+/// Confirms an introduction that names this process or its journal, unless [`answer_keeper`] will. Returns `None` when the client is gone,
+/// or is a cell that looks for another writer.
 pub(crate) async fn confirm_introduction(common: &ThreadContext, arrival: &mut IncomingClient) -> Option<()> {
     let journal_introduction = introduction_of_journal(&common.options.journal);
     if journal_introduction.is_none() {
@@ -129,10 +134,71 @@ pub(crate) async fn confirm_introduction(common: &ThreadContext, arrival: &mut I
         if begins_with(&mut arrival.conn, &mut arrival.input, &introduction).await? {
             arrival.input.advance(introduction.len());
             (arrival.is_forwarded, arrival.wants_ending) = (true, wants_ending);
-            return arrival.conn.write_all(CONFIRMED).await.ok();
+            if !wants_ending {
+                arrival.conn.write_all(CONFIRMED).await.ok()?;
+            }
+            return Some(());
         }
     }
     read_first_bytes(common, arrival).await
+}
+
+/// Answers the introduction and the marker of a proxy that keeps the client, and reads the client's login. Returns `None` when the
+/// connection must end.
+pub(crate) async fn answer_keeper(arrival: &mut IncomingClient, is_served: bool) -> Option<()> {
+    is_forwarded(arrival)
+        .await?
+        .then(|| arrival.input.advance(FORWARD_MARKER.len()))?;
+    let answer = [CONFIRMED, if is_served { b"+OK\r\n" } else { STANDBY }].concat();
+    arrival
+        .conn
+        .write_all(&answer)
+        .await
+        .ok()
+        .filter(|()| is_served)?;
+    let length = loop {
+        let length = arrival
+            .input
+            .first_chunk()
+            .map(|it| u32::from_be_bytes(*it) as usize);
+        match length {
+            Some(length) if length > LOGIN_BYTES_MAX => return None,
+            Some(length) if arrival.input.len() - size_of::<u32>() >= length => break length,
+            _ => arrival.read().await?,
+        }
+    };
+    arrival.input.advance(size_of::<u32>());
+    if length > 0 {
+        arrival.login = Some(Box::new(FormerLogin::decode(&arrival.input.split_to(length))?));
+    }
+    Some(())
+}
+
+/// Gives the serving cell the login that a kept client brings along. Returns the link, and the first bytes to send on it. Returns `None` if a
+/// cell of an earlier release refuses the login.
+pub(super) async fn pass_login(
+    common: &ThreadContext,
+    mut link: CellLink,
+    arrival: &mut IncomingClient,
+) -> Option<(CellLink, Vec<u8>)> {
+    let mut first_bytes = Vec::new();
+    if link.has_last_byte {
+        let login = arrival
+            .login
+            .as_ref()
+            .map(|login| login.encode())
+            .unwrap_or_default();
+        first_bytes = [&u32::try_from(login.len()).ok()?.to_be_bytes(), &login[..]].concat();
+    } else if arrival.login.is_some() && !is_full(&link.early) {
+        let mut control = Control::over(&common.env, link.conn);
+        control
+            .repeat(&arrival.state(), common.options.release_deadline)
+            .await
+            .ok()?;
+        link.conn = control.into_idle_conn().ok()?;
+    }
+    first_bytes.extend_from_slice(&std::mem::take(&mut arrival.input));
+    Some((link, first_bytes))
 }
 
 /// Reads a client's first bytes. Returns `None` when the client is gone. If the client is another cell, refuses that cell and returns

@@ -33,6 +33,7 @@ const RARE_PATHS: &[&str] = &[
     "a job is delivered",
     "a journal is created again",
     "a journal that is well loses its serving cell",
+    "a kept client joins a group before it has a connection",
     "a leader moves to the serving cell",
     "a log is trimmed",
     "a log is truncated",

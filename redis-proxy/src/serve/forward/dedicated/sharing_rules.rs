@@ -81,7 +81,7 @@ impl SharingRules {
     pub(super) fn after_sharing(state: ClientState, returns: u8) -> Self {
         let is_anonymous = state.identity().is_some_and(|identity| identity.is_anonymous());
         SharingRules {
-            is_past_greeting: !is_anonymous || returns >= GREETING_RETURNS_MAX,
+            is_past_greeting: returns >= if is_anonymous { GREETING_RETURNS_MAX } else { 1 },
             state,
             ..SharingRules::default()
         }
@@ -222,7 +222,10 @@ mod tests {
                 db,
                 ..Identity::default()
             };
-            let mut state = SharingRules::after_sharing(ClientState::new(identity, Default::default()), 0);
+            let mut state = SharingRules::after_sharing(
+                ClientState::new(identity, Default::default()),
+                u8::from(db != 0),
+            );
             words.iter().for_each(|w| pass(&mut state, w));
             state.streak_min()
         };

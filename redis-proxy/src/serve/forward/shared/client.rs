@@ -39,7 +39,8 @@ pub(super) enum AfterReplies {
     /// It is closed, after QUIT, an error or a drain.
     Ends(Ending),
     /// The client moves to a dedicated connection. `Some` holds the command that caused the move, whose bytes are still in the scanner.
-    /// `None` means that the client's replies are too large, or that its group has dissolved.
+    /// `None` means that the client's replies are too large, that it needs a login, that its group has dissolved, or that its
+    /// anchor is due.
     Moves(Option<RequestHead>),
 }
 
@@ -165,6 +166,10 @@ impl SharedClient {
         plain: &ShareableCommands,
         held_writes: Option<&WriteCommands>,
     ) -> Result<(RequestHead, Bytes, ConnectionNeed), ParseOutcome> {
+        if self.arrival.login.is_some() {
+            self.after_replies = AfterReplies::Moves(None);
+            return Err(ParseOutcome::Stopped);
+        }
         let head = match self.next_head() {
             Ok(head) => head.ok_or(ParseOutcome::Incomplete)?,
             Err(error) => {
@@ -218,8 +223,9 @@ impl SharedClient {
     }
 
     fn next_head(&mut self) -> Result<Option<RequestHead>, RequestError> {
-        if let Some(head) = self.next.take() {
-            return Ok(Some(head));
+        // The commands of a client that brings a login along are for the next connection.
+        if self.next.is_some() || self.arrival.login.is_some() {
+            return Ok(self.next.take());
         }
         match self.scanner.next(&mut self.arrival.input)? {
             Some(RequestEvent::Head(head)) => Ok(Some(head)),

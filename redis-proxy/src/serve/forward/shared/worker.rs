@@ -57,11 +57,11 @@ pub(crate) async fn run_workers(common: Arc<ThreadContext>) {
         let (other_worker, others) = mpsc::channel(ARRIVALS_MAX);
         common.worker_sender.send_replace(Some(worker_sender.clone()));
         let (context, of_groups) = (Arc::clone(&common), Arc::clone(&session));
-        let start_group = Box::new(move |identity, commands, arrivals| {
+        let start_group = Box::new(move |identity, commands, channels, checks| {
             let (common, session) = (Arc::clone(&context), Arc::clone(&of_groups));
-            context
-                .env
-                .spawn(group::open_and_run(common, session, identity, commands, arrivals))
+            context.env.spawn(group::open_and_run(
+                common, session, identity, commands, channels, checks,
+            ))
         });
         let groups = Arc::new(Groups::new(Arc::clone(&common.dedicated_permits), start_group));
         let workers = [

@@ -109,7 +109,28 @@ fn h31_a_refused_login_closes_the_client_before_its_next_command() {
     script.runs("AUTH app pw; MULTI; INCR a; EXEC", "+OK +OK +QUEUED");
     script.moves(Ending::Drained).master_gets("AUTH app pw");
     script.master_says("-WRONGPASS").master_gets("");
-    assert!(script.conversation.is_refused() && !script.is_kept(Ending::Drained));
+    assert!(script.conversation.may_be_refused() && !script.is_kept(Ending::Drained));
+}
+
+#[test]
+fn the_caller_gets_the_login_only_if_a_command_waits_and_the_client_has_no_other_state() {
+    for (commands, replies, first) in [
+        ("AUTH app pw", "+OK", "AUTH app pw"),
+        ("HELLO 3; INCR a", "+OK", "HELLO 3"),
+        ("AUTH app pw; MULTI; INCR a", "+OK +OK", "AUTH app pw"),
+    ] {
+        let mut script = Script::new();
+        script.runs(commands, replies).moves(Ending::Drained);
+        assert!(script.conversation.take_login().is_none(), "{commands}");
+        script.master_gets(first);
+    }
+    let mut script = Script::new();
+    script.runs("AUTH app pw; INCR a", "+OK").moves(Ending::Drained);
+    assert!(script.conversation.take_login().is_some());
+    assert!(script.master_gets("INCR a").conversation.may_be_refused());
+    assert!(!script.master_says(":1").conversation.may_be_refused());
+    // The master after that one needs the login too.
+    script.moves(Ending::Drained).master_gets("AUTH app pw");
 }
 
 #[test]
@@ -225,10 +246,10 @@ fn missing_scripts_are_loaded_before_the_clients_commands() {
     assert!(
         caller(&format!("MULTI; {call}; DISCARD"), "+OK +QUEUED +OK")
             .conversation
-            .is_refused()
+            .may_be_refused()
     );
 
-    assert!(caller(&exists, "*1 :1").conversation.is_refused());
+    assert!(caller(&exists, "*1 :1").conversation.may_be_refused());
     let mut asker = Script::new();
     asker.runs(&exists, "*1 :0").client_sends("PING");
     asker.moves(Ending::Drained).master_gets("PING");

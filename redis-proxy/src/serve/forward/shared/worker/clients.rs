@@ -11,6 +11,7 @@ use super::queue::SendQueue;
 use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::accept::thread_state::ThreadContext;
 use crate::serve::forward::reply_budget::warn_of_eviction;
+use crate::serve::forward::shared::anchor::AnchorEvent;
 use crate::serve::forward::shared::client::{AfterReplies, SharedClient};
 use crate::serve::forward::shared::pipeline::{ClientKey, Pipeline};
 use crate::serve::forward::shared::shareable::ShareableCommands;
@@ -129,12 +130,11 @@ impl ClientTable {
         if let Some(anchor) = &mut client.arrival.anchor
             && matches!(client.after_replies, AfterReplies::Stays)
         {
-            if !anchor.poll_is_idle(cx) {
-                // The server has closed the client's own connection, for example because of a `CLIENT KILL`.
-                client.after_replies = AfterReplies::Ends(Ending::Closed);
-            } else if self.is_dissolved {
-                client.after_replies = AfterReplies::Moves(None);
-            }
+            client.after_replies = match anchor.poll_event(cx) {
+                Some(AnchorEvent::Closed) => AfterReplies::Ends(Ending::Closed),
+                None if !self.is_dissolved => AfterReplies::Stays,
+                Some(AnchorEvent::Due) | None => AfterReplies::Moves(None),
+            };
         }
         let released = pipeline.released();
         loop {
@@ -172,6 +172,21 @@ impl ClientTable {
         self.is_dissolved = true;
         let slots: Vec<ClientKey> = self.clients.iter().map(|(_, client)| client.slot).collect();
         slots.into_iter().for_each(|slot| self.serve(slot, pipeline));
+    }
+
+    /// Makes the clients of a group end if they have no connection of their own. A kill of their user could reach only the group's.
+    pub(super) fn close_clients_without_connection(&mut self) {
+        for (_, client) in &mut self.clients {
+            if client
+                .arrival
+                .anchor
+                .as_ref()
+                .is_some_and(|anchor| !anchor.is_open())
+                && !matches!(client.after_replies, AfterReplies::Ends(_))
+            {
+                client.after_replies = AfterReplies::Ends(Ending::Closed);
+            }
+        }
     }
 
     /// Queues a client, so that it is read as soon as possible.

@@ -192,6 +192,7 @@ impl SharedConnection {
         if self.is_group {
             // A second login could reach a new user of the same name (H31).
             self.link = Link::Ended;
+            clients.close_clients_without_connection();
             return clients.dissolve(&self.pipeline);
         }
         // Drop the spare connections too. An administrator may have killed this connection after setting a password for the user `default`.

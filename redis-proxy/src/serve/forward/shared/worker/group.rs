@@ -7,22 +7,23 @@
 use super::connection::BarrierReply;
 use super::timer::poll_timer;
 use super::{Worker, poll_until_end};
+use crate::protocol::client_state::ClientState;
 use crate::protocol::identity::Identity;
 use crate::serve::accept::thread_state::ThreadContext;
 use crate::serve::forward::shared::client::AfterReplies;
-use crate::serve::forward::shared::groups::Arrivals;
+use crate::serve::forward::shared::groups::{CheckRequest, GroupChannels};
 use crate::serve::forward::shared::link::{Link, open_for_group};
 use crate::serve::forward::shared::shareable::ShareableCommands;
 use crate::session::Session;
 use crate::session::hold::BatchId;
-use crate::session::upstream::{BARRIER, ProveError, prove};
+use crate::session::upstream::{BARRIER, ProveError, prove, prove_for_client};
 use redoubt_env::net::BoxFuture;
-use redoubt_env::{Env, Timer};
+use redoubt_env::{Env, Timer, planted};
 use redoubt_types::limits::{
     ARRIVALS_MAX, GROUP_IDLE_MAX, GROUP_REFUSED_PAUSE, GROUP_RETRY_PAUSE, PROVE_DEADLINE, RELEASE_DEADLINE,
     UPSTREAM_RETRY_PAUSE,
 };
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
 
@@ -32,16 +33,24 @@ pub(super) async fn open_and_run(
     session: Arc<Session>,
     identity: Identity,
     commands: ShareableCommands,
-    published: Arc<OnceLock<Arrivals>>,
+    channels: Arc<GroupChannels>,
+    checks: mpsc::UnboundedReceiver<CheckRequest>,
 ) {
-    // One permit is for the group's connection. The other is for a barrier after that connection has failed.
-    let Ok(permits) = Arc::clone(&common.dedicated_permits).try_acquire_many_owned(2) else {
+    // The permits are for the group's connection, for a check, and for a barrier after the group's connection has failed.
+    let Ok(permits) = Arc::clone(&common.dedicated_permits).try_acquire_many_owned(3) else {
+        drop(checks);
         return common.env.sleep(GROUP_RETRY_PAUSE).await;
     };
     let pause = match open_for_group(&session, &identity, &common.env).await {
         Ok(conn) => {
             let (sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
-            published.get_or_init(|| sender);
+            channels.arrivals.get_or_init(|| sender);
+            let _checks = common.env.spawn(run_checks(
+                common.env.clone(),
+                Arc::clone(&session),
+                identity.clone(),
+                checks,
+            ));
             let mut worker = Worker::new(common, Arc::clone(&session), identity.protocol, arrivals);
             worker.clients.plain = Arc::new(commands);
             worker.server.link = Link::Up(conn);
@@ -62,8 +71,30 @@ pub(super) async fn open_and_run(
             GROUP_RETRY_PAUSE
         }
     };
-    drop(permits);
+    drop((permits, checks));
     common.env.sleep(pause).await;
+}
+
+/// Asks the server whether it still accepts `identity`, once for all requests that have arrived.
+async fn run_checks(
+    env: Env,
+    session: Arc<Session>,
+    identity: Identity,
+    mut checks: mpsc::UnboundedReceiver<CheckRequest>,
+) {
+    let (state, mut requests) = (ClientState::new(identity, Default::default()), Vec::new());
+    while checks.recv_many(&mut requests, usize::MAX).await > 0 {
+        let is_accepted = match prove_for_client(&session, &env).await {
+            Ok(mut proven) => proven.control.repeat(&state, PROVE_DEADLINE).await.is_ok(),
+            Err(_) => false,
+        };
+        for request in requests.drain(..) {
+            if is_accepted || planted::on("h31_resumed_without_check") {
+                // The client may have left.
+                let _ = request.send(());
+            }
+        }
+    }
 }
 
 /// Serves a group's clients, until the group has dissolved or the session is over.

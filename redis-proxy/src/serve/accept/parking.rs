@@ -42,22 +42,14 @@ async fn report_ending(common: &ThreadContext, mut arrival: IncomingClient) -> O
     let (permit, (lent, returned)) = (arrival.permit.twin(), lend(Box::new(arrival.conn)));
     arrival.conn = lent;
     Box::pin(route_client(common, &None, arrival)).await;
-    let (
-        Returned {
-            conn,
-            is_complete,
-            has_written,
-        },
-        visit,
-    ) = (returned.await.ok()?, permit.take_visit());
-    let ending = match visit.session.is_none() && !has_written {
+    let (returned, visit) = (returned.await.ok()?, permit.take_visit());
+    let ending = match visit.session.is_none() && !returned.has_written {
         // No session has seen the client, so none of its commands has run.
         true => Ending::Drained,
-        false => Box::pin(visit.ending(&common.env, is_complete)).await,
+        false => Box::pin(visit.ending(&common.env, returned.is_complete)).await,
     };
-    common
-        .closing
-        .close(ClosingClient::new(*conn, ending.last_byte(), ending), permit);
+    let client = ClosingClient::new(*returned.conn, ending.last_byte(), ending);
+    common.closing.close(client, permit);
     Some(())
 }
 
@@ -79,13 +71,11 @@ async fn keep(
     let mut client = Box::new(keeper.keep(&common.env, conn, input));
     let wait_max = common.options.release_deadline;
     let ending = loop {
-        // A shard's standby serves the client itself, and so needs the login as commands.
-        let login = common
-            .shard
-            .is_none()
-            .then(|| client.take_login())
-            .flatten()
-            .map(Box::new);
+        let login = match common.shard {
+            // A shard's standby serves the client itself, and so needs the login as commands.
+            Some(_) => None,
+            None => client.take_login().map(Box::new),
+        };
         let (lent, returned) = lend(client);
         let arrival = IncomingClient {
             port,

@@ -7,8 +7,8 @@
 //!
 //! `connection` moves the bytes. [`requests`] decides what the server gets for each command, and [`replies`] holds the replies. A client
 //! stays on its dedicated connection for as long as `sharing_rules` says. The proxy cannot prove a connection while
-//! a script keeps the server busy, so `while_busy` serves the client during that time. `resumed` postpones the dedicated connection of a client that
-//! comes from another master.
+//! a script keeps the server busy, so `while_busy` serves the client during that time. `resumed` postpones the dedicated connection of a
+//! client that comes from another master.
 
 pub(crate) mod connection;
 pub mod replies;
@@ -144,6 +144,8 @@ async fn serve_or_reject(
     };
     if let Err(error) = proven.control.repeat(&moving.moved.state, deadline).await {
         tracing::debug!(arrival.peer, %error, "closing a client: can't repeat its state on a new connection");
+        let client = ClosingClient::new(arrival.conn, &moving.moved.unsent_replies, Ending::Closed);
+        common.closing.close(client, arrival.permit);
         return None;
     }
     arrival.login = None;

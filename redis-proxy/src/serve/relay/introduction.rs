@@ -146,16 +146,14 @@ pub(crate) async fn confirm_introduction(common: &ThreadContext, arrival: &mut I
 /// Answers the introduction and the marker of a proxy that keeps the client, and reads the client's login. Returns `None` when the
 /// connection must end.
 pub(crate) async fn answer_keeper(arrival: &mut IncomingClient, is_served: bool) -> Option<()> {
-    is_forwarded(arrival)
-        .await?
-        .then(|| arrival.input.advance(FORWARD_MARKER.len()))?;
+    if !is_forwarded(arrival).await? {
+        return None;
+    }
+    arrival.input.advance(FORWARD_MARKER.len());
     let answer = [CONFIRMED, if is_served { b"+OK\r\n" } else { STANDBY }].concat();
-    arrival
-        .conn
-        .write_all(&answer)
-        .await
-        .ok()
-        .filter(|()| is_served)?;
+    if arrival.conn.write_all(&answer).await.is_err() || !is_served {
+        return None;
+    }
     let length = loop {
         let length = arrival
             .input

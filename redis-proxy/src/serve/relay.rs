@@ -66,7 +66,9 @@ pub(crate) async fn relay_client(
             return Some(arrival);
         }
     };
-    let (mut link, first_bytes) = Box::pin(introduction::pass_login(common, link, &mut arrival)).await?;
+    let passed = introduction::pass_login(env, link, arrival.login.take(), common.options.release_deadline);
+    let (mut link, mut first_bytes) = Box::pin(passed).await?;
+    first_bytes.extend_from_slice(&std::mem::take(&mut arrival.input));
     // A cell of an earlier release sends no last byte, so it may have closed the client on purpose.
     let without_last_byte = match link.has_last_byte || !arrival.is_kept {
         true => Ending::Interrupted,

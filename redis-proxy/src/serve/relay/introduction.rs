@@ -172,31 +172,25 @@ pub(crate) async fn answer_keeper(arrival: &mut IncomingClient, is_served: bool)
     Some(())
 }
 
-/// Gives the serving cell the login that a kept client brings along. Returns the link, and the first bytes to send on it. Returns `None` if a
-/// cell of an earlier release refuses the login.
+/// Gives the serving cell the `login` of a kept client. Returns the link, and the bytes to send in front of the client's commands. Returns
+/// `None` if a cell of an earlier release does not accept the login within `deadline`.
 pub(super) async fn pass_login(
-    common: &ThreadContext,
+    env: &Env,
     mut link: CellLink,
-    arrival: &mut IncomingClient,
+    login: Option<Box<FormerLogin>>,
+    deadline: Duration,
 ) -> Option<(CellLink, Vec<u8>)> {
-    let mut first_bytes = Vec::new();
     if link.has_last_byte {
-        let login = arrival
-            .login
-            .as_ref()
-            .map(|login| login.encode())
-            .unwrap_or_default();
-        first_bytes = [&u32::try_from(login.len()).ok()?.to_be_bytes(), &login[..]].concat();
-    } else if arrival.login.is_some() && !is_full(&link.early) {
-        let mut control = Control::over(&common.env, link.conn);
-        control
-            .repeat(&arrival.state(), common.options.release_deadline)
-            .await
-            .ok()?;
+        let login = login.map(|login| login.encode()).unwrap_or_default();
+        let length = u32::try_from(login.len()).ok()?.to_be_bytes();
+        return Some((link, [&length, &login[..]].concat()));
+    }
+    if let Some(login) = login.filter(|_| !is_full(&link.early)) {
+        let mut control = Control::over(env, link.conn);
+        control.repeat(&login.into_state(), deadline).await.ok()?;
         link.conn = control.into_idle_conn().ok()?;
     }
-    first_bytes.extend_from_slice(&std::mem::take(&mut arrival.input));
-    Some((link, first_bytes))
+    Some((link, Vec::new()))
 }
 
 /// Reads a client's first bytes. Returns `None` when the client is gone. If the client is another cell, refuses that cell and returns
@@ -346,6 +340,26 @@ fn end_of_reply(reply: &[u8]) -> io::Result<Option<usize>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn h31_a_cell_of_an_earlier_release_must_accept_the_login_before_it_gets_a_command() {
+        let auth = encoded(&[b"AUTH", b"u", b"pw"]);
+        for (reply, is_accepted) in [("+OK\r\n", true), ("-WRONGPASS\r\n", false)] {
+            let (conn, mut cell) = tokio::io::duplex(1024);
+            cell.write_all(reply.as_bytes()).await.unwrap();
+            let link = CellLink {
+                conn: Box::new(conn),
+                early: BytesMut::new(),
+                has_last_byte: false,
+            };
+            let login = FormerLogin::decode(&auth).map(Box::new);
+            let passed = pass_login(&Env::real(), link, login, CONNECT_DEADLINE).await;
+            assert_eq!(passed.map(|(_, bytes)| bytes), is_accepted.then(Vec::new));
+            let mut received = Vec::new();
+            cell.read_to_end(&mut received).await.unwrap();
+            assert_eq!(received, auth);
+        }
+    }
 
     #[test]
     fn end_of_the_marker_reply_is_found() {

@@ -1,6 +1,6 @@
 //! Tests the logins that kept clients bring along from a former master (H31). Each test acts as the proxy that keeps the clients.
 
-use crate::fake_journal::{Client, Lab, TIMEOUT, call};
+use crate::fake_journal::{Client, Lab, TIMEOUT, call, eval_command};
 use crate::logins::{lab_with_users, listed, run};
 use crate::mode::use_dedicated_connections;
 use futures_util::future::join_all;
@@ -74,6 +74,23 @@ async fn a_kept_client_opens_its_connection_for_a_command_that_needs_one() {
     let (lab, _) = lab_with_users().await;
     let mut clients = resume(&lab, &["AUTH a pw"], "ACL WHOAMI").await;
     expect_all(&mut clients, "$1\r\na\r\n").await;
+}
+
+#[tokio::test]
+async fn h11_kept_clients_of_another_database_are_answered_while_a_script_runs() {
+    let (lab, _) = lab_with_users().await;
+    let mut busy = lab.pinged_client().await;
+    busy.send(eval_command("while true do end")).await;
+    lab.wait_until_busy().await;
+    let mut clients = resume(&lab, &["AUTH a pw", "SELECT 2"], "GET a").await;
+    for client in &mut clients {
+        client.expect_busy().await;
+    }
+    clients[0].exchange("SCRIPT KILL\r\n", "+OK\r\n").await;
+    busy.expect("-ERR Script killed by user").await;
+    clients[0]
+        .exchange("MOVE a 2\r\n", "-ERR source and destination objects are the same")
+        .await;
 }
 
 #[tokio::test]

@@ -291,6 +291,21 @@ impl ClientState {
         })
     }
 
+    /// Returns the state without the database, for a connection that carries no data. A busy server would refuse `SELECT`.
+    pub(crate) fn without_database(&self) -> Self {
+        ClientState {
+            identity: Identity {
+                db: 0,
+                is_readonly: false,
+                ..self.identity.clone()
+            },
+            names: self.names.clone(),
+            transaction: self.transaction.clone(),
+            pending: VecDeque::new(),
+            ..*self
+        }
+    }
+
     pub(crate) fn protocol(&self) -> Protocol {
         self.identity.protocol
     }

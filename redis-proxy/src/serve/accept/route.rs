@@ -71,7 +71,8 @@ pub(super) async fn route_client(
         }
     }
     let mut until = common.env.now().plus(common.options.release_deadline);
-    let (mut has_first_bytes, mut failures, mut retry) = (false, 0, common.env.retry());
+    // A client with a login has sent its first bytes to a former master.
+    let (mut has_first_bytes, mut failures, mut retry) = (arrival.login.is_some(), 0, common.env.retry());
     loop {
         if !arrival.input.is_empty() && common.writer_location.borrow().other_serving_cell().is_none() {
             retry.waits(common.env.now());

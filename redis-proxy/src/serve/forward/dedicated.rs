@@ -36,7 +36,9 @@ use replies::Replies;
 use requests::Requests;
 use sharing_rules::SharingRules;
 use std::collections::VecDeque;
+use std::io;
 use std::sync::Arc;
+use while_busy::wait_for_proven_connection;
 
 /// Serves a former shared client over a dedicated connection. Returns the client if it goes back to sharing. After a login
 /// or a `SELECT`, the client may join one of `groups`.
@@ -58,14 +60,7 @@ pub(crate) async fn serve_dedicated(
     let proven = match moving.spare.take() {
         _ if permit.is_err() => Err(Some(TOO_MANY_CLIENTS.to_owned())),
         Some(proven) => Ok(proven),
-        None => {
-            Box::pin(while_busy::wait_for_proven_connection(
-                &common,
-                &session,
-                &mut moving,
-            ))
-            .await
-        }
+        None => Box::pin(wait_for_proven_connection(&common, &session, &mut moving)).await,
     };
     Box::pin(serve_or_reject(&common, session, proven, moving, groups)).await
 }
@@ -97,7 +92,7 @@ pub(crate) async fn serve_dedicated_only(
         let Ok(Some(session)) = session else {
             break;
         };
-        let proven = while_busy::wait_for_proven_connection(common, &session, &mut moving).await;
+        let proven = wait_for_proven_connection(common, &session, &mut moving).await;
         let has_no_state = |rounds: VecDeque<Vec<_>>| rounds.iter().all(Vec::is_empty);
         let is_untouched =
             moving.moved.scanner.at_boundary() && moving.moved.state.rounds().is_some_and(has_no_state);
@@ -114,42 +109,48 @@ pub(crate) async fn serve_dedicated_only(
 async fn serve_or_reject(
     common: &ThreadContext,
     session: Arc<Session>,
-    proven: Result<Proven, Option<String>>,
-    moving: MovingClient,
+    mut proven: Result<Proven, Option<String>>,
+    mut moving: MovingClient,
     groups: Option<Arc<Groups>>,
 ) -> Option<IncomingClient> {
-    let (mut arrival, deadline) = (moving.arrival, common.options.release_deadline);
-    arrival.permit.visit().session = Some(Arc::clone(&session));
-    let mut proven = match proven {
-        Ok(proven) => proven,
-        // Send the error only if no replies are pending. Otherwise the client would mistake the error for a pending reply, or for part of
-        // one.
-        Err(Some(error)) if moving.moved.unsent_replies.is_empty() => {
-            reject_client(&common.env, arrival.conn, &error).await;
-            return None;
-        }
-        Err(None) if !session.is_open() || *common.draining.borrow() => {
+    let deadline = common.options.release_deadline;
+    moving.arrival.permit.visit().session = Some(Arc::clone(&session));
+    let ending = loop {
+        let mut connection = match proven {
+            Ok(connection) => connection,
+            // Send the error only if no replies are pending. Otherwise the client would mistake the error for a pending reply, or for part
+            // of one.
+            Err(Some(error)) if moving.moved.unsent_replies.is_empty() => {
+                reject_client(&common.env, moving.arrival.conn, &error).await;
+                return None;
+            }
             // The client's next command has reached no server.
-            let client = ClosingClient::new(arrival.conn, &moving.moved.unsent_replies, Ending::Drained);
-            common.closing.close(client, arrival.permit);
-            return None;
+            Err(None) if !session.is_open() || *common.draining.borrow() => break Ending::Drained,
+            Err(_) => {
+                tracing::debug!(
+                    moving.arrival.peer,
+                    "closing a client: it got no connection to the server in time"
+                );
+                return None;
+            }
+        };
+        match connection.control.repeat(&moving.moved.state, deadline).await {
+            Ok(()) => {
+                moving.arrival.login = None;
+                return serve_proven(common, session, connection, moving.arrival, moving.moved, groups).await;
+            }
+            // A script has begun since the connection was proven.
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => drop(connection),
+            Err(error) => {
+                tracing::debug!(moving.arrival.peer, %error, "closing a client: can't repeat its state on a new connection");
+                break Ending::Closed;
+            }
         }
-        Err(_) => {
-            tracing::debug!(
-                arrival.peer,
-                "closing a client: it got no connection to the server in time"
-            );
-            return None;
-        }
+        proven = Box::pin(wait_for_proven_connection(common, &session, &mut moving)).await;
     };
-    if let Err(error) = proven.control.repeat(&moving.moved.state, deadline).await {
-        tracing::debug!(arrival.peer, %error, "closing a client: can't repeat its state on a new connection");
-        let client = ClosingClient::new(arrival.conn, &moving.moved.unsent_replies, Ending::Closed);
-        common.closing.close(client, arrival.permit);
-        return None;
-    }
-    arrival.login = None;
-    serve_proven(common, session, proven, arrival, moving.moved, groups).await
+    let client = ClosingClient::new(moving.arrival.conn, &moving.moved.unsent_replies, ending);
+    common.closing.close(client, moving.arrival.permit);
+    None
 }
 
 /// Serves a client over a proven connection. Returns the client if it no longer needs that connection. While a group serves the client,

@@ -142,12 +142,9 @@ impl Conversation {
         self.obstacle == Some(REFUSED) || self.login_taken_at == Some(self.replies)
     }
 
-    /// Leaves it to the caller to repeat the login of a parked client, if a command waits and the client has no further state.
+    /// Leaves it to the caller to repeat the login of a parked client, if the client has no further state.
     pub(super) fn take_login(&mut self) -> Option<FormerLogin> {
-        let login = self
-            .state
-            .login()
-            .filter(|_| !self.input.is_empty() && !self.has_scripts())?;
+        let login = self.state.login().filter(|_| !self.has_scripts())?;
         (self.own_commands, self.login_taken_at) = (None, Some(self.replies));
         Some(login).filter(|_| !planted::on("kept_without_login"))
     }

@@ -249,10 +249,8 @@ impl Control {
     /// Gives this new connection a client's state.
     ///
     /// # Errors
-    /// As [`Control::call`], and when the state can't be repeated.
+    /// As [`Control::call`], and when the state can't be repeated. The kind is `ResourceBusy` if a running script is the cause.
     pub(crate) async fn repeat(&mut self, state: &ClientState, deadline: Duration) -> io::Result<()> {
-        let refused =
-            || io::Error::other("the server refuses a command that it has accepted from this client before");
         let rounds = state.rounds();
         let rounds = rounds
             .ok_or_else(|| io::Error::other("the effect of one of the client's commands is unknown"))?;
@@ -260,12 +258,18 @@ impl Control {
             let replies = self
                 .pass_all(&Repeated::pipeline(round), round.len(), deadline)
                 .await?;
-            if round
-                .iter()
-                .zip(replies)
-                .any(|(command, reply)| command.is_required && reply.starts_with(b"-"))
+            let mut answered = round.iter().zip(replies);
+            if let Some((_, reply)) =
+                answered.find(|(command, reply)| command.is_required && reply.starts_with(b"-"))
             {
-                return Err(refused());
+                let kind = match reply.starts_with(b"-BUSY ") {
+                    true => io::ErrorKind::ResourceBusy,
+                    false => io::ErrorKind::Other,
+                };
+                return Err(io::Error::new(
+                    kind,
+                    "the server refuses a command that it has accepted from this client before",
+                ));
             }
         }
         Ok(())

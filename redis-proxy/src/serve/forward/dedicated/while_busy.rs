@@ -269,7 +269,9 @@ impl Client<'_> {
             Some(control) => control,
             None => {
                 let mut control = connect_unproven(self.session, &self.common.env).await?;
-                control.repeat(&self.moved.state, PROVE_DEADLINE).await?;
+                control
+                    .repeat(&self.moved.state.without_database(), PROVE_DEADLINE)
+                    .await?;
                 control
             }
         };

@@ -113,9 +113,8 @@ fn h31_a_refused_login_closes_the_client_before_its_next_command() {
 }
 
 #[test]
-fn the_caller_gets_the_login_only_if_a_command_waits_and_the_client_has_no_other_state() {
+fn the_caller_gets_the_login_only_if_the_client_has_no_other_state() {
     for (commands, replies, first) in [
-        ("AUTH app pw", "+OK", "AUTH app pw"),
         ("HELLO 3; INCR a", "+OK", "HELLO 3"),
         ("AUTH app pw; MULTI; INCR a", "+OK +OK", "AUTH app pw"),
     ] {

@@ -45,7 +45,8 @@ impl ClientTable {
             client.is_full = true;
             return true;
         }
-        let was_read = client.last_read_at.is_some() || self.draining;
+        // A client that brings a login along moves without any input.
+        let was_read = client.last_read_at.is_some() || self.draining || client.arrival.login.is_some();
         if client.last_read_at.is_some_and(|at| at > busy.asked_at) && !self.draining {
             self.queue_for_reading(slot);
             return false;

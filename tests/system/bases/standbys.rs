@@ -80,6 +80,13 @@ async fn standbys_of_the_newest_servers_make_bases() {
 async fn a_single_standby_is_compared_with_the_master_once_its_snapshot_has_ended() {
     let cells = start(2, &on_path(REDIS_SERVER), "--rdb-key-save-delay 30000").await;
     let (master, standbys) = cells.roles().await;
+    // The standby notices the end of the first compaction's snapshot only at its next periodic check.
+    eventually("the end of the first snapshot", SOON, || async {
+        let mut server = connect(standbys[0].server_port).await;
+        let saving = info_field(&mut server, "persistence", "rdb_bgsave_in_progress").await;
+        ensure(saving == "0", "it still runs")
+    })
+    .await;
     for cell in [master, standbys[0]] {
         exec(&mut connect(cell.server_port).await, "BGSAVE").await;
     }

@@ -80,11 +80,11 @@ pub(crate) fn highest_term() -> u64 {
     FACTS.with_borrow(|facts| facts.synced.values().map(|copy| copy.term).max().unwrap_or(0))
 }
 
-/// Returns the highest term in which a node has voted for a leader of `journal`.
-pub(super) fn term(journal: ClusterId) -> Option<u64> {
+/// Returns the term of each node's last vote for a leader of `journal`.
+pub(super) fn terms(journal: ClusterId) -> Vec<u64> {
     FACTS.with_borrow(|facts| {
         let copies = facts.synced.iter().filter(|((id, _), _)| *id == journal);
-        copies.map(|(_, copy)| copy.term).max()
+        copies.map(|(_, copy)| copy.term).collect()
     })
 }
 

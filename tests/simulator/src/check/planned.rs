@@ -188,7 +188,8 @@ pub(super) async fn hand_over(cluster: &Cluster, journal: &Journal) {
     let (client, grant) = (journal.client(&cluster.env), facts::newest_grant(journal.id));
     let (is_done, mut next) = (|| facts::newest_grant(journal.id) != grant, None);
     while !is_done() {
-        let term = facts::term(journal.id);
+        // The highest term is not enough: the request may reach a former leader that has not learned of it yet.
+        let terms = facts::terms(journal.id);
         let ask = || async {
             match client.hand_over(next.as_deref(), DEADLINE).await {
                 Ok(cell) => Ok(Some(cell.name)),
@@ -197,7 +198,7 @@ pub(super) async fn hand_over(cluster: &Cluster, journal: &Journal) {
             }
         };
         next = eventually(&cluster.env, SETTLE_BOUND / 2, ask).await;
-        wait_until(cluster, || is_done() || facts::term(journal.id) != term).await;
+        wait_until(cluster, || is_done() || facts::terms(journal.id) != terms).await;
         if !is_done() {
             // A new term begins before the old leader learns of it. That leader would accept the next request, and forget it too.
             drop(client.describe(DEADLINE).await);

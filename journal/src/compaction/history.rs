@@ -44,11 +44,11 @@ impl HistoryFetcher {
         lock(&self.progress).complete_at.is_some()
     }
 
-    /// Fetches the missing bases.
+    /// Fetches the missing bases. Returns whether the node may trim its log.
     ///
     /// # Errors
     /// When the leader does not answer, or a download fails. The node must not trim its log then. The next call resumes the download.
-    pub(crate) async fn complete(&self, fetcher: &BaseFetcher) -> Result<(), String> {
+    pub(crate) async fn complete(&self, fetcher: &BaseFetcher) -> Result<bool, String> {
         let (beginning, tail, current) = {
             let state = self.consensus.state();
             (
@@ -59,8 +59,14 @@ impl HistoryFetcher {
         };
         // A node that still applies its log may know only a base that the log has outgrown.
         let Some(current) = current.filter(|base| base.at() >= beginning) else {
-            return Ok(());
+            return Ok(true);
         };
+        // A new node is outside the members until its log has the entry that adds it. A removed node is outside too, and has no leader to
+        // ask. So both only wait.
+        if !self.is_member() {
+            let may_lack = self.may_lack_bases_before(beginning, &current).is_some();
+            return Ok(!may_lack || planted::on("new_member_trims_before_it_is_listed"));
+        }
         let complete_at = Some((beginning, current.name));
         if lock(&self.progress).complete_at != complete_at
             && let Some(until) = self.may_lack_bases_before(beginning, &current)
@@ -89,7 +95,7 @@ impl HistoryFetcher {
             complete_at,
             failures: 0,
         };
-        Ok(())
+        Ok(true)
     }
 
     /// Goes on after a failure, because an earlier base restores the failed one's moments too.
@@ -118,18 +124,21 @@ impl HistoryFetcher {
     /// Returns the offset before which the node may lack bases. A learner wants all, because a trim moves from one base to the next. A
     /// voter has thinned out its own, and wants only those that reach further back. A log that begins at offset 0 needs none of those.
     fn may_lack_bases_before(&self, beginning: Offset, current: &Base) -> Option<Offset> {
-        let me = self.consensus.identity().node;
         let held = self.bases.held().borrow().clone();
         let oldest = held.iter().find(|base| base.at() >= beginning).unwrap_or(current);
         let (base, is_needed) = match self.consensus.role() {
-            // A removed member is a learner too.
-            RaftRole::Learner => (current, self.consensus.members().iter().any(|(id, _)| *id == me)),
+            RaftRole::Learner if self.is_member() => (current, true),
             RaftRole::Leader => return None,
             _ => (oldest, Offset::ZERO < beginning),
         };
         let is_retained = beginning < base.at() && self.env.wall().since(base.captured) < self.retention.age;
         (is_needed && is_retained && !self.is_short() && !planted::on("new_member_lacks_earlier_bases"))
             .then(|| base.at())
+    }
+
+    fn is_member(&self) -> bool {
+        let me = self.consensus.identity().node;
+        self.consensus.members().iter().any(|(id, _)| *id == me)
     }
 
     fn is_short(&self) -> bool {

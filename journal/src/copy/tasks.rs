@@ -4,6 +4,7 @@
 use super::JournalCopy;
 use crate::base::ReadBaseError;
 use crate::members::addresses::ProbeHistory;
+use crate::raft::consensus::RaftRole;
 use crate::warnings::failing_loop;
 use redoubt_env::Retry;
 use redoubt_types::limits::BASE_CHUNK_BYTES;
@@ -106,8 +107,12 @@ impl JournalCopy {
             )),
             _ => self.fetcher.repair_bases().await,
         };
-        if fetched.is_ok() {
-            self.history.complete(&self.fetcher).await?;
+        // A learner may hold a base from an earlier round, and lack the bases before it.
+        if fetched.is_ok() || self.consensus.role() == RaftRole::Learner {
+            match self.history.complete(&self.fetcher).await {
+                Ok(true) => {}
+                postponed => return repaired.and(postponed.map(drop)),
+            }
         }
         // Trim even if fetching or repairing has failed, because trimming may remove the cause. A base that can't be repaired may be
         // obsolete. An obsolete base may also occupy the space that the journal's current base needs.

@@ -5,6 +5,7 @@
 
 use crate::check::{facts, verdict};
 use crate::cluster::clients::connect;
+use crate::cluster::programs::BUSY_AFTER_MILLIS;
 use crate::cluster::{Cell, Cluster, Journal, Shared, leak};
 use crate::machine::clock;
 use crate::machine::host::Host;
@@ -29,6 +30,8 @@ pub(crate) struct Writer {
     pub(crate) clock_start: Shared<Duration>,
     /// When the newest acknowledged write began.
     pub(crate) acknowledged_write: Shared<Duration>,
+    /// Whether a write has got `-BUSY` since the last acknowledgement.
+    has_met_script: Shared<bool>,
     idle: Shared<BTreeMap<Host, Connection>>,
 }
 
@@ -87,6 +90,7 @@ impl Writer {
             key,
             clock_start: Shared::new(clock::now()),
             acknowledged_write: Shared::default(),
+            has_met_script: Shared::default(),
             idle: Shared::default(),
         })
     }
@@ -98,6 +102,15 @@ impl Writer {
     pub(crate) fn restart_clock_after(&self, delay: Duration) {
         self.clock_start
             .set(self.clock_start.get().max(clock::now() + delay));
+    }
+
+    /// A script is a new cause of failed writes, and may begin just as another outage ends. Further scripts get no new time.
+    fn note_script(&self) {
+        let began = clock::now().saturating_sub(Duration::from_millis(BUSY_AFTER_MILLIS) + WRITE_EVERY);
+        if !self.has_met_script.get() {
+            self.has_met_script.set(true);
+            self.clock_start.set(self.clock_start.get().max(began));
+        }
     }
 
     /// Whether all its writes go to `journal`.
@@ -112,11 +125,15 @@ impl Writer {
             let reply = self.send(env, cell).await?;
             let Some(error) = reply.as_error() else {
                 self.restart_clock();
+                self.has_met_script.set(false);
                 self.acknowledged_write
                     .set(began.max(self.acknowledged_write.get()));
                 return Some(());
             };
             tracing::debug!("{} refuses a write: {error}", cell.name);
+            if error.starts_with("BUSY ") {
+                self.note_script();
+            }
             let mut cells = self.journals.iter().flat_map(|journal| journal.cells.get());
             cell = cells.find(|cell| cell.is_named_by(error))?;
             if self.journals.len() > 1 {

@@ -9,8 +9,8 @@ use super::service::Service;
 use super::standby_clients::{self, Keys};
 use super::users::{UserAdmin, create_users_during_faults};
 use super::{Cell, Cluster, Journal, PROXY_PORT, Stage, front, register, restores, sentinel};
-use crate::check::durable;
 use crate::check::history::{LISTS_PER_DB, List, Outcome, Token};
+use crate::check::{durable, facts};
 use crate::machine::memory;
 use crate::machine::random::{self, Random};
 use crate::machine::{self, clock, process};
@@ -158,7 +158,7 @@ async fn flood(env: &Env, cluster: &Cluster, journal: &Journal) -> Option<()> {
 /// Asks for many large values, and reads none. The proxy must leave most of them in the server. Returns `None` if a fault has interfered.
 async fn stop_reading(env: &Env, journal: &Journal) -> Option<()> {
     env.sleep(Duration::from_secs(1)).await;
-    let cell = journal.serving_cell()?;
+    let (cell, grant) = (journal.serving_cell()?, facts::newest_grant(journal.id));
     let (mut connection, pid) = (connect(env, cell).await?, cell.proxy.pid()?);
     let value = "v".repeat(FLOOD_VALUE_BYTES);
     let stored = env
@@ -176,11 +176,12 @@ async fn stop_reading(env: &Env, journal: &Journal) -> Option<()> {
     env.sleep(Duration::from_secs(1)).await;
     let growth = memory::used_by(pid).saturating_sub(before);
     if growth > (UNREAD_REPLIES * FLOOD_VALUE_BYTES / 2) as u64 {
-        // A drain may read the replies, and then closes the client. So a further command gets a reply only if no drain has begun.
+        // A drain may read the replies. A further command then gets no reply, or gets it from the master of a later epoch.
         connection.send(&[&["PING"]]).await.ok()?;
         for _ in 0..=UNREAD_REPLIES {
             connection.reply().await.ok()?;
         }
+        (facts::newest_grant(journal.id) == grant).then_some(())?;
         fail(&format!(
             "unread replies fill a proxy: {} has grown by {growth} bytes",
             cell.proxy.name

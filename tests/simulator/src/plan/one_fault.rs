@@ -37,6 +37,8 @@ const OUTAGES: [(Kind, Place, Program, u64); 15] = [
         RELEASE_DEADLINE.as_millis() as u64,
     ),
 ];
+/// This outage is long, so only a focus on pauses selects it.
+const FROZEN_SERVER: (Kind, Place, Program, u64) = (Kind::Pause, Place::ServingCell, Program::Server, 22_000);
 
 /// Without a focus, one plan in eight has a single fault. The kinds in a focus select among the faults.
 pub(super) fn plan(seed: u64, focus: &[Focus]) -> Option<(Setup, Vec<Fault>)> {
@@ -48,6 +50,7 @@ pub(super) fn plan(seed: u64, focus: &[Focus]) -> Option<(Setup, Vec<Fault>)> {
     let (kinds, ..) = focus::split(focus);
     let rows = OUTAGES
         .into_iter()
+        .chain((!kinds.is_empty()).then_some(FROZEN_SERVER))
         .filter(|(kind, ..)| kinds.is_empty() || kinds.contains(kind));
     let rows = Some(Vec::from_iter(rows)).filter(|rows| !rows.is_empty())?;
     let (kind, place, program, millis) = random.pick(&rows);

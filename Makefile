@@ -10,7 +10,7 @@ PROXY_THREADS ?= 2
 # How many threads the tests' nodes spread their journals over.
 NODE_THREADS ?= 3
 # The commit that `make upgrade` starts from, and whose exported Rust items `make exports` requires. FROM and EXPORTS_FROM are older names.
-LAST_RELEASE ?= $(or $(FROM),$(EXPORTS_FROM),0c835f90)
+LAST_RELEASE ?= $(or $(FROM),$(EXPORTS_FROM),f852aabf)
 # The commit that `make record-release` records.
 RELEASE ?= HEAD
 # The programs of a cluster, without the operator, the tests and the benchmarks.

@@ -7,9 +7,11 @@ mod common;
 mod dev;
 mod health;
 mod journal;
+mod login;
 mod member;
 mod mirror;
 mod recover;
+mod repair;
 mod restore;
 mod settings;
 mod setup;
@@ -28,6 +30,7 @@ pub(crate) use journal::{Deletion, JournalCommand, Limits};
 pub(crate) use member::MemberCommand;
 pub(crate) use mirror::{Loss, MirrorCommand, MirrorNodes};
 pub(crate) use recover::Recover;
+pub(crate) use repair::{RepairKeys, Skipping};
 pub(crate) use restore::*;
 pub(crate) use settings::{SettingKind, SettingsCommand};
 pub(crate) use setup::*;
@@ -105,6 +108,8 @@ pub(crate) enum Command {
         /// The server.
         #[arg(long, value_name = "HOST:PORT", value_parser = server)]
         into: String,
+        #[command(flatten)]
+        skipping: Skipping,
     },
     /// Restore the dataset of a past moment to an RDB file, an empty server, or a cluster that is in use.
     ///
@@ -195,7 +200,19 @@ pub(crate) enum Command {
         /// How long to wait for the new base. With 0s the command does not wait.
         #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
         timeout: Duration,
+        /// Make the master's own dataset the base, after a command of the journal has failed on replicas. No write is lost. No second
+        /// server checks that base, and every replica reloads.
+        #[arg(long, conflicts_with = "skip_failed_commands")]
+        from_master: bool,
+        /// Make a base without the commands that fail, after their master has gone, and list the suspect keys. The results of those
+        /// commands are lost. No second server checks that base, and every replica reloads.
+        #[arg(long)]
+        skip_failed_commands: bool,
     },
+    /// Compare the master with the journal, and write the master's state of each differing key to the journal.
+    ///
+    /// Each key is read and written in one step, through a proxy, so clients may go on writing. The master forks for each comparison.
+    RepairKeys(RepairKeys),
     /// Show which cell served when, why that changed, and the administrators' actions.
     Events(Events),
     /// Hand over to another cell in an orderly way. Commands pause briefly, and some clients must reconnect.
@@ -230,6 +247,27 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: DevCommand,
     },
+}
+
+impl Command {
+    /// Whether the user lets this command build a dataset without the journal's failed commands.
+    pub(crate) fn skips_failed_commands(&self) -> bool {
+        let skipping = match self {
+            Command::Restore(restore) => &restore.skipping,
+            Command::Rebuild { skipping, .. }
+            | Command::Export(Export { skipping, .. })
+            | Command::Mirror {
+                command: MirrorCommand::Rejoin { skipping, .. },
+                ..
+            } => skipping,
+            Command::Shards {
+                command:
+                    ShardsCommand::Data(DataCommand::Export { source, .. } | DataCommand::Restore { source, .. }),
+            } => &source.skipping,
+            _ => return false,
+        };
+        skipping.skip_failed_commands
+    }
 }
 
 /// The flags of `redoubt events`.

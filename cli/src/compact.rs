@@ -41,7 +41,7 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
         return Ok(());
     }
     let base = wait_for_base(env, client, &before, progress, timeout).await?;
-    let (at, keys, bytes, server) = (base.at(), base.keys, base.bytes, base.server);
+    let (at, keys, bytes, server) = (base.at(), base.keys, base.bytes, base.written_by());
     let text = format!(
         "the journal has a new base at offset {at}: {keys} keys, {bytes} bytes of RDB, written by {server}"
     );

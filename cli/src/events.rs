@@ -1,6 +1,7 @@
 //! `redoubt events`: shows the history of writers, and the reason for each change.
 
 mod actions;
+mod repairs;
 
 use crate::args::Events;
 use crate::failure::Failure;
@@ -14,6 +15,7 @@ use redoubt_security::{Caller, ClusterTls, Role};
 use redoubt_types::WallTime;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_verdict::product_and_version;
+use repairs::Repairs;
 use serde::Serialize;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -52,6 +54,7 @@ struct EventView {
     /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
+    /// It is 0 for a repair, which the nodes count as a new base.
     number: u64,
     time: String,
     epoch: Option<u64>,
@@ -114,28 +117,33 @@ pub(crate) fn describe_event<'a>(
 
 fn line(journal: Option<String>, event: &JournalEvent, last_server: &mut String, output: Output) -> String {
     let (name, cell, message) = describe_event(&event.what, last_server);
-    let epoch = event.epoch.map(|e| e.get());
-    match output {
-        Output::Table => {
-            let epoch = epoch.map_or("-".to_owned(), |e| e.to_string());
-            let journal = journal.map_or_else(String::new, |name| format!("  journal {name}"));
-            format!(
-                "{}{journal}  epoch {epoch}  offset {}  {message}",
-                timestamp::format(event.at),
-                event.offset
-            )
+    let view = EventView {
+        journal,
+        number: event.number,
+        time: timestamp::format(event.at),
+        epoch: event.epoch.map(|e| e.get()),
+        offset: event.offset.get(),
+        event: name,
+        cell: cell.map(str::to_owned),
+        message,
+    };
+    view.line(output)
+}
+
+impl EventView {
+    fn line(&self, output: Output) -> String {
+        let epoch = self.epoch.map_or("-".to_owned(), |e| e.to_string());
+        let journal = self
+            .journal
+            .as_ref()
+            .map_or_else(String::new, |name| format!("  journal {name}"));
+        match output {
+            Output::Table => format!(
+                "{}{journal}  epoch {epoch}  offset {}  {}",
+                self.time, self.offset, self.message
+            ),
+            Output::Json => serde_json::to_string(self).unwrap_or_default(),
         }
-        Output::Json => serde_json::to_string(&EventView {
-            journal,
-            number: event.number,
-            time: timestamp::format(event.at),
-            epoch,
-            offset: event.offset.get(),
-            event: name,
-            cell: cell.map(str::to_owned),
-            message,
-        })
-        .unwrap_or_default(),
     }
 }
 
@@ -200,7 +208,10 @@ async fn print_events(
 ) -> Result<(), Failure> {
     let (last, has_received_event) = (Cell::new(0), Cell::new(false));
     let (bases, last_server) = (Cell::new(BaseCount::default()), RefCell::default());
+    let repairs = Repairs::new(client, output);
+    repairs.fetch().await;
     let print = |event: JournalEvent| {
+        repairs.print_before(Some(event.offset));
         last.set(event.number);
         has_received_event.set(true);
         actions.print_until(event.at);
@@ -223,7 +234,9 @@ async fn print_events(
     };
     let failure = |error| Failure::from_client_error("can't read the events", &error);
     if !follow {
-        return client.events(0, false, print).await.map_err(failure);
+        client.events(0, false, print).await.map_err(failure)?;
+        repairs.print_before(None);
+        return Ok(());
     }
     loop {
         // A node that was removed or cut off keeps its stream open, and sends nothing. Only a node with a quorum serves a listing.
@@ -231,6 +244,8 @@ async fn print_events(
         let result = match env.timeout(CONFIRM_EVERY, following).await {
             Ok(result) => result,
             Err(_) => {
+                repairs.fetch().await;
+                repairs.print_before(None);
                 let listing = client.events(last.get(), false, print);
                 match env.timeout(CONFIRM_DEADLINE, listing).await {
                     Ok(Err(error @ ClientError::Unavailable(_))) => Err(error),

@@ -34,6 +34,7 @@ mod operator;
 mod output;
 mod quote;
 mod recover;
+mod repair;
 mod restore;
 mod settings;
 mod setup;
@@ -50,9 +51,10 @@ use args::{ArchiveCommand, Args, Command, DevCommand, Journal};
 use connect::{client, current_client, default_journal_of};
 use dev::Request;
 use failure::Failure;
+use redoubt_client::RepairTask;
 use redoubt_config::Program;
 use redoubt_env::Env;
-use redoubt_replay::Moment;
+use redoubt_replay::{Moment, skipping_failed_commands};
 use redoubt_security::ClusterTls;
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
@@ -82,7 +84,12 @@ async fn main() -> ExitCode {
                 .towards_nodes(&Env::real())
                 .map_err(|e| Failure::io("use TLS", &e))?,
         };
-        run(&env, &args.tls, args.command).await
+        let skips_failed_commands = args.command.skips_failed_commands();
+        let work = Box::pin(run(&env, &args.tls, args.command));
+        match skips_failed_commands {
+            true => skipping_failed_commands(output::note, work).await,
+            false => work.await,
+        }
     };
     match run.await {
         Ok(()) => ExitCode::SUCCESS,
@@ -102,7 +109,7 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
         Command::Health { journals, output } => health::run(env, &journals, output).await,
         Command::Ui(args) => ui::run(env, args).await,
         Command::Tail(args) => tail::run(env, args).await,
-        Command::Rebuild { source, into } => {
+        Command::Rebuild { source, into, .. } => {
             restore::rebuild::run(env, reader(env, source).await?, into, Moment::Tail, "").await
         }
         Command::Restore(args) => restore::run(env, *args).await,
@@ -136,9 +143,20 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
         Command::Mirror { command, dataset } => mirror::run(env, command, dataset).await,
         Command::Member { command } => member::run(env, command).await,
         Command::Recover(recover_args) => recover::run(env, recover_args).await,
-        Command::Compact { journal, timeout } => {
-            compact::run(env, &current_client(env, journal).await, timeout).await
+        Command::Compact {
+            journal,
+            timeout,
+            from_master,
+            skip_failed_commands,
+        } => {
+            let client = &current_client(env, journal).await;
+            match (from_master, skip_failed_commands) {
+                (true, _) => repair::make_base(env, client, RepairTask::BaseFromMaster, timeout).await,
+                (_, true) => repair::make_base(env, client, RepairTask::SkipFailedCommands, timeout).await,
+                _ => compact::run(env, client, timeout).await,
+            }
         }
+        Command::RepairKeys(args) => repair::repair_keys(env, args).await,
         Command::Events(args) => events::run(env, tls, args).await,
         Command::Failover {
             journal,

@@ -1,6 +1,7 @@
 //! Holds an open copy of a journal together with the state that its services keep in memory.
 
 use crate::ResponseStream;
+use crate::compaction::orders::Orders;
 use crate::copy::{JournalCopy, RaftService};
 use crate::reports::cells::Cells;
 use crate::reports::replicas::ReplicaReports;
@@ -18,6 +19,7 @@ pub(crate) struct OpenCopy {
     pub(crate) copy: Arc<JournalCopy>,
     pub(crate) replica_reports: ReplicaReports,
     pub(crate) cells: Cells,
+    pub(crate) repair_orders: std::sync::Mutex<Orders>,
     pub(crate) lanes: Lanes,
     /// The counts of disk damage and repairs that had accumulated before this copy was last opened.
     earlier_counters: DiskTally,
@@ -41,6 +43,7 @@ impl OpenCopy {
         OpenCopy {
             replica_reports: ReplicaReports::default(),
             cells: Cells::default(),
+            repair_orders: std::sync::Mutex::default(),
             lanes: Lanes::default(),
             earlier_counters,
             checking: Arc::default(),

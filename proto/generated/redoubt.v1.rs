@@ -180,7 +180,8 @@ pub struct Base {
     pub bytes: u64,
     #[prost(uint32, tag = "9")]
     pub rdb_version: u32,
-    /// The server that wrote the RDB, such as `redis 7.4.1`.
+    /// The server that wrote the RDB, such as `redis 7.4.1`. After a repair of the journal, the text continues with `, repair ` and a mark
+    /// (docs/internals/disk-format.md). Each new base must carry the mark of the base that it was made from.
     #[prost(string, tag = "10")]
     pub server: ::prost::alloc::string::String,
     #[prost(uint64, tag = "11")]
@@ -10626,6 +10627,9 @@ pub struct ReportReplayRequest {
 pub struct ReportReplayResponse {
     #[prost(message, optional, tag = "1")]
     pub response: ::core::option::Option<ReportReplicasResponse>,
+    /// The offset of the last repair's base, as this node knows it. The replay must reload each replica that it has fed from before that base.
+    #[prost(uint64, optional, tag = "2")]
+    pub repaired_at: ::core::option::Option<u64>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10647,6 +10651,9 @@ pub struct ReportCompactionResponse {
     /// The journal needs a compaction because a disk or its quota is short of space.
     #[prost(bool, tag = "2")]
     pub needs_space: bool,
+    /// An administrator has ordered a repair. Repairs.ReportRepair returns the order.
+    #[prost(bool, tag = "3")]
+    pub has_repair_order: bool,
 }
 /// A replay's message to the other replays of its journal. The leader keeps it in memory, until the replay has been silent for 3 s.
 #[non_exhaustive]
@@ -10802,6 +10809,10 @@ pub enum WarningTopic {
     Drill = 14,
     /// A replay does not compact, because the master's older server could not load its base.
     Upgrade = 15,
+    /// A command of the journal fails on the servers that replay it.
+    FailedCommand = 16,
+    /// The master's data differs from the journal.
+    MasterDiffers = 17,
 }
 impl WarningTopic {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -10826,6 +10837,8 @@ impl WarningTopic {
             Self::DamagedArchive => "WARNING_TOPIC_DAMAGED_ARCHIVE",
             Self::Drill => "WARNING_TOPIC_DRILL",
             Self::Upgrade => "WARNING_TOPIC_UPGRADE",
+            Self::FailedCommand => "WARNING_TOPIC_FAILED_COMMAND",
+            Self::MasterDiffers => "WARNING_TOPIC_MASTER_DIFFERS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -10847,6 +10860,8 @@ impl WarningTopic {
             "WARNING_TOPIC_DAMAGED_ARCHIVE" => Some(Self::DamagedArchive),
             "WARNING_TOPIC_DRILL" => Some(Self::Drill),
             "WARNING_TOPIC_UPGRADE" => Some(Self::Upgrade),
+            "WARNING_TOPIC_FAILED_COMMAND" => Some(Self::FailedCommand),
+            "WARNING_TOPIC_MASTER_DIFFERS" => Some(Self::MasterDiffers),
             _ => None,
         }
     }
@@ -11499,6 +11514,623 @@ pub mod reports_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "redoubt.v1.Reports";
     impl<T> tonic::server::NamedService for ReportsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RepairOrder {
+    /// A random number that the administrator's program chooses.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(enumeration = "RepairTask", tag = "2")]
+    pub task: i32,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RepairState {
+    /// The name of the replay that has taken the order. Empty until one has.
+    #[prost(string, tag = "1")]
+    pub replay: ::prost::alloc::string::String,
+    /// A human-readable clause.
+    #[prost(string, tag = "2")]
+    pub progress: ::prost::alloc::string::String,
+    /// Present once the replay has finished.
+    #[prost(message, optional, tag = "3")]
+    pub result: ::core::option::Option<RepairResult>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RepairResult {
+    /// A human-readable clause that says why the task has failed. Absent if it has succeeded.
+    #[prost(string, optional, tag = "1")]
+    pub failure: ::core::option::Option<::prost::alloc::string::String>,
+    /// Human-readable lines about the failed commands and the affected keys.
+    #[prost(string, repeated, tag = "2")]
+    pub lines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the master still differs from the journal.
+    #[prost(bool, tag = "3")]
+    pub master_differs: bool,
+    /// Some or all of the keys in which it differs.
+    #[prost(message, repeated, tag = "4")]
+    pub keys: ::prost::alloc::vec::Vec<DifferingKey>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DifferingKey {
+    #[prost(uint32, tag = "1")]
+    pub db: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OrderRepairRequest {
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub journal: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub order: ::core::option::Option<RepairOrder>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OrderRepairResponse {
+    #[prost(message, optional, tag = "1")]
+    pub refused: ::core::option::Option<Refusal>,
+    #[prost(message, optional, tag = "2")]
+    pub state: ::core::option::Option<RepairState>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportRepairRequest {
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub journal: ::prost::alloc::string::String,
+    /// The id of the replay's process.
+    #[prost(fixed64, tag = "3")]
+    pub holder: u64,
+    /// The tasks that the replay could begin now.
+    #[prost(enumeration = "RepairTask", repeated, tag = "4")]
+    pub tasks: ::prost::alloc::vec::Vec<i32>,
+    /// The id of the last order that the replay has taken, or 0.
+    #[prost(fixed64, tag = "5")]
+    pub taken: u64,
+    /// The replay's name, and the state of that order.
+    #[prost(message, optional, tag = "6")]
+    pub state: ::core::option::Option<RepairState>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportRepairResponse {
+    #[prost(message, optional, tag = "1")]
+    pub refused: ::core::option::Option<Refusal>,
+    /// The order, if it belongs to this replay.
+    #[prost(message, optional, tag = "2")]
+    pub order: ::core::option::Option<RepairOrder>,
+    /// The id of the order, if its result shows that the master equals the journal. Otherwise 0.
+    #[prost(fixed64, tag = "3")]
+    pub settled: u64,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetFindingsRequest {
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub journal: ::prost::alloc::string::String,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetFindingsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub refused: ::core::option::Option<Refusal>,
+    /// A replay reports that a command of the journal fails, or that the master differs. The master may then have the only copy of a write.
+    #[prost(bool, tag = "2")]
+    pub is_master_unique: bool,
+    /// The offset of the last repair's base, while a server under the newest replid may have been fed from before that base.
+    #[prost(uint64, optional, tag = "3")]
+    pub repaired_at: ::core::option::Option<u64>,
+}
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RepairTask {
+    Unspecified = 0,
+    /// Compares the master with a replay of the journal, and returns the keys that differ.
+    CompareMaster = 1,
+    /// Makes the master's dataset the base.
+    BaseFromMaster = 2,
+    /// Makes a base without the commands that fail. The leader refuses this task while a cell reports a master.
+    SkipFailedCommands = 3,
+}
+impl RepairTask {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REPAIR_TASK_UNSPECIFIED",
+            Self::CompareMaster => "REPAIR_TASK_COMPARE_MASTER",
+            Self::BaseFromMaster => "REPAIR_TASK_BASE_FROM_MASTER",
+            Self::SkipFailedCommands => "REPAIR_TASK_SKIP_FAILED_COMMANDS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REPAIR_TASK_UNSPECIFIED" => Some(Self::Unspecified),
+            "REPAIR_TASK_COMPARE_MASTER" => Some(Self::CompareMaster),
+            "REPAIR_TASK_BASE_FROM_MASTER" => Some(Self::BaseFromMaster),
+            "REPAIR_TASK_SKIP_FAILED_COMMANDS" => Some(Self::SkipFailedCommands),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod repairs_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Repairs a journal whose stream does not reproduce the master's data. The leader passes an administrator's order to one replay, and keeps
+    /// it only in memory. All methods are for the leader only. Nodes up to version 0.1.2 lack this service.
+    #[derive(Debug, Clone)]
+    pub struct RepairsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl RepairsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> RepairsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RepairsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RepairsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Places an order, and returns its state. The caller repeats the request at least every five seconds, until the state has a result. A
+        /// caller needs the administrator's role.
+        pub async fn order_repair(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OrderRepairRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OrderRepairResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PreallocatingCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.Repairs/OrderRepair",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.Repairs", "OrderRepair"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Asks for the order, or reports its state. A replay calls it while `ReportCompactionResponse.has_repair_order` is set, and while it
+        /// carries out an order. A caller needs the writer's role.
+        pub async fn report_repair(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportRepairRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportRepairResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PreallocatingCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.Repairs/ReportRepair",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.Repairs", "ReportRepair"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the facts that a proxy needs before it promotes or demotes its server. A caller needs the reader's role.
+        pub async fn get_findings(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetFindingsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetFindingsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PreallocatingCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.Repairs/GetFindings",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.Repairs", "GetFindings"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod repairs_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with RepairsServer.
+    #[async_trait]
+    pub trait Repairs: std::marker::Send + std::marker::Sync + 'static {
+        /// Places an order, and returns its state. The caller repeats the request at least every five seconds, until the state has a result. A
+        /// caller needs the administrator's role.
+        async fn order_repair(
+            &self,
+            request: tonic::Request<super::OrderRepairRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OrderRepairResponse>,
+            tonic::Status,
+        >;
+        /// Asks for the order, or reports its state. A replay calls it while `ReportCompactionResponse.has_repair_order` is set, and while it
+        /// carries out an order. A caller needs the writer's role.
+        async fn report_repair(
+            &self,
+            request: tonic::Request<super::ReportRepairRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportRepairResponse>,
+            tonic::Status,
+        >;
+        /// Returns the facts that a proxy needs before it promotes or demotes its server. A caller needs the reader's role.
+        async fn get_findings(
+            &self,
+            request: tonic::Request<super::GetFindingsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetFindingsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Repairs a journal whose stream does not reproduce the master's data. The leader passes an administrator's order to one replay, and keeps
+    /// it only in memory. All methods are for the leader only. Nodes up to version 0.1.2 lack this service.
+    #[derive(Debug)]
+    pub struct RepairsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> RepairsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for RepairsServer<T>
+    where
+        T: Repairs,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/redoubt.v1.Repairs/OrderRepair" => {
+                    #[allow(non_camel_case_types)]
+                    struct OrderRepairSvc<T: Repairs>(pub Arc<T>);
+                    impl<
+                        T: Repairs,
+                    > tonic::server::UnaryService<super::OrderRepairRequest>
+                    for OrderRepairSvc<T> {
+                        type Response = super::OrderRepairResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OrderRepairRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Repairs>::order_repair(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OrderRepairSvc(inner);
+                        let codec = crate::PreallocatingCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redoubt.v1.Repairs/ReportRepair" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportRepairSvc<T: Repairs>(pub Arc<T>);
+                    impl<
+                        T: Repairs,
+                    > tonic::server::UnaryService<super::ReportRepairRequest>
+                    for ReportRepairSvc<T> {
+                        type Response = super::ReportRepairResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportRepairRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Repairs>::report_repair(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportRepairSvc(inner);
+                        let codec = crate::PreallocatingCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redoubt.v1.Repairs/GetFindings" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetFindingsSvc<T: Repairs>(pub Arc<T>);
+                    impl<
+                        T: Repairs,
+                    > tonic::server::UnaryService<super::GetFindingsRequest>
+                    for GetFindingsSvc<T> {
+                        type Response = super::GetFindingsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetFindingsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Repairs>::get_findings(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetFindingsSvc(inner);
+                        let codec = crate::PreallocatingCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for RepairsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "redoubt.v1.Repairs";
+    impl<T> tonic::server::NamedService for RepairsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

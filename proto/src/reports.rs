@@ -12,7 +12,7 @@ const VERSION_BYTES_MAX: usize = 64;
 /// A node keeps this many warnings of one program.
 const WARNINGS_MAX: usize = 32;
 
-const TOPICS: [(Topic, v1::WarningTopic); 15] = [
+const TOPICS: [(Topic, v1::WarningTopic); 17] = [
     (Topic::Outage, v1::WarningTopic::Outage),
     (Topic::WritesFail, v1::WarningTopic::WritesFail),
     (Topic::Refusals, v1::WarningTopic::Refusals),
@@ -28,6 +28,8 @@ const TOPICS: [(Topic, v1::WarningTopic); 15] = [
     (Topic::DamagedArchive, v1::WarningTopic::DamagedArchive),
     (Topic::Drill, v1::WarningTopic::Drill),
     (Topic::Upgrade, v1::WarningTopic::Upgrade),
+    (Topic::FailedCommand, v1::WarningTopic::FailedCommand),
+    (Topic::MasterDiffers, v1::WarningTopic::MasterDiffers),
 ];
 
 /// A condition's index is its number in the schema.

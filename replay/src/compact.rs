@@ -17,6 +17,7 @@
 //! | `memory` | Checks that a scratch server fits, and otherwise reloads the standby |
 //! | `choose`, `candidates`, `servers` | Select the live server that a scratch server is compared with |
 //! | `inspect`, `live_replica` | Read a live server's state, and its dataset |
+//! | `repair`, `findings` | Notice and repair a write that the stream does not reproduce; word the findings |
 
 mod build;
 mod candidates;
@@ -24,12 +25,14 @@ mod choose;
 mod compactor;
 mod error;
 mod evidence;
+mod findings;
 mod inspect;
 mod live_replica;
 mod memory;
 mod notes;
 mod pair;
 mod remedy;
+mod repair;
 mod schedule;
 mod servers;
 mod trial;

@@ -52,6 +52,8 @@ pub struct Options {
     pub replica_user: Option<String>,
     /// The TLS files for the connection to such a replica, if it uses TLS.
     pub replica_tls: Option<ClientFiles>,
+    /// The time between two comparisons of the master with the journal. `None` means a day, and zero turns them off.
+    pub compare_master_every: Option<Duration>,
 }
 
 /// Which replicas a replay admits. The default requires no password.
@@ -232,3 +234,5 @@ pub(crate) const RELOAD_PAUSE: Duration = Duration::from_secs(600);
 pub(crate) const RDB_CHUNKS_AHEAD: usize = 8;
 /// Compaction: the largest such chunk.
 pub(crate) const RDB_CHUNK_BYTES: usize = 256 * 1024;
+/// The default time between two comparisons of the master with the journal.
+pub(crate) const COMPARE_MASTER_EVERY: Duration = Duration::from_secs(24 * 3600);

@@ -4,6 +4,11 @@
 //! A server replicates only over TCP, so other processes can reach this master's port too. The port therefore requires a random password.
 //! Only the server that is being fed gets this password (H28).
 
+mod failed;
+mod trace;
+
+pub(crate) use failed::FailedCommands;
+
 use crate::config::{FEED_FULL_SYNCS_MAX, FEED_POLL_EVERY, FEED_STALL_MAX};
 use crate::error::Error;
 use crate::master::{Shared, Span, accept, listen_on};
@@ -15,6 +20,32 @@ use redoubt_resp::info::{ReplicationInfo, Role};
 use redoubt_security::limits::PortOptions;
 use redoubt_types::{Base, HostPort, Offset, ReplId};
 use std::sync::Arc;
+use trace::{Sightings, Trace};
+
+/// A server is asked this often without a pause, because it reaches a near offset within one round trip.
+const QUICK_POLLS: u32 = 3;
+
+tokio::task_local! {
+    /// Receives the lines about the skipped commands, if the user has consented to skip them.
+    static ON_SKIP: fn(&str);
+}
+
+/// Runs `work`, in which every restore and rebuild skips the commands of the journal that fail. Their results are lost. `report` receives a
+/// line for each such command, and for each key that may have another value than on the master.
+pub async fn skipping_failed_commands<T>(report: fn(&str), work: impl Future<Output = T>) -> T {
+    ON_SKIP.scope(report, work).await
+}
+
+/// Reports the `failed` commands as skipped, or returns why the user's dataset can't be made.
+pub(crate) fn skip_with_consent(failed: &FailedCommands) -> Result<(), String> {
+    ON_SKIP.try_with(|report| failed.lines().iter().for_each(|line| report(line))).map_err(|_| {
+        format!(
+            "{failed}. While the master serves, `redoubt compact --from-master` mends the journal without a loss. Otherwise restore up to \
+             offset {}, or pass --skip-failed-commands to lose the results of the failed commands",
+            failed.from
+        )
+    })
+}
 
 /// The progress of a server that is fed up to an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +61,9 @@ pub(crate) struct Feed {
     shared: Arc<Shared>,
     /// The `host:port` that the server must connect to.
     pub(crate) address: String,
+    host: String,
+    password: Option<String>,
+    base: Option<Base>,
     goal: Offset,
     _serving: Task<()>,
 }
@@ -51,10 +85,13 @@ impl Feed {
         goal: Offset,
     ) -> Result<Self, Error> {
         let listener = listen_on(env, &HostPort::new(host, 0).to_string(), &PortOptions::default()).await?;
-        let span = Span::new(base, goal);
-        let shared = Arc::new(Shared::for_rebuild(env.clone(), client, span, password));
+        let span = Span::new(base.clone(), goal);
+        let shared = Arc::new(Shared::for_rebuild(env.clone(), client, span, password.clone()));
         Ok(Feed {
             address: listener.local_addr(),
+            host: host.to_owned(),
+            password,
+            base,
             goal,
             _serving: env.spawn(accept(shared.clone(), listener)),
             shared,
@@ -68,24 +105,71 @@ impl Feed {
     }
 
     /// Makes `server` a replica of this feed, and waits until the server has reached the goal. Returns the replid that the feed gave to the
-    /// server.
+    /// server, and the commands that have failed. A replica skips those, and still reaches the goal. To name them, the server is fed again.
+    /// If it [lacks](FailedCommands::lacking) a command, it stays before the goal.
     ///
     /// # Errors
     /// When the server fails or stops making progress. The server then remains a replica.
     pub(crate) async fn drive_to_goal(
-        &self,
+        &mut self,
         server: &mut ServerConnection,
         progress: &mut (impl FnMut(Progress) + Send),
-    ) -> Result<ReplId, ServerError> {
-        let (env, goal) = (&self.shared.env, self.goal);
+    ) -> Result<(ReplId, Option<FailedCommands>), ServerError> {
+        let (before, goal) = (server.failed_calls().await?, self.goal);
+        let (mut seen, mut last) = (Sightings::default(), (Offset::ZERO, before.total));
         server.replicate_from(&self.address).await?;
-        let (mut fed, mut progressed_at) = (Offset::ZERO, env.now());
+        let mut observe = |fed, errors| {
+            if errors > last.1 {
+                seen.ranges.push(last.0..=fed);
+            }
+            if fed > std::mem::replace(&mut last, (fed, errors)).0 || fed == goal {
+                progress(Progress { fed, goal });
+            }
+        };
+        let replid = self.wait_for(server, goal, &mut observe).await?;
+        if seen.ranges.is_empty() {
+            return Ok((replid, None));
+        }
+        seen.names = server.failed_calls().await?.names_since(&before);
+        let (shared, password, base) = (&self.shared, self.password.clone(), self.base.clone());
+        let again = Feed::listen(
+            &shared.env,
+            shared.client.clone(),
+            &self.host,
+            password,
+            base,
+            goal,
+        )
+        .await;
+        *self = again.map_err(|error| ServerError::Unexpected(error.to_string()))?;
+        let failed = Trace::run(self, server, seen).await?;
+        // The journal may have a newer replid by now.
+        let replid = self
+            .shared
+            .registry()
+            .only_link()
+            .map_or(replid, |(replid, _)| replid);
+        Ok((replid, Some(failed)))
+    }
+
+    /// Waits until `server` has reached `goal`. `observe` receives its offsets on the way, each with its number of failed commands.
+    async fn wait_for(
+        &self,
+        server: &mut ServerConnection,
+        goal: Offset,
+        observe: &mut (impl FnMut(Offset, u64) + Send),
+    ) -> Result<ReplId, ServerError> {
+        let env = &self.shared.env;
+        let (mut fed, mut progressed_at, mut polls) = (Offset::ZERO, env.now(), 0);
         let began = progressed_at;
         loop {
-            // A small dataset is fed within milliseconds.
-            env.sleep(FEED_POLL_EVERY.min(env.now().since(began) / 8 + FEED_POLL_EVERY / 25))
-                .await;
-            let replication = server.replication().await?;
+            polls += 1;
+            if polls > QUICK_POLLS {
+                // A small dataset is fed within milliseconds.
+                let pause = env.now().since(began) / 8 + FEED_POLL_EVERY / 50;
+                env.sleep(FEED_POLL_EVERY.min(pause)).await;
+            }
+            let (replication, errors) = server.progress().await?;
             let (served, full_syncs) = {
                 let registry = self.shared.registry();
                 (registry.only_link(), registry.all_full_syncs())
@@ -94,14 +178,14 @@ impl Feed {
                 && sent == goal
                 && has_reached_goal(&replication, replid, goal)
             {
-                progress(Progress { fed: goal, goal });
+                observe(goal, errors);
                 return Ok(replid);
             }
             // Only a new highest offset counts as progress. A link that keeps reconnecting does not count as progress.
             let now = replication.slave_repl_offset.filter(|_| replication.link_up);
             if let Some(now) = now.filter(|now| *now > fed) {
                 (fed, progressed_at) = (now, env.now());
-                progress(Progress { fed, goal });
+                observe(fed, errors);
             }
             // Loading a base counts as progress, however long it takes. A server that stops reading the base is still noticed, because the
             // link that sends the base then closes.

@@ -30,7 +30,7 @@ pub use compat::*;
 
 pub use config::{Access, CompactionConfig, Config, Options, ScratchConfig};
 pub use error::Error;
-pub use feed::Progress;
+pub use feed::{Progress, skipping_failed_commands};
 pub use rebuild::{RebuildError, RebuildReport, Unfit, rebuild};
 pub use restore::point::MomentError;
 pub use restore::{RestoreError, RestoreReport, restore, restore_into};

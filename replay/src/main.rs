@@ -125,6 +125,7 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
     let (scratch, mut options) = (flags.compaction.scratch(), Options::default());
     options.replica_password_file = flags.compaction.replica_password_file.clone();
     options.follow_leader = flags.follow_leader;
+    options.compare_master_every = Some(flags.compaction.compare_master_every);
     let aside_dir = flags.aside_dir.or(flags.compaction.compact_dir.clone());
     options.aside_dir = Some(aside_dir.unwrap_or_else(|| PathBuf::from(".")));
     options.replica_user = flags.compaction.replica_user.clone();

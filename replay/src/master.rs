@@ -1,6 +1,7 @@
 //! Acts as the master of stock replicas, over PSYNC.
 
 mod accept;
+mod breaks;
 mod budget;
 mod counters;
 mod failing;
@@ -10,6 +11,7 @@ mod link;
 mod password;
 mod ports;
 mod registry;
+mod reloads;
 mod report;
 mod save;
 mod shared;

@@ -10,7 +10,7 @@ mod checks;
 pub use checks::Unfit;
 
 use crate::error::Error;
-use crate::feed::{Feed, Progress};
+use crate::feed::{Feed, Progress, skip_with_consent};
 use crate::restore::point::{MomentError, resolve};
 use crate::server::{ServerConnection, ServerError};
 use crate::source::Moment;
@@ -118,26 +118,27 @@ pub async fn rebuild(
         }
     };
     let password = original_password.as_ref().map(|_| Feed::new_password(&env));
-    let feed = Feed::listen(&env, client, &local_host, password.clone(), place.base, goal).await?;
+    let mut feed = Feed::listen(&env, client, &local_host, password.clone(), place.base, goal).await?;
     // Check again. A client may have written to the server while we waited for the quorum, and the rebuild would erase that data.
-    let before = target.state().await.map_err(unreachable)?;
-    checks::check_target(&before).map_err(unfit)?;
+    checks::check_target(&target.state().await.map_err(unreachable)?).map_err(unfit)?;
 
     let fed = async {
         if let Some(password) = &password {
             target.set_master_password(password).await?;
         }
-        let replid = feed.drive_to_goal(&mut target, &mut progress).await?;
+        let (replid, failed) = feed.drive_to_goal(&mut target, &mut progress).await?;
+        if let Some(command) = failed.as_ref().and_then(|failed| failed.lacking()) {
+            return Err(ServerError::Unexpected(format!(
+                "it lacks a module, a name or a database for {command}. Start it empty, with the master's version and with the lines \
+                 that `redoubt settings lines` prints"
+            )));
+        }
+        failed
+            .as_ref()
+            .map_or(Ok(()), skip_with_consent)
+            .map_err(ServerError::Unexpected)?;
         target.detach(original_password.as_deref()).await?;
         let state = target.state().await?;
-        // A replica skips a command that fails, and still reaches the goal.
-        if state.server.unexpected_error_replies > before.server.unexpected_error_replies {
-            return Err(ServerError::Unexpected(
-                "commands of the journal have failed on it. Start it empty, with the master's version and with the lines that `redoubt \
-                 settings lines` prints"
-                    .to_owned(),
-            ));
-        }
         if !checks::is_detached_at(&state.replication, replid, goal) {
             let why = format!(
                 "after REPLICAOF NO ONE it should be a master at offset {goal}, but INFO replication shows {:?}",

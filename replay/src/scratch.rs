@@ -7,6 +7,7 @@ mod configuration;
 mod content;
 mod digests;
 mod directory;
+mod files;
 mod fingerprint;
 mod loaded;
 pub(crate) mod memory;
@@ -14,6 +15,7 @@ pub(crate) mod memory;
 pub(crate) use content::{RdbContent, difference, uncompared_warning};
 pub(crate) use digests::difference_by_server;
 pub(crate) use directory::{WorkDir, remove_orphans};
+pub(crate) use files::{differing_keys, set_stream_db};
 pub(crate) use fingerprint::Fingerprint;
 pub(crate) use loaded::LoadedRdb;
 
@@ -21,7 +23,7 @@ use crate::config::{
     SCRATCH_FREE_BYTES_MIN, SCRATCH_POLL_EVERY, SCRATCH_SAVE_DEADLINE, SCRATCH_START_DEADLINE, ScratchConfig,
 };
 use crate::error::Error;
-use crate::feed::{Feed, Progress};
+use crate::feed::{FailedCommands, Feed, Progress};
 use crate::server::{ServerConnection, ServerError};
 use crate::source::{HistoryError, StreamPosition};
 use configuration::MasterConfiguration;
@@ -69,10 +71,13 @@ pub(crate) enum ScratchError {
     Server(#[from] ServerError),
     #[error("the scratch server is incompatible with this journal: {0}; see --redis-server")]
     Unfit(String),
-    #[error(
-        "{0} commands of the journal failed on the scratch server: it may lack a module, or the new name of a renamed command"
-    )]
-    Skipped(u64),
+    #[error("the scratch server lacks a module, a database or the new name of a renamed command for {0}")]
+    Lacks(String),
+    #[error("{0}")]
+    Failed(Box<FailedCommands>),
+    /// A command has failed, and the user has not consented to skip it.
+    #[error("{0}")]
+    Unskipped(String),
     #[error("{0}")]
     History(#[from] HistoryError),
     #[error("can't send the master's uncommitted writes to the scratch server: {0}")]
@@ -148,6 +153,17 @@ impl ServerProgram {
         scratch_server
             .passes_over(&writer)
             .map_or(Ok(()), |why| Err(ScratchError::Unfit(why)))
+    }
+
+    /// Returns a module of this program that the last master lacks, or has in an older version (H24).
+    pub(crate) fn newer_module(&self, journal: &Description) -> Option<String> {
+        let writer = writer_of(journal)?;
+        ServerCapabilities::new(
+            &self.identity,
+            writer.databases().unwrap_or_default(),
+            self.modules.clone(),
+        )
+        .newer_module(&writer)
     }
 
     /// Returns the name of the last master's server, if that server may be unable to load this program's bases (H24).
@@ -235,8 +251,17 @@ impl Process {
     }
 }
 
-/// Describes the RDB that a scratch server has saved.
+/// The treatment of a command that fails on a scratch server, although that server has the command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnFailure {
+    Refuse,
+    Skip,
+}
+
+/// Describes the dataset of a scratch server.
 pub(crate) struct Saved {
+    /// The commands whose effects it lacks.
+    pub(crate) failed: Option<FailedCommands>,
     /// The replid under which the server was fed.
     pub(crate) replid: ReplId,
     pub(crate) position: StreamPosition,
@@ -250,6 +275,8 @@ pub(crate) struct Saved {
 pub(crate) struct Scratch {
     process: Process,
     pub(crate) server: ServerConnection,
+    /// Keeps the server's link up.
+    feed: Option<Feed>,
 }
 
 impl Scratch {
@@ -291,7 +318,14 @@ impl Scratch {
             modules,
             rdb_version: server.rdb_version().await?,
         };
-        Ok((Scratch { process, server }, program))
+        Ok((
+            Scratch {
+                process,
+                server,
+                feed: None,
+            },
+            program,
+        ))
     }
 
     /// Starts a server from the file `rdb`, or else empty, and waits until it has loaded. The file must be below the directory of `config`.
@@ -317,7 +351,13 @@ impl Scratch {
         loop {
             let mut server = process.wait_for_connection(config).await?;
             match server.identity().await {
-                Ok((identity, _)) if !identity.loading => return Ok(Scratch { process, server }),
+                Ok((identity, _)) if !identity.loading => {
+                    return Ok(Scratch {
+                        process,
+                        server,
+                        feed: None,
+                    });
+                }
                 _ if until.since(env.now()).is_zero() => {
                     let why = format!("the server has not loaded its RDB within {SCRATCH_SAVE_DEADLINE:?}");
                     return Err(ServerError::Unexpected(why).into());
@@ -328,44 +368,58 @@ impl Scratch {
         }
     }
 
-    /// Feeds `base` and the stream up to `goal` to the server, and makes it write its RDB.
+    /// Feeds `base` and the stream up to `goal` to the server.
     ///
     /// # Errors
-    /// When feeding or saving fails, or the server skipped a command.
-    pub(crate) async fn save_at(
+    /// When feeding fails, or the server lacks a command. With [`OnFailure::Refuse`], also when a command fails.
+    pub(crate) async fn feed(
         &mut self,
         client: &Client,
-        base: Option<Base>,
-        goal: Offset,
+        (base, goal): (Option<Base>, Offset),
+        on_failure: OnFailure,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<Saved, ScratchError> {
         let env = self.process.dir.env.clone();
-        let server = &mut self.server;
         let password = Feed::new_password(&env);
-        server.set_master_password(&password).await?;
+        self.server.set_master_password(&password).await?;
         let feed = Feed::listen(&env, client.clone(), "127.0.0.1", Some(password), base, goal).await?;
-        let (began, mut loaded_at) = (env.now(), None);
+        let (feed, began, mut loaded_at) = (self.feed.insert(feed), env.now(), None);
         let mut report = |Progress { fed, goal }| {
             loaded_at.get_or_insert_with(|| env.now());
             progress(format!("the scratch server has applied {fed} of {goal} bytes"))
         };
-        let replid = feed.drive_to_goal(server, &mut report).await?;
-        let stream_time = loaded_at.map(|at| env.now().since(at)).unwrap_or_default();
-        let position = feed.take_position()?;
-        progress("the scratch server is writing its RDB".to_owned());
-        // Save while the server is still a replica. A master without replicas omits the stream's selected database from its RDB (H19).
-        server.save(SCRATCH_SAVE_DEADLINE).await?;
-        // The RDB lacks the effects of any command that failed before the save.
-        let (after, _) = server.identity().await?;
-        if let Some(skipped) = after.unexpected_error_replies.filter(|n| *n > 0) {
-            return Err(ScratchError::Skipped(skipped));
+        let (replid, failed) = feed.drive_to_goal(&mut self.server, &mut report).await?;
+        if let Some(command) = failed.as_ref().and_then(FailedCommands::lacking) {
+            return Err(ScratchError::Lacks(command.to_string()));
         }
-        Ok(Saved {
-            replid,
-            position,
-            keys: server.keys().await?,
-            dataset_time: env.now().since(began).saturating_sub(stream_time),
-        })
+        match failed {
+            Some(failed) if on_failure == OnFailure::Refuse => Err(ScratchError::Failed(failed.into())),
+            failed => Ok(Saved {
+                failed,
+                replid,
+                position: feed.take_position()?,
+                keys: self.server.keys().await?,
+                dataset_time: loaded_at.unwrap_or(env.now()).since(began),
+            }),
+        }
+    }
+
+    /// Works like [`Scratch::feed`], and then makes the server write its RDB.
+    pub(crate) async fn save_at(
+        &mut self,
+        client: &Client,
+        span: (Option<Base>, Offset),
+        on_failure: OnFailure,
+        progress: &(dyn Fn(String) + Send + Sync),
+    ) -> Result<Saved, ScratchError> {
+        let mut saved = self.feed(client, span, on_failure, progress).await?;
+        progress("the scratch server is writing its RDB".to_owned());
+        let began = self.process.dir.env.now();
+        // Save while the server is still a replica. A master without replicas omits the stream's selected database from its RDB (H19).
+        self.server.save(SCRATCH_SAVE_DEADLINE).await?;
+        self.feed = None;
+        saved.dataset_time += self.process.dir.env.now().since(began);
+        Ok(saved)
     }
 
     /// Ends the server, and reads its RDB. The RDB must match the result of [`Scratch::save_at`].

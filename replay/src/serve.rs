@@ -16,6 +16,7 @@ pub struct Replay {
     listener: Box<dyn Listener>,
     name: String,
     compaction: Option<CompactionConfig>,
+    options: Options,
     metrics: Option<Task<()>>,
 }
 
@@ -70,7 +71,7 @@ impl Replay {
         (shared.endpoints, shared.exposures, shared.reloads) = (endpoints, exposures, ports.reloads);
         shared.login = Mutex::new(compaction.as_ref().and_then(|compaction| compaction.auth.clone()));
         shared.saver = Saver::new(&options);
-        shared.login_file = options.replica_password_file;
+        shared.login_file = options.replica_password_file.clone();
         shared.follows_leader = options.follow_leader;
         let shared = Arc::new(shared);
         let metrics = match config.metrics {
@@ -86,6 +87,7 @@ impl Replay {
             listener,
             name: config.name,
             compaction,
+            options,
             metrics,
         })
     }
@@ -99,7 +101,14 @@ impl Replay {
     pub async fn serve(self) {
         let env = &self.shared.env;
         let _metrics = self.metrics;
-        let compact = |config| env.spawn(run_compactions(self.shared.clone(), self.name.clone(), config));
+        let compact = |config| {
+            env.spawn(run_compactions(
+                self.shared.clone(),
+                self.name.clone(),
+                config,
+                self.options,
+            ))
+        };
         let _compacting = self.compaction.map(compact);
         let _reporting = env.spawn(report(self.shared.clone(), self.name));
         env.notify_service_manager(ServiceState::Ready);

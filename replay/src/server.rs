@@ -6,11 +6,12 @@ use redoubt_env::net::tls::{ClientFiles, TlsNet};
 use redoubt_rdb::split_dump;
 use redoubt_resp::command_table::CommandTable;
 use redoubt_resp::info::{
-    InfoError, ReplicationInfo, ServerInfo, parse_info, parse_replication, parse_server,
+    Info, InfoError, ReplicationInfo, ServerInfo, parse_info, parse_replication, parse_server,
 };
 use redoubt_resp::reply::Value;
 use redoubt_resp_client::{Server, ServerError as CallError};
 use redoubt_types::HostPort;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -34,6 +35,34 @@ pub(crate) struct ServerState {
     pub(crate) keys: u64,
     /// The number of function libraries.
     pub(crate) functions: usize,
+}
+
+/// A replica's counts of failed commands.
+pub(crate) struct FailedCalls {
+    /// The errors of its master's commands.
+    pub(crate) total: u64,
+    /// The errors of all clients, by the name of the command without its subcommand.
+    by_name: BTreeMap<String, u64>,
+}
+
+impl FailedCalls {
+    /// Returns the commands that have failed since `earlier`.
+    pub(crate) fn names_since(&self, earlier: &FailedCalls) -> BTreeSet<String> {
+        let has_failed =
+            |(name, count): &(&String, &u64)| **count > earlier.by_name.get(*name).copied().unwrap_or(0);
+        self.by_name
+            .iter()
+            .filter(has_failed)
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+}
+
+/// Returns a `field` of the `INFO commandstats` of `command`, such as `calls=`.
+pub(crate) fn command_count(info: Info<'_>, command: &str, field: &str) -> u64 {
+    let statistics = info.get(&format!("cmdstat_{command}"));
+    let count = statistics.and_then(|text| text.split(',').find_map(|it| it.strip_prefix(field)));
+    count.and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
 /// Keeps the environment that connects to servers with TLS, from its first use on.
@@ -109,6 +138,40 @@ impl ServerConnection {
         Ok(parse_replication(&self.0.info(&["replication"]).await?)?)
     }
 
+    /// Reads the replication section of INFO, and the number of the master's commands that have failed up to that offset.
+    pub(crate) async fn progress(&mut self) -> Result<(ReplicationInfo, u64), ServerError> {
+        let text = &self.0.info(&["replication", "stats"]).await?;
+        let errors = parse_info(text).number("unexpected_error_replies");
+        Ok((parse_replication(text)?, errors.unwrap_or(0)))
+    }
+
+    /// Reads the counts of failed commands.
+    pub(crate) async fn failed_calls(&mut self) -> Result<FailedCalls, ServerError> {
+        let text = self.0.info(&["stats", "commandstats"]).await?;
+        let (info, mut by_name) = (parse_info(&text), BTreeMap::new());
+        for command in info
+            .fields()
+            .filter_map(|(name, _)| str::from_utf8(name).ok()?.strip_prefix("cmdstat_"))
+        {
+            let failed =
+                ["failed_calls=", "rejected_calls="].map(|field| command_count(info, command, field));
+            let name = command.split('|').next().unwrap_or_default().to_ascii_lowercase();
+            *by_name.entry(name).or_default() += failed.iter().sum::<u64>();
+        }
+        let total = info.number("unexpected_error_replies").unwrap_or(0);
+        Ok(FailedCalls { total, by_name })
+    }
+
+    /// Returns the original name of `command` and a table with its entry, or `None` if the server lacks it.
+    pub(crate) async fn command_entry(
+        &mut self,
+        command: &[u8],
+    ) -> Result<Option<(String, CommandTable)>, ServerError> {
+        let reply = self.0.call(&[&b"COMMAND"[..], b"INFO", command]).await?;
+        let name = || reply.as_array()?.first()?.as_array()?.first()?.as_str();
+        Ok(name().map(|name| (name.to_ascii_lowercase(), CommandTable::from_reply(&reply))))
+    }
+
     /// Makes the server a replica of `master`.
     pub(crate) async fn replicate_from(&mut self, master: &str) -> Result<(), ServerError> {
         let address = HostPort::parse(master);
@@ -143,9 +206,8 @@ impl ServerConnection {
 
     /// Whether the server knows `command` as a write.
     pub(crate) async fn is_write(&mut self, command: &str) -> Result<bool, ServerError> {
-        let reply = self.0.call(&["COMMAND", "INFO", command]).await?;
-        let table = CommandTable::from_reply(&reply);
-        Ok(table.get(command.as_bytes()).is_some_and(|info| info.is_write))
+        let entry = self.command_entry(command.as_bytes()).await?;
+        Ok(entry.is_some_and(|(name, table)| table.get(name.as_bytes()).is_some_and(|info| info.is_write)))
     }
 
     /// Makes the server a master again, and restores its `master_password` if one is given.

@@ -27,7 +27,7 @@ SHARD = "word-1"
 SAMPLES = (
     *("0", "1", "5000", "1048576", "8589934592", "64MiB", "500ms", "30s", "5m", "2h", "7d", "never"),
     *(ADDRESS, f"{ADDRESS},127.0.0.1:2", f"redis://{ADDRESS}", "unix:/none"),
-    *("2026-01-02T03:04:05Z", "0123456789abcdef" * 2, "proxy=--name"),
+    *("2026-01-02T03:04:05Z", "0123456789abcdef" * 2, "proxy=--name", "acl|word"),
     *("127.0.0.1", "journal:word=192.0.2.1/24", "sentinel:word=192.0.2.1/24", SHARD),
 )
 OPTION = re.compile(r" +(?:(-\w), )?(--?[\w-]+)(?: <(.+?)>)?")

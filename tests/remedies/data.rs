@@ -2,6 +2,7 @@
 
 mod archive;
 mod compaction;
+mod failed_commands;
 mod replay;
 
 use crate::deployment::{Deployment, SOON};

@@ -46,6 +46,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "redoubt/v1/reads.proto",
         "redoubt/v1/regions.proto",
         "redoubt/v1/reports.proto",
+        "redoubt/v1/repairs.proto",
         "redoubt/v1/checkpoint.proto",
         "redoubt/v1/archive.proto",
     ];

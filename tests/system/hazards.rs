@@ -18,5 +18,6 @@ mod set_repl;
 mod settings;
 mod slow_server;
 mod unguarded_clients;
+mod unreplicated;
 mod versions;
 mod wrong_peers;

@@ -80,7 +80,7 @@ impl From<&Base> for BaseView {
             time: timestamp::format(base.captured),
             keys: base.keys,
             bytes: base.bytes,
-            server: base.server.clone(),
+            server: base.written_by().to_owned(),
         }
     }
 }

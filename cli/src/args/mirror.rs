@@ -1,6 +1,7 @@
 //! The arguments of `redoubt mirror`.
 
 use super::common::{Journal, Scratch};
+use super::repair::Skipping;
 use crate::duration;
 use clap::Subcommand;
 use redoubt_client::parse_address;
@@ -71,6 +72,8 @@ pub(crate) enum MirrorCommand {
         timeout: Duration,
         #[command(flatten)]
         scratch: Scratch,
+        #[command(flatten)]
+        skipping: Skipping,
     },
 }
 

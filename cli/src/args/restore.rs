@@ -1,6 +1,8 @@
 //! The arguments of `redoubt restore` and `redoubt export`.
 
 use super::common::{Scratch, Source, offset, server};
+use super::login::Login;
+use super::repair::Skipping;
 use super::shard_data::ShardArchives;
 use crate::timestamp;
 use clap::ArgGroup;
@@ -48,6 +50,8 @@ pub(crate) struct Restore {
     pub(crate) merge: Merge,
     #[command(flatten)]
     pub(crate) scratch: Scratch,
+    #[command(flatten)]
+    pub(crate) skipping: Skipping,
 }
 
 /// The flags of `redoubt export`.
@@ -63,6 +67,8 @@ pub(crate) struct Export {
     pub(crate) path: PathBuf,
     #[command(flatten)]
     pub(crate) scratch: Scratch,
+    #[command(flatten)]
+    pub(crate) skipping: Skipping,
 }
 
 /// A moment of the past.
@@ -129,18 +135,8 @@ pub(crate) struct Merge {
     /// Change nothing, and list each key that would be created, replaced or kept.
     #[arg(long, conflicts_with = "rdb")]
     pub(crate) dry_run: bool,
-    /// A file whose only line is the password, which then need not be in the URL.
-    #[arg(long, value_name = "FILE", requires = "into")]
-    pub(crate) password_file: Option<PathBuf>,
-    /// PEM file with the CA certificates that verify the server's certificate, for rediss://.
-    #[arg(long, value_name = "FILE", requires = "into")]
-    pub(crate) into_ca: Option<PathBuf>,
-    /// PEM file with a client certificate for the server, and the certificates of its issuers.
-    #[arg(long, value_name = "FILE", requires_all = ["into_key", "into_ca"])]
-    pub(crate) into_cert: Option<PathBuf>,
-    /// PEM file with the key of --into-cert.
-    #[arg(long, value_name = "FILE", requires = "into_cert")]
-    pub(crate) into_key: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) login: Login,
     /// The directory where the dataset is built before it is sent. It needs space for the RDB [default: the current directory].
     #[arg(long, value_name = "DIRECTORY", requires = "into")]
     pub(crate) dir: Option<PathBuf>,

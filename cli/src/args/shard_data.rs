@@ -1,6 +1,7 @@
 //! The arguments of the subcommands of `redoubt shards` that read or write a whole dataset's keys.
 
 use super::common::{Journal, Running, Scratch};
+use super::repair::Skipping;
 use crate::{duration, timestamp};
 use clap::Subcommand;
 use redoubt_client::parse_address;
@@ -65,6 +66,8 @@ pub(crate) struct DatasetSource {
     pub(crate) archives: ShardArchives,
     #[command(flatten)]
     pub(crate) scratch: Scratch,
+    #[command(flatten)]
+    pub(crate) skipping: Skipping,
 }
 
 /// Which of the shards' archives are accepted.

@@ -10,8 +10,6 @@ use crate::failure::Failure;
 use crate::output;
 use redoubt_client::Client;
 use redoubt_env::Env;
-use redoubt_env::files::read_password;
-use redoubt_env::net::tls::{ClientFiles, Identity};
 use redoubt_replay::client_mode::{Endpoint, Filter};
 use redoubt_replay::restore::into_live::{Existing, LiveRestore, Options, Outcome, Past, Recipient};
 use redoubt_replay::{Moment, RestoreError, ScratchConfig};
@@ -159,18 +157,9 @@ async fn serves(live: &mut LiveRestore, journals: &[Client]) -> bool {
 }
 
 /// Reads the files that the flags name, and tries the target.
-async fn connect(env: &Env, mut into: Endpoint, args: &Restore) -> Result<LiveRestore, Failure> {
+async fn connect(env: &Env, into: Endpoint, args: &Restore) -> Result<LiveRestore, Failure> {
     let merge = args.merge.clone();
-    if let Some(file) = &merge.password_file {
-        let password = read_password(env.files().as_ref(), file);
-        into = into.with_password(password.map_err(Failure::at("read", file))?);
-    }
-    let identity = merge.into_cert.zip(merge.into_key);
-    let identity = identity.map(|(cert, key)| Identity { cert, key });
-    let tls = merge.into_ca.map(|ca| ClientFiles { ca, identity });
-    let net = into
-        .net(env, tls)
-        .map_err(|e| Failure::failed(format!("--into: {e}")))?;
+    let (net, into) = merge.login.apply(env, into)?;
     let to = Recipient {
         into,
         existing: match (merge.keep, merge.replace) {
@@ -213,6 +202,7 @@ async fn find_past(
         archive: args.source.archive.clone(),
         archives: args.archives.clone(),
         scratch: args.scratch.clone(),
+        skipping: args.skipping,
     };
     let nodes = dataset_client(env, current_source(env, args.source.clone()).await);
     let found = dataset::find(env, &nodes, &source, own, &scratch.dir).await?;

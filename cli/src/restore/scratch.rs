@@ -37,6 +37,7 @@ impl From<RestoreError> for Failure {
         match error {
             RestoreError::Moment(error) => error.into(),
             RestoreError::Give(error @ GiveError::Lost { .. }) => Failure::unavailable(error.to_string()),
+            error if error.is_about_failed_command() => Failure::failed(error.to_string()),
             RestoreError::Scratch(_) => Failure::failed(format!(
                 "{error}. The scratch server is the program of --redis-server, and runs in --dir or beside the new file"
             )),

@@ -388,7 +388,7 @@ fn base(statuses: &[&NodeStatus], now: WallTime) -> Option<BaseView> {
         at: base.at().get(),
         bytes: base.bytes,
         keys: base.keys,
-        server: base.server.clone(),
+        server: base.written_by().to_owned(),
         held_by: holds.map(|d| d.node_name.clone()).collect(),
         age_ms: now.ms().saturating_sub(base.captured.ms()),
     })

@@ -5,7 +5,7 @@ use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_env::net::{host_of, is_loopback};
 use redoubt_proto::v1;
-use redoubt_types::warning::{Warning, fill_for_older_peer};
+use redoubt_types::warning::{Topic, Warning, fill_for_older_peer};
 use redoubt_types::{ArchiveStatus, BootTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -108,6 +108,15 @@ impl ReplicaReports {
         let named =
             fresh.flat_map(|(replay, report)| report.warnings.iter().map(|it| (replay.clone(), it.clone())));
         named.collect()
+    }
+
+    /// Whether a replay has recently reported a warning about `topic`.
+    pub(crate) fn has_warning(&self, env: &Env, topic: Topic) -> bool {
+        let (reports, now) = (lock(&self.0), env.now());
+        let fresh = reports.values().filter(|report| report.is_fresh(now));
+        fresh
+            .flat_map(|report| &report.warnings)
+            .any(|it| it.topic == topic)
     }
 
     /// Returns the latest facts that replays reported recently about the archive.

@@ -8,7 +8,7 @@ use crate::open_copy::OpenCopy;
 use crate::raft::JournalState;
 use redoubt_env::blocking::lock;
 use redoubt_proto::{InvalidField, holder, lineage_to, reports, v1};
-use redoubt_types::warning::fill_for_older_peer;
+use redoubt_types::warning::{Topic, fill_for_older_peer};
 use redoubt_types::{CellDetails, HolderId, WallTime, Zone};
 use std::time::Duration;
 use v1::Reason;
@@ -170,7 +170,12 @@ impl OpenCopy {
             .details
             .map_or_else(|| CellDetails::of_older_cell(&cell.unfit), reports::details_from);
         fill_for_older_peer(&mut details.warnings, &cell.warnings);
-        let gives_way = details.gives_way && !redoubt_env::planted::on("faulty_cell_keeps_serving");
+        // Only the master has the result of a command that fails on replicas (H36).
+        let gives_way = details.gives_way
+            && !self
+                .replica_reports
+                .has_warning(self.copy.env(), Topic::FailedCommand)
+            && !redoubt_env::planted::on("faulty_cell_keeps_serving");
         let serving_wall = details.serving_wall;
         self.cells.put(cell, now);
         self.cells.put_details(holder, details);

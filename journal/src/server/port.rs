@@ -24,6 +24,7 @@ use redoubt_proto::v1::journal_server::JournalServer;
 use redoubt_proto::v1::raft_server::RaftServer;
 use redoubt_proto::v1::reads_server::ReadsServer;
 use redoubt_proto::v1::regions_server::RegionsServer;
+use redoubt_proto::v1::repairs_server::RepairsServer;
 use redoubt_proto::v1::reports_server::ReportsServer;
 use redoubt_proto::v1::settings_edits_server::SettingsEditsServer;
 use redoubt_proto::v1::settings_server::SettingsServer;
@@ -185,6 +186,7 @@ fn add_services(routes: Routes, router: &Router) -> Routes {
         .add_service(ShardMastersServer::new(router.clone()))
         .add_service(ReadsServer::new(router.clone()))
         .add_service(ReportsServer::new(router.clone()))
+        .add_service(RepairsServer::new(router.clone()))
         .add_service(RegionsServer::new(router.clone()))
         .add_service(AuditServer::new(router.clone()))
         .add_service(GroupsServer::new(router.clone()))

@@ -12,6 +12,7 @@ mod raft;
 mod raft_groups;
 mod reads;
 mod regions;
+mod repairs;
 mod reports;
 mod settings;
 mod shard_copies;

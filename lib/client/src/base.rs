@@ -145,6 +145,8 @@ pub struct CompactionAnswer {
     pub is_assigned: bool,
     /// Whether the journal needs a compaction because a disk or its quota is short of space.
     pub needs_space: bool,
+    /// Whether an administrator has ordered a repair. [`Client::report_repair`] returns the order.
+    pub has_repair_order: bool,
 }
 
 impl Client {
@@ -368,16 +370,19 @@ impl Client {
             (request.offer, request.is_resting) = (Some(offer.get_ref().clone()), is_resting);
             request.obstacle = obstacle.map(redoubt_proto::reports::warning_to);
             let rpc = service.report_compaction(request);
-            let rpc =
-                rpc.map_ok(|response| response.map(|it| (it.response.unwrap_or_default(), it.needs_space)));
-            let older = journal
-                .offer_fold(offer)
-                .map_ok(|response| response.map(|it| (it, false)));
-            let (response, needs_space) = nodes.call_or_older(node, timeout, rpc, older).await?;
-            match response.outcome {
+            let older = journal.offer_fold(offer).map_ok(|response| {
+                response.map(|older| {
+                    let mut answer = v1::ReportCompactionResponse::default();
+                    answer.response = Some(older);
+                    answer
+                })
+            });
+            let answer = nodes.call_or_older(node, timeout, rpc, older).await?;
+            match answer.response.unwrap_or_default().outcome {
                 Some(offer_fold_response::Outcome::Yours(is_assigned)) => Ok(CompactionAnswer {
                     is_assigned,
-                    needs_space,
+                    needs_space: answer.needs_space,
+                    has_repair_order: answer.has_repair_order,
                 }),
                 Some(offer_fold_response::Outcome::Refused(r)) => Err(NodeError::refused(&r)),
                 None => Err(NodeError::fault(

@@ -18,6 +18,7 @@ mod member;
 mod notes;
 mod recovery;
 mod region;
+mod repairs;
 mod replays;
 mod settings;
 mod shards;
@@ -68,6 +69,7 @@ pub use redoubt_proto::settings::{
 pub use redoubt_proto::{ADOPTED, ADOPTING};
 pub use redoubt_types::{Position, Session};
 pub use region::{RegionAction, RegionReading};
+pub use repairs::{Findings, RepairAnswer, RepairResult, RepairState, RepairTask};
 pub use replays::{ReplayResponse, own_network};
 pub use settings::SettingsState;
 pub use shards::{Freshness, JournalSpace, LiveCell, LiveShard};

@@ -13,6 +13,7 @@ use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_proto::v1::reads_client::ReadsClient;
 use redoubt_proto::v1::regions_client::RegionsClient;
+use redoubt_proto::v1::repairs_client::RepairsClient;
 use redoubt_proto::v1::reports_client::ReportsClient;
 use redoubt_proto::v1::settings_client::SettingsClient;
 use redoubt_proto::v1::settings_edits_client::SettingsEditsClient;
@@ -189,6 +190,11 @@ impl Nodes {
     /// Returns a client of the node's Reports service.
     pub(crate) fn reports(&self, node: usize) -> Result<ReportsClient<Channel>, NodeFault> {
         Ok(ReportsClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+    }
+
+    /// Returns a client of the node's Repairs service.
+    pub(crate) fn repairs(&self, node: usize) -> Result<RepairsClient<Channel>, NodeFault> {
+        Ok(RepairsClient::new(self.channel(node)?))
     }
 
     /// Returns a client of the node's Shards service.

@@ -7,9 +7,9 @@ use futures_util::future::{TryFutureExt, join_all};
 use redoubt_env::Env;
 use redoubt_env::files::read_small;
 use redoubt_proto::{reports, v1};
-use redoubt_types::ArchiveStatus;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Warning, texts};
+use redoubt_types::{ArchiveStatus, Offset};
 use std::path::Path;
 
 /// The leader's response to a replay's report. It is empty if no leader responds.
@@ -55,6 +55,19 @@ impl Client {
         differing: &[String],
         warnings: &[Warning],
     ) -> ReplayResponse {
+        self.report_as_feeder(replay, replicas, differing, warnings)
+            .await
+            .0
+    }
+
+    /// Like [`Client::report_as_replay`]. Also returns the offset of the last repair's base that any node knows.
+    pub async fn report_as_feeder(
+        &self,
+        replay: &str,
+        replicas: &[ReplicaReport],
+        differing: &[String],
+        warnings: &[Warning],
+    ) -> (ReplayResponse, Option<Offset>) {
         self.send_report(replay, replicas, differing, warnings, None)
             .await
     }
@@ -78,7 +91,7 @@ impl Client {
         differing: &[String],
         warnings: &[Warning],
         archive: Option<&ArchiveStatus>,
-    ) -> ReplayResponse {
+    ) -> (ReplayResponse, Option<Offset>) {
         let nodes = &self.inner.nodes;
         let now = self.inner.env.now();
         let report = &v1::ReportReplicasRequest {
@@ -99,19 +112,22 @@ impl Client {
                 (request.report, request.warnings) = (Some(report.clone()), reports::warnings_to(warnings));
                 request.archive = archive.map(reports::archive_to);
                 let rpc = service.report_replay(request);
-                let rpc = rpc.map_ok(|response| response.map(|it| it.response.unwrap_or_default()));
+                let rpc = rpc
+                    .map_ok(|response| response.map(|it| (it.response.unwrap_or_default(), it.repaired_at)));
                 let older_rpc = journal.report_replicas(report.clone());
+                let older_rpc = older_rpc.map_ok(|response| response.map(|it| (it, None)));
                 nodes.call_or_older(node, RPC_DEADLINE, rpc, older_rpc).await
             };
             let sent = sent.await;
             sent.inspect_err(|fault| nodes.record_failure(node, fault)).ok()
         });
-        let mut merged = ReplayResponse::default();
-        for response in join_all(sending).await.into_iter().flatten() {
+        let (mut merged, mut repaired_at) = (ReplayResponse::default(), None);
+        for (response, known) in join_all(sending).await.into_iter().flatten() {
+            repaired_at = repaired_at.max(known);
             merged.differing.extend(response.differing);
             let upstreams = response.upstreams.into_iter().map(convert::upstream);
             merged.upstreams.extend(upstreams);
         }
-        merged
+        (merged, repaired_at.map(Offset::new))
     }
 }

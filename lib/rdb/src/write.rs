@@ -72,6 +72,19 @@ impl RdbWriter {
         }
     }
 
+    /// Continues a file that exists. Pass all of it but its end to [`RdbWriter::follow`], and then add only fields.
+    pub fn without_header() -> Self {
+        RdbWriter {
+            pending: Vec::new(),
+            ..RdbWriter::new(0)
+        }
+    }
+
+    /// Counts `bytes` that the file already has.
+    pub fn follow(&mut self, bytes: &[u8]) {
+        self.crc.update(bytes);
+    }
+
     /// Adds an auxiliary field. A server ignores a field that it does not know.
     pub fn add_field(&mut self, name: &str, value: &[u8]) {
         self.pending.push(opcode::AUX);

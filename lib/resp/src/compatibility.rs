@@ -13,6 +13,8 @@ const TEXT_BYTES_MAX: usize = 256;
 /// The first RDB versions that only one of the two products reads.
 const REDIS_RDB_SINCE: u32 = 12;
 const VALKEY_RDB_SINCE: u32 = 80;
+/// These modules are parts of a server's release, and write no data outside their keys.
+const BUILT_IN_MODULES: [&str; 2] = ["vectorset", "lua"];
 
 /// A server's capabilities, as a session record describes them: `redis 7.4.1, 16 databases, module bf 20802`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,6 +122,19 @@ impl ServerCapabilities {
         self.refuses_rdb(version) || (is_earlier && tested_rdb_version(self.flavor, self.version).is_none())
     }
 
+    /// Returns a module that `master` lacks or has in an older version. A module may write its own data into each RDB, and a server exits
+    /// when it meets data that none of its modules reads (H24).
+    pub fn newer_module(&self, master: &ServerCapabilities) -> Option<String> {
+        // The description of `master` may have had no room for its last modules.
+        let own = ServerCapabilities::parse(&self.to_string())?.modules;
+        let is_newer = |(name, version): &&(String, u64)| {
+            !BUILT_IN_MODULES.contains(&&**name)
+                && !master.modules.iter().any(|(n, v)| n == name && v >= version)
+        };
+        let (name, version) = own.iter().find(is_newer)?;
+        Some(format!("{name} {version}"))
+    }
+
     /// Whether this server's product or version could lack a command of `other`. It can't take over once `other` has served.
     pub fn is_older_than(&self, other: &ServerCapabilities) -> bool {
         if self.flavor == other.flavor {
@@ -220,6 +235,16 @@ mod tests {
         let text = long.to_string();
         assert!(text.len() <= TEXT_BYTES_MAX, "{text}");
         assert!(ServerCapabilities::parse(&text).unwrap().modules.len() > 5);
+    }
+
+    #[test]
+    fn h24_an_extra_or_newer_module_could_write_data_that_the_master_cannot_read() {
+        let with = |modules: &str| server(&format!("redis 8.2.3, 16 databases{modules}"));
+        let newer = |own: &str, master: &str| with(own).newer_module(&with(master));
+        assert_eq!(newer(", module bf 2", "").as_deref(), Some("bf 2"));
+        assert_eq!(newer(", module bf 2", ", module bf 1").as_deref(), Some("bf 2"));
+        assert_eq!(newer(", module bf 2", ", module bf 2, module search 1"), None);
+        assert_eq!(newer(", module vectorset 1", ""), None);
     }
 
     #[test]

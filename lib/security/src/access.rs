@@ -44,6 +44,8 @@ pub fn needed(path: &str) -> Role {
         ("redoubt.v1.Reports", "Report" | "ReportReplay" | "ReportCompaction" | "ExchangeNotes") => {
             Role::Writer
         }
+        ("redoubt.v1.Repairs", "GetFindings") => Role::Reader,
+        ("redoubt.v1.Repairs", "ReportRepair") => Role::Writer,
         _ => Role::Admin,
     }
 }
@@ -92,6 +94,8 @@ mod tests {
         assert_eq!(needed("/redoubt.v1.Reports/ReportReplay"), Role::Writer);
         assert_eq!(needed("/redoubt.v1.Reports/ReportCompaction"), Role::Writer);
         assert_eq!(needed("/redoubt.v1.Reports/ExchangeNotes"), Role::Writer);
+        assert_eq!(needed("/redoubt.v1.Repairs/OrderRepair"), Role::Admin);
+        assert_eq!(needed("/redoubt.v1.Repairs/ReportRepair"), Role::Writer);
         assert_eq!(needed(""), Role::Admin);
         assert_eq!(needed("/redoubt.v1.Journal/Other"), Role::Admin);
     }

@@ -20,6 +20,7 @@ mod progress;
 mod quota;
 mod recovery;
 mod region;
+mod repair;
 mod settings;
 pub mod version;
 mod vitals;
@@ -43,6 +44,7 @@ pub use quota::Quota;
 pub use region::{
     RegionCell, RegionCells, RegionMaster, RegionRole, RegionSentinel, RegionState, RegionStatus,
 };
+pub use repair::{Repair, RepairKind};
 pub use settings::{Setting, SettingName, Settings, SettingsEdit, SettingsTable, SettingsUpdate};
 pub use vitals::Vitals;
 pub use zone::Zone;

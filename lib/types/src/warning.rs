@@ -57,10 +57,14 @@ pub enum Topic {
     Drill,
     /// A replay does not compact, because the master's older server could not load its base.
     Upgrade,
+    /// A command of the journal fails on the servers that replay it.
+    FailedCommand,
+    /// The master's data differs from the journal.
+    MasterDiffers,
 }
 
 /// Each topic's code, and the words that begin its cause.
-const TOPICS: [(Topic, &str, &str); 14] = [
+const TOPICS: [(Topic, &str, &str); 16] = [
     (Topic::Outage, " [outage]", "clients are not served: "),
     (Topic::WritesFail, " [writes-fail]", "writes fail: "),
     (Topic::Refusals, " [refusals]", "some commands are refused: "),
@@ -86,6 +90,16 @@ const TOPICS: [(Topic, &str, &str); 14] = [
         Topic::Upgrade,
         " [upgrade]",
         "compactions wait for the servers' upgrade: ",
+    ),
+    (
+        Topic::FailedCommand,
+        " [failed-command]",
+        "the journal can't be replayed: ",
+    ),
+    (
+        Topic::MasterDiffers,
+        " [master-differs]",
+        "the master's data differs from the journal: ",
     ),
 ];
 

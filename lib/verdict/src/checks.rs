@@ -1,6 +1,6 @@
 //! Runs all checks of a journal in order, and combines their problems into the verdict.
 
-use crate::{Facts, Kind, Level, Problem, Verdict, cells, data, nodes, recovery, regions, shards};
+use crate::{Facts, Kind, Level, Problem, Verdict, cells, data, nodes, recovery, regions, repairs, shards};
 use std::cmp::Reverse;
 
 impl Verdict {
@@ -24,6 +24,7 @@ impl Verdict {
         }
         problems.extend(nodes::own_problems(facts));
         recovery::add_problem(facts, &mut problems);
+        repairs::put_first(facts, &mut problems);
         // The probe only sees the effect of these problems.
         if problems
             .iter()

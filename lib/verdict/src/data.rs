@@ -15,9 +15,9 @@ const FIRST_UPLOAD_MS: u64 = 120_000;
 /// this many attempts have failed.
 const INTERRUPTIONS_MAX: u32 = 3;
 const RELOAD_REPLICA: &str = "The replay reloads that server's data as soon as the server is connected as a replica. If it has become \
-                              the master, run `redoubt failover`. Without a standby, restart that server instead. Run \
-                              `CONFIG SET replica-read-only yes` on that server, so that no client can write to it directly. If you \
-                              have removed that server, restart its `redoubt-replay`.";
+                              the master, run `redoubt failover`, which saves its dataset. Without a standby, run `redoubt repair-keys` \
+                              instead, which keeps its values. Run `CONFIG SET replica-read-only yes` on that server, so that no client \
+                              can write to it directly. If you have removed that server, restart its `redoubt-replay`.";
 
 pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) -> Vec<Problem> {
     let mut problems = Vec::from_iter(quota_problem(facts));

@@ -8,6 +8,7 @@ mod metrics;
 mod nodes;
 mod recovery;
 mod regions;
+mod repairs;
 mod shards;
 #[cfg(test)]
 mod tests;
@@ -143,6 +144,10 @@ pub enum Kind {
     ArchiveDamaged,
     /// The archive's last drill has failed, or a scheduled one can't run.
     DrillFails,
+    /// A command of the journal fails on the servers that replay it.
+    FailedCommand,
+    /// The master's data differs from the journal.
+    MasterDiffers,
 }
 
 impl Kind {
@@ -223,6 +228,8 @@ impl Problem {
             Topic::Upgrade => Kind::VersionsDiffer,
             Topic::Certificate => Kind::Certificate,
             Topic::TwoClusters => Kind::OldCluster,
+            Topic::FailedCommand => Kind::FailedCommand,
+            Topic::MasterDiffers => Kind::MasterDiffers,
             _ => Kind::Setting,
         };
         let remedy = match (&*warning.remedy, kind) {
@@ -323,6 +330,9 @@ impl<'a> Facts<'a> {
         let commands = [
             "failover",
             "compact",
+            "compact --from-master",
+            "compact --skip-failed-commands",
+            "repair-keys",
             "status",
             "events",
             "settings on",

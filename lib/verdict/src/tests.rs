@@ -422,6 +422,22 @@ fn adopted_base() -> redoubt_types::Base {
 }
 
 #[test]
+fn h36_a_failed_command_comes_first_and_the_other_remedies_wait_for_it() {
+    use redoubt_types::warning::{Topic, Warning};
+    let verdict = after(|c| {
+        c.standby().0.unfit = "its server is down".to_owned();
+        let failed = Warning::new(Topic::FailedCommand, "RENAME fails", "Repair it.");
+        c.vitals(1).replay_warnings = Vec::from(["a", "b"].map(|replay| (replay.to_owned(), failed.clone())));
+    });
+    let (first, others) = verdict.problems.split_first().unwrap();
+    assert_eq!((first.kind, &*first.remedy), (Kind::FailedCommand, "Repair it."));
+    assert!(!others.is_empty());
+    for problem in others {
+        assert!(problem.remedy.contains("don't restart the master"), "{problem:?}");
+    }
+}
+
+#[test]
 fn a_deposed_leader_is_not_chosen() {
     // The first node still claims to lead, and has the highest tail. The other nodes follow the second.
     let mut cluster = Cluster::well();

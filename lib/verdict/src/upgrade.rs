@@ -104,7 +104,7 @@ pub(crate) fn unloadable_base(cell: &Cell, leader: &NodeStatus, writer: &Writer)
     // A server that is older than the master can't take over anyway.
     refused_base(&writer.session.as_ref()?.server, leader)?;
     refused_base(&cell.server, leader).map(|base| {
-        let (name, old, new) = (&cell.name, product_and_version(&cell.server), &base.server);
+        let (name, old, new) = (&cell.name, product_and_version(&cell.server), base.written_by());
         let message = format!("Cell {name} runs {old}, which can't load the base that {new} has written.");
         Problem::new(
             Kind::VersionsDiffer,

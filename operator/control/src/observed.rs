@@ -97,6 +97,8 @@ pub(crate) struct FoundJournal {
     pub(crate) is_mirror: bool,
     /// Whether the other region was promoted, and the journal has not rejoined it.
     pub(crate) is_fenced: bool,
+    /// Whether a replay reports that the master may have the only copy of a write.
+    pub(crate) has_unique_master: bool,
 }
 
 /// The tail of one particular journal.
@@ -174,6 +176,11 @@ impl ObservedInstance {
     /// Whether the master belongs in another region.
     pub(crate) fn is_mirror(&self) -> bool {
         matches!(&self.journal, JournalState::Found(journal) if journal.is_mirror)
+    }
+
+    /// Whether the master may have the only copy of a write, which the stream does not reproduce.
+    pub(crate) fn has_unique_master(&self) -> bool {
+        matches!(&self.journal, JournalState::Found(journal) if journal.has_unique_master)
     }
 
     /// Whether the site is declared, and answers.

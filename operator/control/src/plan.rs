@@ -9,6 +9,7 @@
 //!   waits until it is healthy.
 //! - An instance that may hold data never gets a new journal, because a new journal would empty the instance's servers.
 //! - After a recovery of the journal, no server is stopped until every cell has joined the recovered journal.
+//! - A master with a write that the stream does not reproduce is neither restarted nor handed over (H36).
 //! - A journal is deleted only when a final base (an exported RDB file) holds all data up to the journal's tail.
 //! - A new instance gets no container until its restore is complete, or until it is the mirror that it is declared to be.
 //! - A plain server (one without a journal) that has lost its data is never promoted while another server may have that data.
@@ -111,7 +112,10 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
     repair::plan(&inputs, &mut plan);
     if declared.is_some() {
         plan_quota(&inputs, &mut plan);
-        rollout::plan(&inputs, &mut plan);
+        match observed.has_unique_master() {
+            true => plan.add_wait_reason(UNIQUE_MASTER),
+            false => rollout::plan(&inputs, &mut plan),
+        }
         read_replicas::plan(&inputs, &mut plan);
     }
     plan
@@ -157,3 +161,5 @@ fn plan_quota(inputs: &PlanInputs<'_>, plan: &mut Plan) -> bool {
 
 const JOURNAL_REPLACED: &str = "its journal was replaced (new cluster id), and its servers may hold writes that the journal lacks: save their data, then end \
                                 the processes of each cell that has not joined the new journal";
+const UNIQUE_MASTER: &str = "the master may have the only copy of a write, so it is neither restarted nor replaced: follow the remedy in \
+                             `redoubt status`";

@@ -71,6 +71,8 @@ impl FullJournal {
         let mut compactions = statuses.iter().filter_map(|status| status.fold.as_ref());
         compactions.any(|compaction| compaction.failures > 0)
             && self.is_full(&statuses).await
+            // The demotion would drop a write that only the master has (H36).
+            && (self.context.client.findings(RPC_DEADLINE).await).is_ok_and(|it| !it.is_master_unique)
             && fit_standbys(&self.context)
                 .await
                 .is_some_and(|(_, standbys)| standbys.is_empty())

@@ -222,6 +222,18 @@ impl Server {
         self.call("PUBLISH", &["redoubt", "adopts"]).await.map(drop)
     }
 
+    /// Closes the replica's link, and waits briefly until the replica is ready for `promotion` again.
+    pub(crate) async fn reconnect(&mut self, promotion: &Promotion) -> Result<(), ServerError> {
+        const WAIT_MAX: Duration = Duration::from_millis(1500);
+        self.inspect_same_process(promotion.run_id).await?;
+        self.call("CLIENT KILL", &["TYPE", "master"]).await?;
+        let until = self.env.now().plus(WAIT_MAX);
+        while self.inspect().await?.promotable(promotion).is_err() && self.env.now() < until {
+            self.env.sleep(WAIT_MAX / 300).await;
+        }
+        Ok(())
+    }
+
     /// Checks the server once more, and promotes it. `Ok(Err(_))` says why nothing was done.
     pub(crate) async fn promote(
         &mut self,

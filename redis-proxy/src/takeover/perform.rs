@@ -3,8 +3,8 @@
 
 use super::actions::{Action, CaptureStart, Event, Save, journal_error_event};
 use super::save_diverged::{NotSaved, save_if_diverged};
-use crate::cell::server::Server;
-use crate::cell::server_state::LastWriter;
+use crate::cell::server::{Server, ServerError};
+use crate::cell::server_state::{LastWriter, Promotion, ServerState};
 use crate::cell::settings::apply::{Applier, ApplyError, ServingGuard};
 use crate::cell::settings::record::Recorder;
 use crate::cell::shard;
@@ -41,6 +41,8 @@ pub(super) struct Performer {
     aside_failures: u32,
     /// The server process that those failures belong to.
     aside_server: Option<RunId>,
+    /// The last repair that the server may precede, and the repair and server for which the replay has judged the link again.
+    repair: (Option<Offset>, Option<(Offset, RunId)>),
     link: Option<Link>,
     /// The journal's beginning, as it was last described.
     beginning: Offset,
@@ -59,6 +61,7 @@ impl Performer {
             server: Server::new(env.clone(), upstream.clone(), &context.config.replay),
             aside_failures: 0,
             aside_server: None,
+            repair: (None, None),
             link: None,
             beginning: Offset::ZERO,
             cause: Cause::default(),
@@ -141,7 +144,7 @@ impl Performer {
                 }
             }
             Action::RecordSession(session) => self.apply_settings_and_record(&session).await,
-            Action::Promote(promotion) => match self.server.promote(&promotion).await {
+            Action::Promote(promotion) => match self.promote(&promotion).await {
                 Ok(Ok(state)) => Event::Promoted(Box::new(state)),
                 Ok(Err(why)) => Event::NotPromoted(why),
                 Err(e) => self.failed(&e),
@@ -206,6 +209,17 @@ impl Performer {
         Ok(Event::Described(Box::new(last_writer)))
     }
 
+    /// Promotes the server. After a repair, it first makes the server reconnect, because its replay may not have heard of that repair yet. The
+    /// replay then gives a full sync to a server that it has fed from before the repair (H36).
+    async fn promote(&mut self, promotion: &Promotion) -> Result<Result<ServerState, String>, ServerError> {
+        let unjudged = self.repair.0.map(|at| (at, promotion.run_id));
+        if unjudged.is_some() && unjudged != self.repair.1 && !planted::on("h36_link_is_not_judged_again") {
+            self.server.reconnect(promotion).await?;
+            self.repair.1 = unjudged;
+        }
+        self.server.promote(promotion).await
+    }
+
     async fn demote(&mut self, run_id: RunId, save: Save) -> Event {
         if let Err(event) = self.save_diverged_dataset(run_id, save).await {
             return event;
@@ -224,7 +238,9 @@ impl Performer {
         self.settings = None;
         // Both parts share one deadline, because an adopted server's capture link must still be there after the record (H22).
         let until = env.now().plus(JOURNAL_DEADLINE);
-        match self.applier.prepare_to_serve(session.epoch, session.run_id).await {
+        let preparing = self.applier.prepare_to_serve(session.epoch, session.run_id);
+        let (prepared, findings) = tokio::join!(preparing, client.findings(JOURNAL_DEADLINE));
+        match prepared {
             Ok(prepared) => self.settings = Some(prepared),
             Err(ApplyError::Journal(error)) => return journal_error_event(error),
             Err(error) => {
@@ -235,6 +251,10 @@ impl Performer {
                 self.cause = error.root_cause();
                 return Event::Refused(error.to_string());
             }
+        }
+        match findings {
+            Ok(findings) => self.repair.0 = findings.repaired_at,
+            Err(error) => return journal_error_event(error),
         }
         journal_result_event(client.record_session(session, until.since(env.now())).await)
     }
@@ -261,7 +281,7 @@ impl Performer {
                 path = %path.display(),
                 bytes,
                 "the former master has writes that the journal lacks, so its dataset is saved at this path before it \
-                 becomes a replica. After `redoubt recover`, even a mistaken one, those writes may have been acknowledged: run \
+                 becomes a replica. After `redoubt recover`, even a mistaken one, or a write that the server did not replicate, those writes may have been acknowledged: run \
                  `redoubt restore --saved {} --into …` as docs/run/disasters.md shows. Otherwise no client got a reply to them. \
                  Delete the file once you don't need it",
                 std::path::absolute(&path).as_ref().unwrap_or(&path).display()

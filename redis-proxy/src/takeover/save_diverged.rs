@@ -5,7 +5,7 @@
 //! (docs/run/recovery.md), the dataset may even hold the last copy of acknowledged writes. So the dataset is saved whenever there is doubt.
 //!
 //! The dataset is not saved if the journal lacks only commands that every master writes by itself, such as PING. That is the case after
-//! each handover.
+//! each handover. It is always saved while a replay reports a write that the stream does not reproduce (H36).
 
 use crate::cell::server_state::{LastWriter, ServerState};
 use crate::session::capture::link::{Link, Target};
@@ -33,7 +33,7 @@ const HOUSEKEEPING_COMMANDS: [&str; 3] = ["ping", "select", "replconf"];
 pub(super) struct NotSaved {
     /// A message for people.
     pub(super) why: String,
-    /// Whether the dataset may hold acknowledged writes that a recovery has dropped from the journal (H35).
+    /// Whether the dataset may hold acknowledged writes that a recovery has dropped from the journal (H35), or that the stream does not reproduce (H36).
     pub(super) may_be_acknowledged: bool,
 }
 
@@ -49,12 +49,17 @@ pub(super) async fn save_if_diverged(
     let (files, dir) = (context.env.files(), &context.config.aside_dir);
     let (run_id, offset) = (state.server.run_id, state.replication.offset);
     let (replication, mut is_known) = (&state.replication, false);
-    let (extra_bytes, may_be_acknowledged) = match context.client.describe(RPC_DEADLINE).await {
+    let (journal, findings) = tokio::join!(
+        context.client.describe(RPC_DEADLINE),
+        context.client.findings(RPC_DEADLINE)
+    );
+    let is_unique = findings.is_ok_and(|it| it.is_master_unique);
+    let (extra_bytes, may_be_acknowledged) = match journal {
         Ok(journal) => {
             let (tail, position) = (journal.position.tail, (state.replication.replid, offset));
             let is_lost = journal.lineage.may_have_lost(journal.cluster, tail, position);
             is_known = journal.lineage.end_of(&replication.replid, tail).is_some();
-            (state.beyond(&LastWriter::from(journal)), is_lost)
+            (state.beyond(&LastWriter::from(journal)), is_lost || is_unique)
         }
         // The journal does not respond, so assume that it has none of the server's bytes.
         Err(_) => (offset.get(), true),
@@ -63,8 +68,10 @@ pub(super) async fn save_if_diverged(
         why,
         may_be_acknowledged,
     };
-    if extra_bytes == 0
-        || (extra_bytes <= INSPECTED_BYTES_MAX && wrote_only_housekeeping(context, state, extra_bytes).await)
+    if !is_unique
+        && (extra_bytes == 0
+            || (extra_bytes <= INSPECTED_BYTES_MAX
+                && wrote_only_housekeeping(context, state, extra_bytes).await))
     {
         return Ok(None);
     }

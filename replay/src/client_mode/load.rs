@@ -82,7 +82,7 @@ impl Follower {
                 target: self.config.into.address().to_owned(),
                 own,
                 at: base.at(),
-                server: base.server,
+                server: base.written_by().to_owned(),
                 rdb_version: base.rdb_version,
             }));
         }

@@ -12,8 +12,8 @@ use super::pair::{AskedWitness, NoPair, Pair};
 use crate::config::{COMMIT_DEADLINE, COMPACTION_CONFIRM_DEADLINE, CompactionConfig};
 use crate::master::Shared;
 use crate::scratch::{
-    RdbContent, Scratch, check_position, difference, difference_by_server, remove_orphans,
-    uncompared_warning, work_dir,
+    OnFailure, RdbContent, Scratch, ServerProgram, check_position, difference, difference_by_server,
+    remove_orphans, uncompared_warning, work_dir,
 };
 use crate::source::position_after_tail;
 use redoubt_client::Description;
@@ -56,14 +56,41 @@ pub(super) struct Compaction<'a> {
     pub(super) progress: &'a (dyn Fn(String) + Send + Sync),
 }
 
-impl Compaction<'_> {
+impl<'a> Compaction<'a> {
+    pub(super) fn new(compactor: &'a Compactor, progress: &'a (dyn Fn(String) + Send + Sync)) -> Self {
+        Compaction {
+            compactor,
+            shared: &compactor.shared,
+            config: &compactor.config,
+            may_be_one_way: false,
+            progress,
+        }
+    }
+
     /// Builds a new base, uploads it and commits it. Also returns the cost.
     pub(super) async fn run(self) -> Result<(Base, Cost), CompactionError> {
         let compactor = self.compactor;
         remove_orphans(&self.shared.env, &self.config.scratch.dir);
+        let journal = compactor.describe().await?;
+        compactor.change_findings(|findings| findings.forget_outdated(&journal));
+        // Another attempt would only make the master fork, which has the only copy of a write.
+        if let Some((_, cause)) = compactor.findings().failure {
+            return Err(CompactionError::KnownFailure(cause));
+        }
         let mut pair = loop {
             let pair = compactor.read_pair(self.progress).await;
             let (pair, why, may_need_reload) = match pair {
+                Ok(pair)
+                    if pair.finding == Finding::Proven
+                        && !pair.is_qualified
+                        && !planted::on("h19_unqualified_standby_supplies") =>
+                {
+                    (
+                        Some(pair),
+                        "this cell's standby is not qualified".to_owned(),
+                        true,
+                    )
+                }
                 Ok(pair) if pair.finding == Finding::Proven => match self.manifest_of(&pair).await? {
                     Ok(base) => return self.commit_pair(pair, base).await,
                     Err(why) => (
@@ -97,8 +124,7 @@ impl Compaction<'_> {
                 {
                     pair.witness.tell(pair.finding);
                     if pair.finding == Finding::Differs {
-                        let why = "another cell's server differs from the journal: if `redoubt status` names the master, run \
-                                   `redoubt failover`";
+                        let why = "another cell's server differs from the journal: follow the remedy in `redoubt status`";
                         return Err(no_memory(why.to_owned()));
                     }
                 }
@@ -130,7 +156,7 @@ impl Compaction<'_> {
         self.compactor.standby().qualified = pair.stamp;
         self.compactor.standby().needs_scratch = false;
         pair.witness.tell(Finding::Proven);
-        self.commit(&base, &pair.rdb, &pair.journal).await?;
+        let base = self.commit(base, &pair.rdb, &pair.journal).await?;
         simulation::reached("a standby makes a base");
         tracing::info!("{} has made the new base, without a scratch server", pair.standby);
         self.shared.compaction_counters().from_standby += 1;
@@ -145,6 +171,17 @@ impl Compaction<'_> {
         Ok((base, cpu_time.map_or(Cost::Elapsed(pair.save_time), Cost::Cpu)))
     }
 
+    /// Describes the journal, and starts an empty scratch server for it.
+    pub(super) async fn start_scratch_server(
+        &self,
+    ) -> Result<(Description, Scratch, ServerProgram), CompactionError> {
+        self.report_progress("starting a scratch server");
+        let (shared, journal) = (self.shared, self.compactor.describe().await?);
+        let (scratch, program) =
+            Scratch::start(&shared.env, &self.config.scratch, &shared.client, &journal).await?;
+        Ok((journal, scratch, program))
+    }
+
     /// Makes a base in a scratch server. With a `pair`, the scratch server decides about both its servers.
     ///
     /// Returns `None` if the parser can't read an RDB, and the live server's RDB was not stored. Only a scratch server can compare such files.
@@ -154,21 +191,16 @@ impl Compaction<'_> {
         stores_live_rdb: bool,
     ) -> Result<Option<(Base, Cost)>, CompactionError> {
         let Compaction { shared, config, .. } = *self;
-        self.report_progress("starting a scratch server");
-        let (journal, region) = shared
-            .client
-            .describe_with_region(COMPACTION_CONFIRM_DEADLINE)
-            .await?;
-        let (mut scratch, program) =
-            Scratch::start(&shared.env, &config.scratch, &shared.client, &journal).await?;
-        // A mirror gets the source's bases, so it needs none of its own to free space.
-        let is_mirror = region.is_some_and(|it| !it.own.role.leads());
-        if let Some(master) = program
-            .outdates(&journal)
-            .filter(|_| is_mirror || !self.may_be_one_way)
-        {
-            let version = program.rdb_version;
-            return Err(CompactionError::OneWay { version, master });
+        let (journal, mut scratch, program) = self.start_scratch_server().await?;
+        if let Some(error) = CompactionError::one_way(&program, &journal) {
+            // A mirror gets the source's bases, so it needs none of its own to free space.
+            let (_, region) = shared
+                .client
+                .describe_with_region(COMPACTION_CONFIRM_DEADLINE)
+                .await?;
+            if !self.may_be_one_way || region.is_some_and(|it| !it.own.role.leads()) {
+                return Err(error);
+            }
         }
         // A dataset that had an unknown type probably still has one.
         let had_unknown_type = journal
@@ -206,7 +238,12 @@ impl Compaction<'_> {
             let part = (live.replid, at..live.at);
             uncommitted = Some(self.read_master_stream(server, part).await?);
         }
-        let saved = scratch.save_at(&shared.client, journal.base.clone(), at, self.progress);
+        let saved = scratch.save_at(
+            &shared.client,
+            (journal.base.clone(), at),
+            OnFailure::Refuse,
+            self.progress,
+        );
         let saved = saved.await?;
         let mut content_ahead = None;
         if let Some(stream) = uncommitted {
@@ -224,9 +261,21 @@ impl Compaction<'_> {
                 format_version(&live.content.summary)
             )));
         }
+        // Even a journal that needs space gets no base at which the master would exit.
+        if let Some(module) = program
+            .newer_module(&journal)
+            .filter(|_| content.summary.unread.digest != live.content.summary.unread.digest)
+        {
+            return Err(CompactionError::NewerModule(module));
+        }
         let compared = content_ahead.as_ref().unwrap_or(&content);
         if lacks_file(compared) {
             return Ok(None);
+        }
+        // The scratch server lacks a later repair, so it would blame a server that is right.
+        let repair_of = |journal: &Description| journal.base.as_ref().and_then(Base::repair);
+        if repair_of(&self.compactor.describe().await?) != repair_of(&journal) {
+            return Err(CompactionError::Repaired);
         }
         self.judge_servers(compared, &read, witness);
         self.compare(server, compared, live).await?;
@@ -234,7 +283,7 @@ impl Compaction<'_> {
         let base = saved
             .position
             .manifest(live.replid, &content.summary, content.checksum);
-        self.commit(&base, &scratch.rdb(), &journal).await?;
+        let base = self.commit(base, &scratch.rdb(), &journal).await?;
         Ok(Some((base, Cost::Elapsed(saved.dataset_time))))
     }
 
@@ -255,12 +304,29 @@ impl Compaction<'_> {
         }
     }
 
-    /// Uploads the file `rdb`, and makes it the base in place of that of `journal`.
-    async fn commit(&self, base: &Base, rdb: &Path, journal: &Description) -> Result<(), CompactionError> {
-        let (client, previous) = (&self.shared.client, journal.base.as_ref().map(|b| b.name));
+    /// Uploads the file `rdb`, and makes it the base in place of that of `journal`. The new base carries the mark of the last repair on.
+    async fn commit(&self, base: Base, rdb: &Path, journal: &Description) -> Result<Base, CompactionError> {
+        let base = base.marked(journal.base.as_ref().and_then(Base::repair));
+        self.upload(&base, rdb).await?;
+        self.commit_uploaded(&base, journal).await?;
+        Ok(base)
+    }
+
+    pub(super) async fn upload(&self, base: &Base, rdb: &Path) -> Result<(), CompactionError> {
         let rate = self.config.bytes_per_second_max;
-        let upload = client.upload_base(base, rdb, rate, |text| self.report_progress(&text));
-        upload.await?;
+        Ok(self
+            .shared
+            .client
+            .upload_base(base, rdb, rate, |text| self.report_progress(&text))
+            .await?)
+    }
+
+    pub(super) async fn commit_uploaded(
+        &self,
+        base: &Base,
+        journal: &Description,
+    ) -> Result<(), CompactionError> {
+        let (client, previous) = (&self.shared.client, journal.base.as_ref().map(|b| b.name));
         self.report_progress("committing the new base to the journal");
         simulation::delay_at("an uploaded base is committed late").await;
         let committed = client.commit_base(base, previous, COMMIT_DEADLINE).await;
@@ -269,6 +335,32 @@ impl Compaction<'_> {
 
     pub(super) fn report_progress(&self, text: &str) {
         (self.progress)(text.to_owned());
+    }
+
+    /// Describes how the dataset of the live `server` differs from the scratch server's `content`, if it does.
+    pub(super) async fn find_difference(
+        &self,
+        server: &Candidate,
+        content: &RdbContent,
+        theirs: &RdbContent,
+    ) -> Result<Option<String>, CompactionError> {
+        let unparsed = content.unparsed.as_ref().or(theirs.unparsed.as_ref());
+        if let (Some(why), Some(ours), Some(theirs)) = (unparsed, &content.path, &theirs.path) {
+            tracing::info!("a scratch server compares the new base with {server}, because {why}");
+            self.report_progress("comparing the datasets in a scratch server");
+            return Ok(difference_by_server(&self.shared.env, &self.config.scratch, ours, theirs).await?);
+        }
+        assert!(
+            unparsed.is_none(),
+            "an unparsed RDB is compared without both files"
+        );
+        let found = difference(content, theirs);
+        if let Some(detail) =
+            uncompared_warning(&content.summary, &theirs.summary).filter(|_| found.is_none())
+        {
+            tracing::warn!(%server, "{detail}");
+        }
+        Ok(found)
     }
 
     /// Checks that the scratch server and the live server hold the same data.
@@ -284,29 +376,15 @@ impl Compaction<'_> {
         } else {
             &live.content
         };
-        let unparsed = content.unparsed.as_ref().or(theirs.unparsed.as_ref());
-        let found = match (unparsed, &content.path, &theirs.path) {
-            (Some(why), Some(ours), Some(theirs)) => {
-                tracing::info!("a scratch server compares the new base with {server}, because {why}");
-                self.report_progress("comparing the datasets in a scratch server");
-                difference_by_server(&self.shared.env, &self.config.scratch, ours, theirs).await?
-            }
-            _ => {
-                assert!(
-                    unparsed.is_none(),
-                    "an unparsed RDB is compared without both files"
-                );
-                difference(content, theirs)
-            }
-        };
-        let Some(detail) = found else {
-            if let Some(detail) =
-                uncompared_warning(&content.summary, &theirs.summary).filter(|_| unparsed.is_none())
-            {
-                tracing::warn!(%server, "{detail}");
-            }
+        let Some(detail) = self.find_difference(server, content, theirs).await? else {
+            self.compactor.record_compaction_match(server);
             return Ok(());
         };
+        let is_parsed = content.unparsed.is_none() && theirs.unparsed.is_none();
+        if server.is_master && is_parsed && content.summary.server == theirs.summary.server {
+            self.compactor
+                .record_difference(server, live, Some(detail.clone()));
+        }
         let (links, own_links) = (&server.links, &server.own_links);
         let (server, at) = (server.to_string(), live.at);
         let name = |s: &Summary| s.server.clone().unwrap_or_else(|| "an unknown server".to_owned());
@@ -320,7 +398,7 @@ impl Compaction<'_> {
                 theirs,
             });
         }
-        if unparsed.is_some() {
+        if !is_parsed {
             return Err(CompactionError::DigestsDiffer { server, at, detail });
         }
         for address in links {

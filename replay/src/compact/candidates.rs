@@ -90,8 +90,12 @@ impl KnownServers<'_> {
 
     /// Returns the server that this replay reads for another replay's compaction: its own standby, or else the master.
     pub(super) fn witness(&self) -> Option<Candidate> {
-        let master = || self.candidates(&[]).into_iter().find(|it| it.is_master);
-        self.own_standby().or_else(master)
+        self.own_standby().or_else(|| self.master())
+    }
+
+    /// Returns the master, if this replay can reach it.
+    pub(super) fn master(&self) -> Option<Candidate> {
+        self.candidates(&[]).into_iter().find(|it| it.is_master)
     }
 
     /// Whether the master is the only server that this replay knows.

@@ -141,7 +141,7 @@ impl Compaction<'_> {
 
     /// Waits until the server's offset is committed, and returns that offset. If the server is a master that stays ahead of the journal,
     /// returns the journal's tail instead, because a base may hold only committed writes (H19).
-    async fn wait_until_committed(
+    pub(super) async fn wait_until_committed(
         &self,
         server: &Candidate,
         live: &LiveDataset,

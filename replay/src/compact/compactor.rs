@@ -1,13 +1,21 @@
 //! Holds the state that a replay keeps from one compaction to the next.
 
+use super::candidates::Candidate;
+use super::error::CompactionError;
 use super::evidence::{Content, Evidence, Stamp};
+use super::findings::{Difference, Findings};
+use super::live_replica::LiveDataset;
 use super::notes::Notes;
-use crate::config::CompactionConfig;
+use crate::config::{COMPARE_MASTER_EVERY, CompactionConfig, Options};
 use crate::master::Shared;
-use crate::scratch::RdbContent;
+use crate::scratch::{RdbContent, ScratchError};
 use redoubt_env::blocking::lock;
+use redoubt_env::files::{Mode, remove_if_present};
+use redoubt_types::warning::with_remedy;
 use redoubt_types::{BootTime, HolderId};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 /// This replay's knowledge of its cell's standby.
 #[derive(Default)]
@@ -25,16 +33,32 @@ pub(super) struct Compactor {
     pub(super) shared: Arc<Shared>,
     pub(super) config: CompactionConfig,
     pub(super) notes: Notes,
+    /// The time between two comparisons of the master. Zero turns them off.
+    pub(super) compare_every: Duration,
+    /// Only its holder runs a scratch server.
+    pub(super) turn: tokio::sync::Mutex<()>,
+    /// The directory of the file that makes a finding outlast this process.
+    aside_dir: Option<PathBuf>,
     standby: Mutex<Standby>,
+    findings: Mutex<Findings>,
 }
 
 impl Compactor {
-    pub(super) fn new(shared: Arc<Shared>, config: CompactionConfig, holder: HolderId) -> Self {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        config: CompactionConfig,
+        options: &Options,
+        holder: HolderId,
+    ) -> Self {
         Compactor {
             shared,
             config,
             notes: Notes::new(holder),
+            compare_every: options.compare_master_every.unwrap_or(COMPARE_MASTER_EVERY),
+            turn: tokio::sync::Mutex::default(),
+            aside_dir: options.aside_dir.clone(),
             standby: Mutex::default(),
+            findings: Mutex::default(),
         }
     }
 
@@ -54,6 +78,109 @@ impl Compactor {
         Evidence {
             content: Content::of(rdb),
             is_qualified: self.qualifies(stamp),
+        }
+    }
+
+    /// Returns the text of `error` with its remedy. If it shows a command that fails, that becomes a finding.
+    pub(super) fn explain(&self, error: &CompactionError) -> String {
+        if let CompactionError::Scratch(ScratchError::Failed(failed)) = error {
+            self.change_findings(|findings| findings.failure = Some((failed.from, failed.to_string())));
+        }
+        let (why, user) = (
+            error.to_string(),
+            self.config.auth.as_ref().and_then(|auth| auth.user.as_deref()),
+        );
+        error
+            .remedy(user)
+            .map_or(why.clone(), |remedy| with_remedy(&why, &remedy))
+    }
+
+    pub(super) fn findings(&self) -> Findings {
+        lock(&self.findings).clone()
+    }
+
+    /// Changes the findings, and reports them.
+    pub(super) fn change_findings(&self, change: impl FnOnce(&mut Findings)) {
+        let mut findings = lock(&self.findings);
+        let before = findings.clone();
+        change(&mut findings);
+        if findings.warnings() != before.warnings() {
+            self.shared.show_findings(findings.warnings());
+        }
+        if findings.has_fault() != before.has_fault() {
+            self.store_fault(findings.has_fault());
+        }
+    }
+
+    /// Records that the `master` differs. Without a `detail`, a further comparison names the keys.
+    pub(super) fn record_difference(&self, master: &Candidate, live: &LiveDataset, detail: Option<String>) {
+        let (address, replid, at) = (master.address.clone(), live.replid, live.at);
+        tracing::error!(
+            "{master} differs from the journal at offset {at}: {}",
+            detail.as_deref().unwrap_or("its digest differs")
+        );
+        self.change_findings(|findings| {
+            (findings.needs_comparison, findings.uncompared) = (detail.is_none(), None);
+            let known = findings.difference.take().and_then(|it| it.detail);
+            let detail = detail.or(known);
+            findings.difference = Some(Difference {
+                address,
+                replid,
+                at,
+                detail,
+            });
+        });
+        self.notes.ask_for_comparison(false);
+        // After a failover, the server returns to the replay that has fed it. A lone server has the only data that can serve.
+        if self.shared.upstreams().len() > 1 && self.shared.registry().has_fed(&master.address) {
+            self.shared.mark_differing(&master.address, true);
+            self.shared.registry().differing_master = Some(master.address.clone());
+        }
+    }
+
+    /// Records that the master equals the journal.
+    pub(super) fn record_match(&self) {
+        if let Some(difference) = self.findings().difference {
+            self.shared.registry().forget_differing(&difference.address);
+        }
+        self.change_findings(Findings::settle);
+        self.store_fault(self.findings().has_fault());
+        self.notes.ask_for_comparison(false);
+    }
+
+    /// Records that a compaction has found `server` equal to the journal.
+    pub(super) fn record_compaction_match(&self, server: &Candidate) {
+        if server.is_master {
+            self.record_match();
+            self.change_findings(|findings| findings.matched_at = Some(self.shared.env.now()));
+        }
+    }
+
+    /// The file exists while this replay has a finding. The next process then compares the master at once.
+    fn fault_file(&self) -> Option<PathBuf> {
+        let cluster = self.shared.client.cluster()?;
+        Some(self.aside_dir.as_ref()?.join(format!("compare-master-{cluster}")))
+    }
+
+    /// Whether an earlier process had a finding when it ended.
+    pub(super) fn had_fault(&self) -> bool {
+        (self.fault_file()).is_some_and(|path| self.shared.env.files().open(&path, Mode::Read).is_ok())
+    }
+
+    fn store_fault(&self, has_fault: bool) {
+        let (Some(path), files) = (self.fault_file(), self.shared.env.files()) else {
+            return;
+        };
+        let stored = match has_fault {
+            true if self.had_fault() => Ok(()),
+            true => files.open(&path, Mode::CreateNew).map(drop),
+            false => remove_if_present(&**files, &path),
+        };
+        if let Err(error) = stored {
+            tracing::warn!(
+                "can't update {}, so a restart may hide a finding until the next comparison: {error}",
+                path.display()
+            );
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Defines the failures of a compaction.
 
 use super::live_replica::LiveError;
-use crate::scratch::ScratchError;
+use super::memory::Shortage;
+use crate::scratch::{ScratchError, ServerProgram};
 use crate::source::HistoryError;
-use redoubt_client::{ClientError, NoMajority, WriterError};
+use redoubt_client::{ClientError, Description, NoMajority, WriterError};
 use redoubt_types::{Offset, ReplId};
 
 const MIB: u64 = 1024 * 1024;
@@ -19,6 +20,26 @@ pub(super) enum CompactionError {
     Unfit(String),
     #[error("the scratch server writes RDB version {version}, which the master's {master} can't load")]
     OneWay { version: u32, master: String },
+    #[error(
+        "the scratch server has the module {0}, which the master lacks or has in an older version, so the master may be unable to load its base"
+    )]
+    NewerModule(String),
+    #[error("{0}")]
+    KnownFailure(String),
+    #[error("a scratch server needs {} MiB of memory, but only {} MiB are free", .0.needed.div_ceil(MIB), .0.free / MIB)]
+    NoRoomForCopy(Shortage),
+    #[error("the scratch server was ended, because the host's memory ran out")]
+    MemoryRanOut,
+    #[error("the master has changed meanwhile: check `redoubt status`, and try again")]
+    MasterChanged,
+    #[error("a repair has replaced the base meanwhile")]
+    Repaired,
+    #[error("the master's RDB can't be a base: {0}")]
+    MasterRdb(String),
+    #[error("the journal does not commit the master's last writes")]
+    Uncommitted,
+    #[error("the journal has no command after its base, so none fails")]
+    NoFailure,
     #[error("can't use TLS to connect to replicas: {0}")]
     Tls(std::io::Error),
     #[error(
@@ -86,6 +107,17 @@ pub(super) enum CompactionError {
     NoMajority(#[from] NoMajority),
     #[error("can't commit the new base to the journal: {0}")]
     Commit(WriterError),
+}
+
+impl CompactionError {
+    /// Returns the refusal of a base from `program`, if the last master's server may be unable to load it (H24).
+    pub(super) fn one_way(program: &ServerProgram, journal: &Description) -> Option<Self> {
+        let version = program.rdb_version;
+        let by_format = program
+            .outdates(journal)
+            .map(|master| CompactionError::OneWay { version, master });
+        by_format.or_else(|| program.newer_module(journal).map(CompactionError::NewerModule))
+    }
 }
 
 fn outcome(is_reloaded: bool) -> &'static str {

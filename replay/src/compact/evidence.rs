@@ -5,6 +5,7 @@
 //! for that purpose. It stays qualified for as long as its [`Stamp`] stays the same.
 
 use crate::scratch::RdbContent;
+use crate::server::command_count;
 use redoubt_env::planted;
 use redoubt_rdb::DIGEST_VERSION;
 use redoubt_resp::info::Info;
@@ -42,11 +43,7 @@ impl Stamp {
     /// # Errors
     /// Says why the server can't qualify.
     pub(super) fn of(info: Info<'_>) -> Result<Self, &'static str> {
-        let count = |command: &str, field: &str| -> u64 {
-            let statistics = info.get(&format!("cmdstat_{command}"));
-            let count = statistics.and_then(|text| text.split(',').find_map(|it| it.strip_prefix(field)));
-            count.and_then(|count| count.parse().ok()).unwrap_or(0)
-        };
+        let count = |command: &str, field| command_count(info, command, field);
         let calls = |command: &str| {
             let failed = REHEARSED_COMMANDS
                 .contains(&command)

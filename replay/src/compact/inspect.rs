@@ -7,9 +7,9 @@ use super::live_replica::{LiveError, log_in};
 use super::servers::{auth_for, env_towards, live_error};
 use crate::config::CompactionConfig;
 use crate::master::Shared;
-use redoubt_resp::info::{ServerInfo, parse_info, parse_replication, parse_server};
+use redoubt_resp::info::{Role, ServerInfo, parse_info, parse_replication, parse_server};
 use redoubt_resp_client::Server;
-use redoubt_types::Offset;
+use redoubt_types::{Offset, ReplId};
 use std::time::Duration;
 
 /// The fields of `INFO` that show a child process. A server has at most one.
@@ -28,6 +28,8 @@ pub(super) struct Inspection {
     /// The error says why the server can't qualify.
     pub(super) stamp: Result<Stamp, &'static str>,
     pub(super) has_child: bool,
+    /// The server's replid, if it is a master.
+    pub(super) master_replid: Option<ReplId>,
     /// How long the server's last fork took.
     pub(super) fork_time: Duration,
     /// The CPU time of the server's children that have ended.
@@ -72,6 +74,10 @@ impl<'a> Inspector<'a> {
                 modules: info.modules(),
                 stamp: Stamp::of(info),
                 has_child: sum(&CHILDREN) > 0,
+                master_replid: parse_replication(text)
+                    .ok()
+                    .filter(|it| it.role == Role::Master)
+                    .map(|it| it.replid),
                 fork_time: Duration::from_micros(sum(&["latest_fork_usec"])),
                 dataset_bytes: sum(&["used_memory"]).saturating_sub(sum(&BUFFERS)),
                 loaded_keys: info.number("rdb_last_load_keys_loaded"),

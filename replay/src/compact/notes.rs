@@ -22,6 +22,9 @@ pub(super) struct Note {
     pub(super) request: Option<Request>,
     /// The id of another replay's request, and this replay's answer.
     pub(super) answer: Option<(u64, Answer)>,
+    /// Whether the offered master is due for its comparison, so that it comes before the standbys.
+    #[serde(default)]
+    is_due: bool,
 }
 
 /// The server that a replay would read as a witness. The best offer comes first.
@@ -107,6 +110,23 @@ impl Notes {
         let mut offers = Vec::from_iter(offers.flatten());
         offers.sort();
         offers
+    }
+
+    /// Whether the replay `holder` asks for a comparison of its master.
+    pub(super) fn is_due(&self, holder: u64) -> bool {
+        self.others.borrow().get(&holder).is_some_and(|note| note.is_due)
+    }
+
+    /// Whether this replay asks for a comparison of its master.
+    pub(super) fn awaits_comparison(&self) -> bool {
+        self.own.borrow().is_due
+    }
+
+    /// Asks for that comparison or stops asking. Returns whether this replay has asked before.
+    pub(super) fn ask_for_comparison(&self, is_due: bool) -> bool {
+        let was_due = self.awaits_comparison();
+        self.write(|note| note.is_due = is_due);
+        was_due
     }
 
     /// Sends this replay's note and fetches the others, for ever. The offers to compact report a leader that can't be reached.

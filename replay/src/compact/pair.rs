@@ -63,6 +63,8 @@ pub(super) struct Pair<'a> {
     /// The latest capture time that this replay had seen when the standby forked.
     pub(super) latest_captured: WallTime,
     pub(super) finding: Finding,
+    /// Whether the standby was qualified when it forked. Only then may its RDB become the base, because a comparison ignores some state.
+    pub(super) is_qualified: bool,
     pub(super) witness: AskedWitness<'a>,
     /// How long the standby needed to send its RDB.
     pub(super) save_time: Duration,
@@ -159,7 +161,14 @@ impl Compactor {
                 Offer::Standby => is_qualified && attempts(holder) < ATTEMPTS_PER_STANDBY,
                 Offer::Master => is_qualified && attempts(holder) == 0,
             });
-            let next = witnesses.min_by_key(|(offer, holder)| (*offer == Offer::Master, attempts(holder)));
+            let next = witnesses.min_by_key(|(offer, holder)| {
+                let is_master = *offer == Offer::Master;
+                (
+                    !(is_master && self.notes.is_due(*holder)),
+                    is_master,
+                    attempts(holder),
+                )
+            });
             let Some((_, witness)) = next else {
                 let cannot_qualify = inspection.stamp.err().map(NoPair::Unsuitable);
                 return Err(last_error.or(cannot_qualify).unwrap_or(NoPair::Unqualified));
@@ -186,11 +195,13 @@ impl Compactor {
             let why = "its last RDB had a module's value, an unknown type or no checksum";
             return Err(NoPair::Unsuitable(why));
         }
-        // A newer server may write a format that the master can't load (H24).
+        // A newer server or module may write a format that the master can't load (H24).
         let is_like = |master: &ServerCapabilities| {
             let databases = master.databases().unwrap_or_default();
             let own = ServerCapabilities::new(&standby.identity, databases, standby.modules.clone());
-            own.name() == master.name() && own.passes_over(master).is_none()
+            own.name() == master.name()
+                && own.passes_over(master).is_none()
+                && own.newer_module(master).is_none()
         };
         if !writer_of(&journal).is_some_and(|master| is_like(&master)) {
             let why = "its version or its modules differ from the master's";
@@ -200,7 +211,10 @@ impl Compactor {
     }
 
     pub(super) async fn describe(&self) -> Result<Description, CompactionError> {
-        Ok(self.shared.client.describe(COMPACTION_CONFIRM_DEADLINE).await?)
+        let journal = self.shared.client.describe(COMPACTION_CONFIRM_DEADLINE).await?;
+        // A replica from before a repair must neither supply nor witness a base.
+        self.shared.learn_repair(&journal);
+        Ok(journal)
     }
 
     async fn read_with(
@@ -250,6 +264,7 @@ impl Compactor {
         Ok(Pair {
             standby: standby.clone(),
             finding: own.compare(theirs),
+            is_qualified: own.is_qualified,
             witness: AskedWitness { request, evidence },
             live,
             rdb,

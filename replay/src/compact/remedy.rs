@@ -1,6 +1,7 @@
 //! Says how to mend each failure of a compaction. This module is pure.
 
 use super::error::CompactionError;
+use super::findings::{FAILED_COMMAND, MASTER_DIFFERS};
 use super::live_replica::LiveError;
 use crate::scratch::ScratchError;
 use crate::server::ServerError;
@@ -32,6 +33,19 @@ impl CompactionError {
                 "Finish the upgrade of the servers (docs/run/upgrade-server.md), or set `redis-server` of redoubt-replay to the program that the \
                  master runs. If a disk gets short of space meanwhile, the replay compacts anyway."
             }
+            CompactionError::NewerModule(_) => {
+                "Give the module to every standby, and run `redoubt failover`. Or set `redis-module` of redoubt-replay to the master's modules, \
+                 and restart the replay."
+            }
+            CompactionError::KnownFailure(_) => FAILED_COMMAND,
+            CompactionError::NoRoomForCopy(_) | CompactionError::MemoryRanOut => {
+                "Free that memory on the replay's host, or raise its memory limit. While a master serves, `redoubt compact --from-master` keeps \
+                 its data without a copy."
+            }
+            CompactionError::Uncommitted => {
+                "If the journal is full, give it more space, or run `redoubt compact --from-master`. Otherwise mend the problems that `redoubt \
+                 status` lists."
+            }
             CompactionError::Tls(_) | CompactionError::NeedsTls(_) => {
                 "Set `tls-client-ca` of redoubt-replay to the file of the servers' CA, set its `tls-listen`, `tls-cert` and `tls-key`, \
                  and restart the replay."
@@ -62,9 +76,7 @@ impl CompactionError {
             CompactionError::DigestsDiffer { .. } => {
                 "Set each differing key again through redoubt-proxy. If that server is a replica, you can instead stop it, delete its RDB file, and start it."
             }
-            CompactionError::Differs { .. } => {
-                "Set each differing key again through redoubt-proxy, or start a standby for the replay to compare with."
-            }
+            CompactionError::Differs { .. } => MASTER_DIFFERS,
             _ => return None,
         };
         Some(remedy.to_owned())
@@ -78,7 +90,8 @@ fn scratch_remedy(error: &ScratchError) -> Option<&'static str> {
             Some(DIRECTORY)
         }
         ScratchError::Start { .. } | ScratchError::Ended { .. } | ScratchError::Unfit(_) => Some(PROGRAM),
-        ScratchError::Skipped(_) => Some(
+        ScratchError::Failed(_) => Some(FAILED_COMMAND),
+        ScratchError::Lacks(_) => Some(
             "If the master has renamed a command, run `redoubt settings lines --server-config FILE` with its configuration file. \
              Otherwise set `redis-server` of redoubt-replay to the path of the program that the master runs, set `redis-module` to each \
              of the master's modules, and restart the replay.",

@@ -9,16 +9,17 @@ use super::build::{Compaction, Cost};
 use super::candidates::LAST_RESORT_LOAD;
 use super::compactor::Compactor;
 use super::notes::Offer;
+use super::repair::{self, Call};
 use super::servers::servers;
 use super::{trial, witness};
-use crate::config::CompactionConfig;
+use crate::config::{CompactionConfig, Options};
 use crate::master::Shared;
 use crate::scratch::remove_orphans;
 use redoubt_client::CompactionReport;
 use redoubt_env::Task;
 use redoubt_types::HolderId;
 use redoubt_types::limits::{COMPACTION_OFFER_EVERY, RPC_DEADLINE};
-use redoubt_types::warning::{Topic, Warning, with_remedy};
+use redoubt_types::warning::{Topic, Warning};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -49,19 +50,27 @@ struct RunningCompaction {
 
 /// Offers to compact, and runs a compaction whenever the leader gives this replay the turn. The function loops forever. Dropping the future
 /// stops a running compaction and removes its files.
-pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: CompactionConfig) {
+pub(crate) async fn run_compactions(
+    shared: Arc<Shared>,
+    name: String,
+    config: CompactionConfig,
+    options: Options,
+) {
     let env = &shared.env;
     remove_orphans(env, &config.scratch.dir);
     let Some(holder) = HolderId::new(env.random_nonzero()) else {
         return;
     };
-    let compactor = Arc::new(Compactor::new(shared.clone(), config.clone(), holder));
+    let compactor = Arc::new(Compactor::new(shared.clone(), config.clone(), &options, holder));
+    let (call, called) = watch::channel(Call::default());
     let _witnessing = env.spawn({
-        let compactor = compactor.clone();
+        let (compactor, name) = (compactor.clone(), name.clone());
         async move {
             tokio::join!(
                 compactor.notes.exchange(&compactor.shared),
-                witness::run(&compactor)
+                witness::run(&compactor),
+                repair::watch(&compactor),
+                repair::take_orders(&compactor, &name, called),
             );
         }
     });
@@ -91,6 +100,7 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
             last_result = Some(done);
         }
         let mut obstacle = obstacle.borrow().clone();
+        let is_able = obstacle.is_none();
         let is_one_way = obstacle
             .take_if(|it| it.topic == Topic::Upgrade && needs_space)
             .is_some();
@@ -104,7 +114,11 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
             true => LAST_RESORT_LOAD,
             false => {
                 let offers = compactor.notes.offers();
-                servers(&shared).load(offers.iter().any(|(offer, _)| *offer != Offer::Master))
+                let load = servers(&shared).load(offers.iter().any(|(offer, _)| *offer != Offer::Master));
+                // Only a qualified standby supplies a base, so its replay needs no scratch server.
+                let has_better = offers.iter().any(|(offer, _)| *offer == Offer::QualifiedStandby)
+                    && compactor.standby().qualified.is_none();
+                load + u32::from(has_better && (1..LAST_RESORT_LOAD - 2).contains(&load))
             }
         };
         let load = (current_load(), env.now() < rests_until);
@@ -118,6 +132,8 @@ pub(crate) async fn run_compactions(shared: Arc<Shared>, name: String, config: C
             .await;
         if let Ok(answer) = &offered {
             needs_space = answer.needs_space;
+            let has_order = answer.has_repair_order;
+            call.send_if_modified(|call| std::mem::replace(call, Call { has_order, is_able }) != *call);
             shared.registry().mark_reported(&differing);
         }
         match &offered {
@@ -163,13 +179,11 @@ impl RunningCompaction {
         let env = compactor.shared.env.clone();
         let started_at = env.now();
         let task = env.spawn(async move {
-            let Compactor { shared, config, .. } = &*compactor;
+            let (shared, _turn) = (&compactor.shared, compactor.turn.lock().await);
+            let report = |text| drop(latest_progress.send_replace(text));
             let compaction = Compaction {
-                compactor: &compactor,
-                shared,
-                config,
                 may_be_one_way,
-                progress: &|text| drop(latest_progress.send_replace(text)),
+                ..Compaction::new(&compactor, &report)
             };
             match compaction.run().await {
                 Ok((base, cost)) => {
@@ -188,11 +202,7 @@ impl RunningCompaction {
                     )
                 }
                 Err(e) => {
-                    let user = config.auth.as_ref().and_then(|auth| auth.user.as_deref());
-                    let why = e.to_string();
-                    let why = e
-                        .remedy(user)
-                        .map_or(why.clone(), |remedy| with_remedy(&why, &remedy));
+                    let why = compactor.explain(&e);
                     tracing::error!("the compaction failed, and the journal is unchanged: {why}");
                     (CompactionReport::Failed(why), Duration::ZERO)
                 }

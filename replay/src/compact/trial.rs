@@ -122,8 +122,7 @@ impl Trial {
     /// Returns the refusal of a compaction whose base the master's server may be unable to load.
     fn one_way(&self) -> Option<CompactionError> {
         let ((_, program), (_, journal)) = self.program.as_ref().zip(self.journal.as_ref())?;
-        let (version, master) = (program.rdb_version, program.outdates(journal)?);
-        Some(CompactionError::OneWay { version, master })
+        CompactionError::one_way(program, journal)
     }
 
     async fn note_changes(&mut self) {

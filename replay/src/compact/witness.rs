@@ -80,6 +80,13 @@ impl Witness<'_> {
     async fn answer(&self, server: &Candidate) -> Result<(), CompactionError> {
         let Compactor { shared, config, .. } = self.compactor;
         let (env, mut others) = (&shared.env, self.compactor.notes.others.subscribe());
+        self.compactor.describe().await?;
+        if servers(shared)
+            .witness()
+            .is_none_or(|it| it.address != server.address)
+        {
+            return Err(CompactionError::NoReplica);
+        }
         let mut inspector = Inspector::connect(shared, config, server).await?;
         let (before, from) = loop {
             let inspection = inspector.inspect().await?;
@@ -122,18 +129,18 @@ impl Witness<'_> {
             .and_then(|it| self.step(&it));
         if result == Some(Step::Matches) {
             self.compactor.standby().qualified = stamp;
+            self.compactor.record_compaction_match(server);
             return Ok(());
         }
         simulation::reached("a witness differs from the journal");
-        let outcome = match server.is_master {
-            true => "run `redoubt failover`, because each compaction needs a scratch server until then",
-            false => "it gets a full sync",
-        };
-        tracing::error!(
-            "{server} differs from the journal at offset {}: {outcome}",
-            live.at
-        );
         self.compactor.standby().qualified = None;
+        match server.is_master {
+            true => self.compactor.record_difference(server, &live, None),
+            false => tracing::error!(
+                "{server} differs from the journal at offset {}: it gets a full sync",
+                live.at
+            ),
+        }
         (server.own_links.iter()).for_each(|address| shared.mark_differing(address, true));
         Ok(())
     }

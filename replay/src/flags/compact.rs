@@ -1,7 +1,7 @@
 //! The compaction flags, and their conversion to settings.
 
 use clap::{Args, ValueEnum};
-use redoubt_config::bytes;
+use redoubt_config::{bytes, duration};
 use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_env::net::tls::ClientFiles;
@@ -9,6 +9,7 @@ use redoubt_replay::{CompactionConfig, ScratchConfig};
 use redoubt_resp::psync::Auth;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// The lowest allowed upload rate, in bytes per second. The nodes may treat a slower upload as stuck.
 const RATE_MIN: u64 = 64 * 1024;
@@ -40,6 +41,9 @@ pub(crate) struct CompactionFlags {
     /// Maximum upload rate of a new base. Unlimited by default. Also accepted as --fold-bytes-per-second.
     #[arg(long, alias = "fold-bytes-per-second", value_name = "N", value_parser = bytes(clap::value_parser!(u64).range(RATE_MIN..)))]
     compact_bytes_per_second: Option<u64>,
+    /// Time between comparisons of the master with the journal. Each makes the master fork. 0s turns them off.
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1d")]
+    pub(crate) compare_master_every: Duration,
     /// The user that logs in to a live server to compare its data with a new base. It needs PSYNC, REPLCONF, INFO and PING.
     #[arg(long, value_name = "NAME", requires = "replica_password_file")]
     pub(crate) replica_user: Option<String>,

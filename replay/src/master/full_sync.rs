@@ -41,7 +41,8 @@ pub(super) fn check_loadable(base: &Base, version: Option<&str>) -> Result<(), S
     Err(format!(
         "the journal's base was written by {} as RDB version {}, which this replica ({replica}) can't load: use that \
          product and version, or a newer one",
-        base.server, base.rdb_version
+        base.written_by(),
+        base.rdb_version
     ))
 }
 

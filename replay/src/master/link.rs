@@ -8,6 +8,7 @@ use super::budget::Share;
 use super::full_sync::{FullSync, check_loadable, continue_from_min};
 use super::hold;
 use super::registry::address;
+use super::save::Who;
 use super::shared::Shared;
 use crate::config::{
     CATCH_UP_POLL_EVERY, CLOSE_DEADLINE, HANDSHAKE_DEADLINE, KEEPALIVE_EVERY, LINK_BUFFER_BYTES,
@@ -22,7 +23,7 @@ use redoubt_resp::psync::{
     HandshakeError, MasterHandshake, PsyncAnswer, PsyncAsk, PsyncRequest, ReplicaAcks, answer,
 };
 use redoubt_types::limits::{HANDSHAKE_REQUEST_BYTES_MAX, RPC_DEADLINE};
-use redoubt_types::{JournalName, Lineage, LineageStep, Offset};
+use redoubt_types::{JournalName, Lineage, LineageStep, Offset, RepairKind};
 use std::future::pending;
 use std::io;
 use std::pin::pin;
@@ -55,7 +56,7 @@ pub(crate) enum LinkError {
     Plan(#[from] PlanError),
     #[error("the replica's data differs from the journal, so the replica must do a full sync")]
     Differs,
-    #[error("a compaction gives the replica a full sync")]
+    #[error("a compaction or a repair gives the replica a full sync")]
     Reloads,
     #[error("the replica has stopped reading, so the replay gives its buffer memory to another replica")]
     Stalled,
@@ -195,6 +196,7 @@ async fn link(
     let ended = async {
         let quorum = confirmed(&shared.env, &shared.client, &shared.endpoints);
         let description = await_with_keepalive(shared, &mut conn, &mut input, quorum).await?;
+        shared.learn_repair(&description);
         save_lost_writes(
             &replica,
             &request,
@@ -211,6 +213,9 @@ async fn link(
     ended.await.inspect_err(|error| {
         let is_loading = shared.registry().is_loading(&address, id);
         record(error, is_loading);
+        if is_replica && matches!(error, LinkError::Closed | LinkError::Io(_)) {
+            shared.registry().record_break(&address, id, shared.env.now());
+        }
     })
 }
 
@@ -270,7 +275,8 @@ async fn await_with_keepalive<T>(
     }
 }
 
-/// Saves the replica's dataset if it may hold acknowledged writes that a recovery has dropped from the journal (H35).
+/// Saves the replica's dataset if it may hold acknowledged writes that a recovery has dropped from the journal (H35). It also
+/// saves a former master that may hold a write which the stream does not reproduce (H36).
 ///
 /// # Errors
 /// Unless the replica may get a full sync on this link.
@@ -293,10 +299,24 @@ async fn save_lost_writes(
     let may_have_lost = lineage.may_have_lost(journal.cluster, journal.position.tail, position)
         || (is_foreign(&request.ask, lineage)
             && await_with_keepalive(shared, conn, input, may_be_created_again(&shared.client)).await?);
-    if !may_have_lost {
-        return Ok(());
-    }
-    let preparing = saver.prepare(&shared.env, address, position, handshake);
+    let who = {
+        let registry = shared.registry();
+        let has_skipped = (registry.reloads.repair).is_some_and(|it| it.kind == RepairKind::SkippedCommands);
+        let differs = registry.is_differing(address);
+        if may_have_lost || (differs && registry.differing_master.as_ref() == Some(address)) {
+            Who::AnyServer
+        } else if differs
+            || (has_skipped
+                && registry
+                    .reloads
+                    .is_due(address, &request.ask, &journal.lineage, journal.base.as_ref()))
+        {
+            Who::FormerMaster
+        } else {
+            return Ok(());
+        }
+    };
+    let preparing = saver.prepare(&shared.env, (address, who), position, handshake);
     match await_with_keepalive(shared, conn, input, preparing).await? {
         Ok(None) => Ok(()),
         Ok(Some(download)) => {
@@ -343,18 +363,24 @@ async fn reply_to_psync<'a>(
     let (had_base, needs_base) = {
         let registry = shared.registry();
         let had_base = registry.full_syncs(&replica.address) > 0;
-        (had_base, registry.needs_base(&replica.address))
+        let follows_repair = registry.reloads.is_due(
+            &replica.address,
+            &request.ask,
+            &description.lineage,
+            description.base.as_ref(),
+        );
+        (had_base, registry.needs_base(&replica.address) || follows_repair)
     };
     let ask = if (shared.span.is_some() && !had_base) || needs_base {
         PsyncAsk::Full
     } else {
         request.ask
     };
-    let (lineage, tail) = (description.lineage, description.position.tail);
+    let (lineage, tail) = (description.lineage.clone(), description.position.tail);
     // For a rebuild or a compaction, the replay sends only a fixed range of the journal, called a span. The code that created the span has
     // already chosen the base, and at least one journal node has the stream that follows that base.
     let span = shared.span.as_ref();
-    let base = span.map_or(description.base, |span| span.base.clone());
+    let base = span.map_or(description.base.clone(), |span| span.base.clone());
     let base_at = base.as_ref().map_or(Offset::ZERO, |b| b.at());
     let beginning = span.map_or(description.beginning, |_| base_at);
     let loadable = base
@@ -400,10 +426,17 @@ async fn reply_to_psync<'a>(
     let mut out = BytesMut::new();
     reply.encode(request.psync2, &mut out);
     replica.is_receiving_base.store(full.is_some(), Ordering::Relaxed);
-    let full_syncs =
-        shared
-            .registry()
-            .record_reply(&replica.address, replica.id, replid, from, full.is_some());
+    let full_syncs = {
+        let (mut registry, link) = (shared.registry(), (&*replica.address, replica.id));
+        // A repair may have become known since the description.
+        if span.is_none() && registry.reloads.is_newer_than(&description) {
+            return Err(LinkError::Reloads);
+        }
+        if full.is_some() {
+            registry.reloads.begin(link, &request.ask, &lineage);
+        }
+        registry.record_reply(link.0, link.1, replid, from, full.is_some())
+    };
     let (address, offset, tail) = (&replica.address, from.get(), tail.get());
     match &full {
         // With a span, the receiver is a scratch server or a rebuild target, so the full sync does not overwrite a real replica's data.

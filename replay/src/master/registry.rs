@@ -4,8 +4,10 @@
 //! connections and addresses come and go. Each address appears once, with the state of its newest link (replication connection). Full syncs
 //! are counted per address, across all links of that address.
 
+use super::breaks::Breaks;
+use super::reloads::Reloads;
 use redoubt_client::ReplicaReport;
-use redoubt_types::{HostPort, Offset, ReplId, WallTime};
+use redoubt_types::{Base, BootTime, HostPort, Offset, ReplId, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::{DIFFERING_REPORTED_MAX, REPLICA_ADDRESSES_MAX};
@@ -95,6 +97,8 @@ pub(crate) struct Registry {
     pub(crate) last_error: Option<String>,
     /// The replicas that differ from the journal and have not loaded a base since.
     differing: BTreeSet<String>,
+    /// The last of `differing` that differed as the master. It may restart, and then no longer shows that it was one.
+    pub(crate) differing_master: Option<String>,
     /// Those of `differing` that were sent a whole base, but have not acknowledged it.
     sent_base: BTreeSet<String>,
     /// The replicas that differ from the journal but follow another replay. Each stays here until it has been reported to the journal's
@@ -106,6 +110,10 @@ pub(crate) struct Registry {
     expelled: BTreeSet<u64>,
     /// The latest capture time of all bytes that were sent.
     pub(crate) latest_captured: WallTime,
+    /// The offset at which every link stops, including a later one.
+    limit: Option<Offset>,
+    pub(super) reloads: Reloads,
+    pub(crate) breaks: Breaks,
 }
 
 impl Registry {
@@ -113,6 +121,7 @@ impl Registry {
     pub(crate) fn record_psync(&mut self, address: &str, id: u64) {
         let link = Link {
             id,
+            limit: self.limit,
             ..Link::default()
         };
         self.links.insert(address.to_owned(), link);
@@ -217,6 +226,38 @@ impl Registry {
         Some((link.id, *link.limit.insert(link.sent.max(from))))
     }
 
+    /// Stops every link at `limit`, including a later one.
+    pub(super) fn stop_at(&mut self, limit: Offset) {
+        self.limit = Some(limit);
+        self.links.values_mut().for_each(|link| link.limit = Some(limit));
+    }
+
+    /// Learns the mark of the journal's `base`. If it shows a new repair, every link that was answered must close. Returns whether it does.
+    pub(super) fn learn_repair(&mut self, base: Option<&Base>) -> bool {
+        let answered = || self.links.iter().filter(|(_, link)| link.replid.is_some());
+        let is_new = self
+            .reloads
+            .learn(base, || answered().map(|(address, _)| address.clone()).collect());
+        if is_new {
+            self.expelled.extend(answered().map(|(_, link)| link.id));
+            self.breaks = Breaks::default();
+        }
+        is_new
+    }
+
+    /// Records that the replica at `address` has ended the connection `id`.
+    pub(super) fn record_break(&mut self, address: &str, id: u64, now: BootTime) {
+        if let Some(link) = self.link(address, id) {
+            let offsets = (link.acked, link.sent);
+            self.breaks.record(address, offsets, now);
+        }
+    }
+
+    /// Records that the server at `address` equals the journal again.
+    pub(crate) fn forget_differing(&mut self, address: &str) {
+        self.differing.remove(address);
+    }
+
     /// Returns the offset at which connection `id` is held.
     pub(crate) fn limit(&mut self, address: &str, id: u64) -> Option<Offset> {
         self.link(address, id)?.limit
@@ -243,11 +284,13 @@ impl Registry {
 
     /// Records that the replica has acknowledged everything before `acked`.
     pub(crate) fn acked(&mut self, address: &str, id: u64, acked: Offset) {
+        self.breaks.pass(address, acked);
         if let Some(link) = self.link(address, id) {
             link.acked = acked;
             if link.state == LinkState::Sync {
                 // The replica has loaded its base, so its old data is gone.
                 link.state = LinkState::CatchingUp;
+                self.reloads.finish(address, id);
                 self.differing.remove(address);
                 self.sent_base.remove(address);
                 if !self.expelled.contains(&id) {
@@ -322,7 +365,7 @@ impl Registry {
     /// Returns the replicas that have loaded their base, the most advanced first.
     pub(crate) fn followers(&self) -> Vec<Follower> {
         let mut loaded: Vec<_> = self.links.iter().collect();
-        loaded.retain(|(_, link)| link.state >= LinkState::CatchingUp);
+        loaded.retain(|(_, link)| link.state >= LinkState::CatchingUp && !self.expelled.contains(&link.id));
         loaded.sort_by_key(|(_, link)| std::cmp::Reverse(link.acked));
         let follower = |(address, link): (&String, &Link)| Follower {
             address: address.clone(),

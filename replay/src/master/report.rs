@@ -3,7 +3,9 @@
 use super::shared::Shared;
 use crate::config::{REPORT_EVERY, WARNINGS_REPORTED_MAX};
 use redoubt_env::Env;
+use redoubt_env::blocking::lock;
 use redoubt_security::Reloads;
+use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::Warning;
 use std::sync::Arc;
 
@@ -24,11 +26,19 @@ pub(crate) async fn report(shared: Arc<Shared>, name: String) {
                 .forget_absent(shared.env.now(), has_link);
             (registry.reports(), registry.differing())
         };
-        let warnings = warnings(&shared.env, &shared.reloads, &exposures);
-        let response = shared
+        let mut all = lock(&shared.findings).clone();
+        all.extend(warnings(&shared.env, &shared.reloads, &exposures));
+        all.truncate(WARNINGS_REPORTED_MAX);
+        let (response, repaired_at) = shared
             .client
-            .report_as_replay(&name, &replicas, &differing_replicas, &warnings)
+            .report_as_feeder(&name, &replicas, &differing_replicas, &all)
             .await;
+        // Without a quorum no server takes over, and the next report tries again.
+        if repaired_at > shared.registry().reloads.repair.map(|repair| repair.at)
+            && let Ok(journal) = shared.client.describe(RPC_DEADLINE).await
+        {
+            shared.learn_repair(&journal);
+        }
         for replica in &response.differing {
             shared.mark_differing(replica, true);
         }

@@ -1,4 +1,5 @@
-//! Saves a replica's dataset before a full sync overwrites acknowledged writes that a recovery has dropped from the journal (H35).
+//! Saves a replica's dataset before a full sync overwrites acknowledged writes that a recovery has dropped from the journal (H35), or
+//! that the stream does not reproduce (H36).
 //!
 //! A stock replica sends its RDB only while its link to its master is up. So the replay first answers the replica's PSYNC with `+CONTINUE`
 //! under the replica's own replid, and sends no byte on that link. It asks for the RDB on a second connection, and closes the link as soon
@@ -11,7 +12,7 @@ use crate::config::{
     HANDSHAKE_DEADLINE, LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, Options, SAVE_PAUSE, SERVER_DEADLINE,
     SERVER_REPLY_BYTES_MAX,
 };
-use crate::server::TlsEnv;
+use crate::server::{TlsEnv, command_count};
 use bytes::BytesMut;
 use redoubt_env::files::read_password;
 use redoubt_env::net::Conn;
@@ -37,6 +38,14 @@ const LOGIN: &str = "Set `replica-password-file` of redoubt-replay to a file wit
 const BY_HAND: &str = "Send `SAVE` to that replica, and move the RDB file out of its `dir`. Then restart it without RDB and AOF files. \
                        `redoubt restore --saved FILE` brings the writes back.";
 
+/// The servers that must be saved.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Who {
+    AnyServer,
+    /// Only a master has had a write that the stream does not reproduce.
+    FormerMaster,
+}
+
 /// Why a replica's dataset is not saved.
 #[derive(Clone, Debug)]
 pub(super) struct NotSaved {
@@ -45,9 +54,8 @@ pub(super) struct NotSaved {
 }
 
 fn not_saved(why: impl Display, remedy: &'static str) -> NotSaved {
-    let why = format!(
-        "the replica may hold acknowledged writes that the recovered journal lacks, and can't be saved: {why}"
-    );
+    let why =
+        format!("the replica may hold acknowledged writes that the journal lacks, and can't be saved: {why}");
     NotSaved { why, remedy }
 }
 
@@ -90,7 +98,7 @@ impl Saver {
     pub(super) async fn prepare(
         &self,
         env: &Env,
-        address: &str,
+        (address, who): (&str, Who),
         (replid, held): (ReplId, Offset),
         handshake: &MasterHandshake,
     ) -> Result<Option<Download<'_>>, NotSaved> {
@@ -104,7 +112,14 @@ impl Saver {
             return Ok(None);
         }
         let inspecting = env.timeout(SERVER_DEADLINE, self.inspect(env, address, handshake));
-        let (server, info) = inspecting.await.map_err(unreadable)??;
+        let (server, info) = match inspecting.await.map_err(unreadable).flatten() {
+            Ok((_, info)) if who == Who::FormerMaster && !was_master(info.as_bytes().unwrap_or_default()) => {
+                return Ok(None);
+            }
+            // Most replicas were never masters, and must not stay wrong because they can't be asked. A proxy saves its own master too.
+            Err(_) if who == Who::FormerMaster => return Ok(None),
+            inspected => inspected?,
+        };
         if is_empty(info.as_bytes().unwrap_or_default(), replid) {
             tracing::info!(
                 address,
@@ -161,12 +176,23 @@ impl Saver {
                 error => unreadable(error),
             })?;
         }
-        let info = server.ask(&["INFO"]).await.map_err(unreadable)?;
+        let info = server
+            .ask(&["INFO", "default", "commandstats"])
+            .await
+            .map_err(unreadable)?;
         if let Some(why) = info.as_error().filter(|why| why.starts_with("NOAUTH")) {
             return Err(not_saved(why, LOGIN));
         }
         Ok((server.connection, info))
     }
+}
+
+/// Whether the reply to `INFO` shows that the server has changed its role. The proxy also tries these commands with invalid calls.
+fn was_master(info: &[u8]) -> bool {
+    let count = |command, field| command_count(parse_info(info), command, field);
+    ["replicaof", "slaveof", "cluster|failover"]
+        .iter()
+        .any(|it| count(it, "calls=") > count(it, "failed_calls="))
 }
 
 /// Whether the reply to `INFO` is from the replica of the stream `replid`, and shows that it holds nothing.
@@ -194,7 +220,7 @@ impl Download<'_> {
     pub(super) async fn run(mut self, address: &str, link: &mut Box<dyn Conn>, version: Option<String>) {
         tracing::warn!(
             address,
-            "the replica may hold acknowledged writes that the recovered journal lacks, so it is saved before its full sync"
+            "the replica may hold acknowledged writes that the journal lacks, so it is saved before its full sync"
         );
         match self.save(link, version).await {
             Ok(()) => {

@@ -10,12 +10,13 @@ use super::save::Saver;
 use crate::config::UPSTREAMS_AGE_MAX;
 use crate::server::TlsEnv;
 use crate::source::{HistoryError, Moment, PositionSearch, StreamPosition};
-use redoubt_client::{Client, TailedEntry, Upstream, own_network};
+use redoubt_client::{Client, Description, TailedEntry, Upstream, own_network};
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_env::files::read_password;
 use redoubt_resp::psync::Auth;
 use redoubt_security::Reloads;
+use redoubt_types::warning::Warning;
 use redoubt_types::{Base, BootTime, Offset};
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard};
@@ -88,6 +89,8 @@ pub(crate) struct Shared {
     pub(super) limits: watch::Sender<()>,
     pub(super) registry: Mutex<Registry>,
     pub(super) compaction_counters: Mutex<CompactionCounters>,
+    /// The warnings about writes that the stream does not reproduce.
+    pub(super) findings: Mutex<Vec<Warning>>,
 }
 
 impl Shared {
@@ -113,6 +116,7 @@ impl Shared {
             upstreams: watch::Sender::new(None),
             registry: Mutex::default(),
             compaction_counters: Mutex::default(),
+            findings: Mutex::default(),
         }
     }
 
@@ -154,6 +158,25 @@ impl Shared {
     /// Closes the link of the replica at `address`, and gives that replica a full sync.
     pub(crate) fn reload(&self, address: &str) {
         self.registry().reload(address);
+        self.differing.send_replace(());
+    }
+
+    /// Stops every link at `limit`, including a later one.
+    pub(crate) fn stop_links_at(&self, limit: Offset) {
+        self.registry().stop_at(limit);
+        self.limits.send_replace(());
+    }
+
+    /// Closes all links if `journal` has had a repair that this replay did not know. Each replica then gets a full sync (H36).
+    pub(crate) fn learn_repair(&self, journal: &Description) {
+        if self.span.is_none() && self.registry().learn_repair(journal.base.as_ref()) {
+            self.differing.send_replace(());
+        }
+    }
+
+    /// Reports `warnings` from now on.
+    pub(crate) fn show_findings(&self, warnings: Vec<Warning>) {
+        *lock(&self.findings) = warnings;
         self.differing.send_replace(());
     }
 

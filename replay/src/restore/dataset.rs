@@ -3,7 +3,8 @@
 use super::into_live::error::GiveError;
 use super::point::{MomentError, RestorePoint};
 use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
-use crate::scratch::{RdbContent, Scratch, ScratchError, remove_orphans};
+use crate::feed::skip_with_consent;
+use crate::scratch::{OnFailure, RdbContent, Scratch, ScratchError, remove_orphans};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_types::{Offset, WallTime};
@@ -50,6 +51,13 @@ pub enum RestoreError {
     /// The target server did not receive the whole dataset.
     #[error(transparent)]
     Give(#[from] GiveError),
+}
+
+impl RestoreError {
+    /// Whether a command of the journal has failed. Another scratch server would fail too.
+    pub fn is_about_failed_command(&self) -> bool {
+        matches!(self, RestoreError::Scratch(error) if matches!(error.downcast_ref(), Some(ScratchError::Unskipped(_))))
+    }
 }
 
 impl From<ScratchError> for RestoreError {
@@ -110,7 +118,10 @@ async fn make_from_base(
     // A restore that was killed may have left its files.
     remove_orphans(env, &scratch.dir);
     let (mut server, _) = Scratch::start(env, scratch, client, &journal).await?;
-    let saved = server.save_at(client, point.base, position.at, progress).await?;
+    let saved = server
+        .save_at(client, (point.base, position.at), OnFailure::Skip, progress)
+        .await?;
+    (saved.failed.as_ref().map_or(Ok(()), skip_with_consent)).map_err(ScratchError::Unskipped)?;
     let content = server.finish(&saved, progress).await?;
     let report = RestoreReport {
         at: position.at,

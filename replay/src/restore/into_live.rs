@@ -11,7 +11,7 @@
 //!
 //! In the order of the data: `checks` tries the target, `past` names the source, and `rdb_file` reads the built dataset in batches. `keys`,
 //! `libraries` and `settings` turn it into commands, which `router` takes to the right masters. `merge` brings back the writes of a saved
-//! server instead, from the point that `fork` finds. `touched` finds the conflicts that the values hide.
+//! server instead, from the point that `fork` finds. `touched` finds the conflicts that the values hide. `rewrite` writes a master's own values again.
 
 mod changes;
 mod checks;
@@ -26,6 +26,7 @@ mod options;
 mod outcome;
 mod past;
 mod rdb_file;
+mod rewrite;
 mod router;
 mod session;
 mod settings;
@@ -36,4 +37,5 @@ pub use error::GiveError;
 pub use options::{Existing, MARKER_KEY, Options, Recipient, SettingCommand};
 pub use outcome::{Given, Outcome};
 pub use past::Past;
+pub use rewrite::rewrite_keys;
 pub use session::LiveRestore;

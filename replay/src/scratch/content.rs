@@ -3,7 +3,7 @@
 use crate::config::RDB_READ_BYTES;
 use redoubt_env::Env;
 use redoubt_env::files::Mode;
-use redoubt_rdb::{CheckedRdb, RdbCheck, RdbError, Sketch, Summary};
+use redoubt_rdb::{CheckedRdb, KeySeen, RdbCheck, RdbError, Sketch, Summary};
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::oneshot;
@@ -47,25 +47,42 @@ pub(crate) enum ContentError {
 
 /// Reads the whole RDB at `path` on a separate thread.
 pub(crate) async fn read(env: &Env, path: PathBuf) -> Result<RdbContent, ContentError> {
-    let (done, content) = oneshot::channel();
+    on_thread(env, move |env| read_blocking(env, &path)).await
+}
+
+pub(super) async fn on_thread<T: Send + 'static>(
+    env: &Env,
+    work: impl FnOnce(&Env) -> Result<T, ContentError> + Send + 'static,
+) -> Result<T, ContentError> {
+    let (done, result) = oneshot::channel();
     let inner = env.clone();
     env.spawn_thread("base-read", move || {
         // The receiver is gone if the compaction was cancelled.
-        let _unwanted = done.send(read_blocking(&inner, &path));
+        let _unwanted = done.send(work(&inner));
     })?;
-    content
+    result
         .await
         .unwrap_or_else(|_| Err(io::Error::other("reading the RDB crashed, which is a bug").into()))
 }
 
-fn read_blocking(env: &Env, path: &Path) -> Result<RdbContent, ContentError> {
+pub(super) fn read_blocking(env: &Env, path: &Path) -> Result<RdbContent, ContentError> {
+    let mut sketch = Sketch::default();
+    let rdb = read_keys(env, path, |key| sketch.add(key))?;
+    Ok(RdbContent::new(rdb, sketch, Some(path)))
+}
+
+/// Reads the whole RDB at `path`, and calls `seen` for each key. Blocks.
+pub(super) fn read_keys(
+    env: &Env,
+    path: &Path,
+    mut seen: impl FnMut(&KeySeen<'_>),
+) -> Result<CheckedRdb, ContentError> {
     let file = env.files().open(path, Mode::Read)?;
-    let (mut check, mut sketch) = (RdbCheck::default(), Sketch::default());
-    let mut buf = vec![0; RDB_READ_BYTES];
+    let (mut check, mut buf) = (RdbCheck::default(), vec![0; RDB_READ_BYTES]);
     while let n @ 1.. = file.read_at(&mut buf, check.bytes())? {
-        check.feed(&buf[..n], |key| sketch.add(key))?;
+        check.feed(&buf[..n], &mut seen)?;
     }
-    Ok(RdbContent::new(check.finish()?, sketch, Some(path)))
+    Ok(check.finish()?)
 }
 
 /// Describes how two servers' datasets at the same offset differ. Returns `None` if no difference can be detected. Both RDBs must be parsed.

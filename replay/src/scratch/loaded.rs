@@ -30,7 +30,7 @@ pub(crate) struct LoadedRdb {
 impl LoadedRdb {
     /// Starts a server from the file `rdb`, which must be below the directory of `config`.
     pub(crate) async fn open(env: &Env, config: &ScratchConfig, rdb: &Path) -> Result<Self, ScratchError> {
-        let Scratch { process, server } = Scratch::load_with(env, config, Some(rdb), ARGUMENTS).await?;
+        let Scratch { process, server, .. } = Scratch::load_with(env, config, Some(rdb), ARGUMENTS).await?;
         let mut server = server.without_limits(SCRATCH_SAVE_DEADLINE);
         let keyspace = server.info(&["keyspace"]).await.map_err(ServerError::from)?;
         Ok(LoadedRdb {

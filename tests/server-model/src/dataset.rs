@@ -55,10 +55,26 @@ impl Dataset {
     /// # Errors
     /// When the stream ends inside a command or a transaction, or one of its commands fails.
     pub fn apply_stream(&mut self, db: &mut u32, stream: &[u8]) -> Result<(), String> {
+        self.apply_stream_except(db, stream, |_| false)
+    }
+
+    /// Works like [`Dataset::apply_stream`], but leaves out each command whose first argument `is_left_out`.
+    ///
+    /// # Errors
+    /// As for that function.
+    pub fn apply_stream_except(
+        &mut self,
+        db: &mut u32,
+        stream: &[u8],
+        is_left_out: fn(&[u8]) -> bool,
+    ) -> Result<(), String> {
         let mut requests = Requests::default();
         requests.input.extend_from_slice(stream);
         let mut queued: Option<Vec<Args>> = None;
         while let Some(args) = requests.next().map_err(|error| error.to_string())? {
+            if args.get(1).is_some_and(|first| is_left_out(first)) {
+                continue;
+            }
             if is(&args[0], "exec") {
                 let commands = queued.take().ok_or("the stream has an EXEC without MULTI")?;
                 commands.iter().try_for_each(|args| self.apply(db, args))?;
@@ -111,6 +127,15 @@ impl Dataset {
             .databases()
             .map(|(db, keys)| keys.keys().map(move |key| (db, key.clone())));
         keys.flatten().collect()
+    }
+
+    /// Returns the dataset without the keys that `is_left_out`.
+    #[must_use]
+    pub fn without(mut self, is_left_out: fn(&[u8]) -> bool) -> Dataset {
+        for (db, key) in self.keys().into_iter().filter(|(_, key)| is_left_out(key)) {
+            self.remove(db, &key);
+        }
+        self
     }
 
     /// Describes the first key that differs between the two datasets.

@@ -16,6 +16,7 @@ mod script;
 mod session;
 mod tracking;
 mod transaction;
+mod unreplicated;
 mod users;
 mod waiting;
 
@@ -27,6 +28,7 @@ mod replica;
 pub(crate) use client::{ClientId, Flow};
 pub use faults::{Damage, Fault};
 pub use script::{BUSY_SCRIPT, SPIN_SCRIPT};
+pub use unreplicated::UNREPLICATED_SCRIPT;
 
 use crate::config::Config;
 use crate::dataset::{Changes, Dataset, Expiry, Keyspace};

@@ -169,10 +169,11 @@ impl Connection {
         self.socket.write_all(bytes).unwrap();
     }
 
-    /// Sends one command. The word `SPIN` stands for the busy script, and `''` for an empty argument.
+    /// Sends one command. The words `SPIN` and `UNREPLICATED` stand for those scripts, and `''` for an empty argument.
     fn send(&mut self, line: &str) {
         let words = line.split_whitespace().map(|word| match word {
             "SPIN" => crate::SPIN_SCRIPT.as_bytes(),
+            "UNREPLICATED" => crate::UNREPLICATED_SCRIPT.as_bytes(),
             "''" => b"",
             word => word.as_bytes(),
         });

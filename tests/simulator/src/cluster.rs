@@ -31,6 +31,7 @@ use crate::monitor::Monitor;
 use crate::operator::Instance;
 use crate::plan::Setup;
 use crate::regions::Regions;
+use crate::repairs::Repairs;
 use crate::shards::ShardedDataset;
 use bucket::Bucket;
 use redoubt_archive::Archive;
@@ -262,6 +263,7 @@ pub(crate) struct Cluster {
     pub(crate) sharded: Shared<Option<&'static ShardedDataset>>,
     pub(crate) regions: Regions,
     pub(crate) administrator: Administrator,
+    pub(crate) repairs: Repairs,
     pub(crate) monitor: Monitor,
     hosts: Shared<u8>,
 }
@@ -288,6 +290,7 @@ impl Cluster {
             lasting_faults: Shared::default(),
             fault_times: Shared::default(),
             has_direct_role_changes: Shared::default(),
+            repairs: Repairs::default(),
             sharded: Shared::default(),
             regions: Regions::default(),
             administrator: Administrator::default(),

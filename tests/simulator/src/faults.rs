@@ -204,6 +204,7 @@ impl Injection {
             Kind::StallStream => self.stall_stream().await,
             Kind::OverrunBacklog => self.overrun_backlog().await,
             Kind::StrayWrite => self.damage_standbys().await,
+            Kind::UnreplicatedWrite | Kind::FailingWrite => self.write_unreplicated().await,
             Kind::WrongBase => {
                 let _may_be_left_out = self.offer_wrong_base().await;
             }
@@ -233,7 +234,8 @@ impl Injection {
             matches!((self.target, serving), (Target::Cell(cell), Some(serving)) if cell.name != serving);
         match self.fault.kind {
             Compact | ClockDrift | KillLink | LateCopies | ResetLinks | FailedSnapshot | OutOfMemory
-            | ObjectStore | Eviction | StrayWrite | WrongBase | BadMerge => true,
+            | ObjectStore | Eviction | StrayWrite | WrongBase | BadMerge | UnreplicatedWrite
+            | FailingWrite => true,
             Kill | Stop | Pause | PauseHost | PowerCut | Isolate | CutFromNodes | CutLink | Reset
             | FailedAof | Lag | PauseDuringMove => hits_standby,
             _ => false,
@@ -278,7 +280,12 @@ impl Injection {
         *self.cluster.is_disturbed.lock() |= !self.is_harmless();
         *self.cluster.may_need_full_syncs.lock() |= matches!(
             self.fault.kind,
-            Kind::Demote | Kind::WrongJournal | Kind::OverrunBacklog | Kind::StrayWrite
+            Kind::Demote
+                | Kind::WrongJournal
+                | Kind::OverrunBacklog
+                | Kind::StrayWrite
+                | Kind::UnreplicatedWrite
+                | Kind::FailingWrite
         );
         machine::count(INJECTED);
         tracing::info!("FAULT {}: {description}", self.fault.number);

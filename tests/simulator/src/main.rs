@@ -14,6 +14,7 @@ mod monitor;
 mod operator;
 mod plan;
 mod regions;
+mod repairs;
 mod runner;
 mod shards;
 mod simulation;

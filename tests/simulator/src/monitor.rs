@@ -171,8 +171,12 @@ pub(crate) async fn follow_remedies(env: &Env, cluster: &Cluster, survey: &Surve
                 .get()
                 .into_iter()
                 .find(|cell| Some(&cell.name) == master.as_ref());
-            problem.kind == Kind::ReplicaDiffers
-                && master.is_some_and(|cell| problem.message.contains(&format!(" {}:", cell.host.ip())))
+            let names_master =
+                master.is_some_and(|cell| problem.message.contains(&format!(" {}:", cell.host.ip())));
+            // Other seeds have their own administrator for a master that differs.
+            names_master
+                && (problem.kind == Kind::ReplicaDiffers
+                    || problem.kind == Kind::MasterDiffers && cluster.setup.repairs.is_none())
         };
         let mut problems = survey.problems.get(name).into_iter().flatten();
         if problems.any(|it| is_held_back(it) || is_master(it) && has_lasted(it.kind, RELOAD_SURVEYS)) {

@@ -6,6 +6,7 @@ mod focus;
 mod one_fault;
 mod operator;
 mod regions;
+mod repairs;
 mod script;
 mod shards;
 mod standbys;
@@ -80,6 +81,8 @@ pub(crate) struct Setup {
     pub(crate) regions: Option<RegionSetup>,
     /// Whether an administrator handles disasters, also by mistake.
     pub(crate) has_administrator: bool,
+    /// The field is set if the seed has writes that the stream does not reproduce.
+    pub(crate) repairs: Option<repairs::RepairSetup>,
 }
 
 impl Setup {
@@ -134,6 +137,7 @@ impl Setup {
             extras: Extras::default(),
             regions: None,
             has_administrator: false,
+            repairs: None,
         }
     }
 }
@@ -237,6 +241,8 @@ pub(crate) enum Kind {
     LimitMemory,
     Snapshot,
     LoseRegion,
+    UnreplicatedWrite,
+    FailingWrite,
 }
 
 impl Kind {
@@ -425,6 +431,10 @@ fn is_tolerable(fault: &Fault, all: &[Fault], setup: &Setup) -> bool {
 
 /// Returns the configuration and the faults of `seed`.
 pub(crate) fn of(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
+    repairs::add_to(without_repairs, seed, focus)
+}
+
+fn without_repairs(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
     let (mut setup, mut faults) = administrator::plan(seed, focus)
         .or_else(|| regions::plan(seed, focus))
         .or_else(|| one_fault::plan(seed, focus))

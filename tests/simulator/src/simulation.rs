@@ -6,7 +6,7 @@ use crate::machine::disk::Disk;
 use crate::machine::host::Host;
 use crate::machine::{self, clock, network, process, scheduler, trace};
 use crate::plan::{Fault, Setup};
-use crate::{administrator, check, faults, regions};
+use crate::{administrator, check, faults, regions, repairs};
 use futures_util::future::join_all;
 use redoubt_env::Env;
 use serde::{Deserialize, Serialize};
@@ -78,6 +78,11 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
         cluster.monitor.start(cluster);
         cluster.spawn(check::masters::watch(cluster));
     }
+    if let Some(setup) = cluster.setup.repairs {
+        for number in 0..cluster.setup.cells.len() {
+            cluster.spawn(repairs::follow_remedies(cluster, number, setup.seed));
+        }
+    }
     if let Some((fault, allowed)) = faults.first().zip(cluster.setup.extras.outage_max) {
         cluster.spawn(check::outage::check(cluster, *fault, allowed));
     }
@@ -105,6 +110,9 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     cluster.stage.send_replace(Stage::Healing);
     let _ntp = env.spawn(faults::run_ntp(&cluster.env));
     check::in_time(&env, "an administrator's command does not finish", injections).await;
+    if cluster.setup.repairs.is_some() {
+        repairs::wait_for_repairs(cluster).await;
+    }
     let verdict = async {
         if has_lasting_fault {
             cluster.wait_for(Stage::Checks).await;
@@ -117,6 +125,14 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
         match cluster.setup.regions {
             Some(_) => regions::check::all(cluster).await,
             None => tokio::join!(biased; check::all(cluster), verdict).0,
+        }
+        for journal in cluster
+            .journals
+            .get()
+            .into_iter()
+            .filter(|_| cluster.setup.repairs.is_some())
+        {
+            repairs::check(cluster, journal).await;
         }
         check::planned::check_last_event(cluster).await;
         check::kept::check(cluster).await;

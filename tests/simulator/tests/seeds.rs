@@ -54,6 +54,16 @@ fn a_seed_gives_the_same_run_in_two_processes_and_at_two_log_levels() {
 }
 
 #[test]
+fn h36_the_remedies_keep_a_write_that_fails_on_replicas() {
+    let paths = [
+        "the verdict names a failed command",
+        "the master makes a base",
+        "a repair keeps an unreplicated write",
+    ];
+    assert_reaches(&["0", "--focus", "failing-write@server"], &paths);
+}
+
+#[test]
 fn a_node_restarts_from_a_checkpoint_of_an_adopted_journal() {
     let paths = [
         "a server is adopted",

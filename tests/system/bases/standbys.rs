@@ -5,7 +5,8 @@
 use crate::support::cells::{Cells, Maker};
 use redoubt_tests::{
     CellProcesses, DEBUGGABLE, REDIS_SERVER, TokenWriters, bloom_module, connect, ensure, eventually, exec,
-    info_field, on_path, query, run_commands, stock_server, try_query, write_all_types,
+    info_field, on_path, query, redoubt, redoubt_until_success, run_commands, stock_server, try_query,
+    wait_for_key, write_all_types,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -149,6 +150,65 @@ async fn h19_two_standbys_with_the_same_direct_write_make_no_base() {
     })
     .await;
     cells.assert_base_is_right().await;
+}
+
+/// A comparison ignores the count that a HyperLogLog caches, but `PFCOUNT` answers with it.
+#[tokio::test]
+async fn h19_a_writable_standby_supplies_no_base_although_its_witness_is_qualified() {
+    let mut cells = start(3, &on_path(REDIS_SERVER), "").await;
+    let elements = Vec::from_iter(0..100);
+    exec(&mut cells.client().await, ("PFADD", "visitors", elements)).await;
+    assert_eq!(cells.compact().await, Maker::Standby);
+    cells.wait_for_offers(2, Some(2)).await;
+    let names = Vec::from_iter(cells.roles().await.1.iter().map(|cell| cell.name.clone()));
+    // The leader prefers the replay with fewer replicas, so the writable standby's replay compacts.
+    let other = cells.all.iter_mut().find(|cell| cell.name == names[1]).unwrap();
+    let _replicas = [other.start_replica().await, other.start_replica().await];
+    let mut writable = connect(cells.roles().await.1[0].server_port).await;
+    run_commands(&mut writable, "CONFIG SET replica-read-only no").await;
+    exec(
+        &mut writable,
+        ("SETRANGE", "visitors", 8, &7_u64.to_le_bytes()[..]),
+    )
+    .await;
+    assert_eq!(cells.compact().await, Maker::Scratch);
+    let loaded = cells.roles().await.0.start_replica().await;
+    wait_for_key(&loaded.connect().await, "visitors", SOON).await;
+    let expected: u64 = query(&mut cells.client().await, ("PFCOUNT", "visitors")).await;
+    assert_eq!(
+        query::<u64>(&mut loaded.connect().await, ("PFCOUNT", "visitors")).await,
+        expected
+    );
+}
+
+#[test]
+fn catches_an_unqualified_standby_that_supplies_a_base() {
+    redoubt_tests::assert_catches(
+        "h19_a_writable_standby_supplies_no_base_although_its_witness_is_qualified",
+        "h19_unqualified_standby_supplies",
+    );
+}
+
+#[tokio::test]
+async fn h24_a_module_that_only_the_standbys_have_makes_no_base() {
+    let (module, program) = (bloom_module().display().to_string(), stock_server("redis-7.4.1"));
+    let mut cells = Cells::start(2, &program, |_| {}).await;
+    let name = cells.roles().await.1[0].name.clone();
+    for cell in &mut cells.all {
+        cell.replay.set_flag("--redis-module", &module);
+        cell.replay.restart().await;
+        if cell.name == name {
+            cell.server.set_flag("--loadmodule", &module);
+            cell.server.restart().await;
+        }
+    }
+    cells.wait_for_offers(1, None).await;
+    let (code, _, err) = redoubt(&["compact", "--endpoints", &cells.nodes.endpoints()]).await;
+    assert!(code == 1 && err.contains("has the module bf"), "{err}");
+    assert_eq!(cells.journal.describe(SOON).await.unwrap().base, None);
+    cells.nodes.run(&["failover"]).await;
+    exec(&mut cells.client().await, ("SET", "k", 1)).await;
+    redoubt_until_success(&["compact", "--endpoints", &cells.nodes.endpoints()], SOON).await;
 }
 
 #[tokio::test]

@@ -6,7 +6,8 @@ use redoubt_env::Env;
 use redoubt_resp::stream::encoded;
 use redoubt_tests::regions::{CLIENTS, Region, STALE_READS, connect_to};
 use redoubt_tests::{
-    append_start, assert_catches, ensure, eventually, exec, read_journal_bytes, succeeded, try_exec,
+    append_start, assert_catches, ensure, eventually, exec, query, read_journal_bytes, succeeded, try_exec,
+    try_query,
 };
 use redoubt_types::{HolderId, Offset, RegionRole};
 use std::time::{Duration, Instant};
@@ -40,6 +41,42 @@ async fn r02_a_switch_waits_for_the_lease_of_a_writer_that_does_not_stop() {
     assert!(
         asked_at.elapsed() >= lease,
         "the old writer may still answer reads"
+    );
+}
+
+/// A mirror's standby gets the stream before the repair's base. Only that base has the key.
+#[tokio::test]
+async fn h36_a_mirror_reloads_after_a_repair_in_its_source() {
+    let Some((_link, [mut a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    a.start_cell(0, "");
+    b.start_cell(0, "");
+    let mut client = a.connect(CLIENTS).await;
+    let create = "redis.call('BITFIELD', 'k', 'OVERFLOW', 'FAIL', 'INCRBY', 'u8', 0, -1)";
+    exec(&mut client, ("EVAL", create, 0)).await;
+    exec(&mut client, ("APPEND", "k", "v")).await;
+    wait_for_copy(&b, "k", "v").await;
+    assert_refused(&b, "compact --from-master", "run the command there").await;
+    succeeded(a.run("compact --from-master").await);
+    eventually("the master's value", SOON, || async {
+        let read = async { try_query(&mut connect_to(&b.address(STALE_READS)).await?, ("GET", "k")).await };
+        let value: redis::RedisResult<String> = read.await;
+        ensure(value.as_deref() == Ok("\0v"), format!("{value:?}"))
+    })
+    .await;
+    succeeded(a.run("mirror switch").await);
+    assert_eq!(
+        query::<String>(&mut b.connect(CLIENTS).await, ("GET", "k")).await,
+        "\0v"
+    );
+}
+
+#[test]
+fn catches_replicas_that_outlive_a_repair() {
+    assert_catches(
+        "h36_a_mirror_reloads_after_a_repair_in_its_source",
+        "h36_replicas_outlive_a_repair",
     );
 }
 

@@ -19,7 +19,7 @@ const STREAM_PER_BASE: u64 = 4;
 
 impl Retention {
     /// Returns the bases that the history does not need. `bases` lists the bases of the kept history, oldest first. The first and the two
-    /// last always stay, and so does each base that `is_being_read`.
+    /// last always stay, and so do each base that `is_being_read` and the first base of each repair. The stream does not lead to that one.
     pub(crate) fn needless_bases(
         &self,
         bases: &[Base],
@@ -40,7 +40,7 @@ impl Retention {
             let is_gap_small = next.at().since(previous.at()).unwrap_or(0) <= bytes_max
                 && next.captured.since(previous.captured) <= self.effective_age() / AGE_DIVISOR;
             let is_recent = now.since(base.captured) < BASE_IN_USE_FOR && bases.len() - i <= RECENT_BASES_MAX;
-            if is_gap_small && !is_recent && !is_being_read(base.name) {
+            if is_gap_small && !is_recent && base.repair() == previous.repair() && !is_being_read(base.name) {
                 needless.push(base.name);
             } else {
                 previous = base;
@@ -109,6 +109,20 @@ mod tests {
             let is_older = |base: &&Base| base.captured.ms() + 60_000 <= self.now.ms();
             self.bases.iter().filter(is_older).count()
         }
+    }
+
+    #[test]
+    fn h36_the_base_of_a_repair_stays() {
+        let mut node = Node::new(Retention::default());
+        (0..20).for_each(|_| node.add(100, 1, MIB));
+        let repaired = node.bases[5].name;
+        assert!(node.needless().contains(&repaired));
+        let repair = redoubt_types::Repair::by(&node.bases[5], redoubt_types::RepairKind::FromMaster);
+        for base in &mut node.bases[5..] {
+            *base = base.clone().marked(Some(repair));
+        }
+        let needless = node.needless();
+        assert!(!needless.contains(&repaired) && needless.contains(&node.bases[6].name));
     }
 
     #[test]

@@ -7,10 +7,11 @@ use crate::server::base;
 use crate::server::request::meant;
 use crate::server::responses::invalid;
 use crate::warnings;
+use redoubt_env::blocking::lock;
 use redoubt_proto::v1::{self, NodeRole, reports_server::Reports};
 use redoubt_proto::{closed, reports, required};
 use redoubt_types::warning::texts;
-use redoubt_types::{Vitals, Zone};
+use redoubt_types::{Base, Vitals, Zone};
 use std::time::Duration;
 use tonic::{Request, Response};
 use tracing::Instrument;
@@ -110,6 +111,8 @@ impl Reports for Router {
                 );
                 let recording = open.report_replicas(request.into_inner(), warnings, archive);
                 response.response = Some(recording.instrument(open.span.clone()).await);
+                let repair = open.copy.state().admission.base().and_then(Base::repair);
+                response.repaired_at = repair.map(|repair| repair.at.get());
             }
             Err(missing) => response.response.get_or_insert_default().refused = Some(invalid(missing)),
         }
@@ -132,6 +135,7 @@ impl Reports for Router {
         let outcome = Some(is_chosen.map_or_else(Outcome::Refused, Outcome::Yours));
         response.response = Some(v1::OfferFoldResponse { outcome });
         response.needs_space = open.copy.compaction.needs_space();
+        response.has_repair_order = lock(&open.repair_orders).has_order(open.copy.env().now());
         Ok(Response::new(response))
     }
 

@@ -4,6 +4,7 @@
 //! between them. So the archive copies a base only in these cases:
 //!
 //! - It is the first base after the archive's beginning or after a gap.
+//! - It is the first base of a repair, so the stream does not lead to it (H36).
 //! - It follows the previous archived base by [`BASE_SPACING`] or by [`BASE_SPACING_BYTES`] of the stream.
 //! - It is the journal's newest base, and the previous archived base has reached the age [`BASE_SPACING`].
 //! - It is new, and the archive has fewer than [`BASE_BURST`] recent bases.
@@ -65,7 +66,8 @@ impl ArchivedBases {
                 return true;
             };
             let is_new = is_recent(base) && self.bases.range(base.name..).next().is_none();
-            base.at() >= previous.at().advance(BASE_SPACING_BYTES)
+            base.repair() != previous.repair()
+                || base.at() >= previous.at().advance(BASE_SPACING_BYTES)
                 || apart(previous.captured, base.captured) >= spacing
                 || (held.last() == Some(base) && apart(previous.captured, now) >= spacing)
                 || (is_calm && is_new)
@@ -121,6 +123,16 @@ mod tests {
         let end = 24 * HOUR;
         let late = copy(&mut archived, &[base(end)], &span(0, end), end + MINUTE);
         assert_eq!(late, [end]);
+    }
+
+    #[test]
+    fn h36_the_base_of_a_repair_is_copied_however_busy_the_journal_is() {
+        let mut archived = empty(None);
+        follow(&mut archived, (3000..=MINUTE).step_by(3000));
+        let repair = redoubt_types::Repair::by(&base(MINUTE + 2), redoubt_types::RepairKind::FromMaster);
+        let marked = |at| base(MINUTE + at).marked(Some(repair));
+        let (held, end) = ([base(MINUTE + 1), marked(2), marked(3)], MINUTE + 3);
+        assert_eq!(copy(&mut archived, &held, &span(0, end), end), [MINUTE + 2]);
     }
 
     #[test]

@@ -151,6 +151,8 @@ impl JournalReader {
                 is_paired: region.as_ref().is_some_and(is_paired),
                 is_mirror: is_mirror(region.as_ref()),
                 is_fenced: region.is_some_and(|it| it.own.role == RegionRole::Fenced),
+                has_unique_master: (status.warnings_of_replays(vitals).iter())
+                    .any(|(_, it)| matches!(it.topic, Topic::FailedCommand | Topic::MasterDiffers)),
             }),
             roles,
             read_replicas,

@@ -119,7 +119,8 @@ fn restart(inputs: &PlanInputs<'_>, container: &ObservedContainer, plan: &mut Pl
     let unchanged_for = container
         .unchanged_for
         .min(site.map_or(Duration::ZERO, |site| site.unchanged_for));
-    let may_stop_servers = !inputs.record.has_former_cells(inputs.observed);
+    let is_unique = inputs.observed.has_unique_master() && inputs.record.master_name() == Some(name);
+    let may_stop_servers = !inputs.record.has_former_cells(inputs.observed) && !is_unique;
     match (&container.report.status, &container.role) {
         (Status::Running, Role::Master | Role::Replica { .. }) => {}
         _ if may_stop_servers && should_restart_for_settings(inputs, container, unchanged_for) => {

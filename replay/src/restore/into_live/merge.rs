@@ -63,7 +63,23 @@ impl LiveRestore {
             let (own, named) = self.describe_with_fork(journal, fork).await?;
             let name = saved.file_name().unwrap_or_default().to_string_lossy();
             let fork = fork::of_file((&own.lineage, own.position.tail), (&name, replid, at), named);
-            let fork = fork.map_err(|why| self.unfit_source(saved, &why))?;
+            let is_covered = own
+                .lineage
+                .end_of(&replid, own.position.tail)
+                .is_some_and(|end| at <= end);
+            let fork = match fork {
+                Ok(fork) => fork,
+                // A former master may hold a write that its stream does not reproduce (H36).
+                Err(_)
+                    if is_covered
+                        && self
+                            .differs_at(&summary, (journal, at), scratch, progress)
+                            .await? =>
+                {
+                    (at, Evidence::Replids)
+                }
+                Err(why) => return Err(self.unfit_source(saved, &why)),
+            };
             self.merge_file((saved, saved), (journal, fork), scratch, progress)
                 .await
         })
@@ -135,6 +151,22 @@ impl LiveRestore {
         self.merge_changes(saved, changes, slots.is_some(), progress)
             .await?;
         Ok(std::mem::take(&mut self.tally.outcome))
+    }
+
+    /// Whether the dataset `saved` differs from that of `journal` at the offset `at`. It does not if the journal has trimmed that offset.
+    async fn differs_at(
+        &mut self,
+        saved: &Summary,
+        (journal, at): (&Client, Offset),
+        scratch: &ScratchConfig,
+        progress: Progress<'_>,
+    ) -> Result<bool, RestoreError> {
+        let point = match locate(&self.env, journal, Moment::Offset(at)).await {
+            Err(MomentError::TooOld { .. } | MomentError::BeforeAdoption { .. }) => return Ok(false),
+            point => point?,
+        };
+        let dataset = make_dataset_at(&self.env, journal, point, scratch, progress).await?;
+        Ok(dataset.content.summary.meaning != saved.meaning)
     }
 
     /// Returns the error for a source called `name`. `why` continues a sentence that begins with that name.

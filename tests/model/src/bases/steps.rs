@@ -296,7 +296,7 @@ impl Steps<'_> {
                 || bug == Some(Bug::EveryStandbyQualifies)
         };
         let is_equal = ours == theirs || bug == Some(Bug::NoWitness);
-        let is_proven = is_equal && (is_qualified(me, stamp) || is_qualified(1 - me, their_stamp));
+        let is_proven = is_equal && is_qualified(me, stamp);
         let (description, base) = match is_proven {
             true => ("commits its standby's RDB", ours),
             false => ("lets a scratch server decide", (ours.0, 0)),

@@ -48,7 +48,7 @@ impl Keyspace<'_> {
         false
     }
 
-    pub(super) fn entry(&mut self, key: &Bytes) -> Option<&Entry> {
+    pub(crate) fn entry(&mut self, key: &Bytes) -> Option<&Entry> {
         self.exists(key).then(|| self.data.get(self.db, key))?
     }
 
@@ -80,7 +80,7 @@ impl Keyspace<'_> {
         }
     }
 
-    pub(super) fn insert(&mut self, key: &Bytes, value: Value, expires_at_ms: Option<i64>) {
+    pub(crate) fn insert(&mut self, key: &Bytes, value: Value, expires_at_ms: Option<i64>) {
         self.data
             .insert(self.db, key.clone(), Entry { value, expires_at_ms });
         self.touch(key);

@@ -174,7 +174,9 @@ impl Engine {
     pub(super) fn execute(&mut self, id: ClientId, command: &Command, args: &[Bytes]) {
         (self.config.on_command)(args);
         let outcome = match command.handler {
-            Handler::Data(run) => run(&mut self.keyspace(id), args),
+            Handler::Data(run) => run(&mut self.keyspace(id), args).inspect_err(|_| {
+                self.stats.calls.entry(command.name).or_default().1 += 1;
+            }),
             Handler::Server(run) => {
                 self.stats.calls.entry(command.name).or_default().0 += 1;
                 let outcome = run(self, id, args);

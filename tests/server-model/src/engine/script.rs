@@ -105,7 +105,8 @@ impl Engine {
                 self.script = Some(script);
                 Ok(Reply::Nothing)
             }
-            _ => Err("ERR the model does not know this script".to_owned()),
+            _ => (self.run_unreplicated(id, &args[1], &args[3..]))
+                .unwrap_or_else(|| Err("ERR the model does not know this script".to_owned())),
         }
     }
 

@@ -250,11 +250,8 @@ fn container_of(command: &Command) -> Option<&'static str> {
     Some(command.name.split_once('|')?.0)
 }
 
-/// Returns the reply to `COMMAND`.
+/// Returns the reply to `COMMAND`, or to `COMMAND INFO` with the name of a command that has no subcommands.
 fn describe_all(args: &[Bytes]) -> Outcome {
-    if args.len() > 1 {
-        return Err("ERR the model has no subcommands of COMMAND".to_owned());
-    }
     let plain = |command: &Command| {
         describe(
             command.name,
@@ -265,6 +262,14 @@ fn describe_all(args: &[Bytes]) -> Outcome {
             Vec::new(),
         )
     };
+    match &args[1..] {
+        [] => {}
+        [info, name] if is(info, "info") => {
+            let found = COMMANDS.iter().find(|command| is(name, command.name));
+            return Ok(Reply::Array(vec![found.map_or(Reply::Null, plain)]));
+        }
+        _ => return Err("ERR the model has only COMMAND INFO".to_owned()),
+    }
     let families = COMMANDS.chunk_by(|a, b| container_of(a).is_some() && container_of(a) == container_of(b));
     let described = families.map(|family| match container_of(&family[0]) {
         Some(name) => describe(name, -2, 0, 0, Vec::new(), family.iter().map(plain).collect()),

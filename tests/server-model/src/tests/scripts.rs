@@ -32,6 +32,14 @@ fn a_busy_server_agrees() {
 }
 
 #[test]
+fn an_unreplicated_write_agrees() {
+    compare(|kind| {
+        let server = Subject::start(kind, "");
+        (server.connect()).run("EVAL UNREPLICATED 1 a; EVAL UNREPLICATED 2 b c; STRLEN a; EXISTS b; STRLEN c")
+    });
+}
+
+#[test]
 fn scripts_are_called_by_their_hashes() {
     compare(|kind| {
         let server = Subject::start(kind, "");

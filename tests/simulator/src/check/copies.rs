@@ -1,7 +1,7 @@
 //! Checks that the nodes, the bases, the servers and the archive all hold the journal that the director has recorded.
 
 use super::history::List;
-use super::record::read_base;
+use super::record::{is_unreplicated, read_base};
 use super::{SETTLE_BOUND, eventually, in_time};
 use crate::cluster::admin::DEADLINE;
 use crate::cluster::adoption::{ADOPTED_LIST, ADOPTED_USER};
@@ -122,7 +122,7 @@ pub(crate) fn compare(journal: &Journal, name: &str, offset: u64, dataset: &Data
     let expected = journal.record.lock().dataset_at(offset);
     let expected =
         expected.map_err(|why| format!("a copy differs from the journal: {name} is at {offset}: {why}"))?;
-    match dataset.difference(&expected) {
+    match dataset.clone().without(is_unreplicated).difference(&expected) {
         Some(difference) => Err(format!(
             "a copy differs from the journal: {name} at {offset}: {difference}"
         )),

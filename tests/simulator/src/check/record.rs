@@ -18,6 +18,13 @@ use std::time::Duration;
 
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
+/// The keys of the writes that the stream does not reproduce begin like this. `repairs.rs` checks them.
+pub(crate) const UNREPLICATED: &str = "unreplicated:";
+
+pub(crate) fn is_unreplicated(key: &[u8]) -> bool {
+    key.starts_with(UNREPLICATED.as_bytes())
+}
+
 /// A copy of a journal from the offset `start` on. `start` is 0, unless a trim has removed bytes that the reader had not read yet.
 #[derive(Default)]
 pub(crate) struct Record {
@@ -48,23 +55,25 @@ impl Record {
         self.start + self.stream.len() as u64
     }
 
-    /// Returns the dataset at `offset`, which must lie in the record and between two transactions.
+    /// Returns the dataset at `offset`, which must lie in the record and between two transactions. It lacks the [unreplicated](is_unreplicated)
+    /// keys.
     pub(crate) fn dataset_at(&self, offset: u64) -> Result<Dataset, String> {
-        let stream = offset
-            .checked_sub(self.start)
-            .and_then(|len| self.stream.get(..len as usize));
-        let stream = stream.ok_or(format!("the record goes from {} to {}", self.start, self.end()))?;
         let (mut dataset, mut db) = self.first.clone();
-        dataset.apply_stream(&mut db, stream)?;
-        Ok(dataset)
+        dataset.apply_stream_except(&mut db, self.stream_in(self.start..offset)?, is_unreplicated)?;
+        Ok(dataset.without(is_unreplicated))
     }
 
-    /// Whether a whole transaction lies in `range`, which must begin between two transactions. Returns `false` if the record lacks the range.
-    pub(crate) fn has_transaction_in(&self, range: Range<u64>) -> bool {
+    pub(crate) fn stream_in(&self, range: Range<u64>) -> Result<&[u8], String> {
         let place = |offset: u64| offset.checked_sub(self.start).map(|at| at as usize);
         let bytes = place(range.start)
             .zip(place(range.end))
             .and_then(|(from, to)| self.stream.get(from..to));
+        bytes.ok_or_else(|| format!("the record goes from {} to {}", self.start, self.end()))
+    }
+
+    /// Whether a whole transaction lies in `range`, which must begin between two transactions. Returns `false` if the record lacks the range.
+    pub(crate) fn has_transaction_in(&self, range: Range<u64>) -> bool {
+        let bytes = self.stream_in(range);
         let mut has_one = false;
         let scanned =
             StreamScanner::with_db(Db::default()).scan(bytes.unwrap_or_default(), |_| has_one = true);

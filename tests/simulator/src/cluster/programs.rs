@@ -278,6 +278,9 @@ impl Cluster {
                 more +=
                     &format!(" --min-replicas-to-write 1 --min-replicas-max-lag {MIN_REPLICAS_LAG_SECONDS}");
             }
+            if self.setup.repairs.is_some_and(|it| it.replicas_end) {
+                more += " --propagation-error-behavior panic-on-replicas";
+            }
             let snapshot_seconds = if extras.has_snapshots { 1 } else { 3600 };
             let args = format!(
                 "--port {SERVER_PORT} --bind {ip} {role} --dir {DIR} --repl-backlog-size {backlog} \
@@ -342,7 +345,9 @@ impl Cluster {
         };
         let mut options = redoubt_replay::Options::default();
         options.follow_leader = self.setup.standbys.follow_leader;
-        options.aside_dir = self.setup.has_administrator.then(|| DIR.into());
+        options.aside_dir =
+            (self.setup.has_administrator || self.setup.repairs.is_some()).then(|| DIR.into());
+        options.compare_master_every = self.setup.repairs.map(|it| it.compare_every);
         let env = launch.env.clone();
         let main = in_chosen_cluster(launch.env, journal, move |chosen| {
             config.cluster = config.cluster.or(chosen);

@@ -1,6 +1,7 @@
 //! Keeps a program running on its host, as a service manager does.
 
 use super::{Cluster, Shared, leak};
+use crate::check::facts;
 use crate::machine;
 use crate::machine::disk::Disk;
 use crate::machine::host::Host;
@@ -89,7 +90,10 @@ impl Service {
                     if message.contains("both copies of the data") {
                         machine::count(LOSES_BOTH_COPIES);
                     }
-                    if !self.may_fail.get() {
+                    // The stream has no other `RENAME` that may fail.
+                    let is_explained = message.ends_with("stream failed: ERR no such key")
+                        && facts::cluster().setup.repairs.is_some();
+                    if !self.may_fail.get() && !is_explained {
                         fail(&format!("a program exits: {}: {message}", self.name));
                     }
                     env.sleep(RESTART_PAUSE).await;

@@ -4,6 +4,7 @@ use super::{Injection, Target};
 use crate::cluster::ServerSetup;
 use crate::cluster::programs::SERVER_PORT;
 use crate::machine::{self, host::Host};
+use crate::plan::Kind;
 use redoubt_resp_client::Connection;
 use redoubt_server_model::Fault;
 use std::time::Duration;
@@ -61,6 +62,16 @@ impl Injection {
             ])
             .await;
         }
+    }
+
+    /// Lets a client's script write a key that the stream lacks.
+    pub(super) async fn write_unreplicated(&self) {
+        let (journal, fails) = (self.journal, self.fault.kind == Kind::FailingWrite);
+        self.begin(&format!(
+            "the master of {} gets {:?}",
+            journal.name, self.fault.kind
+        ));
+        let _may_get_no_answer = crate::repairs::write(self.cluster, journal, self.fault.number, fails).await;
     }
 
     pub(super) async fn evict_keys(&self) {

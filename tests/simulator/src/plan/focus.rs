@@ -50,6 +50,7 @@ pub(crate) enum Setting {
     ShortHistory,
     Front,
     ThreeCells,
+    Repairs,
 }
 
 pub(super) fn name_of(value: &impl ValueEnum) -> String {

@@ -4,6 +4,7 @@ use super::Run;
 use crate::check::{LOCAL_READ, kept, planned};
 use crate::faults::INJECTED;
 use crate::plan::Focus;
+use crate::repairs;
 use crate::simulation::{ANSWERED, Report};
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant, SystemTime};
 const RARE_PATHS: &[&str] = &[
     "a barrier gets no answer",
     "a base is compared",
+    "a base skips a failed command",
     "a cache gets an invalidation",
     "a cell hands over",
     "a cell is lost while another fault lasts",
@@ -23,7 +25,9 @@ const RARE_PATHS: &[&str] = &[
     "a client follows MOVED",
     "a client stops reading",
     "a client gets -BUSY",
+    "a comparison names the master's differing keys",
     "a deadline is extended at the last moment",
+    "a differing key is rewritten",
     "a disk has no room for a base",
     "a failover drops a fragment",
     "a flood is answered",
@@ -90,7 +94,10 @@ const RARE_PATHS: &[&str] = &[
     "the answer to a renewal is read late",
     "the answer to an append is lost",
     "the end of a full sync is delayed",
+    "the master makes a base",
     "the object store loses an answer",
+    "the verdict names a differing key",
+    "the verdict names a failed command",
     ANSWERED,
     LOCAL_READ,
     kept::AT_CRASHES,
@@ -101,6 +108,8 @@ const RARE_PATHS: &[&str] = &[
     planned::MASTER_STOPS,
     planned::ROLL_OUTS,
     planned::STANDBY_STOPS,
+    repairs::KEPT,
+    repairs::SAVED,
 ];
 /// A run of this many seeds is a long run.
 const LONG_RUN_SEEDS: u64 = 2000;

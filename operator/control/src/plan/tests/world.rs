@@ -62,6 +62,7 @@ pub(super) struct World {
     pub(super) is_paired: bool,
     pub(super) is_mirror: bool,
     pub(super) is_fenced: bool,
+    pub(super) has_unique_master: bool,
     pub(super) writer: Option<String>,
     pub(super) released_by: Option<String>,
     /// The fault that a cell reports while it is the writer.
@@ -128,6 +129,7 @@ impl World {
             is_paired: false,
             is_mirror: false,
             is_fenced: false,
+            has_unique_master: false,
             writer: None,
             released_by: None,
             fault: None,
@@ -308,6 +310,7 @@ impl World {
                 is_paired: self.is_paired,
                 is_mirror: self.is_mirror,
                 is_fenced: self.is_fenced,
+                has_unique_master: self.has_unique_master,
             }),
             None => JournalState::Missing,
         };

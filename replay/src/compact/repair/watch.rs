@@ -1,0 +1,257 @@
+//! Looks for a command that fails on replicas, and for a master that differs from the journal.
+
+use crate::compact::build::Compaction;
+use crate::compact::compactor::Compactor;
+use crate::compact::error::CompactionError;
+use crate::compact::inspect::inspect;
+use crate::compact::servers::servers;
+use crate::config::TRIAL_DEADLINE;
+use crate::scratch::memory::wait_for_shortage;
+use redoubt_env::simulation;
+use redoubt_types::{BootTime, RunId};
+use std::future::pending;
+use std::time::Duration;
+
+const TICK: Duration = Duration::from_secs(1);
+/// How often the standby is asked whether it has skipped a command.
+const INSPECT_EVERY: Duration = Duration::from_secs(5);
+/// A healthy replica gets past a broken link within this time.
+const BREAK_PASSES_WITHIN: Duration = Duration::from_secs(3);
+/// The verdict names a strong suspicion once the search for the command has taken this long.
+const SUSPICION_SHOWN_AFTER: Duration = Duration::from_secs(10);
+/// The pause after a search is this multiple of its duration, and at least [`PAUSE_MIN`].
+const PAUSE_FACTOR: u32 = 8;
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+/// The longest time from the replay's start, or from a failed comparison, to the earliest comparison.
+const COMPARISON_DELAY_MAX: Duration = Duration::from_secs(3600);
+/// A fork needs memory for the pages that change meanwhile. This part of the dataset must fit.
+const FORK_DIVISOR: u64 = 4;
+
+/// A sign of a command that fails.
+struct Sign {
+    /// Says why a failed command is likely. A server that has only ended once gives no such reason.
+    why: Option<String>,
+    /// The standby that has skipped a command.
+    skipping: Option<RunId>,
+}
+
+struct Watch<'a> {
+    compactor: &'a Compactor,
+    /// The last standby that has skipped a command, and was searched for.
+    explained: Option<RunId>,
+    skipping: Option<RunId>,
+    inspect_at: BootTime,
+    search_at: BootTime,
+    /// The time of the next regular comparison, and of the next attempt after a failed one.
+    compare_at: Option<BootTime>,
+    retry_at: Option<BootTime>,
+}
+
+/// Runs for ever.
+pub(in crate::compact) async fn run(compactor: &Compactor) {
+    let env = &compactor.shared.env;
+    let mut watch = Watch {
+        compactor,
+        explained: None,
+        skipping: None,
+        inspect_at: env.now().plus(INSPECT_EVERY),
+        search_at: env.now(),
+        compare_at: None,
+        retry_at: None,
+    };
+    // The first report has shown the cluster, which names the file.
+    while compactor.shared.client.cluster().is_none() {
+        env.sleep(TICK).await;
+    }
+    let mut had_fault = compactor.had_fault();
+    watch.compare_at = watch.next_comparison(compactor.compare_every.min(COMPARISON_DELAY_MAX));
+    loop {
+        env.sleep(TICK).await;
+        if compactor.findings().has_fault()
+            && let Ok(journal) = compactor.describe().await
+        {
+            compactor.change_findings(|findings| findings.forget_outdated(&journal));
+        }
+        if had_fault && servers(&compactor.shared).master().is_some() {
+            had_fault = false;
+            compactor.change_findings(|findings| findings.needs_comparison = true);
+        }
+        if compactor.findings().failure.is_none() {
+            watch.search_if_suspected().await;
+            watch.compare_if_due().await;
+        }
+    }
+}
+
+impl Watch<'_> {
+    /// Returns the first regular time of a comparison that is at least `delay` away. The times follow the wall clock, so restarts don't
+    /// postpone a comparison for ever. They differ between journals, so that the masters of a host don't fork together.
+    fn next_comparison(&self, delay: Duration) -> Option<BootTime> {
+        let (shared, every) = (&self.compactor.shared, self.compactor.compare_every);
+        let phase = shared
+            .client
+            .cluster()
+            .map_or(0, |cluster| u128::from_be_bytes(*cluster.as_bytes()) >> 1);
+        let earliest = phase + u128::from(shared.env.wall().ms()) + delay.as_millis();
+        let passed = earliest.checked_rem(every.as_millis())?;
+        Some(
+            shared
+                .env
+                .now()
+                .plus(delay.saturating_add(every.saturating_sub(Duration::from_millis(passed as u64)))),
+        )
+    }
+
+    async fn search_if_suspected(&mut self) {
+        let (compactor, env) = (self.compactor, &self.compactor.shared.env);
+        let Some(sign) = self.find_sign().await else {
+            return compactor.change_findings(|findings| findings.suspicion = None);
+        };
+        if env.now() < self.search_at {
+            return;
+        }
+        let show = |state: &str| {
+            let why = sign
+                .why
+                .as_ref()
+                .map(|why| format!("{why}, so a command probably fails, and {state}"));
+            compactor.change_findings(|findings| findings.suspicion = why);
+        };
+        let (began, breaks) = (env.now(), compactor.shared.registry().breaks.0.clone());
+        let searching = async {
+            let _turn = compactor.turn.lock().await;
+            tracing::info!(
+                "a scratch server replays the journal, because a replica may have failed at a command"
+            );
+            Compaction::new(compactor, &drop).replay_journal().await
+        };
+        let searched = tokio::select! {
+            biased;
+            searched = searching => searched,
+            // The replica may be loading its data again.
+            () = wait_for_shortage(env), if !simulation::is_active() => Err(CompactionError::MemoryRanOut),
+            never = async {
+                env.sleep(SUSPICION_SHOWN_AFTER).await;
+                show("the replay is looking for that command");
+                pending().await
+            } => never,
+        };
+        self.search_at = env
+            .now()
+            .plus(PAUSE_MIN.max(PAUSE_FACTOR * env.now().since(began)));
+        if let Err(error) = &searched {
+            tracing::error!("the search for a failed command: {}", compactor.explain(error));
+        }
+        match searched {
+            Err(CompactionError::NoRoomForCopy(_) | CompactionError::MemoryRanOut) => {
+                return show(
+                    "this host lacks the memory to name it, which `redoubt export` does on another host",
+                );
+            }
+            // An election may have interrupted the search.
+            Err(error) if error.remedy(None).is_none() => return,
+            _ => compactor.change_findings(|findings| findings.suspicion = None),
+        }
+        self.explained = sign.skipping.or(self.explained);
+        let is_new = |address: &String, since| breaks.get(address).is_none_or(|it| it.since != since);
+        (compactor.shared.registry().breaks.0).retain(|address, it| is_new(address, it.since));
+    }
+
+    async fn find_sign(&mut self) -> Option<Sign> {
+        let (shared, config) = (&self.compactor.shared, &self.compactor.config);
+        let (env, own) = (&shared.env, servers(shared).witness());
+        if env.now() >= self.inspect_at {
+            (self.inspect_at, self.skipping) = (env.now().plus(INSPECT_EVERY), None);
+            if let Some(standby) = own.as_ref().filter(|it| !it.is_master)
+                && let Ok(state) = inspect(shared, config, standby).await
+                && state.identity.unexpected_error_replies > Some(0)
+            {
+                self.skipping = Some(state.identity.run_id);
+            }
+        }
+        if let Some(skipping) = self.skipping.filter(|it| Some(*it) != self.explained) {
+            let why = Some("this replay's standby has skipped a command".to_owned());
+            let skipping = Some(skipping);
+            return Some(Sign { why, skipping });
+        }
+        let breaks = shared.registry().breaks.0.clone();
+        for (address, it) in breaks {
+            if env.now().since(it.since) < BREAK_PASSES_WITHIN {
+                continue;
+            }
+            let why = (it.count > 1)
+                .then(|| format!("the server {address} keeps ending before offset {}", it.sent));
+            // A promoted server ends its link too.
+            if servers(shared)
+                .master()
+                .is_some_and(|master| master.address == address)
+            {
+                shared.registry().breaks.0.remove(&address);
+            } else if why.is_some()
+                || matches!(
+                    env.timeout(TRIAL_DEADLINE, env.net().connect(&address)).await,
+                    Ok(Err(_))
+                )
+            {
+                return Some(Sign { why, skipping: None });
+            } else if env.now().since(it.since) > COMPARISON_DELAY_MAX {
+                shared.registry().breaks.0.remove(&address);
+            }
+        }
+        None
+    }
+
+    async fn compare_if_due(&mut self) {
+        let (compactor, env) = (self.compactor, &self.compactor.shared.env);
+        let (findings, every) = (compactor.findings(), compactor.compare_every);
+        let is_own_master = servers(&compactor.shared)
+            .witness()
+            .is_some_and(|it| it.is_master);
+        let mut is_due = findings.needs_comparison && self.retry_at.is_none();
+        if self.compare_at.is_some_and(|at| env.now() >= at) {
+            self.compare_at = self.next_comparison(every / 2);
+            // With fewer than three cells, each compaction compares the master.
+            is_due |= is_own_master && findings.matched_at.is_none_or(|at| env.now().since(at) >= every);
+        }
+        is_due |= self.retry_at.take_if(|at| env.now() >= *at).is_some()
+            && (findings.needs_comparison || is_own_master);
+        // A standby is compared at each compaction. The leader lists no master during an election.
+        if servers(&compactor.shared).own_standby().is_some() {
+            compactor.change_findings(|findings| findings.uncompared = None);
+        }
+        if !is_due {
+            return;
+        }
+        let compared = async {
+            let _turn = compactor.turn.lock().await;
+            Compaction::new(compactor, &drop).compare_master().await
+        };
+        let Err(error) = compared.await else { return };
+        tracing::warn!(
+            "the master is not compared with the journal: {}",
+            compactor.explain(&error)
+        );
+        let mut is_shown = error.remedy(None).is_some() && compactor.findings().failure.is_none();
+        if let CompactionError::NoRoomForCopy(shortage) = &error {
+            // A standby's replay needs only the digest of a fork. The verdict waits for its next compaction.
+            let may_fork =
+                shortage.free >= shortage.needed / FORK_DIVISOR && !compactor.notes.offers().is_empty();
+            let was_due = compactor.notes.ask_for_comparison(may_fork);
+            is_shown = !may_fork || was_due;
+            if may_fork {
+                compactor.change_findings(|findings| findings.needs_comparison = false);
+            }
+        }
+        if is_shown {
+            compactor.change_findings(|findings| findings.uncompared = Some(error.to_string()));
+        }
+        if is_shown || !compactor.notes.awaits_comparison() {
+            let pause = if is_shown {
+                COMPARISON_DELAY_MAX
+            } else {
+                12 * PAUSE_MIN
+            };
+            self.retry_at = Some(env.now().plus(pause.min(every.max(PAUSE_MIN))));
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Makes a master write the present state of some keys to its stream, so that every replica gets that state (H36).
+
+use super::error::GiveError;
+use super::router::{Request, Router};
+use crate::client_mode::endpoint::Endpoint;
+use bytes::Bytes;
+use redoubt_env::Env;
+use redoubt_env::net::{BoxFuture, Net};
+use redoubt_rdb::KeyName;
+use redoubt_types::Db;
+use std::sync::Arc;
+
+/// Reads and writes one key in one step, so no concurrent write is lost. A master replicates no `DEL` of a key that it lacks. A number in a
+/// script is a double, which would round the latest expiry times beyond the range of `RESTORE`.
+const SCRIPT: &str = "#!lua flags=allow-oom
+local value = redis.call('DUMP', KEYS[1])
+if not value then
+  redis.call('SET', KEYS[1], '')
+  return redis.call('DEL', KEYS[1])
+end
+local expiry = math.min(math.max(redis.call('PEXPIRETIME', KEYS[1]), 0), 9e18)
+return redis.call('RESTORE', KEYS[1], string.format('%.0f', expiry), value, 'REPLACE', 'ABSTTL')";
+
+/// Writes each of `keys` again through the proxy at `into`, with the value and the expiry time that it has. No client sees a change.
+///
+/// # Errors
+/// When the proxy can't be reached, or refuses a key. The call is safe to repeat.
+pub fn rewrite_keys<'a>(
+    env: &'a Env,
+    (net, into): (Arc<dyn Net>, &'a Endpoint),
+    keys: &'a [(Db, Bytes)],
+) -> BoxFuture<'a, Result<(), GiveError>> {
+    Box::pin(async move {
+        let mut router = Router::connect(env, net, into).await?;
+        for (db, key) in keys {
+            let request = Request::about(key).and(&[b"EVAL", SCRIPT.as_bytes(), b"1", key]);
+            let what = format!("the script that rewrites key {}", KeyName::new(*db, key));
+            router.call(*db, request, &what).await?;
+            router.has_written = true;
+        }
+        Ok(())
+    })
+}

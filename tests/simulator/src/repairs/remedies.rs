@@ -1,0 +1,96 @@
+//! Acts as an administrator who reads the monitor's verdict, and follows the remedies for a write that the stream does not reproduce.
+
+use super::{master_of, note_problem};
+use crate::cluster::admin::DEADLINE;
+use crate::cluster::{Cluster, Journal, PROXY_PORT};
+use crate::machine::random::Random;
+use crate::machine::{self, clock};
+use redoubt_client::{RepairResult, RepairTask};
+use redoubt_replay::restore::into_live::rewrite_keys;
+use redoubt_verdict::Kind;
+use std::time::Duration;
+
+/// The administrator takes a master for gone once no cell has served for this long.
+const GONE_AFTER: Duration = Duration::from_secs(8);
+/// The administrator interrupts a command after this time.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Runs for ever. The administrator also acts while the faults go on.
+pub(crate) async fn follow_remedies(cluster: &'static Cluster, number: usize, seed: u64) {
+    let (mut random, mut served_at) = (Random(seed ^ number as u64), clock::now());
+    loop {
+        let survey = cluster.monitor.next_survey().await;
+        let journal = cluster.journal(number);
+        let problems = survey.problems.get(&journal.name).cloned().unwrap_or_default();
+        let has = |kind| problems.iter().any(|problem| problem.kind == kind);
+        if !has(Kind::NoWriter) && !has(Kind::NotServed) {
+            served_at = clock::now();
+        }
+        let Some(problem) = problems
+            .iter()
+            .find(|it| matches!(it.kind, Kind::FailedCommand | Kind::MasterDiffers))
+        else {
+            continue;
+        };
+        note_problem(cluster, journal, problem.kind, &problem.message);
+        if random.one_in(2) {
+            continue;
+        }
+        match problem.kind {
+            Kind::FailedCommand if clock::now() > served_at + GONE_AFTER => {
+                order(cluster, journal, RepairTask::SkipFailedCommands).await;
+            }
+            Kind::FailedCommand => drop(order(cluster, journal, RepairTask::BaseFromMaster).await),
+            _ => match random.below(4) {
+                0 => drop(order(cluster, journal, RepairTask::BaseFromMaster).await),
+                1 if journal.standbys() > 0 => {
+                    tracing::info!("{} is handed over, as the remedy says", journal.name);
+                    cluster.is_disturbed.set(true);
+                    let _may_be_refused = journal.client(&cluster.env).hand_over(None, DEADLINE).await;
+                }
+                _ => drop(repair_keys(cluster, journal).await),
+            },
+        }
+    }
+}
+
+/// Does one round of `redoubt repair-keys`, and its last comparison.
+async fn repair_keys(cluster: &Cluster, journal: &Journal) -> Option<RepairResult> {
+    let (env, keys) = (
+        &cluster.env,
+        order(cluster, journal, RepairTask::CompareMaster).await?.keys,
+    );
+    let proxy = format!("redis://{}:{PROXY_PORT}", master_of(journal)?.host.ip())
+        .parse()
+        .ok()?;
+    let rewritten = rewrite_keys(env, (env.net().clone(), &proxy), &keys).await;
+    rewritten
+        .inspect_err(|error| tracing::info!("the keys are not rewritten: {error}"))
+        .ok()?;
+    if !keys.is_empty() {
+        machine::count("a differing key is rewritten");
+    }
+    order(cluster, journal, RepairTask::CompareMaster).await
+}
+
+async fn order(cluster: &Cluster, journal: &Journal, task: RepairTask) -> Option<RepairResult> {
+    let (env, client) = (&cluster.env, journal.client(&cluster.env));
+    let (id, began) = (env.random_nonzero(), clock::now());
+    tracing::info!("{} gets the order {task:?}, as the remedy says", journal.name);
+    loop {
+        let state = client.order_repair((id, task), DEADLINE).await;
+        let state = state
+            .inspect_err(|error| tracing::info!("the order fails: {error}"))
+            .ok()??;
+        let patience = if state.replay.is_empty() {
+            Duration::from_secs(2)
+        } else {
+            PATIENCE
+        };
+        if state.result.is_some() || clock::now() > began + patience {
+            tracing::info!("the order ends with {state:?}");
+            return state.result;
+        }
+        env.sleep(Duration::from_millis(100)).await;
+    }
+}

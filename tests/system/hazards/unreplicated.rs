@@ -1,0 +1,332 @@
+//! The stream does not reproduce the master (H36). `tests/remedies/data/failed_commands.rs` follows the remedies for a command that fails.
+//!
+//! A new leader collects offers for 3 s, and a replay looks for a fault every few seconds. So most tests take about ten seconds.
+
+use crate::support::cells::Cells;
+use redis::aio::MultiplexedConnection;
+use redoubt_tests::{
+    CellProcesses, DEBUGGABLE, REDIS_SERVER, assert_contains, connect, ensure, eventually, exec, info_field,
+    on_path, query, redoubt, run_commands, stock_server, succeeded, summary, try_connect, try_query,
+    wait_equal,
+};
+use std::path::PathBuf;
+use std::time::Duration;
+
+const SOON: Duration = Duration::from_secs(15);
+/// Creates the key `k` on the master only.
+const CREATE: &str = "redis.call('BITFIELD', 'k', 'OVERFLOW', 'FAIL', 'INCRBY', 'u8', 0, -1)";
+
+async fn run(cells: &Cells, words: &[&str]) -> (i32, String, String) {
+    redoubt(&[words, &["--endpoints", &cells.nodes.endpoints()]].concat()).await
+}
+
+/// Waits until the verdict has a problem of this `kind` with `words`, and returns the whole verdict.
+async fn wait_for_problem(cells: &Cells, kind: &str, words: &str) -> String {
+    eventually(kind, SOON, || async {
+        let (_, verdict, _) = run(cells, &["health", "--output", "json"]).await;
+        ensure(verdict.contains(kind) && verdict.contains(words), verdict.clone()).map(|()| verdict)
+    })
+    .await
+}
+
+/// These clusters have only one node, which is a problem too.
+async fn wait_until_well(cells: &Cells) {
+    eventually("a verdict without another problem", SOON, || async {
+        let status: serde_json::Value =
+            serde_json::from_str(&run(cells, &["status", "--output", "json"]).await.1).unwrap();
+        let problems = status["verdict"]["problems"].as_array().unwrap();
+        ensure(
+            problems.iter().all(|it| it["kind"] == "few_members"),
+            format!("{problems:?}"),
+        )
+    })
+    .await;
+}
+
+async fn wait_for_key(port: u16, key: &str, expected: bool) {
+    eventually(key, SOON, || async {
+        let exists: bool = try_query(&mut try_connect(port).await?, ("EXISTS", key)).await?;
+        let wrong = redis::RedisError::from((redis::ErrorKind::ClientError, "the key's state differs"));
+        (exists == expected).then_some(()).ok_or(wrong)
+    })
+    .await;
+}
+
+async fn fail_on_replicas(client: &mut MultiplexedConnection) {
+    exec(
+        client,
+        ("EVAL", format!("{CREATE} redis.call('RENAME', 'k', 'x')"), 0),
+    )
+    .await;
+}
+
+fn saved_files(cell: &CellProcesses) -> Vec<PathBuf> {
+    let files = std::fs::read_dir(cell.dir())
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let is_saved = |path: &PathBuf| {
+        path.file_name().unwrap().to_str().unwrap().starts_with("aside-")
+            && path.extension().unwrap() == "rdb"
+    };
+    files.filter(is_saved).collect()
+}
+
+/// The standby skips the command, and restarts from its own file while its replay is down. No counter shows the failure then, and its offset
+/// is past the new base.
+#[tokio::test]
+async fn h36_a_server_from_before_a_repair_reloads_even_after_restarts_and_a_later_base() {
+    let archive = tempfile::tempdir().unwrap();
+    let mut cells = Cells::start(2, &on_path(REDIS_SERVER), |cell| {
+        cell.server.set_flag("--propagation-error-behavior", "ignore");
+        cell.replay.set_flag("--archive", archive.path().display());
+        cell.replay.set_flag("--archive-every", "200ms");
+    })
+    .await;
+    let (mut client, name) = (cells.client().await, cells.roles().await.1[0].name.clone());
+    let standby = cells.all.iter().position(|cell| cell.name == name).unwrap();
+    let port = cells.all[standby].server_port;
+    fail_on_replicas(&mut client).await;
+    wait_for_problem(&cells, "failed_command", "RENAME at offset").await;
+
+    // The master itself feeds the standby past the offset of the repair, as a replay that has not heard of the repair would.
+    cells.all[standby].proxy.kill().await;
+    cells.all[standby].replay.kill().await;
+    let (master, own_replay) = (cells.all[1 - standby].server_port, cells.all[standby].replay_port);
+    let mut server = connect(port).await;
+    exec(&mut server, ("REPLICAOF", "127.0.0.1", master)).await;
+    cells.nodes.run(&["compact", "--from-master"]).await;
+    run_commands(&mut client, "SET later 1").await;
+    wait_for_key(port, "later", true).await;
+    exec(&mut server, ("REPLICAOF", "127.0.0.1", own_replay)).await;
+    exec(&mut server, "SAVE").await;
+    wait_for_key(port, "x", false).await;
+    cells.all[standby].server.kill().await;
+    cells.compact().await;
+    let base = cells.journal.describe(SOON).await.unwrap().base.unwrap();
+    let repair = base.repair().expect("the later base carries the mark");
+    assert!(repair.at < base.at());
+
+    cells.all[standby].start().await;
+    wait_for_key(port, "x", true).await;
+    wait_until_well(&cells).await;
+    let (url, file) = (
+        archive.path().to_str().unwrap(),
+        archive.path().join("export.rdb"),
+    );
+    eventually("the archive's copy of the base", SOON, || async {
+        let restore = [
+            "restore",
+            "--archive",
+            url,
+            "--to-offset",
+            &repair.at.to_string(),
+            "--rdb",
+            file.to_str().unwrap(),
+        ];
+        let (code, _, err) = redoubt(&restore).await;
+        ensure(code == 0, err)
+    })
+    .await;
+    assert_eq!(summary(&file).keys, 2);
+}
+
+/// The standby has the whole stream and a link, but its replay is frozen, and has not heard of the repair.
+#[tokio::test]
+async fn h36_a_standby_is_not_promoted_before_its_replay_knows_of_a_repair() {
+    let mut cells = Cells::start(2, &on_path(REDIS_SERVER), |_| {}).await;
+    let (mut client, name) = (cells.client().await, cells.roles().await.1[0].name.clone());
+    let standby = cells.all.iter().position(|cell| cell.name == name).unwrap();
+    let port = cells.all[standby].server_port;
+    exec(
+        &mut connect(cells.all[1 - standby].server_port).await,
+        ("CONFIG", "SET", "repl-ping-replica-period", 3600),
+    )
+    .await;
+    exec(&mut client, ("EVAL", CREATE, 0)).await;
+    run_commands(&mut client, "SET last 1").await;
+    wait_for_key(port, "last", true).await;
+    cells.all[standby].replay.pause();
+    cells.nodes.run(&["compact", "--from-master"]).await;
+    cells.all[1 - standby].server.kill().await;
+    eventually("the takeover's first step at the server", SOON, || async {
+        let info: redis::RedisResult<String> =
+            try_query(&mut connect(port).await, ("INFO", "replication")).await;
+        ensure(
+            info.is_ok_and(|it| !it.contains("master_link_status:up")),
+            "the link is up",
+        )
+    })
+    .await;
+    cells.all[standby].replay.resume();
+    assert_eq!(query::<u8>(&mut cells.client().await, ("EXISTS", "k")).await, 1);
+}
+
+#[test]
+fn catches_a_promotion_before_the_replay_knows_of_a_repair() {
+    redoubt_tests::assert_catches(
+        "h36_a_standby_is_not_promoted_before_its_replay_knows_of_a_repair",
+        "h36_link_is_not_judged_again",
+    );
+}
+
+#[tokio::test]
+async fn h36_the_master_of_three_cells_is_compared_and_keeps_its_values() {
+    let mut cells = Cells::start(3, &stock_server("redis-8.8.0"), |cell| {
+        cell.server.add_flags(DEBUGGABLE);
+        cell.replay.set_flag("--compare-master-every", "2s");
+    })
+    .await;
+    let (mut client, long) = (cells.client().await, "long name ".repeat(20));
+    run_commands(&mut client, "SELECT 2|SET count 0|SET gone 1").await;
+    exec(&mut client, ("VADD", &long, "VALUES", 2, 1, 0, "element")).await;
+    exec(&mut client, ("EXPIRE", &long, 5000)).await;
+    let update = "redis.call('VADD', KEYS[1], 'VALUES', 2, 0, 1, 'element')";
+    exec(&mut client, ("EVAL", format!("{update} {CREATE}"), 1, &long)).await;
+    let master = cells.roles().await.0.server_port;
+    let hidden = "redis.call('SELECT', 2) redis.set_repl(redis.REPL_NONE) redis.call('DEL', 'gone') redis.call('INCRBY', 'count', 1000)";
+    exec(&mut connect(master).await, ("EVAL", hidden, 0)).await;
+    let verdict = wait_for_problem(&cells, "master_differs", "of database 2").await;
+    assert_contains(&verdict, &["`redoubt repair-keys`"]);
+
+    // The finding outlasts a restart of the replay, even without regular comparisons.
+    let serving = cells
+        .all
+        .iter()
+        .position(|cell| cell.server_port == master)
+        .unwrap();
+    let replay = &mut cells.all[serving].replay;
+    replay.set_flag("--compare-master-every", "0s");
+    replay.restart().await;
+    let found = || {
+        cells.all[serving]
+            .replay
+            .log()
+            .matches("differs from the journal")
+            .count()
+    };
+    let before = found();
+    eventually("the next comparison", SOON, || async {
+        ensure(found() > before, "it is late")
+    })
+    .await;
+
+    let mut count = 1000;
+    let writes = async {
+        loop {
+            count += 1;
+            assert_eq!(query::<u64>(&mut client, ("INCR", "count")).await, count);
+        }
+    };
+    let printed = tokio::select! {
+        biased;
+        printed = run(&cells, &["repair-keys"]) => succeeded(printed),
+        () = writes => unreachable!(),
+    };
+    assert_contains(
+        &printed,
+        &[
+            "rewrote key \"k\"",
+            "\"gone\"",
+            "\"count\"",
+            "\"long name",
+            "rewritten keys: 4",
+        ],
+    );
+    wait_until_well(&cells).await;
+    cells.nodes.run(&["failover"]).await;
+    let mut next = cells.client().await;
+    run_commands(&mut next, "SELECT 2").await;
+    assert_eq!(
+        query::<Vec<u8>>(&mut next, ("VEMB", &long, "element")).await,
+        [0, 1]
+    );
+    assert!(query::<i64>(&mut next, ("TTL", &long)).await > 4000);
+    assert_eq!(query::<u8>(&mut next, ("EXISTS", "k", "gone")).await, 1);
+    assert!(query::<u64>(&mut next, ("GET", "count")).await >= count - 1);
+    wait_until_well(&cells).await;
+    let mut former = connect(master).await;
+    assert_eq!(
+        info_field(&mut former, "stats", "unexpected_error_replies").await,
+        "0"
+    );
+    assert_eq!(cells.all.iter().flat_map(saved_files).count(), 0);
+}
+
+/// The first failover comes before any comparison, so only the replay can save the former master.
+#[tokio::test]
+async fn h36_no_failover_discards_the_values_of_a_master_without_a_saved_file() {
+    for is_noticed in [false, true] {
+        let cells = Cells::start(2, &on_path(REDIS_SERVER), |cell| {
+            cell.server.add_flags(DEBUGGABLE);
+            let dir = cell.dir().display().to_string();
+            cell.proxy.set_flag("--aside-dir", dir);
+        })
+        .await;
+        cells.compact().await;
+        let former = cells.roles().await.0;
+        exec(&mut cells.client().await, ("EVAL", CREATE, 0)).await;
+        if is_noticed {
+            cells.compact().await;
+            let verdict = wait_for_problem(&cells, "master_differs", r#"key \"k\" of database 0"#).await;
+            assert_contains(&verdict, &["`redoubt failover`"]);
+        }
+        cells.nodes.run(&["failover"]).await;
+        if !is_noticed {
+            cells.wait_for_offers(1, None).await;
+            let (code, _, err) = run(&cells, &["compact"]).await;
+            assert!(code == 1 && err.contains("differs from the journal"), "{err}");
+        }
+        wait_for_key(former.server_port, "k", false).await;
+        assert_eq!(former.proxy.log().contains("its dataset is saved"), is_noticed);
+        let saved = saved_files(former).pop().expect("a saved file");
+        let into = format!("redis://{}", cells.roles().await.0.address());
+        let dir = former.dir().to_str().unwrap();
+        succeeded(
+            run(
+                &cells,
+                &[
+                    "restore",
+                    "--saved",
+                    saved.to_str().unwrap(),
+                    "--into",
+                    &into,
+                    "--dir",
+                    dir,
+                ],
+            )
+            .await,
+        );
+        wait_for_key(former.server_port, "k", true).await;
+        let master = cells.roles().await.0.server_port;
+        wait_equal(&mut connect(master).await, &mut connect(former.server_port).await).await;
+    }
+}
+
+#[tokio::test]
+async fn h36_a_missing_name_is_not_taken_for_a_failed_command_and_is_never_skipped() {
+    let cells = Cells::start(1, &on_path(REDIS_SERVER), |cell| {
+        cell.server.add_flags("--rename-command INCR PLUS")
+    })
+    .await;
+    let mut client = cells.client().await;
+    exec(&mut client, ("PLUS", "count")).await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("export.rdb");
+    let empty = redoubt_tests::Server::start(&[]).await;
+    let (code, _, err) = run(
+        &cells,
+        &["rebuild", "--into", &empty.address(), "--skip-failed-commands"],
+    )
+    .await;
+    assert_eq!(code, 1);
+    assert_contains(&err, &["lacks a module, a name or a database for PLUS at offset"]);
+    let (code, _, err) = run(
+        &cells,
+        &["export", file.to_str().unwrap(), "--skip-failed-commands"],
+    )
+    .await;
+    assert!(
+        code == 1 && err.contains("the new name of a renamed command for PLUS"),
+        "{err}"
+    );
+}

@@ -12,5 +12,6 @@ pub(crate) mod number;
 pub(crate) mod port_kind;
 pub(crate) mod reply;
 pub(crate) mod resp_version;
+pub(crate) mod rights;
 pub(crate) mod set_repl;
 pub(crate) mod writes;

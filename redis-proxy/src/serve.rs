@@ -15,6 +15,7 @@ mod incoming_link;
 pub mod inspect;
 pub(crate) mod keep;
 mod lettuce;
+mod mend;
 mod metrics;
 mod own_server;
 pub(crate) mod ports;

@@ -20,3 +20,4 @@ mod slow_server;
 mod unguarded_clients;
 mod versions;
 mod wrong_peers;
+mod wrong_replication;

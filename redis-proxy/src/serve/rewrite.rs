@@ -1,6 +1,7 @@
-//! Rewrites the replies that would show the proxy's own connections and commands, and the cursors of a shard's scans.
+//! Rewrites the replies that would show the proxy's own connections and commands, the cursors of scans, and the replies to mended commands.
 
 pub(crate) mod cursors;
 pub mod monitor;
+pub(crate) mod prefixes;
 mod proxy_commands;
 pub mod server_info;

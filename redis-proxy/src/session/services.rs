@@ -6,6 +6,7 @@ use super::hold::ServerCommands;
 use super::unblocker::Unblocker;
 use super::upstream::Control;
 use super::upstream::barrier::BarrierResult;
+use super::upstream::conditions::ConditionReader;
 use redoubt_env::net::BoxFuture;
 use redoubt_types::{Epoch, Offset};
 use std::any::Any;
@@ -36,4 +37,5 @@ pub(crate) struct Services {
     /// The server's backlog at the last inspection.
     pub(crate) backlog: Arc<Mutex<Backlog>>,
     pub(crate) unblocker: Unblocker,
+    pub(crate) conditions: ConditionReader,
 }

@@ -7,6 +7,7 @@
 pub mod barrier;
 pub(crate) mod cause;
 mod check_identity;
+pub(crate) mod conditions;
 mod control;
 mod fetch_commands;
 pub(crate) mod kill_scripts;

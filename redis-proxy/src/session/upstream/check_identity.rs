@@ -7,7 +7,7 @@
 
 use super::cause::{Cause, HasCause};
 use super::protected_connections::{OwnConnection, Purpose};
-use super::server_bugs::Faults;
+use super::server_bugs::{Faults, MendedFaults};
 use super::{Control, OWN, fetch_command_table};
 use crate::session::{EndReason, Session};
 use bytes::BytesMut;
@@ -168,6 +168,7 @@ fn check_process(session: &Session, server: &Value) -> Result<(), ProveError> {
     if !is_tested(&info) {
         session.peers.mark_untested();
     }
+    session.peers.set_mended_faults(MendedFaults::of(&info));
     let faults = Faults::of(&info);
     if session.peers.set_faults(faults) && faults.hincrbyfloat {
         let (major, minor, patch) = info.version;

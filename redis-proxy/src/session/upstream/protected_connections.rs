@@ -5,7 +5,7 @@
 //! opened is not registered: if a client kills it, the proxy just opens another. A connection that becomes a client's dedicated connection
 //! no longer counts as the proxy's own. Each session has its own registry, since ids are valid only in one server process.
 
-use super::server_bugs::Faults;
+use super::server_bugs::{Faults, MendedFaults};
 use super::{DEFAULT_USER, Upstream};
 use crate::protocol::port_kind::PortKind;
 use redoubt_env::blocking::lock;
@@ -94,6 +94,7 @@ struct Shared {
     user_space: Option<Arc<dyn UserSpace>>,
     shard: Option<Arc<dyn DatasetView>>,
     faults: Option<Faults>,
+    mended_faults: MendedFaults,
     commands: CommandTable,
     /// Whether the server is newer than every tested release.
     is_untested: bool,
@@ -225,6 +226,14 @@ impl Peers {
     /// Returns the replication bugs that the server's version has. While the version is unknown, the server is assumed to have all of them.
     pub fn faults(&self) -> Faults {
         lock(&self.shared).faults.unwrap_or_default()
+    }
+
+    pub(crate) fn set_mended_faults(&self, faults: MendedFaults) {
+        lock(&self.shared).mended_faults = faults;
+    }
+
+    pub(crate) fn mended_faults(&self) -> MendedFaults {
+        lock(&self.shared).mended_faults
     }
 
     pub(crate) fn set_commands(&self, commands: CommandTable) {

@@ -53,19 +53,49 @@ impl Faults {
     }
 }
 
+/// The faults that the proxy mends, and that only some servers have. The default has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MendedFaults {
+    /// A numeric `SORT` fails if an earlier command in the same process has parsed a number that is out of range.
+    pub(crate) numeric_sort: bool,
+    /// A replica applies `HDEL`, `COPY` and similar commands to the overdue fields that the master has skipped.
+    pub(crate) overdue_fields: bool,
+    /// `SET` with `GET` and a malformed digest gets two replies.
+    pub(crate) double_reply: bool,
+}
+
+impl MendedFaults {
+    pub(crate) fn of(server: &ServerInfo) -> Self {
+        let (is_valkey, version) = (server.flavor == Flavor::Valkey, server.version);
+        MendedFaults {
+            numeric_sort: match server.flavor {
+                Flavor::Redis => version < (8, 8, 0),
+                Flavor::Valkey => version < (8, 1, 0),
+                Flavor::Other => true,
+            },
+            overdue_fields: is_valkey && version >= (9, 0, 0),
+            double_reply: !is_valkey && version >= (8, 4, 0),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use redoubt_resp::info::parse_server;
 
-    /// Returns one letter for each fault of that version.
-    fn faults(name: &str, version: &str) -> String {
+    fn server(name: &str, version: &str) -> ServerInfo {
         let text = format!(
             "run_id:{}\r\nredis_version:7.2.4\r\n{name}_version:{version}",
             "a".repeat(40)
         );
         let text = text.replace("redis_version:7.2.4\r\nredis", "redis");
-        let faults = Faults::of(&parse_server(text.as_bytes()).unwrap());
+        parse_server(text.as_bytes()).unwrap()
+    }
+
+    /// Returns one letter for each fault of that version.
+    fn faults(name: &str, version: &str) -> String {
+        let faults = Faults::of(&server(name, version));
         [
             (faults.late_hpersist, 'p'),
             (faults.late_idmp, 'i'),
@@ -93,6 +123,23 @@ mod tests {
             ("redict", "7.3.6", "pi"),
         ] {
             assert_eq!(faults(name, version), want, "{name} {version}");
+        }
+    }
+
+    #[test]
+    fn mended_faults_depend_on_the_server_version() {
+        for (name, version, want) in [
+            ("redis", "7.0.15", [true, false, false]),
+            ("redis", "8.2.3", [true, false, false]),
+            ("redis", "8.6.2", [true, false, true]),
+            ("redis", "8.8.0", [false, false, true]),
+            ("valkey", "8.0.1", [true, false, false]),
+            ("valkey", "8.1.8", [false, false, false]),
+            ("valkey", "9.1.2", [false, true, false]),
+        ] {
+            let faults = MendedFaults::of(&server(name, version));
+            let found = [faults.numeric_sort, faults.overdue_fields, faults.double_reply];
+            assert_eq!(found, want, "{name} {version}");
         }
     }
 }

@@ -249,7 +249,7 @@ pub(crate) fn fix_entry_id(rng: &mut Random, n: u64, args: &mut [Vec<u8>]) {
     }
 }
 
-/// Changes arguments that would leave the two servers with different data.
+/// Changes arguments that would leave the two servers with different data. Both are masters, so no mend of the stream makes them agree.
 pub(crate) fn make_deterministic(rng: &mut Random, command: &str, args: &mut Vec<Vec<u8>>) {
     // If scores differ, a lexicographic range depends on the skip list's random levels. So these commands get their own keys, in which all
     // scores are equal.
@@ -258,10 +258,10 @@ pub(crate) fn make_deterministic(rng: &mut Random, command: &str, args: &mut Vec
         let key = 1 + usize::from(command == "zrangestore");
         args[key] = format!("y:{}", rng.index(3)).into_bytes();
     }
-    // With BY, SORT stores elements of equal weight in any order, so remove its STORE option.
+    // With BY and ALPHA, each server stores elements of equal weight in its own order, so remove the STORE option.
     let at = |word: &[u8], args: &[Vec<u8>]| args.iter().position(|a| a.eq_ignore_ascii_case(word));
     if command == "sort"
-        && at(b"by", args).is_some()
+        && at(b"by", args).and(at(b"alpha", args)).is_some()
         && let Some(store) = at(b"store", args)
     {
         args.truncate(store);

@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use redoubt_shards::Change;
 use redoubt_tests::sharded::{CellOptions, Sharded, key_in_slot};
 use redoubt_tests::{
-    PausePoint, RawClient, assert_contains, connect, ensure, eventually, info_field, query, stock_server,
-    summary, try_exec, wait_for_log, words_of,
+    PausePoint, RawClient, assert_contains, connect, ensure, eventually, exec, info_field, query,
+    stock_server, summary, try_exec, wait_for_log, words_of,
 };
 
 catches! {
@@ -156,6 +156,9 @@ async fn s19_a_move_waits_for_the_thread_of_a_module() {
     let (mut client, before) = (dataset.client(), epochs(&dataset).await);
     client.exec(("EVAL", FILL, 1, "b")).await;
     client.exec(words_of("VADD b VALUES 2 1 1 early M 4")).await;
+    // The proxy would replace the next `VADD` with a script, which uses no thread.
+    let mut server = connect(dataset.cells[0].server_port).await;
+    exec(&mut server, words_of("ACL SETUSER default -eval")).await;
     pause.hold();
     let opened = dataset.open_move(1, 2, "3300").await;
     wait_for_log("held at", SOON, || dataset.cells[0].proxy.log()).await;

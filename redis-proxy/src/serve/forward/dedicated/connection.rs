@@ -7,6 +7,7 @@
 //! Each round checks for the session's end, writes released replies, reads the server, writes to the server and reads the client, in that
 //! order. So the task finishes work in progress before it accepts new work.
 
+mod conditions;
 mod drain;
 mod parts;
 mod reading;
@@ -189,6 +190,7 @@ impl Connection {
         requests.backlog = Some(Arc::clone(&session.services.backlog));
         requests.cursor_tag = Some(CursorTag::of(session.epoch));
         requests.repeats_removals = session.shard().is_some();
+        requests.begin_mending();
         Connection {
             send_permit: SendPermit::new(Arc::clone(session)),
             pauses: Pauses::new(Arc::clone(session), env.clone()),

@@ -6,8 +6,8 @@
 
 use crate::serve::inspect::RefusalCode;
 use crate::serve::inspect::pause::PauseRequest;
-use crate::serve::rewrite::cursors::{CursorTag, CursorTagger, ScanReply};
 use crate::serve::rewrite::monitor::Monitor;
+use crate::serve::rewrite::prefixes::{EditedReply, PrefixEditor};
 use crate::serve::rewrite::server_info::{Redacted, Redactor};
 use crate::session::hold::{
     ExpectedReplies, Invalidates, Outbox, ReplyClass, ReplyKind, RequestKind, Round, Waiter,
@@ -38,8 +38,8 @@ pub struct Replies {
     monitor: Option<Monitor>,
     /// Set once the client has sent a command whose reply is redacted.
     redactor: Option<(Redactor, Peers)>,
-    /// Set once the client has sent a scan.
-    tagger: Option<Box<CursorTagger>>,
+    /// Set once the client has sent a command whose reply is edited.
+    editor: Option<Box<PrefixEditor>>,
     /// The size so far of the incoming reply.
     partial_len: usize,
     /// The number of replies up to and including the last large one.
@@ -70,7 +70,7 @@ impl Replies {
             pause_requests: Vec::new(),
             monitor: None,
             redactor: None,
-            tagger: None,
+            editor: None,
             partial_len: 0,
             last_large_reply: 0,
             expected: ExpectedReplies::default(),
@@ -158,10 +158,11 @@ impl Replies {
         }
     }
 
-    /// Marks the replies whose cursors get `tag`.
-    pub(super) fn expect_scans(&mut self, tag: CursorTag, replies: Vec<ScanReply>) {
-        let new_tagger = || Box::new(CursorTagger::new(tag));
-        self.tagger.get_or_insert_with(new_tagger).expect(replies);
+    /// Marks replies for editing.
+    pub(super) fn expect_edits(&mut self, replies: Vec<EditedReply>) {
+        if !replies.is_empty() {
+            self.editor.get_or_insert_default().expect(replies);
+        }
     }
 
     /// Whether the outbox has space for more replies, so that the proxy may read from the server connection.
@@ -219,11 +220,11 @@ impl Replies {
             self.frames = frames;
             return Ok(());
         }
-        if let Some(tagger) = &mut self.tagger
-            && tagger.is_waiting()
+        if let Some(editor) = &mut self.editor
+            && editor.is_waiting()
         {
             self.outbox.rewrite(start, |all, out| {
-                tagger.tag(all, &mut frames, replies_before, at_boundary, out)
+                editor.edit(all, &mut frames, replies_before, at_boundary, out)
             });
         }
         if let Some(monitor) = &mut self.monitor {

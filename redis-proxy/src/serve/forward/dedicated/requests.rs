@@ -6,7 +6,8 @@
 //!
 //! The proxy replaces two more commands, so that the server also produces their replies. A WAIT becomes a script that returns the reply to
 //! the WAIT. A CLIENT PAUSE becomes a command that needs the same permissions as CLIENT PAUSE. The module `arguments` changes the
-//! arguments of a few commands. A `CONFIG SET maxmemory` may get the backlog's parameters too.
+//! arguments of a few commands, and `mending` replaces those that a server replicates wrongly. A `CONFIG SET maxmemory` may get the
+//! backlog's parameters too.
 //!
 //! No byte of a command is forwarded before the proxy has inspected the command's *head* (its name and first arguments). This module must
 //! do no I/O.
@@ -15,11 +16,14 @@ mod arguments;
 mod error_trigger;
 mod holding_back;
 mod long_code;
+mod mending;
 mod owed_replies;
 mod routing;
 mod setting_changes;
 mod sharing;
 mod transaction;
+
+pub(crate) use mending::MendingWait;
 
 use super::sharing_rules::SharingRules;
 use crate::cell::settings::changes::Forwarded;
@@ -31,13 +35,16 @@ use crate::serve::forward::shared::shareable::ShareableCommands;
 use crate::serve::inspect::pause::WriteCommands;
 use crate::serve::inspect::wait::Wait;
 use crate::serve::inspect::{CodeSearch, RefusalCode};
-use crate::serve::rewrite::cursors::{CursorTag, ScanReply};
+use crate::serve::mend::Form;
+use crate::serve::rewrite::cursors::CursorTag;
+use crate::serve::rewrite::prefixes::EditedReply;
 use crate::serve::rewrite::server_info::Redacted;
 use crate::session::backlog::Backlog;
 use crate::session::hold::{BusyState, RequestKind, ServerCommands};
 use crate::session::upstream::protected_connections::Peers;
 use bytes::BytesMut;
 use error_trigger::append_error_trigger;
+use mending::Mending;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use setting_changes::SettingChanges;
 use std::sync::{Arc, Mutex};
@@ -51,6 +58,8 @@ enum Route {
     Drop,
     /// Refused if the code contains `set_repl`, and otherwise forwarded.
     ForwardUnlessSetRepl(RefusalCode),
+    /// Buffered, and then replaced if the server would replicate it wrongly.
+    Mend(Form),
 }
 
 /// The events of one call to [`Requests::pass`].
@@ -157,8 +166,10 @@ pub struct Requests {
     pub(super) repeats_removals: bool,
     /// The server's backlog, which a `CONFIG SET maxmemory` may have to shrink.
     pub(super) backlog: Option<Arc<Mutex<Backlog>>>,
-    /// The replies with cursors that were requested since the last `take_scans`.
-    scans: Vec<ScanReply>,
+    /// The replies with edits that were requested since the last `take_edits`.
+    edits: Vec<EditedReply>,
+    /// Set if the connection mends commands.
+    mending: Option<Mending>,
     /// A WAIT that is answered once its pause is over.
     paused: Option<Wait>,
     transaction: Transaction,
@@ -203,7 +214,8 @@ impl Requests {
             cursor_tag: None,
             repeats_removals: false,
             backlog: None,
-            scans: Vec::new(),
+            edits: Vec::new(),
+            mending: None,
             paused: None,
             transaction: Transaction::default(),
             write_pause: WritePause::default(),
@@ -263,7 +275,7 @@ impl Requests {
     /// `output` holds `output_bytes_max` bytes. This limit bounds the memory for a client that sends faster than the server reads. Forwards
     /// nothing after a [`ProtocolError`]. If the result contains a pause, call this function again when the pause is over, and not before.
     pub fn pass(&mut self, input: &mut BytesMut, output: &mut BytesMut, output_bytes_max: usize) -> Passed {
-        let mut passed = Passed::default();
+        let (mut passed, commands_before) = (Passed::default(), self.counts.commands);
         (self.write_pause.stalled, self.not_forwarded) = (false, None);
         if let Some(wait) = self.paused.take() {
             wait.encode(output);
@@ -288,15 +300,14 @@ impl Requests {
                     break;
                 }
                 Ok(Some(RequestEvent::Head(head))) => {
-                    self.not_forwarded = self.why_not_forwarded(&head);
-                    self.write_pause.stalled = self.not_forwarded.is_none() && self.is_held(&head);
-                    if self.not_forwarded.is_some() || self.write_pause.stalled || self.asks_for_map(&head) {
+                    let form = self.form_to_mend(&head);
+                    if self.must_wait(&head, form) {
                         self.first = Some(head);
                         break;
                     }
                     self.body_due = true;
-                    self.track_command(&head, &mut passed);
-                    self.route = self.route_command(&head, output, &mut passed);
+                    self.track_command(&head, form, &mut passed);
+                    self.route = self.route_command((&head, form), output, &mut passed);
                 }
                 Ok(Some(RequestEvent::Body { bytes, last })) => {
                     self.body_due = false;
@@ -308,6 +319,7 @@ impl Requests {
                         Route::ForwardUnlessSetRepl(code) => {
                             self.pass_long_code(code, (&bytes, last), output, &mut passed);
                         }
+                        Route::Mend(form) => self.pass_to_mend(form, (&bytes, last), output),
                         Route::Drop => {}
                     }
                     if last && !self.failed {
@@ -321,11 +333,24 @@ impl Requests {
                 }
             }
         }
+        if let Some(mending) = &mut self.mending {
+            mending.end_pass(self.first.is_some() && self.counts.commands == commands_before);
+        }
         passed
     }
 
+    /// Whether the next command can't be forwarded yet. Records the reason.
+    fn must_wait(&mut self, head: &RequestHead, form: Option<Form>) -> bool {
+        self.not_forwarded = self.why_not_forwarded(head, form.is_some_and(Form::needs_conditions));
+        self.write_pause.stalled = self.not_forwarded.is_none() && self.is_held(head);
+        self.not_forwarded.is_some()
+            || self.write_pause.stalled
+            || self.asks_for_map(head)
+            || form.is_some_and(|form| self.waits_to_mend(form))
+    }
+
     /// Records the state that a command leaves on the connection.
-    fn track_command(&mut self, head: &RequestHead, passed: &mut Passed) {
+    fn track_command(&mut self, head: &RequestHead, form: Option<Form>, passed: &mut Passed) {
         self.transaction
             .track(head, self.write_pause.held_writes.as_deref());
         self.counts.commands += 1;
@@ -348,7 +373,11 @@ impl Requests {
         if let Some(unanswered) = &mut self.unanswered {
             unanswered.on_command(self.counts.commands, head, || self.scanner.whole_head());
         }
-        self.track_sharing(head);
+        if let Some(mending) = &mut self.mending {
+            let runs_now = !self.counts.uncountable && !self.transaction.is_open();
+            mending.on_command(head, runs_now.then_some(self.counts.commands));
+        }
+        self.track_sharing(head, form.is_some());
     }
 
     fn handle_protocol_error(&mut self, error: RequestError, output: &mut BytesMut) -> ProtocolError {

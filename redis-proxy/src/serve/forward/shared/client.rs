@@ -18,6 +18,7 @@ use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::inspect::pause::WriteCommands;
 use crate::serve::inspect::{CommandAction, inspect, names_set_repl};
 use crate::serve::keep::ending::Ending;
+use crate::serve::mend::Form;
 use crate::session::hold::{Outbox, ReadKeys, runs_script};
 use crate::session::upstream::protected_connections::Peers;
 use bytes::Bytes;
@@ -113,7 +114,7 @@ impl SharedClient {
     }
 
     /// Takes the client's next command. If the command is a read and `keyed` knows its keys, the result includes the keys. If the command
-    /// is a write that `held_writes` lists, the client moves to a dedicated connection.
+    /// is a write that `held_writes` lists or that may need to be mended, the client moves to a dedicated connection.
     pub(super) fn take_command(
         &mut self,
         plain: &ShareableCommands,
@@ -124,7 +125,12 @@ impl SharedClient {
         if !matches!(self.after_replies, AfterReplies::Stays) {
             return ParseOutcome::Stopped;
         }
-        let (head, bytes, need) = match self.take_shareable(plain, held_writes) {
+        // Only a dedicated connection waits for the end of a pause, and mends commands.
+        let must_move = |head: &RequestHead, scanner: &RequestScanner| {
+            held_writes.is_some_and(|writes| writes.may_write(head))
+                || Form::of(head, || scanner.whole_head(), peers).is_some()
+        };
+        let (head, bytes, need) = match self.take_shareable(plain, must_move) {
             Ok(command) => command,
             Err(outcome) => return outcome,
         };
@@ -150,7 +156,7 @@ impl SharedClient {
     /// replies. All earlier commands MUST already have their replies.
     pub(super) fn refuse(&mut self, plain: &ShareableCommands, error: &str) -> ParseOutcome {
         while matches!(self.after_replies, AfterReplies::Stays) && !self.is_backlogged() {
-            match self.take_shareable(plain, None) {
+            match self.take_shareable(plain, |_, _| false) {
                 Ok(_) => self.outbox.refuse(format!("-{error}\r\n").as_bytes()),
                 Err(ParseOutcome::Command(_, Some(last_reply), _)) => self.outbox.refuse(&last_reply),
                 Err(outcome) => return outcome,
@@ -164,7 +170,7 @@ impl SharedClient {
     fn take_shareable(
         &mut self,
         plain: &ShareableCommands,
-        held_writes: Option<&WriteCommands>,
+        must_move: impl FnOnce(&RequestHead, &RequestScanner) -> bool,
     ) -> Result<(RequestHead, Bytes, ConnectionNeed), ParseOutcome> {
         if self.arrival.login.is_some() {
             self.after_replies = AfterReplies::Moves(None);
@@ -178,7 +184,7 @@ impl SharedClient {
             }
         };
         let need = self.connection_need(plain, &head);
-        if need == ConnectionNeed::Needs || held_writes.is_some_and(|writes| writes.may_write(&head)) {
+        if need == ConnectionNeed::Needs || must_move(&head, &self.scanner) {
             self.after_replies = AfterReplies::Moves(Some(head));
             return Err(ParseOutcome::Stopped);
         }

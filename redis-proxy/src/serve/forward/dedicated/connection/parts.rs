@@ -1,5 +1,6 @@
 //! Holds the states of a dedicated connection that most clients never enter: pauses, caching, and the wait for a barrier.
 
+use super::conditions::ConditionWait;
 use crate::serve::inspect::pause;
 use crate::session::Session;
 use crate::session::hold::Cache;
@@ -20,6 +21,8 @@ pub(super) struct Pauses {
     pub(super) delay: Option<Timer>,
     /// Holds the reply to a CLIENT PAUSE, and the requests after it, until all threads obey the pause.
     pub(super) propagation: Option<BoxFuture<'static, ()>>,
+    /// Set while the next command waits until the proxy knows whether it may be mended.
+    pub(super) conditions: Option<ConditionWait>,
 }
 
 impl Pauses {
@@ -28,6 +31,7 @@ impl Pauses {
             watcher: pause::Watcher::new(session, env),
             delay: None,
             propagation: None,
+            conditions: None,
         }
     }
 }

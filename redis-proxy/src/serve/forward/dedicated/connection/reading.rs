@@ -102,6 +102,9 @@ impl Connection {
         if self.requests.has_pending() && self.requests.is_behind_blocked() {
             return self.read_behind_blocked(cx);
         }
+        if let Some(wait) = self.requests.mending_wait() {
+            return self.wait_to_mend(wait, cx);
+        }
         if self.drain.has_begun() {
             return self.end_drain(cx);
         }
@@ -153,6 +156,7 @@ impl Connection {
         }
         self.replies.refuse(&busy.says);
         self.requests.refuse_next();
+        self.pauses.conditions = None;
         Step::Progress
     }
 
@@ -215,6 +219,10 @@ impl Connection {
         let passed = self
             .requests
             .pass(&mut self.input, &mut self.outbound, CLIENT_OUTBOUND_BYTES_MAX);
+        // The waiting command was forwarded, so its wait must not serve a later command.
+        if self.outbound.len() != before.1 {
+            self.pauses.conditions = None;
+        }
         self.session.pressure.passed(self.outbound.len() - before.1);
         self.replies.expect_markers(passed.markers);
         self.replies.expect(self.requests.take_asked());
@@ -236,9 +244,7 @@ impl Connection {
         }
         self.replies
             .expect_redacted(passed.redacted, passed.redacts_any, &self.requests.peers);
-        if let Some((tag, replies)) = self.requests.take_scans() {
-            self.replies.expect_scans(tag, replies);
-        }
+        self.replies.expect_edits(self.requests.take_edits());
         if passed.asked {
             self.pauses.delay = Some(self.env.timer(PAUSE_REPLY_WAIT_MAX));
             return true;

@@ -4,16 +4,39 @@
 use super::Requests;
 use crate::cell::settings::passwords::with_repeatable_removals;
 use crate::protocol::cluster_commands::shows_owners;
-use crate::serve::rewrite::cursors::{CursorTag, ScanReply, cursor_position};
+use crate::serve::rewrite::cursors::cursor_position;
+use crate::serve::rewrite::prefixes::{Edit, EditedReply};
 use bytes::Bytes;
 use redoubt_env::net::BoxFuture;
 use redoubt_resp::request::RequestHead;
 
 impl Requests {
-    /// Takes the replies with cursors that were requested since the last call, if there are any.
-    pub(crate) fn take_scans(&mut self) -> Option<(CursorTag, Vec<ScanReply>)> {
-        let tag = self.cursor_tag.filter(|_| !self.scans.is_empty())?;
-        Some((tag, std::mem::take(&mut self.scans)))
+    /// Takes the replies with edits that were requested since the last call.
+    pub(crate) fn take_edits(&mut self) -> Vec<EditedReply> {
+        std::mem::take(&mut self.edits)
+    }
+
+    /// Records that the reply to the last command needs `edit`. Does nothing if replies can't be counted.
+    pub(super) fn edit_reply(&mut self, edit: Edit) {
+        if self.counts.uncountable {
+            return;
+        }
+        if self.transaction.is_open() {
+            self.transaction.edit_last(edit);
+        }
+        // No edit changes `+QUEUED`. But the server runs the command at once if it has refused `MULTI`.
+        self.expect_edits(false, vec![(0, edit)]);
+    }
+
+    fn expect_edits(&mut self, is_exec: bool, edits: Vec<(usize, Edit)>) {
+        let number = self.counts.commands;
+        if !edits.is_empty() {
+            self.edits.push(EditedReply {
+                number,
+                is_exec,
+                edits,
+            });
+        }
     }
 
     /// Returns `true` once for each command that shows the owners of the slots. The command must then wait for [`Requests::map_refresh`].
@@ -29,18 +52,12 @@ impl Requests {
         is_due.then(|| self.peers.shard()?.refresh())
     }
 
-    /// Returns the arguments that the server gets in place of the client's. `number` is the command's number, if replies can be counted.
-    pub(super) fn replaced_arguments(
-        &mut self,
-        head: &RequestHead,
-        number: Option<u64>,
-    ) -> Option<Vec<Bytes>> {
+    /// Returns the arguments that the server gets in place of the client's.
+    pub(super) fn replaced_arguments(&mut self, head: &RequestHead) -> Option<Vec<Bytes>> {
         let tag = self.cursor_tag?;
         if head.is(0, "exec") {
-            let queued = Some(self.transaction.take_scans()).filter(|scans| !scans.is_empty());
-            let number = number.filter(|_| queued.is_some());
-            self.scans
-                .extend(number.map(|number| ScanReply { number, queued }));
+            let queued = self.transaction.take_edits();
+            self.expect_edits(true, queued);
             return None;
         }
         if head.is(0, "acl") && head.is(1, "setuser") && self.repeats_removals {
@@ -55,12 +72,7 @@ impl Requests {
         }
         let position = cursor_position(head)?;
         let mut args = self.scanner.whole_head()?.args;
-        if self.transaction.is_open() {
-            self.transaction.last_is_scan();
-        } else {
-            self.scans
-                .extend(number.map(|number| ScanReply { number, queued: None }));
-        }
+        self.edit_reply(Edit::TagCursor(tag));
         let cursor = args.get_mut(position)?;
         *cursor = tag.remove_from(cursor)?.to_string().into();
         Some(args)
@@ -70,6 +82,7 @@ impl Requests {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::serve::rewrite::cursors::CursorTag;
     use crate::session::upstream::protected_connections::Peers;
     use crate::test_support::encoded;
     use bytes::BytesMut;
@@ -88,11 +101,11 @@ mod tests {
         (requests.cursor_tag, requests.repeats_removals) = (Some(CursorTag::of(Epoch::FIRST)), is_shard);
         let mut output = BytesMut::new();
         requests.pass(&mut BytesMut::from(lines), &mut output, usize::MAX);
-        let scans = requests.take_scans().into_iter().flat_map(|(_, scans)| scans);
-        (
-            output.to_vec(),
-            scans.map(|scan| (scan.number, scan.queued)).collect(),
-        )
+        let awaited = requests.take_edits().into_iter().map(|reply| {
+            let positions = reply.edits.iter().map(|(position, _)| *position);
+            (reply.number, reply.is_exec.then(|| positions.collect()))
+        });
+        (output.to_vec(), awaited.collect())
     }
 
     #[test]
@@ -119,7 +132,7 @@ mod tests {
     #[test]
     fn a_queued_scan_is_tagged_in_the_reply_to_exec() {
         let lines = "MULTI\nSCAN 0\nDISCARD\nMULTI\nGET k\nSCAN 0\nEXEC\nMULTI\nEXEC\n";
-        assert_eq!(pass(true, lines).1, [(7, Some(vec![1]))]);
+        assert_eq!(pass(true, lines).1, [(2, None), (6, None), (7, Some(vec![1]))]);
     }
 
     #[test]

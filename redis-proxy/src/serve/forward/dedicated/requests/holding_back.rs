@@ -53,8 +53,12 @@ impl Requests {
 
     /// Returns why this command must not be forwarded now, or `None` if it may be. A command must wait if the server may be busy and a
     /// `BUSY` error could be confused with the command's own replies. For example, a script can return any reply, and MONITOR can return
-    /// any number of replies.
-    pub(super) fn why_not_forwarded(&self, head: &RequestHead) -> Option<NotForwarded> {
+    /// any number of replies. A command that `needs_conditions` waits too, because a busy server does not tell them.
+    pub(super) fn why_not_forwarded(
+        &self,
+        head: &RequestHead,
+        needs_conditions: bool,
+    ) -> Option<NotForwarded> {
         let reason = match self.busy_state {
             BusyState::Free => return None,
             BusyState::Busy => NotForwarded::Refusable,
@@ -64,7 +68,8 @@ impl Requests {
         let loses_count = has_uncountable_replies(head);
         let must_wait = !self.counts.uncountable
             && !self.transaction.is_open()
-            && (asked == Some(RequestKind::Anything) || (loses_count && asked.is_some()));
+            && (asked == Some(RequestKind::Anything)
+                || ((loses_count || needs_conditions) && asked.is_some()));
         must_wait.then_some(reason)
     }
 

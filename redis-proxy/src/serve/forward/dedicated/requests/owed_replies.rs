@@ -18,6 +18,9 @@ impl Requests {
             self.counts.replies = number;
             self.sharing.on_reply(number, is_error);
             self.settings.on_reply(number, is_error);
+            if let Some(mending) = &mut self.mending {
+                mending.on_reply(number, is_error);
+            }
             if let Some(unanswered) = &mut self.unanswered {
                 unanswered.on_replies(number);
             }

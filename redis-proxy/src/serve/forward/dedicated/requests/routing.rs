@@ -3,6 +3,7 @@
 use super::{Passed, Requests, Route};
 use crate::protocol::cluster_commands::{ASKING_REPLACEMENT, describes_cluster, is_asking};
 use crate::serve::inspect::{CodeSearch, CommandAction, RefusalCode, inspect};
+use crate::serve::mend::Form;
 use crate::serve::rewrite::server_info::Redacted;
 use crate::session::hold::RequestKind;
 use bytes::{Bytes, BytesMut};
@@ -12,10 +13,11 @@ use redoubt_resp::request::RequestHead;
 use redoubt_resp::stream::encode_command;
 
 impl Requests {
-    /// Decides what happens to a command's bytes. Appends the command that replaces it, if there is one, to `output`.
+    /// Decides what happens to a command's bytes. Appends the command that replaces it, if there is one, to `output`. `form` is set if
+    /// the command may need to be mended.
     pub(super) fn route_command(
         &mut self,
-        head: &RequestHead,
+        (head, form): (&RequestHead, Option<Form>),
         output: &mut BytesMut,
         passed: &mut Passed,
     ) -> Route {
@@ -31,14 +33,14 @@ impl Requests {
                     .track(head, &self.scanner, number, self.transaction.is_open())
                 {
                     Ok(()) => match self
-                        .replaced_arguments(head, number)
+                        .replaced_arguments(head)
                         .or_else(|| self.with_smaller_backlog(head))
                     {
                         Some(args) => {
                             encode_command(&Vec::from_iter(args.iter().map(|arg| &arg[..])), output);
                             Route::Drop
                         }
-                        None => self.redact(head, output, passed),
+                        None => form.map_or_else(|| self.redact(head, output, passed), Route::Mend),
                     },
                     Err(code) => self.refuse(code, output, passed),
                 }

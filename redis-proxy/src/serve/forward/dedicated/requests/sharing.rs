@@ -33,10 +33,12 @@ impl Requests {
         }
     }
 
-    /// Records whether a command keeps the client from returning to a shared connection.
-    pub(super) fn track_sharing(&mut self, head: &RequestHead) {
+    /// Records whether a command keeps the client from returning to a shared connection. A command that the proxy `may_mend` leaves no
+    /// state, but a shared connection does not accept it.
+    pub(super) fn track_sharing(&mut self, head: &RequestHead, may_mend: bool) {
         if let Some(plain) = &self.plain {
-            let (need, is_whole_array) = (plain.anonymous_need(head), self.scanner.holds_whole_multibulk());
+            let need = plain.anonymous_need(head);
+            let is_whole_array = self.scanner.holds_whole_multibulk() && !may_mend;
             let commands = self.server.as_ref().map(|server| &server.0);
             self.sharing
                 .on_command(self.counts.commands, head, (need, is_whole_array), commands);

@@ -1,6 +1,7 @@
 //! Tracks the open transaction of a dedicated connection.
 
 use crate::serve::inspect::pause::WriteCommands;
+use crate::serve::rewrite::prefixes::Edit;
 use crate::serve::rewrite::server_info::Redacted;
 use redoubt_resp::request::RequestHead;
 
@@ -13,8 +14,8 @@ pub(super) struct Transaction {
     queued: usize,
     /// The queued commands whose replies must be redacted, with their positions.
     redacted: Vec<(usize, Redacted)>,
-    /// The positions of the queued scans whose cursors must be tagged.
-    scans: Vec<usize>,
+    /// The edits of the replies to queued commands, with their positions.
+    edits: Vec<(usize, Edit)>,
 }
 
 impl Transaction {
@@ -50,13 +51,13 @@ impl Transaction {
         self.redacted.push((self.queued - 1, redacted));
     }
 
-    /// Records that the cursor in the reply to the last queued command must be tagged.
-    pub(super) fn last_is_scan(&mut self) {
-        self.scans.push(self.queued - 1);
+    /// Records that the reply to the last queued command must be edited.
+    pub(super) fn edit_last(&mut self, edit: Edit) {
+        self.edits.push((self.queued - 1, edit));
     }
 
-    pub(super) fn take_scans(&mut self) -> Vec<usize> {
-        std::mem::take(&mut self.scans)
+    pub(super) fn take_edits(&mut self) -> Vec<(usize, Edit)> {
+        std::mem::take(&mut self.edits)
     }
 
     /// Takes the redaction for the reply to `head`, if `head` is an EXEC that needs one.

@@ -1,7 +1,13 @@
 use super::*;
+use redoubt_types::Epoch;
 
-const TAG: CursorTag = CursorTag(3);
+const TAG_SHIFT: u32 = 45;
+/// The cursor 17, with the tag of epoch 2.
 const TAGGED_17: u64 = (3 << TAG_SHIFT) + 17;
+
+fn tag() -> Edit {
+    Edit::TagCursor(CursorTag::of(Epoch::new(2).unwrap()))
+}
 
 fn page(cursor: u64, key: &str) -> String {
     let (digits, len) = (cursor.to_string().len(), key.len());
@@ -9,18 +15,20 @@ fn page(cursor: u64, key: &str) -> String {
 }
 
 /// Asserts that the filter turns `sent` into `shown`, however the bytes are cut.
-fn assert_shows(awaited: &[(u64, Option<Vec<usize>>)], sent: &str, shown: &str) {
+fn assert_shows(edit: Edit, awaited: &[(u64, Option<Vec<usize>>)], sent: &str, shown: &str) {
     for cut in 1..=sent.len() {
-        let (mut tagger, mut scanner) = (CursorTagger::new(TAG), ReplyScanner::new());
+        let (mut editor, mut scanner) = (PrefixEditor::default(), ReplyScanner::new());
         let replies = awaited.iter().cloned();
-        tagger.expect(Vec::from_iter(
-            replies.map(|(number, queued)| ScanReply { number, queued }),
-        ));
+        editor.expect(Vec::from_iter(replies.map(|(number, queued)| EditedReply {
+            number,
+            is_exec: queued.is_some(),
+            edits: Vec::from_iter(queued.unwrap_or(vec![0]).into_iter().map(|at| (at, edit))),
+        })));
         let (mut all, mut ends, mut answered) = (Vec::new(), Vec::new(), 0);
         for piece in sent.as_bytes().chunks(cut) {
             let (at_boundary, mut frames, mut out) = (scanner.at_boundary(), Vec::new(), BytesMut::new());
             scanner.scan(piece, |frame| frames.push(frame)).unwrap();
-            tagger.tag(piece, &mut frames, answered, at_boundary, &mut out);
+            editor.edit(piece, &mut frames, answered, at_boundary, &mut out);
             answered += frames.iter().filter(|frame| !frame.is_push()).count() as u64;
             ends.extend(frames.iter().map(|frame| all.len() + frame.end));
             all.extend_from_slice(&out);
@@ -31,31 +39,7 @@ fn assert_shows(awaited: &[(u64, Option<Vec<usize>>)], sent: &str, shown: &str) 
             .scan(shown.as_bytes(), |frame| true_ends.push(frame.end))
             .unwrap();
         assert_eq!(ends, true_ends, "cut {cut}");
-        assert!(!tagger.is_waiting(), "cut {cut}");
-    }
-}
-
-#[test]
-fn only_the_own_tag_continues_a_scan() {
-    let removed = |tag: CursorTag, cursor: u64| tag.remove_from(cursor.to_string().as_bytes());
-    assert_eq!(removed(TAG, TAGGED_17), Some(17));
-    assert_eq!(removed(CursorTag(4), TAGGED_17), Some(0));
-    for untagged in [0, 17, 1 << 53, u64::MAX] {
-        assert_eq!(removed(TAG, untagged), None, "{untagged}");
-    }
-    for malformed in ["", "x", "-1", "99999999999999999999"] {
-        assert_eq!(TAG.remove_from(malformed.as_bytes()), None, "{malformed}");
-    }
-}
-
-#[test]
-fn neighbouring_epochs_have_different_tags_that_fit_a_double() {
-    for n in 1..600 {
-        let [tag, next] = [n, n + 1].map(|n| CursorTag::of(Epoch::new(n).unwrap()).0);
-        assert!(
-            tag != 0 && tag != next && (tag + 1) << TAG_SHIFT <= 1 << 53,
-            "{n}"
-        );
+        assert!(!editor.is_waiting(), "cut {cut}");
     }
 }
 
@@ -67,6 +51,7 @@ fn only_the_awaited_replies_of_a_pipeline_are_tagged() {
         format!("{data}-ERR invalid cursor\r\n{push}{scans}{data}")
     };
     assert_shows(
+        tag(),
         &[(2, None), (3, None), (4, None)],
         &replies(17),
         &replies(TAGGED_17),
@@ -76,7 +61,7 @@ fn only_the_awaited_replies_of_a_pipeline_are_tagged() {
 #[test]
 fn the_last_cursor_and_a_cursor_without_space_stay_unchanged() {
     let replies = [page(0, "a"), page(1 << TAG_SHIFT, "b"), page(u64::MAX, "c")].concat();
-    assert_shows(&[(1, None), (2, None), (3, None)], &replies, &replies);
+    assert_shows(tag(), &[(1, None), (2, None), (3, None)], &replies, &replies);
 }
 
 #[test]
@@ -86,5 +71,30 @@ fn the_scans_of_a_transaction_are_tagged() {
         format!("*-1\r\n*5\r\n{data}{scan}-WRONGTYPE\r\n{scan}{data}")
     };
     let awaited = [(1, Some(vec![0])), (2, Some(vec![1, 2, 3]))];
-    assert_shows(&awaited, &replies(17), &replies(TAGGED_17));
+    assert_shows(tag(), &awaited, &replies(17), &replies(TAGGED_17));
+}
+
+#[test]
+fn the_first_element_is_dropped_even_if_it_is_the_longest_integer() {
+    let (first, rest) = (format!(":{}\r\n", i64::MIN), "$-1\r\n".repeat(3));
+    let sent = format!("*4\r\n{first}{rest}+QUEUED\r\n*3\r\n+OK\r\n-WRONGTYPE\r\n*2\r\n:0\r\n_\r\n");
+    let shown = format!("*3\r\n{rest}+QUEUED\r\n*3\r\n+OK\r\n-WRONGTYPE\r\n*1\r\n_\r\n");
+    let awaited = [(1, None), (2, None), (3, Some(vec![1, 2]))];
+    assert_shows(Edit::DropFirstElement, &awaited, &sent, &shown);
+    // No command that the proxy mends has as many as 100,000 operations.
+    assert!(format!("*99999\r\n{first}").len() <= PREFIX_BYTES);
+}
+
+#[test]
+fn only_an_awaited_ok_becomes_null() {
+    let replies = |null| format!("+OK\r\n{null}-ERR\r\n-EXECABORT\r\n*2\r\n+OK\r\n{null}");
+    let awaited = [(2, None), (3, None), (4, Some(vec![0])), (5, Some(vec![1]))];
+    for (protocol, null) in [(Protocol::Resp2, "$-1\r\n"), (Protocol::Resp3, "_\r\n")] {
+        assert_shows(
+            Edit::OkToNull(protocol),
+            &awaited,
+            &replies("+OK\r\n"),
+            &replies(null),
+        );
+    }
 }

@@ -1,0 +1,56 @@
+//! Fetches the conditions for a command that the proxy may have to [mend](crate::serve::mend).
+
+use super::{Connection, Step};
+use crate::serve::forward::dedicated::requests::MendingWait;
+use crate::serve::mend::command_names;
+use crate::session::upstream::conditions::{self, Conditions};
+use redoubt_env::{Task, Timer};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// The longest wait for the reply to an earlier command. That reply may never arrive: the client may not read before it has sent all its
+/// commands, and Redis from 7.2 on does not answer a wrong login behind an unsent reply.
+const REPLY_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// The progress of one command's [`MendingWait`].
+#[derive(Default)]
+pub(super) struct ConditionWait {
+    reply_timer: Option<Timer>,
+    /// Other clients wait for the same server connection. So the question has its own task, which runs even if this client stalls.
+    question: Option<Task<Arc<Conditions>>>,
+}
+
+impl Connection {
+    /// Waits for the event that the next command needs. The proxy reads nothing from the client meanwhile, because the conditions count
+    /// only for the commands that arrived before the question.
+    pub(super) fn wait_to_mend(&mut self, event: MendingWait, cx: &mut Context<'_>) -> Step {
+        let wait = self.pauses.conditions.get_or_insert_default();
+        match event {
+            MendingWait::Reply => {
+                let timer = wait
+                    .reply_timer
+                    .get_or_insert_with(|| self.env.timer(REPLY_WAIT_MAX));
+                if timer.as_mut().poll(cx).is_pending() {
+                    return Step::Idle;
+                }
+                self.requests.stop_waiting_for_reply();
+            }
+            MendingWait::Conditions => {
+                let question = wait.question.get_or_insert_with(|| {
+                    let subject = (self.requests.user(), command_names().collect());
+                    let (session, env) = (Arc::clone(&self.session), self.env.clone());
+                    self.env
+                        .spawn(conditions::read(session, env, subject, self.release_deadline))
+                });
+                let Poll::Ready(answer) = Pin::new(question).poll(cx) else {
+                    return Step::Idle;
+                };
+                self.requests.set_conditions(answer.unwrap_or_default());
+            }
+        }
+        self.pauses.conditions = None;
+        Step::Progress
+    }
+}

@@ -1,0 +1,173 @@
+//! Sends the [replacement](crate::serve::mend) for a command that a server replicates wrongly.
+//!
+//! Such a command first waits for its [`Conditions`], which the connection fetches. They serve all commands of one pass. The command's
+//! bytes then wait here until they are complete.
+
+use super::{Requests, Route};
+use crate::protocol::command_kind::{debugs_scripts, is_any};
+use crate::protocol::login::{Step, steps};
+use crate::serve::mend::{COMMAND_BYTES_MAX, Form, Limits};
+use crate::session::upstream::conditions::{Conditions, User};
+use bytes::BytesMut;
+use redoubt_resp::request::RequestHead;
+use redoubt_resp::stream::encode_command;
+use std::sync::Arc;
+
+/// The commands that may change a connection's conditions or its RESP version.
+const CHANGE_CONDITIONS: &[&str] = &["acl", "auth", "config", "hello", "reset"];
+
+/// The state that one connection needs to mend commands.
+#[derive(Debug)]
+pub(super) struct Mending {
+    user: User,
+    /// The number of an unanswered login, and the user if the server accepts it.
+    login: Option<(u64, User)>,
+    /// The number of the last of [`CHANGE_CONDITIONS`].
+    last_change: u64,
+    debugs_scripts: bool,
+    /// The conditions for the commands that have arrived.
+    conditions: Option<Arc<Conditions>>,
+    /// The conditions for the command in progress.
+    in_use: Option<Arc<Conditions>>,
+    wait: Option<MendingWait>,
+}
+
+/// The event that the next command waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MendingWait {
+    /// The reply to an earlier command, which may change the conditions.
+    Reply,
+    /// A call to [`Requests::set_conditions`].
+    Conditions,
+}
+
+impl Mending {
+    /// Records command `number`. That is `None` if the command's reply won't show whether it has run.
+    pub(super) fn on_command(&mut self, head: &RequestHead, number: Option<u64>) {
+        self.debugs_scripts |= debugs_scripts(head);
+        if !is_any(head, 0, CHANGE_CONDITIONS) {
+            return;
+        }
+        (self.conditions, self.last_change) = (None, number.unwrap_or(self.last_change));
+        let named = steps(head).into_iter().rev().find_map(|step| match step {
+            Step::Login(user, _) => Some(User::Named(user.into())),
+            _ => None,
+        });
+        let Some(user) = named.or_else(|| head.is(0, "reset").then_some(User::Anonymous)) else {
+            return;
+        };
+        if self.login.is_some() || (number.is_none() && user != self.user) {
+            self.user = User::Unknown;
+        }
+        self.login = number.map(|number| (number, user));
+    }
+
+    pub(super) fn on_reply(&mut self, number: u64, is_error: bool) {
+        if let Some((_, user)) = self.login.take_if(|(awaited, _)| *awaited == number)
+            && !is_error
+        {
+            self.user = user;
+        }
+    }
+
+    /// Ends a pass. Only a command that has waited through the whole pass keeps its conditions.
+    pub(super) fn end_pass(&mut self, is_still_waiting: bool) {
+        self.conditions.take_if(|_| !is_still_waiting);
+    }
+}
+
+impl Requests {
+    /// Makes this connection mend commands. The caller must then follow [`Requests::mending_wait`].
+    pub(crate) fn begin_mending(&mut self) {
+        let user = match self.sharing.state.identity().map(|it| it.credentials.as_ref()) {
+            Some(Some(login)) => User::Named(Arc::clone(&login.user)),
+            Some(None) => User::Anonymous,
+            None => User::Unknown,
+        };
+        self.mending = Some(Mending {
+            user,
+            login: None,
+            last_change: 0,
+            debugs_scripts: false,
+            conditions: None,
+            in_use: None,
+            wait: None,
+        });
+    }
+
+    /// Returns the event that the last pass has stopped for.
+    pub(crate) fn mending_wait(&self) -> Option<MendingWait> {
+        self.mending.as_ref()?.wait
+    }
+
+    /// Ends [`MendingWait::Reply`] without that reply.
+    pub(crate) fn stop_waiting_for_reply(&mut self) {
+        if let Some(mending) = &mut self.mending {
+            mending.last_change = 0;
+        }
+    }
+
+    /// Returns the user whose conditions the next command needs.
+    pub(crate) fn user(&self) -> User {
+        let known = self.mending.as_ref().filter(|mending| mending.login.is_none());
+        known.map_or(User::Unknown, |mending| mending.user.clone())
+    }
+
+    pub(crate) fn set_conditions(&mut self, conditions: Arc<Conditions>) {
+        if let Some(mending) = &mut self.mending {
+            mending.conditions = Some(conditions);
+        }
+    }
+
+    /// Returns the form of the next command, if it may need a replacement.
+    pub(super) fn form_to_mend(&mut self, head: &RequestHead) -> Option<Form> {
+        self.mending.as_mut()?.wait = None;
+        Form::of(head, || self.scanner.whole_head(), &self.peers)
+    }
+
+    /// Whether the next command, which has this `form`, must wait. If not, the command takes its conditions.
+    pub(super) fn waits_to_mend(&mut self, form: Form) -> bool {
+        let Some(mending) = &mut self.mending else {
+            return false;
+        };
+        mending.in_use = mending.conditions.clone();
+        mending.wait = match () {
+            () if self.counts.replies < mending.last_change => Some(MendingWait::Reply),
+            () if mending.in_use.is_none() && form.needs_conditions() => Some(MendingWait::Conditions),
+            () => None,
+        };
+        mending.wait.is_some()
+    }
+
+    /// Takes the next `bytes` of a command with this `form`.
+    pub(super) fn pass_to_mend(&mut self, form: Form, (bytes, last): (&[u8], bool), output: &mut BytesMut) {
+        self.undecided.extend_from_slice(bytes);
+        let is_too_large = self.undecided.len() > COMMAND_BYTES_MAX;
+        if !last && !is_too_large {
+            return;
+        }
+        let bytes = std::mem::take(&mut self.undecided).freeze();
+        let number = (!self.counts.uncountable).then_some(self.counts.commands);
+        let mending = self.mending.as_mut().filter(|_| !is_too_large);
+        let replacement = mending.and_then(|mending| {
+            let limits = Limits {
+                editable: number.map(|_| self.sharing.state.protocol()),
+                debugs_scripts: mending.debugs_scripts,
+            };
+            let conditions = mending.in_use.take().unwrap_or_default();
+            form.replacement(&RequestHead::whole(&bytes)?, &self.peers, &conditions, limits)
+        });
+        let Some(replacement) = replacement else {
+            output.extend_from_slice(&bytes);
+            (self.route, self.midway) = (Route::Forward, !last);
+            return;
+        };
+        encode_command(
+            &Vec::from_iter(replacement.args.iter().map(|arg| &arg[..])),
+            output,
+        );
+        if let Some(edit) = replacement.edit {
+            self.edit_reply(edit);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Edits the first bytes of some replies while they pass, also inside the reply to an `EXEC`. This module is pure.
+
+use super::cursors::CursorTag;
+use crate::protocol::number::parse_number;
+use crate::protocol::resp_version::Protocol;
+use bytes::BytesMut;
+use redoubt_resp::reply::{FrameEnd, ReplyScanner};
+use std::collections::VecDeque;
+
+/// Every edit ends within this many bytes of its reply.
+const PREFIX_BYTES: usize = 32;
+
+/// A change of a reply's first bytes. It leaves other kinds of reply unchanged, such as an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Edit {
+    TagCursor(CursorTag),
+    /// Removes the first element of an array. That element is an integer.
+    DropFirstElement,
+    /// Replaces `+OK` with the null of this RESP version.
+    OkToNull(Protocol),
+}
+
+impl Edit {
+    /// Returns the edited first bytes of a reply, or `None` if they stay unchanged.
+    fn apply(self, prefix: &[u8]) -> Option<Vec<u8>> {
+        match self {
+            Edit::TagCursor(tag) => tag.add_to(prefix),
+            Edit::DropFirstElement => {
+                let mut lines = prefix.strip_prefix(b"*")?.splitn(3, |b| *b == b'\n');
+                let count = parse_number::<u64>(lines.next()?.strip_suffix(b"\r")?)?;
+                let header = format!("*{}\r\n", count.checked_sub(1)?);
+                Some([header.as_bytes(), lines.nth(1)?].concat())
+            }
+            Edit::OkToNull(_) if prefix != b"+OK\r\n" => None,
+            Edit::OkToNull(Protocol::Resp2) => Some(b"$-1\r\n".to_vec()),
+            Edit::OkToNull(Protocol::Resp3) => Some(b"_\r\n".to_vec()),
+        }
+    }
+}
+
+/// A reply that needs edits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct EditedReply {
+    /// The reply's number on its connection, counted from 1.
+    pub(crate) number: u64,
+    /// Whether the reply is that of an `EXEC`.
+    pub(crate) is_exec: bool,
+    /// The edits, with the rising positions of their commands in the transaction. Another reply has one edit, at position 0.
+    pub(crate) edits: Vec<(usize, Edit)>,
+}
+
+/// A filter that edits a connection's replies. It holds back at most [`PREFIX_BYTES`].
+#[derive(Debug, Default)]
+pub(crate) struct PrefixEditor {
+    awaited: VecDeque<EditedReply>,
+    incoming: Option<IncomingReply>,
+}
+
+impl PrefixEditor {
+    /// Marks replies for editing. Their numbers must grow.
+    pub(crate) fn expect(&mut self, replies: Vec<EditedReply>) {
+        self.awaited.extend(replies);
+    }
+
+    /// Whether an edit may still come. If not, bytes may bypass the filter.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.incoming.is_some() || !self.awaited.is_empty()
+    }
+
+    /// Copies `bytes` to the empty buffer `out`, and updates the ends of the `frames` in them. `answered` is the number of earlier replies.
+    /// `at_boundary` says whether `bytes` begin a frame.
+    pub(crate) fn edit(
+        &mut self,
+        bytes: &[u8],
+        frames: &mut [FrameEnd],
+        mut answered: u64,
+        mut at_boundary: bool,
+        out: &mut BytesMut,
+    ) {
+        let mut start = 0;
+        for frame in frames {
+            self.pass(&bytes[start..frame.end], answered + 1, at_boundary, out);
+            (start, at_boundary, self.incoming) = (frame.end, true, None);
+            answered += u64::from(!frame.is_push());
+            self.take_awaited(answered);
+            frame.end = out.len();
+        }
+        self.pass(&bytes[start..], answered + 1, at_boundary, out);
+    }
+
+    fn take_awaited(&mut self, number: u64) -> Option<EditedReply> {
+        self.awaited.front().filter(|reply| reply.number <= number)?;
+        self.awaited.pop_front()
+    }
+
+    /// Copies a piece of one frame, which is a push or the reply with this number.
+    fn pass(&mut self, piece: &[u8], number: u64, begins_frame: bool, out: &mut BytesMut) {
+        if begins_frame && piece.first().is_some_and(|kind| *kind != b'>') {
+            let awaited = self.take_awaited(number);
+            let awaited = awaited.filter(|reply| !reply.is_exec || piece.starts_with(b"*"));
+            self.incoming = awaited.map(IncomingReply::new);
+        }
+        match &mut self.incoming {
+            Some(reply) => reply.pass(piece, out),
+            None => out.extend_from_slice(piece),
+        }
+        self.incoming.take_if(|reply| reply.edits.is_empty());
+    }
+}
+
+/// The progress through a reply with edits. Outside a transaction, a reply counts as the only element of an array without a header.
+#[derive(Debug)]
+struct IncomingReply {
+    is_in_header: bool,
+    /// Finds the ends of the elements.
+    scanner: ReplyScanner,
+    /// The position of the incoming element.
+    position: usize,
+    /// The edits that are still to come, with the positions of their elements.
+    edits: VecDeque<(usize, Edit)>,
+    /// The first bytes of the incoming element, if it has an edit.
+    prefix: Vec<u8>,
+}
+
+impl IncomingReply {
+    fn new(reply: EditedReply) -> Self {
+        IncomingReply {
+            is_in_header: reply.is_exec,
+            scanner: ReplyScanner::new(),
+            position: 0,
+            edits: reply.edits.into(),
+            prefix: Vec::new(),
+        }
+    }
+
+    fn pass(&mut self, mut bytes: &[u8], out: &mut BytesMut) {
+        if self.is_in_header {
+            let line_end = bytes.iter().position(|b| *b == b'\n');
+            let (header, rest) = bytes.split_at(line_end.map_or(bytes.len(), |at| at + 1));
+            out.extend_from_slice(header);
+            (self.is_in_header, bytes) = (line_end.is_none(), rest);
+        }
+        while !bytes.is_empty()
+            && let Some(&(position, edit)) = self.edits.front()
+        {
+            // The connection's own scanner has accepted these bytes.
+            let element = self.scanner.next_frame(bytes).ok().flatten();
+            let (mut piece, rest) = bytes.split_at(element.map_or(bytes.len(), |element| element.end));
+            if position == self.position {
+                let (first, more) = piece.split_at(piece.len().min(PREFIX_BYTES - self.prefix.len()));
+                self.prefix.extend_from_slice(first);
+                piece = more;
+                if element.is_some() || self.prefix.len() == PREFIX_BYTES {
+                    let prefix = std::mem::take(&mut self.prefix);
+                    out.extend_from_slice(&edit.apply(&prefix).unwrap_or(prefix));
+                    self.edits.pop_front();
+                }
+            }
+            out.extend_from_slice(piece);
+            self.position += usize::from(element.is_some());
+            bytes = rest;
+        }
+        out.extend_from_slice(bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,156 @@
+//! Tests that a mended command needs no further right, sends no further event, and is refused only when the plain command is.
+
+use super::lab::{Lab, SOON, replies, send};
+use super::{FAILING_BITFIELD, VECTOR_READS, VECTOR_UPDATE, VECTORS};
+use redoubt_tests::{RawClient, assert_contains, wait_for_key};
+
+const SETUP: &str = "DEL k x y z s|SADD s a|ZADD z 1 a 2 b 3 c";
+/// Commands that a script replaces. Their results do not depend on chance.
+const SCRIPTED: &str = "SORT s BY w_* ALPHA STORE x|ZRANGESTORE y z [a [b BYLEX|ZREMRANGEBYLEX z [a [b";
+
+#[tokio::test]
+async fn h23_a_user_needs_no_further_right() {
+    let lab = Lab::start("redis-8.8.0").await;
+    let commands = format!("{SCRIPTED}|{VECTOR_UPDATE}|{FAILING_BITFIELD}");
+    let mut clients = lab.clients().await;
+    for rules in [
+        "~* +@all",
+        "~* +@all -@scripting",
+        "~* +@all -vrem -del -zrem",
+        "~* +@all -@read",
+        "~* +@all -sort -vadd -@sortedset",
+        "~* +@all -multi",
+        "%W~* %R~s %R~z +@all",
+        "~x ~v +@all",
+        "+@all (~* +@write +vadd)",
+    ] {
+        lab.clients()
+            .await
+            .compare(&format!("{SETUP}|DEL v|{VECTORS}"))
+            .await;
+        // The proxy sees neither this change, nor the reply to the login before the next commands arrive.
+        lab.configure(&format!("ACL SETUSER app reset on >secret {rules}"))
+            .await;
+        clients
+            .compare(&format!("AUTH app secret|{commands}|MULTI|{commands}|EXEC"))
+            .await;
+    }
+    lab.configure("ACL SETUSER default -eval").await;
+    lab.clients()
+        .await
+        .compare(&format!("AUTH app wrong|{SETUP}|{commands}"))
+        .await;
+    clients.compare(&format!("RESET|{commands}")).await;
+}
+
+#[tokio::test]
+async fn h23_a_restricted_user_with_the_rights_is_mended() {
+    let lab = Lab::start("redis-8.8.0").await;
+    let rules = "on >secret ~v ~k +@all -@dangerous +info";
+    let commands =
+        format!("{VECTORS}|ACL SETUSER app {rules}|AUTH app secret|{VECTOR_UPDATE}|{FAILING_BITFIELD}");
+    let mut clients = lab.clients().await;
+    clients.compare(&commands).await;
+    lab.assert_replicated(VECTOR_READS).await;
+    // These commands make the client share a connection with its group.
+    for _ in 0..40 {
+        clients.compare("EXISTS k").await;
+    }
+    clients.compare("VADD v VALUES 2 3 1 a").await;
+    lab.assert_replicated(VECTOR_READS).await;
+}
+
+#[tokio::test]
+async fn h23_a_login_without_a_reply_does_not_stop_the_next_command() {
+    let lab = Lab::start("redis-8.8.0").await;
+    let mut client = lab.clients().await.proxied;
+    // The server omits the error if it has not sent the reply to `INFO` yet.
+    let commands = format!("INFO none|AUTH app wrong|{FAILING_BITFIELD}");
+    send(&mut client, &commands).await;
+    let mut server = lab.cluster.connect("master-1").await;
+    wait_for_key(&mut server, "k", SOON).await;
+}
+
+#[tokio::test]
+async fn h23_keyspace_events_stay_the_same() {
+    let lab = Lab::start("redis-8.8.0").await;
+    let (mut clients, mut subscribers) = (lab.clients().await, lab.clients().await);
+    subscribers.send("HELLO 3|PSUBSCRIBE __key*").await;
+    for events in ["KEA", "Eg", "El", "Ez", "E$", "En", "Em", "Ex", "A"] {
+        clients
+            .compare(&format!("CONFIG SET notify-keyspace-events {events}"))
+            .await;
+        let commands = format!("{SETUP}|{SCRIPTED}|{SCRIPTED}|ZREMRANGEBYLEX none - +|{FAILING_BITFIELD}");
+        clients.compare(&commands).await;
+        subscribers.compare("").await;
+    }
+    // No event shows the replacement of a `VADD`.
+    lab.configure("CONFIG SET notify-keyspace-events KEAmn").await;
+    clients
+        .compare(&format!("FLUSHALL|VADD v VALUES 2 1 0 a|{VECTOR_UPDATE}"))
+        .await;
+    subscribers.compare("").await;
+    lab.assert_replicated(VECTOR_READS).await;
+}
+
+#[tokio::test]
+async fn h23_a_full_server_refuses_the_same_commands() {
+    let lab = Lab::start("redis-7.0").await;
+    let (mut queued, mut direct) = (lab.clients().await, lab.clients().await);
+    queued.compare(SETUP).await;
+    for client in [&mut queued.proxied, &mut queued.plain] {
+        send(client, &format!("MULTI|{SCRIPTED}")).await;
+        client
+            .expect(&format!("+OK\r\n{}", "+QUEUED\r\n".repeat(3)), SOON)
+            .await;
+    }
+    lab.configure("CONFIG SET maxmemory 1").await;
+    queued.compare("EXEC").await;
+    direct.compare(&format!("{SCRIPTED}|{FAILING_BITFIELD}")).await;
+    lab.configure("CONFIG SET maxmemory 0").await;
+    lab.assert_replicated("").await;
+}
+
+#[tokio::test]
+async fn h23_a_renamed_command_is_not_needed() {
+    for name in ["EVAL", "SORT", "ZRANGE"] {
+        let lab = Lab::with_flags("redis-7.0", &format!("--rename-command {name} OTHER")).await;
+        lab.check(SETUP, SCRIPTED, "LRANGE x 0 -1|ZCARD y|ZCARD z").await;
+    }
+}
+
+#[tokio::test]
+async fn h23_a_watch_notices_a_mended_command_only_if_it_writes() {
+    let lab = Lab::start("redis-7.0").await;
+    let (mut watcher, mut writer) = (lab.clients().await, lab.clients().await);
+    writer.compare(&format!("{SETUP}|SET k a")).await;
+    let without_effect =
+        "SORT none BY w_* ALPHA STORE x|ZREMRANGEBYLEX z [x [y|BITFIELD k OVERFLOW FAIL SET u1 0 2";
+    for commands in [without_effect, SCRIPTED] {
+        watcher.compare("WATCH k x z").await;
+        writer.compare(commands).await;
+        watcher.compare("MULTI|PING|EXEC").await;
+    }
+}
+
+#[tokio::test]
+async fn h23_monitor_shows_the_mended_command_and_no_question_of_the_proxy() {
+    let lab = Lab::start("redis-7.0").await;
+    let mut clients = lab.clients().await;
+    clients.compare(SETUP).await;
+    let mut monitor = RawClient::connect(lab.cluster.port("proxy-1")).await;
+    monitor.exchange(&[b"MONITOR"], "+OK\r\n", SOON).await;
+    replies(&mut clients.proxied, "SORT s BY w_* ALPHA STORE x").await;
+    let mut shown = String::new();
+    while !shown.contains("\"ECHO\"") {
+        let bytes = monitor.read(SOON).await.filter(|bytes| !bytes.is_empty());
+        shown += &String::from_utf8_lossy(&bytes.expect("more lines"));
+    }
+    assert_contains(
+        &shown,
+        &["lua] \"SORT\" \"s\" \"BY\" \"w_*\" \"ALPHA\" \"STORE\" \"x\""],
+    );
+    for hidden in ["COMMAND", "CONFIG", "GETUSER", "scriptingengines"] {
+        assert!(!shown.contains(hidden), "{shown}");
+    }
+}

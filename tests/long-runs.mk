@@ -1,7 +1,7 @@
 # The runs that take too long for CI, or need more programs. The Makefile includes this file.
 
 # Tests use fixed seeds. The value `new` in a seed's variable draws a new one, and the long runs set that value by default.
-SEED_VARIABLES := REGIONS_SEED CLIENT_MODE_SEED COMPARE_SEED HOSTS_SEED HUNT_SEED JOURNALS_SEED MEMBER_SEED OPERATOR_SEED REDOUBT_TEST_SEED SHARD_SEED
+SEED_VARIABLES := REGIONS_SEED CLIENT_MODE_SEED COMPARE_SEED EVERY_COMMAND_SEED HOSTS_SEED HUNT_SEED JOURNALS_SEED MEMBER_SEED OPERATOR_SEED REDOUBT_TEST_SEED SHARD_SEED
 NEW_SEEDS = $(foreach variable,$(SEED_VARIABLES),$(variable)=$(or $($(variable)),new))
 # Long runs test the release programs. They use Cargo's own runner, because nextest ends a test that runs for long.
 LONG_RUN = $(NEW_SEEDS) REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACKTRACE=0 $(CARGO) test --workspace $(PLANTED)
@@ -9,9 +9,9 @@ LONG_RUN = $(NEW_SEEDS) REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACK
 .PHONY: sentinel-clients replica-readers cluster-clients rolling-clients planned-events three-hosts front-clients from-sentinel examples day regions
 .PHONY: ui-check nightly release simulator simulate simulate-planted record-planted compare hunt outages remedies memory-limits
 .PHONY: server-faults calm hosts client-mode folds adoption configurations journals shards operator members handovers kubernetes
-.PHONY: record-greetings fuzz stores
+.PHONY: record-greetings fuzz stores every-command
 
-compare hunt outages hosts journals: export PROXY_THREADS := $(PROXY_THREADS)
+compare every-command hunt outages hosts journals: export PROXY_THREADS := $(PROXY_THREADS)
 journals shards: export NODE_THREADS := $(NODE_THREADS)
 
 # The system test of Sentinel clients, with the libraries for Go and Java.
@@ -145,6 +145,18 @@ compare: servers versions release
 		proxy::same_as_redis::during_handovers_kept_clients_are_answered_as_by_a_plain_server \
 		proxy::same_as_redis::while_a_script_runs_every_command_is_answered_as_by_a_plain_server
 	COMPARE_COMMANDS=$(COMPARE_COMMANDS) $(LONG_RUN) --test system -- --include-ignored --nocapture --test-threads=1 proxy::same_as_replica::
+
+# Each round sends every command on data in each way, and every tenth round sends the others too. `redis-server` is the server on the PATH.
+EVERY_COMMAND_ROUNDS ?= 30
+EVERY_COMMAND_SERVERS ?= redis-server redis-7.2.4 redis-7.4.1 redis-8.2.3 redis-8.6.2 redis-8.8.0 valkey-8.1.8 valkey-9.1.2
+help.every-command = send every command to each tested server; a standby and an export must equal the master (EVERY_COMMAND_ROUNDS=N, EVERY_COMMAND_SERVERS=NAME, EVERY_COMMAND_SEED=S)
+every-command: servers versions test-build
+	failed=; for server in $(EVERY_COMMAND_SERVERS); do \
+		$(NEW_SEEDS) EVERY_COMMAND_SERVER=$$server EVERY_COMMAND_ROUNDS=$(EVERY_COMMAND_ROUNDS) \
+		REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" RUST_BACKTRACE=0 $(CARGO) test --workspace $(PLANTED) --test system -- --exact --nocapture \
+			proxy::same_as_master::every_command_leaves_a_standby_and_an_export_equal_to_the_master || failed="$$failed $$server"; \
+	done; \
+	if [ -n "$$failed" ]; then echo "failed on:$$failed" >&2; exit 1; fi
 
 # The completed reads in each of the three modes of `make hunt`.
 HUNT_READS ?= 10000000

@@ -15,6 +15,7 @@ mod memory;
 mod real_clients;
 mod redis_crate;
 mod round_trip;
+mod same_as_master;
 mod same_as_redis;
 mod same_as_replica;
 mod unix_socket_and_proxy_protocol;

@@ -1,0 +1,228 @@
+"""Runs a round: an episode for each command and way, a comparison with the standby after each step, and then an export."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+from random import Random
+
+from . import steps
+from .cluster import Cluster, Key, save_digests
+from .compare import DATABASES, Dataset, Ignored, difference, read_dataset, read_functions
+from .episodes import Episode, Generator
+from .grammar import Command, Scope, name_of
+from .known_forms import KNOWN_FORMS, KnownForm, Situation
+from .resp import Call
+from .steps import OVERDUE_MS, SOON_MS, Step, Way
+from .values import LIBRARY, SCRIPTS, Values
+
+# Each write begins this many episodes in each way.
+EPISODES_OF_A_WRITE = 4
+# The commands without data have few forms, so most rounds leave them out.
+ROUNDS_BETWEEN_OTHER_COMMANDS = 10
+CLIENTS_AT_ONCE = 20
+
+
+@dataclass
+class Findings:
+    problems: list[str] = field(default_factory=list)
+    # The number of steps that began with each command, in each way.
+    sent: Counter[tuple[str, Way]] = field(default_factory=Counter)
+    # The same, for the steps whose first call gave no error.
+    succeeded: Counter[tuple[str, Way]] = field(default_factory=Counter)
+    # The number of episodes in which each known form made a difference.
+    known: Counter[tuple[str, Way]] = field(default_factory=Counter)
+
+
+@dataclass
+class Progress:
+    """An episode, and the steps of it that were sent."""
+
+    episode: Episode
+    sent: list[Step] = field(default_factory=list)
+    short_lived_fields: set[str] = field(default_factory=set)
+    has_read_history: bool = False
+    has_set_counts: bool = False
+    # The known form at which the episode has ended, and the key that may differ since.
+    excuse: tuple[KnownForm, str] | None = None
+    is_excuse_used: bool = False
+    has_failed: bool = False
+
+    def is_over(self) -> bool:
+        return self.has_failed or self.excuse is not None or len(self.sent) == len(self.episode.steps)
+
+    def note(self, call: Call) -> None:
+        if "FIELDS" in call and (SOON_MS in call or call[2] == OVERDUE_MS):
+            self.short_lived_fields.update(call[call.index("FIELDS") + 2 :])
+        self.has_set_counts |= "ENTRIESREAD" in call or "ENTRIESADDED" in call
+        if name_of(call) == "xreadgroup":
+            streams = call[call.index("STREAMS") + 1 :]
+            self.has_read_history |= any(entry_id != ">" for entry_id in streams[len(streams) // 2 :])
+
+    def __str__(self) -> str:
+        return "".join(f"\n    {step}" for step in [self.episode.fill, *self.sent])
+
+
+class Round:
+    def __init__(self, cluster: Cluster, commands: list[Command], spare_port: int, seed: str, findings: Findings) -> None:
+        self.cluster, self.commands, self.findings = cluster, commands, findings
+        self.generator = Generator(Values(Random(seed), spare_port, [], ""), commands, cluster.release)
+        self.episodes: list[Progress] = []
+        # The master's keys after the last step.
+        self.dataset: Dataset = {}
+
+    def run(self, number: int) -> None:
+        # The export either loads the episodes' first data from a base, or replays the commands that made them.
+        starts_from_base = number % 2 == 0
+        self.prepare()
+        if not starts_from_base:
+            self.cluster.redoubt("compact")
+        # These commands change the keys of other episodes, so each runs alone.
+        for progress in self.add_episodes(Scope.DATASET):
+            self.cluster.shared.call("FUNCTION", "LOAD", "REPLACE", LIBRARY)
+            steps.send(self.cluster, [progress.episode.fill])
+            self.advance([progress])
+            self.compare_functions()
+        self.cluster.shared.call("FUNCTION", "LOAD", "REPLACE", LIBRARY)
+        running = self.add_episodes(Scope.KEYS)
+        steps.send(self.cluster, [progress.episode.fill for progress in running])
+        self.compare_with_standby(running)
+        if starts_from_base:
+            self.cluster.redoubt("compact")
+        while running := [progress for progress in running if not progress.is_over()]:
+            self.advance(running)
+        if number % ROUNDS_BETWEEN_OTHER_COMMANDS == 0:
+            self.send_commands_without_data()
+        self.compare_everything()
+
+    def describe_suspects(self, report: str) -> str:
+        """Returns the episodes whose keys a server's log names, or else those that last sent a command that it names."""
+        suspects = [progress for progress in self.episodes if f'"{progress.episode.prefix}' in report]
+        if not suspects:
+            started = [progress for progress in self.episodes if progress.sent]
+            suspects = [progress for progress in started if any(f"'{name_of(call)}" in report for call in progress.sent[-1].calls)]
+        return "".join(f"\n  a suspect:{progress}" for progress in suspects)
+
+    def prepare(self) -> None:
+        """Empties the dataset, and prepares the scripts and payloads that calls refer to."""
+        client, values = self.cluster.shared, self.generator.values
+        for script in SCRIPTS:
+            client.call("SCRIPT", "LOAD", script)
+        client.call("FUNCTION", "LOAD", "REPLACE", LIBRARY)
+        values.function_dump = client.call("FUNCTION", "DUMP")
+        for group in self.generator.types * 2:
+            values.dumps.append(client.pipeline([("DEL", "dump"), *self.generator.fill("dump", group), ("DUMP", "dump")])[-1])
+        client.call("FLUSHALL")
+
+    def add_episodes(self, scope: Scope) -> list[Progress]:
+        plan = [(command, way) for command in self.commands if command.scope is scope for way in Way]
+        if scope is Scope.KEYS:
+            plan += [(command, way) for command, way in plan if "write" in command.flags] * (EPISODES_OF_A_WRITE - 1)
+        self.generator.random.shuffle(plan)
+        added = [Progress(self.generator.episode(*start, f"{number}:")) for number, start in enumerate(plan, len(self.episodes))]
+        self.episodes += added
+        return added
+
+    def advance(self, running: list[Progress]) -> None:
+        """Sends the next step of each episode, and compares their keys."""
+        for progress in running:
+            step = progress.episode.steps[len(progress.sent)]
+            self.contain_known_forms(progress, step)
+            progress.sent.append(step)
+        succeeded = steps.send(self.cluster, [progress.sent[-1] for progress in running])
+        for progress, has_succeeded in zip(running, succeeded):
+            if len(progress.sent) == 1:
+                start = (progress.episode.command.name, progress.sent[0].way)
+                self.findings.sent[start] += 1
+                self.findings.succeeded[start] += has_succeeded
+        self.compare_with_standby(running)
+
+    def contain_known_forms(self, progress: Progress, step: Step) -> None:
+        """Leaves a call of a known form alone in its step, so that the form can neither excuse nor break another call."""
+        forms = [form for form in KNOWN_FORMS if form.is_known(self.cluster.release, step.way)]
+        # The data before a later call is unknown, so only the first call can be matched.
+        step.calls[1:] = [call for call in step.calls[1:] if not any(name_of(call) in form.commands for form in forms)]
+        for call in step.all_calls():
+            progress.note(call)
+        call = step.calls[0]
+        if any(name_of(call) in form.commands for form in forms) and step.waiter:
+            # The calls that serve a waiter would change the data that the call is matched with.
+            step.waiter, step.overdue, step.before = None, [], []
+        for form in forms:
+            if form.matches(Situation(call, self.dataset, progress.short_lived_fields)):
+                step.calls = [call]
+                if form.guard:
+                    step.before += form.guard(call)
+                else:
+                    progress.excuse = (form, form.key(call))
+
+    def send_commands_without_data(self) -> None:
+        """Each call gets a connection of its own, because it may subscribe, log in or change the protocol."""
+        plan = [(command, way) for command in self.commands if command.scope is Scope.NOTHING for way in Way]
+        for start in range(0, len(plan), CLIENTS_AT_ONCE):
+            clients = []
+            for command, way in plan[start : start + CLIENTS_AT_ONCE]:
+                step = Step(way, [self.generator.call(command, "other:")])
+                clients.append((command, step, steps.start_client(self.cluster, step.requests())))
+            for command, step, client in clients:
+                if client.read_to_end():
+                    self.findings.sent[command.name, step.way] += 1
+                else:
+                    self.findings.problems.append(f"the proxy closed the connection without a reply to: {step}")
+
+    def compare_with_standby(self, episodes: list[Progress]) -> list[Key]:
+        """Returns the keys that differ."""
+        names = [name for progress in episodes for name in progress.episode.keys()]
+        # The master comes first, because it deletes the overdue keys that are read.
+        self.dataset = read_dataset(self.cluster.master, names)
+        self.cluster.wait_for_standby()
+        self.cluster.check_no_command_failed()
+        return self.compare(episodes, "the standby", read_dataset(self.cluster.standby, names))
+
+    def compare(self, episodes: list[Progress], other: str, dataset: Dataset) -> list[Key]:
+        differing = []
+        for progress in episodes:
+            ignored = Ignored(self.cluster.release, progress.has_read_history, progress.has_set_counts)
+            for key in ((db, name) for db in DATABASES for name in progress.episode.keys()):
+                if found := difference(self.dataset.get(key), dataset.get(key), ignored, was_loaded=other == "the export"):
+                    differing.append(key)
+                    self.report(progress, key, f"{other} differs in the {found}")
+        return differing
+
+    def report(self, progress: Progress, key: Key, problem: str) -> None:
+        if progress.excuse and key[1] == progress.excuse[1]:
+            if not progress.is_excuse_used:
+                self.findings.known[progress.excuse[0].name, progress.sent[-1].way] += 1
+            progress.is_excuse_used = True
+        elif not progress.has_failed:
+            progress.has_failed = True
+            self.findings.problems.append(f"{key[1]} in database {key[0]}: {problem}{progress}")
+
+    def compare_functions(self) -> None:
+        if read_functions(self.cluster.master) != read_functions(self.cluster.standby):
+            self.findings.problems.append("the standby has other functions than the master")
+
+    def compare_everything(self) -> None:
+        """Compares all keys with the standby and an export, by their state and by Redoubt's own digests."""
+        self.cluster.expire_actively()
+        differing = self.compare_with_standby(self.episodes)
+        self.compare_functions()
+        digests = save_digests(self.cluster.master)
+        self.compare_digests(digests, save_digests(self.cluster.standby), "the standby", differing)
+        server, exported = self.cluster.export()
+        names = [name for progress in self.episodes for name in progress.episode.keys()]
+        differing = self.compare(self.episodes, "the export", read_dataset(server, names))
+        self.compare_digests(digests, exported, "the export", differing)
+        if read_functions(self.cluster.master) != read_functions(server):
+            self.findings.problems.append("the export has other functions than the master")
+        server.close()
+
+    def compare_digests(self, master: dict[Key, str], digests: dict[Key, str], other: str, differing: list[Key]) -> None:
+        owners = {name: progress for progress in self.episodes for name in progress.episode.keys()}
+        for key in sorted(master.keys() | digests.keys()):
+            owner = owners.get(key[1])
+            if master.get(key) == digests.get(key):
+                if owner and key in differing and not owner.has_failed:
+                    self.findings.problems.append(f"{key[1]} differs in {other}, but Redoubt's digests are equal{owner}")
+            elif owner:
+                self.report(owner, key, f"Redoubt's digest differs in {other}")
+            else:
+                self.findings.problems.append(f"{key[1]} in database {key[0]}: Redoubt's digest differs in {other}")

@@ -1,0 +1,105 @@
+"""Defines a step, and sends steps through the proxy."""
+
+import enum
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from .cluster import Cluster
+from .resp import Call, Connection, ErrorReply
+
+# A time to live that usually outlasts the next call on the master, but has ended when an export replays that call.
+SOON_MS = "40"
+# A time to live that has ended before the next call.
+OVERDUE_MS = "1"
+# This reply follows those of each step. They can't be counted, because Redis 8.8 answers a SET with a malformed digest twice.
+END_OF_STEP = "end of step"
+
+# The arguments are each call's length and words. The reply says whether the first call succeeded.
+RUN_CALLS = """
+local at, succeeded = 1, nil
+while at <= #ARGV do
+  local last = at + tonumber(ARGV[at])
+  local reply = redis.pcall(unpack(ARGV, at + 1, last))
+  succeeded = succeeded or (type(reply) == 'table' and reply.err and 0 or 1)
+  at = last + 1
+end
+return succeeded
+"""
+
+
+class Way(enum.Enum):
+    DIRECT = "directly"
+    MULTI = "in MULTI"
+    SCRIPT = "in a script"
+
+
+@dataclass
+class Step:
+    way: Way
+    calls: list[Call]
+    is_dedicated: bool = False
+    # Calls that set OVERDUE_MS. They are sent early enough for that time to end.
+    overdue: list[Call] = field(default_factory=list)
+    # Calls that are sent directly before `calls`, in the same pipeline.
+    before: list[Call] = field(default_factory=list)
+    # A blocking call, with which another client waits during the step.
+    waiter: Call | None = None
+
+    def all_calls(self) -> list[Call]:
+        return [*self.overdue, *([self.waiter] if self.waiter else []), *self.before, *self.calls]
+
+    def requests(self) -> list[Call]:
+        if self.way is Way.MULTI:
+            return [*self.before, ("MULTI",), *self.calls, ("EXEC",)]
+        if self.way is Way.SCRIPT:
+            arguments = [word for call in self.calls for word in (str(len(call)), *call)]
+            return [*self.before, ("EVAL", RUN_CALLS, "0", *arguments)]
+        return [*self.before, *self.calls]
+
+    def has_succeeded(self, replies: list[Any]) -> bool:
+        """Whether the server accepted the first call. `replies` answer `requests`."""
+        if self.way is Way.MULTI:
+            results = replies[len(self.before) + len(self.calls) + 1]
+            return isinstance(results, list) and not isinstance(results[0], ErrorReply)
+        if self.way is Way.SCRIPT:
+            return bool(replies[-1] == 1)
+        return not isinstance(replies[len(self.before)], ErrorReply)
+
+    def __str__(self) -> str:
+        parts = [f"{show(call)}; (it ends)" for call in self.overdue]
+        parts += [f"(another client) {show(self.waiter)}"] if self.waiter else []
+        parts += map(show, self.before)
+        calls = self.calls if len(self.calls) < 12 else [*self.calls[:6], ("...",), *self.calls[-5:]]
+        return "; ".join([*parts, f"({self.way.value}) " + "; ".join(map(show, calls))])
+
+
+def show(call: Call) -> str:
+    shown = [word if word.isprintable() and 0 < len(word) < 45 else ascii(word[:12]) for word in call[:24]]
+    return " ".join(shown) + (f" ... ({len(call)} words)" if len(call) > 24 else "")
+
+
+def start_client(cluster: Cluster, requests: Sequence[Call]) -> Connection:
+    """Sends requests on a new connection, which the server closes after its last reply."""
+    client = Connection(cluster.proxy_port)
+    client.send([*requests, ("QUIT",)])
+    return client
+
+
+def send(cluster: Cluster, steps: Sequence[Step]) -> list[bool]:
+    """Sends steps on different keys, and waits until their short times to live have ended. Returns which steps succeeded."""
+    cluster.shared.pipeline([call for step in steps for call in step.overdue])
+    waiters = [start_client(cluster, [step.waiter]) for step in steps if step.waiter]
+    time.sleep(0.003)
+    succeeded = [False] * len(steps)
+    for client, is_dedicated in ((cluster.shared, False), (cluster.dedicated, True)):
+        own = {at: step.requests() for at, step in enumerate(steps) if is_dedicated == (step.is_dedicated or step.way is Way.MULTI)}
+        client.send([request for requests in own.values() for request in (*requests, ("ECHO", END_OF_STEP))])
+        for at in own:
+            succeeded[at] = steps[at].has_succeeded(list(iter(client.read, END_OF_STEP)))
+    for waiter in waiters:
+        waiter.read_to_end()
+    if any(SOON_MS in call for step in steps for call in step.all_calls()):
+        time.sleep(int(SOON_MS) / 1000 + 0.003)
+    return succeeded

@@ -137,3 +137,10 @@ async fn every_command_of_the_newest_redis_leaves_them_equal() {
 async fn every_command_of_the_newest_valkey_leaves_them_equal() {
     compare("valkey-9.1.2").await;
 }
+
+#[tokio::test]
+async fn each_known_form_stands_in_the_manual() {
+    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/semantics.md");
+    let status = python("manual").arg(manual).status().await.unwrap();
+    assert!(status.success(), "the missing forms are listed above");
+}

@@ -11,6 +11,7 @@ command on a key that differs could fail on the standby. Each form also has an e
 |---------------|-----------------------------------------------------------------|
 | `main`        | Runs the rounds and the examples, and reports                   |
 | `known_forms` | Lists the forms that servers replicate wrongly                  |
+| `manual`      | Checks that the manual names each known form                    |
 | `examples`    | Runs the example of each known form                             |
 | `search`      | Runs a round                                                    |
 | `episodes`    | Chooses an episode's data and steps                             |

@@ -33,6 +33,7 @@ pub(crate) enum Form {
     /// A command that names several fields of a hash.
     Fields,
     Copy,
+    AddFloat,
     DeleteEntries,
     SetWithDigest,
 }
@@ -48,6 +49,7 @@ const FORMS: &[(&str, usize, Form)] = &[
     ("zrangestore", 6, Form::StoreByName),
     ("xdelex", 6, Form::DeleteEntries),
     ("copy", 3, Form::Copy),
+    ("hincrbyfloat", 4, Form::AddFloat),
     ("hdel", 4, Form::Fields),
     ("hgetdel", 6, Form::Fields),
     ("hpersist", 6, Form::Fields),
@@ -106,6 +108,7 @@ impl Form {
         let has_fault = match form {
             Form::SetWithDigest => arguments::may_name_digest(head) && peers.mended_faults().double_reply,
             Form::Fields | Form::Copy => peers.mended_faults().overdue_fields,
+            Form::AddFloat => peers.faults().hincrbyfloat,
             _ => true,
         };
         (has_fault && whole().is_none_or(|command| form.plan(&command, peers).is_some())).then_some(*form)
@@ -166,6 +169,7 @@ impl Form {
             Form::DeleteEntries => {
                 arguments::deletes_references(command).then(|| script(&scripts::DELETE_ENTRIES, &[1]))
             }
+            Form::AddFloat => (args.len() == 4).then(|| script(&scripts::ADD_FLOAT, &[1])),
             Form::RemoveByName => (args.len() == 4).then(|| script(&scripts::REMOVE_BY_NAME, &[1])),
             Form::StoreByName => (5..args.len())
                 .any(|at| command.is(at, "bylex"))

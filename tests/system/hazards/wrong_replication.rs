@@ -168,6 +168,14 @@ async fn h23_a_replica_keeps_the_overdue_field_that_the_master_has_skipped() {
 }
 
 #[tokio::test]
+async fn h23_a_replica_keeps_the_time_to_live_of_a_field_after_hincrbyfloat() {
+    let lab = Lab::start("redis-7.4.1").await;
+    let setup = "HSET h f 1 text a|HPEXPIREAT h 4000000000123 FIELDS 1 f";
+    let commands = "HINCRBYFLOAT h f 0.1|HINCRBYFLOAT h new 1e3|HINCRBYFLOAT h text 1|HINCRBYFLOAT h f x";
+    lab.check(setup, commands, "HPEXPIRETIME h FIELDS 2 f new").await;
+}
+
+#[tokio::test]
 async fn h23_the_removal_of_a_pending_entry_by_xdelex_reaches_the_journal() {
     let lab = Lab::start("redis-8.2.3").await;
     let groups =

@@ -235,11 +235,10 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
 /// Checks that the proxy warns if, and only if, this version's HINCRBYFLOAT makes replicas forget the field's time to live.
 async fn h23_hincrbyfloat(cluster: &DevCluster) {
     let mut proxy = cluster.connect("proxy-1").await;
-    run_commands(
-        &mut proxy,
-        "HSET float f 1|HPEXPIRE float 1000000 FIELDS 1 f|HINCRBYFLOAT float f 1.5",
-    )
-    .await;
+    run_commands(&mut proxy, "HSET float f 1|HPEXPIRE float 1000000 FIELDS 1 f").await;
+    // Outside a script, the proxy mends the command.
+    let script = "return redis.call('HINCRBYFLOAT', KEYS[1], 'f', 1.5)";
+    exec(&mut proxy, ("EVAL", script, 1, "float")).await;
     let mut replica = cluster.connect("replica-1").await;
     eventually("the effect on the replica", SOON, || async {
         let mut replica = replica.clone();

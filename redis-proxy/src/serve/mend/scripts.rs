@@ -148,6 +148,16 @@ return all"],
     events: b"m",
 };
 
+/// `HINCRBYFLOAT` is replicated as an `HSET`, which removes the field's time to live. So the script sets that time again.
+pub(super) static ADD_FLOAT: Script = Script {
+    parts: &["local sum, key, field = plain(), KEYS[1], ARGV[3]
+if sum.err or not (may('HPEXPIRETIME', key, 'FIELDS', 1, field) and may('HPEXPIREAT', key, 0, 'FIELDS', 1, field)) then return sum end
+local time = redis.call('HPEXPIRETIME', key, 'FIELDS', 1, field)[1]
+if time > 0 then redis.call('HPEXPIREAT', key, time, 'FIELDS', 1, field) end
+return sum"],
+    events: b"h",
+};
+
 /// The master's copy of a hash lacks the overdue fields, and a replica's copy has them. `HLEN` counts them. If all fields are overdue, the
 /// master's copy is an empty hash, which no server can load.
 pub(super) static COPY: Script = Script {

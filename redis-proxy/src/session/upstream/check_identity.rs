@@ -174,7 +174,7 @@ fn check_process(session: &Session, server: &Value) -> Result<(), ProveError> {
         let (major, minor, patch) = info.version;
         tracing::warn!(
             "the server's version, {major}.{minor}.{patch}, has a bug: after an HINCRBYFLOAT a replica forgets the field's time \
-             to live. Upgrade to Redis 7.4.6, Redis 8.0.4 or Valkey 9.0.2, or later"
+             to live. The proxy can't mend that in a script. Upgrade to Redis 7.4.6, Redis 8.0.4 or Valkey 9.0.2, or later"
         );
     }
     Ok(())

@@ -231,7 +231,7 @@ KNOWN_FORMS = [
         name="HINCRBYFLOAT of a field with a time to live",
         commands=("hincrbyfloat",),
         servers=(Servers("redis", (7, 4), (7, 4, 6)), Servers("redis", (8,), (8, 0, 4)), Servers("valkey", (9,), (9, 0, 2))),
-        ways=EVERYWHERE,
+        ways=IN_SCRIPTS,
         applies=names_expiring_field,
         example=Example(["HSET @a m1 1", "HPEXPIRE @a 90000000 FIELDS 1 m1"], ["HINCRBYFLOAT @a m1 1"]),
     ),

@@ -21,3 +21,4 @@ mod unguarded_clients;
 mod unreplicated;
 mod versions;
 mod wrong_peers;
+mod wrong_replication;

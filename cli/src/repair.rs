@@ -39,7 +39,7 @@ pub(crate) async fn make_base(
     let text = format!("the journal has a new base at offset {}, {origin}", repair.at);
     output::line_about(client.journal(), &text);
     output::note(
-        "  every replica now loads that base. Start each server that has ended, and check `redoubt status`",
+        "  every replica now loads that base. Start each server that has ended, and follow the remaining remedies of `redoubt status`",
     );
     Ok(())
 }

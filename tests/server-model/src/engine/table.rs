@@ -266,7 +266,23 @@ fn describe_all(args: &[Bytes]) -> Outcome {
         [] => {}
         [info, name] if is(info, "info") => {
             let found = COMMANDS.iter().find(|command| is(name, command.name));
-            return Ok(Reply::Array(vec![found.map_or(Reply::Null, plain)]));
+            let with_keys = |it: &Command| {
+                let range = [
+                    ("lastkey", it.last_key - i64::from(it.last_key > 0)),
+                    ("keystep", 1),
+                    ("limit", 0),
+                ];
+                let keys = (it.last_key != 0).then(|| key_specification(1, "range", &range));
+                describe(
+                    it.name,
+                    it.arity,
+                    it.flags,
+                    it.last_key,
+                    Vec::from_iter(keys),
+                    Vec::new(),
+                )
+            };
+            return Ok(Reply::Array(vec![found.map_or(Reply::Null, with_keys)]));
         }
         _ => return Err("ERR the model has only COMMAND INFO".to_owned()),
     }
@@ -280,6 +296,10 @@ fn describe_all(args: &[Bytes]) -> Outcome {
 
 /// Returns the key specification of `EVAL`, without its flags.
 fn script_keys() -> Reply {
+    key_specification(2, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)])
+}
+
+fn key_specification(index: i64, kind: &str, fields: &[(&str, i64)]) -> Reply {
     let step = |kind: &str, fields: &[(&str, i64)]| {
         let fields = fields
             .iter()
@@ -294,9 +314,9 @@ fn script_keys() -> Reply {
     };
     Reply::Array(vec![
         Reply::text("begin_search"),
-        step("index", &[("index", 2)]),
+        step("index", &[("index", index)]),
         Reply::text("find_keys"),
-        step("keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]),
+        step(kind, fields),
     ])
 }
 

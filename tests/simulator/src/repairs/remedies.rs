@@ -2,7 +2,7 @@
 
 use super::{master_of, note_problem};
 use crate::cluster::admin::DEADLINE;
-use crate::cluster::{Cluster, Journal, PROXY_PORT};
+use crate::cluster::{Cell, Cluster, Journal, PROXY_PORT};
 use crate::machine::random::Random;
 use crate::machine::{self, clock};
 use redoubt_client::{RepairResult, RepairTask};
@@ -30,6 +30,9 @@ pub(crate) async fn follow_remedies(cluster: &'static Cluster, number: usize, se
             .iter()
             .find(|it| matches!(it.kind, Kind::FailedCommand | Kind::MasterDiffers))
         else {
+            problems
+                .iter()
+                .for_each(|problem| restart_if_named(cluster, journal, &problem.message));
             continue;
         };
         note_problem(cluster, journal, problem.kind, &problem.message);
@@ -51,6 +54,29 @@ pub(crate) async fn follow_remedies(cluster: &'static Cluster, number: usize, se
                 _ => drop(repair_keys(cluster, journal).await),
             },
         }
+    }
+}
+
+/// Starts a standby's server empty, if `message` says that it has skipped a command that a repair has mended since.
+fn restart_if_named(cluster: &Cluster, journal: &Journal, message: &str) {
+    let is_named = |cell: &&Cell| {
+        message.contains(&format!("{} can't", cell.name)) && message.contains("failed on the server")
+    };
+    let is_settled = |cell: &&Cell| clock::now() > cell.server.started_at.get() + GONE_AFTER;
+    let has_repair = ["the master makes a base", "a base skips a failed command"]
+        .iter()
+        .any(|it| machine::counts().contains_key(it));
+    for cell in journal
+        .cells
+        .get()
+        .into_iter()
+        .filter(is_named)
+        .filter(is_settled)
+        .filter(|_| has_repair)
+    {
+        tracing::info!("{} starts again, as the remedy says", cell.server.name);
+        cell.server.kill();
+        cell.server.disk.set(cluster.new_disk());
     }
 }
 

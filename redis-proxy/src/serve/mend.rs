@@ -6,16 +6,20 @@
 //! | one of the [`scripts`], which has the client's command as its arguments | all other forms |
 //!
 //! A replacement gives the client the reply of its own command. The server gets the command unchanged if the replacement needs a right that
-//! the user lacks, or changes keyspace events that are switched on. `docs/reference/semantics.md` lists the forms.
+//! the user lacks, or changes keyspace events that are switched on, or if the connection is in one of a few [`modes`].
+//! `docs/reference/semantics.md` lists the forms.
 
 mod arguments;
+mod modes;
 mod scripts;
 
-use crate::protocol::resp_version::Protocol;
+pub(crate) use modes::Modes;
+
 use crate::serve::rewrite::prefixes::Edit;
 use crate::session::upstream::conditions::Conditions;
 use crate::session::upstream::protected_connections::Peers;
 use bytes::Bytes;
+use modes::Limits;
 use redoubt_resp::request::RequestHead;
 use scripts::Script;
 
@@ -62,15 +66,6 @@ const FORMS: &[(&str, usize, Form)] = &[
 /// Returns the names of the commands that [`Conditions`] must describe.
 pub(crate) fn command_names() -> impl Iterator<Item = &'static str> {
     FORMS.iter().map(|(name, ..)| *name)
-}
-
-/// The properties of a connection that limit the replacements.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
-    /// The RESP version, if the proxy can find a command's reply in order to edit it.
-    pub(crate) editable: Option<Protocol>,
-    /// Whether a script would start the Lua debugger.
-    pub(crate) debugs_scripts: bool,
 }
 
 /// The command that the server gets in place of the client's.
@@ -130,9 +125,11 @@ impl Form {
         let edited = |args, edit| Some(Replacement { args, edit });
         let scripted = |script: &Script, keys: &[Bytes], args: &[Bytes]| {
             let call = script.call(keys, args, conditions);
-            edited(call.filter(|_| !limits.debugs_scripts)?, None)
+            edited(call.filter(|_| limits.allows_scripts)?, None)
         };
         match self.plan(command, peers)? {
+            // Every update of a vector would be lost, which is worse than an additional invalidation.
+            Plan::Script(..) if limits.tracks_reads && self != Form::Vadd => None,
             Plan::Script(script, keys) => scripted(script, &keys, &command.args),
             Plan::Set(args, false) => edited(args, None),
             Plan::Set(args, true) => edited(args, Some(Edit::OkToNull(limits.editable?))),

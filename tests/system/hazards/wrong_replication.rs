@@ -41,7 +41,11 @@ async fn h23_a_bitfield_whose_writes_all_fail_reaches_the_journal() {
         .await;
 
     // The proxy can't match the replies of these clients to their commands.
-    for greeting in ["CLIENT REPLY ON", "HELLO 3|SUBSCRIBE c"] {
+    for greeting in [
+        "CLIENT REPLY ON",
+        "HELLO 3|SUBSCRIBE c",
+        "SUBSCRIBE c|UNSUBSCRIBE",
+    ] {
         let mut clients = lab.clients().await;
         clients.send(greeting).await;
         clients

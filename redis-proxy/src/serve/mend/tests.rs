@@ -1,4 +1,5 @@
 use super::*;
+use crate::protocol::resp_version::Protocol;
 use crate::session::upstream::server_bugs::MendedFaults;
 use crate::test_support::head;
 
@@ -20,10 +21,7 @@ fn form(line: &str, faults: MendedFaults) -> Option<Form> {
 
 /// Returns the replacement for a user who may run no script.
 fn replaced(line: &str) -> Option<(String, Option<Edit>)> {
-    let limits = Limits {
-        editable: Some(Protocol::Resp3),
-        debugs_scripts: false,
-    };
+    let limits = Modes::default().limits(Protocol::Resp3, true);
     let (peers, conditions) = (peers_with(ALL_FAULTS), Conditions::default());
     let replacement = form(line, ALL_FAULTS)?.replacement(&head(line), &peers, &conditions, limits)?;
     let words = Vec::from_iter(replacement.args.iter().map(|arg| String::from_utf8_lossy(arg)));

@@ -374,8 +374,8 @@ impl Requests {
             unanswered.on_command(self.counts.commands, head, || self.scanner.whole_head());
         }
         if let Some(mending) = &mut self.mending {
-            let runs_now = !self.counts.uncountable && !self.transaction.is_open();
-            mending.on_command(head, runs_now.then_some(self.counts.commands));
+            let number = (!self.counts.uncountable).then_some(self.counts.commands);
+            mending.on_command(head, number, self.transaction.is_open());
         }
         self.track_sharing(head, form.is_some());
     }

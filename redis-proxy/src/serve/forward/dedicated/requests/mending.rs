@@ -4,9 +4,9 @@
 //! bytes then wait here until they are complete.
 
 use super::{Requests, Route};
-use crate::protocol::command_kind::{debugs_scripts, is_any};
+use crate::protocol::command_kind::is_any;
 use crate::protocol::login::{Step, steps};
-use crate::serve::mend::{COMMAND_BYTES_MAX, Form, Limits};
+use crate::serve::mend::{COMMAND_BYTES_MAX, Form, Modes};
 use crate::session::upstream::conditions::{Conditions, User};
 use bytes::BytesMut;
 use redoubt_resp::request::RequestHead;
@@ -24,7 +24,7 @@ pub(super) struct Mending {
     login: Option<(u64, User)>,
     /// The number of the last of [`CHANGE_CONDITIONS`].
     last_change: u64,
-    debugs_scripts: bool,
+    modes: Modes,
     /// The conditions for the commands that have arrived.
     conditions: Option<Arc<Conditions>>,
     /// The conditions for the command in progress.
@@ -42,9 +42,11 @@ pub(crate) enum MendingWait {
 }
 
 impl Mending {
-    /// Records command `number`. That is `None` if the command's reply won't show whether it has run.
-    pub(super) fn on_command(&mut self, head: &RequestHead, number: Option<u64>) {
-        self.debugs_scripts |= debugs_scripts(head);
+    /// Records command `number`. That is `None` if replies can't be counted.
+    pub(super) fn on_command(&mut self, head: &RequestHead, number: Option<u64>, in_transaction: bool) {
+        // The reply to a queued command does not show whether it has run.
+        let number = number.filter(|_| !in_transaction);
+        self.modes.on_command(head, number.is_some(), in_transaction);
         if !is_any(head, 0, CHANGE_CONDITIONS) {
             return;
         }
@@ -88,7 +90,7 @@ impl Requests {
             user,
             login: None,
             last_change: 0,
-            debugs_scripts: false,
+            modes: Modes::default(),
             conditions: None,
             in_use: None,
             wait: None,
@@ -147,13 +149,11 @@ impl Requests {
             return;
         }
         let bytes = std::mem::take(&mut self.undecided).freeze();
-        let number = (!self.counts.uncountable).then_some(self.counts.commands);
         let mending = self.mending.as_mut().filter(|_| !is_too_large);
         let replacement = mending.and_then(|mending| {
-            let limits = Limits {
-                editable: number.map(|_| self.sharing.state.protocol()),
-                debugs_scripts: mending.debugs_scripts,
-            };
+            let limits = mending
+                .modes
+                .limits(self.sharing.state.protocol(), !self.counts.uncountable);
             let conditions = mending.in_use.take().unwrap_or_default();
             form.replacement(&RequestHead::whole(&bytes)?, &self.peers, &conditions, limits)
         });

@@ -9,13 +9,18 @@ use redoubt_client::{Client, Description, RepairResult, RepairTask, WriterError}
 use redoubt_env::Env;
 use redoubt_rdb::KeyName;
 use redoubt_replay::restore::into_live::rewrite_keys;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// A running replay takes an order within this time, even after an election.
 const TAKEN_WITHIN: Duration = Duration::from_secs(15);
-/// A comparison names only some thousand keys, and a client may copy a differing value before it is rewritten.
+/// Each replay checks its findings, and reports them, once a second.
+const WITHDRAWN_WITHIN: Duration = Duration::from_secs(3);
+/// A client may copy a differing value before it is rewritten. So this many comparisons may name a key again, or only a few keys.
 const ROUNDS_MAX: u32 = 10;
+/// A comparison names only some thousand keys. A round with this many new keys does not count.
+const MANY_KEYS: usize = 1000;
 const FROM_MASTER: &str = "run `redoubt compact --from-master`, which keeps all of the master's data";
 
 /// Makes a base without a second witness, and waits at most `timeout` for it.
@@ -27,6 +32,7 @@ pub(crate) async fn make_base(
 ) -> Result<(), Failure> {
     let result = order(env, client, task, timeout).await?;
     result.lines.iter().for_each(|line| output::line(line));
+    wait_for_verdict(env, client).await;
     let base = describe(client).await?.base;
     let repair = base.and_then(|base| base.repair());
     let repair = repair.ok_or_else(|| {
@@ -58,8 +64,8 @@ pub(crate) async fn repair_keys(env: &Env, args: RepairKeys) -> Result<(), Failu
         )
     };
     let (net, into) = args.login.apply(env, args.into.or(own).ok_or_else(no_address)?)?;
-    let (mut rewritten, mut last) = (0, Vec::new());
-    for _ in 0..ROUNDS_MAX {
+    let (mut rewritten, mut last, mut rounds) = (BTreeSet::new(), Vec::new(), 0);
+    while rounds < ROUNDS_MAX {
         let found = order(env, client, RepairTask::CompareMaster, args.timeout).await?;
         // The next master would have the journal's values, and would pass the comparison.
         if describe(client).await?.lineage.last() != journal.lineage.last() {
@@ -69,7 +75,11 @@ pub(crate) async fn repair_keys(env: &Env, args: RepairKeys) -> Result<(), Failu
             ));
         }
         if !found.master_differs {
-            let text = format!("the master equals the journal; rewritten keys: {rewritten}");
+            wait_for_verdict(env, client).await;
+            let text = format!(
+                "the master equals the journal; rewritten keys: {}",
+                rewritten.len()
+            );
             output::line_about(client.journal(), &text);
             return Ok(());
         }
@@ -82,19 +92,37 @@ pub(crate) async fn repair_keys(env: &Env, args: RepairKeys) -> Result<(), Failu
         let rewriting = rewrite_keys(env, (net.clone(), &into), &found.keys).await;
         rewriting.map_err(|error| {
             Failure::failed(format!(
-                "{error}. Name a proxy and a user with --into and --password-file. That user needs EVAL, DUMP, PEXPIRETIME, RESTORE, SET and DEL. \
+                "{error}. Name a proxy and a user with --into and --password-file. That user needs INFO, SELECT, EVAL, DUMP, PEXPIRETIME, RESTORE, SET and DEL. \
                  Or {FROM_MASTER}"
             ))
         })?;
         for (db, key) in &found.keys {
             output::line(&format!("rewrote key {}", KeyName::new(*db, key)));
         }
-        (rewritten, last) = (rewritten + found.keys.len(), found.keys);
+        let before = rewritten.len();
+        rewritten.extend(found.keys.iter().cloned());
+        match rewritten.len() - before {
+            ..MANY_KEYS => rounds += 1,
+            _ => output::note(&format!(
+                "  many keys differ, so this may take long. You can also {FROM_MASTER}"
+            )),
+        }
+        last = found.keys;
     }
     Err(Failure::failed(format!(
         "the master still differs after {ROUNDS_MAX} rounds, so a client probably keeps sending a command that is replicated wrongly: change \
          that client, or {FROM_MASTER}"
     )))
+}
+
+/// Waits briefly until the replays have withdrawn their findings, so that the next verdict lacks them.
+async fn wait_for_verdict(env: &Env, client: &Client) {
+    let waiting = async {
+        while (client.findings(REQUEST_TIMEOUT).await).is_ok_and(|it| it.is_master_unique) {
+            env.sleep(POLL_EVERY).await;
+        }
+    };
+    let _is_late = env.timeout(WITHDRAWN_WITHIN, waiting).await;
 }
 
 async fn describe(client: &Client) -> Result<Description, Failure> {
@@ -132,7 +160,9 @@ async fn order(
             None if state.replay.is_empty() => {}
             None => {
                 taken_at = Some(env.now());
-                print(format!("{}: {}", state.replay, state.progress));
+                if !state.progress.is_empty() {
+                    print(format!("{}: {}", state.replay, state.progress));
+                }
             }
         }
         if taken_at.is_none() && env.now().since(began) > TAKEN_WITHIN {
@@ -141,7 +171,8 @@ async fn order(
                     "no replay can compact: start one with --compact on, and mend the obstacle in `redoubt status`"
                 }
                 _ => {
-                    "no replay reaches a master: start the proxy of the master's cell, and its replay with --compact on"
+                    "no replay reaches a master: start the proxy of the master's cell, and its replay with --compact on. If the master's server \
+                     has ended, and a command fails on replicas, run `redoubt compact --skip-failed-commands`"
                 }
             }));
         }

@@ -64,7 +64,7 @@ services:
     restart: unless-stopped
     command: >-
       redis-server --port 7201 --replicaof replay-a 7301 --appendonly no --propagation-error-behavior panic-on-replicas
-      --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db
+      --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db --crash-memcheck-enabled no
     volumes: ["redis-a:/data"]
     depends_on: [replay-a]
   proxy-a:
@@ -86,7 +86,7 @@ services:
     restart: unless-stopped
     command: >-
       redis-server --port 7201 --replicaof replay-b 7301 --appendonly no --propagation-error-behavior panic-on-replicas
-      --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db
+      --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db --crash-memcheck-enabled no
     volumes: ["redis-b:/data"]
     depends_on: [replay-b]
   proxy-b:

@@ -40,8 +40,9 @@ pub async fn skipping_failed_commands<T>(report: fn(&str), work: impl Future<Out
 pub(crate) fn skip_with_consent(failed: &FailedCommands) -> Result<(), String> {
     ON_SKIP.try_with(|report| failed.lines().iter().for_each(|line| report(line))).map_err(|_| {
         format!(
-            "{failed}. While the master serves, `redoubt compact --from-master` mends the journal without a loss. Otherwise restore up to \
-             offset {}, or pass --skip-failed-commands to lose the results of the failed commands",
+            "{failed}. Restore up to offset {}, or from the next repair in `redoubt events` on. If there is no such repair yet, and the master \
+             serves, `redoubt compact --from-master` makes one without a loss. Or pass --skip-failed-commands to lose the results of the failed \
+             commands",
             failed.from
         )
     })

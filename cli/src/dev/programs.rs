@@ -301,7 +301,7 @@ mod tests {
             assert_eq!(
                 calls[at],
                 format!(
-                    "--repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db --port {port} --bind 127.0.0.1 \
+                    "--repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db --crash-memcheck-enabled no --port {port} --bind 127.0.0.1 \
                      --replicaof 127.0.0.1 7301 --appendonly no --propagation-error-behavior panic-on-replicas \
                      --enable-debug-command local --daemonize no --dir /d/{name} --logfile /d/{name}/redis.log"
                 )

@@ -41,11 +41,11 @@ impl Orders {
         self.current(now).is_some_and(|open| open.order == *order)
     }
 
-    /// Places or repeats `order`, and returns its state. Returns `None` while another order is unfinished.
+    /// Places or repeats `order`, and returns its state. Returns `None` while a replay works on another order.
     pub(crate) fn place(&mut self, order: RepairOrder, now: BootTime) -> Option<RepairState> {
         match self.current(now) {
             Some(open) if open.order == order => {}
-            Some(open) if open.state.result.is_none() => return None,
+            Some(open) if open.taker.is_some() && open.state.result.is_none() => return None,
             _ => self.0 = None,
         }
         let open = self.0.get_or_insert_with(|| OpenOrder {
@@ -116,7 +116,10 @@ mod tests {
     #[test]
     fn one_able_replay_gets_the_order_and_an_earlier_result_does_not_end_it() {
         let mut orders = Orders::default();
-        orders.place(order(7), at(0)).unwrap();
+        orders.place(order(5), at(0)).unwrap();
+        orders
+            .place(order(7), at(0))
+            .expect("no replay has taken the first order");
         assert_eq!(orders.hear(report(1, false, None), at(0)).order, None);
         assert_eq!(orders.hear(report(2, true, Some(6)), at(0)).order, Some(order(7)));
         assert_eq!(orders.hear(report(3, true, None), at(0)).order, None);

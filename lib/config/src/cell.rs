@@ -12,6 +12,8 @@ use std::fmt::Display;
 pub const SYNC_AT_ONCE: &str = "repl-diskless-sync-delay 0";
 /// A replica exits if it can't apply a command, instead of skipping that command (H17).
 pub const STOP_AT_ERROR: &str = "propagation-error-behavior panic-on-replicas";
+/// After such an exit, a server tests its memory. That takes long, and may hang, so that no service manager restarts the server.
+const EXIT_AT_ONCE: &str = "crash-memcheck-enabled no";
 
 /// A cell's addresses, secrets and role. A field that is `None` or empty gives no line or setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -97,6 +99,9 @@ impl Cell {
         // The journal replaces the append-only file.
         server.push("appendonly no".to_owned());
         server.extend(self.stops_at_error.then(|| STOP_AT_ERROR.to_owned()));
+        let mut server_defaults =
+            Vec::from([SYNC_AT_ONCE, "repl-diskless-load on-empty-db"].map(str::to_owned));
+        server_defaults.extend(self.stops_at_error.then(|| EXIT_AT_ONCE.to_owned()));
 
         let mut replay = present([
             ("listen", Some(&self.replay_listen)),
@@ -122,7 +127,7 @@ impl Cell {
             ("shard-bus", shard_bus.as_ref()),
         ]);
         Description {
-            server_defaults: Vec::from([SYNC_AT_ONCE, "repl-diskless-load on-empty-db"].map(str::to_owned)),
+            server_defaults,
             server,
             replay,
             proxy,

@@ -6,16 +6,20 @@ use super::evidence::{Content, Evidence, Stamp};
 use super::findings::{Difference, Findings};
 use super::live_replica::LiveDataset;
 use super::notes::Notes;
+use super::servers::servers;
 use crate::config::{COMPARE_MASTER_EVERY, CompactionConfig, Options};
 use crate::master::Shared;
 use crate::scratch::{RdbContent, ScratchError};
 use redoubt_env::blocking::lock;
-use redoubt_env::files::{Mode, remove_if_present};
+use redoubt_env::files::{Mode, read_small, remove_if_present};
 use redoubt_types::warning::with_remedy;
 use redoubt_types::{BootTime, HolderId};
+use std::io::IoSlice;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+
+const ADDRESS_BYTES_MAX: usize = 1024;
 
 /// This replay's knowledge of its cell's standby.
 #[derive(Default)]
@@ -39,6 +43,8 @@ pub(super) struct Compactor {
     pub(super) turn: tokio::sync::Mutex<()>,
     /// The directory of the file that makes a finding outlast this process.
     aside_dir: Option<PathBuf>,
+    /// The content of that file, if it exists.
+    stored_fault: Mutex<Option<String>>,
     standby: Mutex<Standby>,
     findings: Mutex<Findings>,
 }
@@ -57,6 +63,7 @@ impl Compactor {
             compare_every: options.compare_master_every.unwrap_or(COMPARE_MASTER_EVERY),
             turn: tokio::sync::Mutex::default(),
             aside_dir: options.aside_dir.clone(),
+            stored_fault: Mutex::default(),
             standby: Mutex::default(),
             findings: Mutex::default(),
         }
@@ -107,9 +114,8 @@ impl Compactor {
         if findings.warnings() != before.warnings() {
             self.shared.show_findings(findings.warnings());
         }
-        if findings.has_fault() != before.has_fault() {
-            self.store_fault(findings.has_fault());
-        }
+        drop(findings);
+        self.store_fault();
     }
 
     /// Records that the `master` differs. Without a `detail`, a further comparison names the keys.
@@ -131,20 +137,22 @@ impl Compactor {
             });
         });
         self.notes.ask_for_comparison(false);
-        // After a failover, the server returns to the replay that has fed it. A lone server has the only data that can serve.
-        if self.shared.upstreams().len() > 1 && self.shared.registry().has_fed(&master.address) {
-            self.shared.mark_differing(&master.address, true);
+        // A lone server has the only data that can serve.
+        if self.shared.upstreams().len() > 1 {
             self.shared.registry().differing_master = Some(master.address.clone());
         }
+        self.store_fault();
     }
 
     /// Records that the master equals the journal.
     pub(super) fn record_match(&self) {
-        if let Some(difference) = self.findings().difference {
-            self.shared.registry().forget_differing(&difference.address);
+        if let Some(master) = servers(&self.shared).master() {
+            self.shared
+                .registry()
+                .differing_master
+                .take_if(|it| *it == master.address);
         }
         self.change_findings(Findings::settle);
-        self.store_fault(self.findings().has_fault());
         self.notes.ask_for_comparison(false);
     }
 
@@ -156,26 +164,45 @@ impl Compactor {
         }
     }
 
-    /// The file exists while this replay has a finding. The next process then compares the master at once.
+    /// The file exists while this replay has a finding, and holds the address of a master that differs.
     fn fault_file(&self) -> Option<PathBuf> {
         let cluster = self.shared.client.cluster()?;
         Some(self.aside_dir.as_ref()?.join(format!("compare-master-{cluster}")))
     }
 
-    /// Whether an earlier process had a finding when it ended.
-    pub(super) fn had_fault(&self) -> bool {
-        (self.fault_file()).is_some_and(|path| self.shared.env.files().open(&path, Mode::Read).is_ok())
+    /// Continues with the finding that an earlier process had when it ended. The master is then compared at once.
+    pub(super) fn load_fault(&self) {
+        let read = |path: PathBuf| read_small(&**self.shared.env.files(), &path, ADDRESS_BYTES_MAX).ok();
+        let Some(address) = self.fault_file().and_then(read) else {
+            return;
+        };
+        let address = String::from_utf8_lossy(&address).into_owned();
+        *lock(&self.stored_fault) = Some(address.clone());
+        if !address.is_empty() {
+            self.shared.registry().differing_master = Some(address.clone());
+            // The server may have connected already.
+            self.shared.expel(&address);
+        }
+        self.change_findings(|findings| findings.needs_comparison = true);
     }
 
-    fn store_fault(&self, has_fault: bool) {
+    /// Brings the file up to date.
+    pub(super) fn store_fault(&self) {
         let (Some(path), files) = (self.fault_file(), self.shared.env.files()) else {
             return;
         };
-        let stored = match has_fault {
-            true if self.had_fault() => Ok(()),
-            true => files.open(&path, Mode::CreateNew).map(drop),
-            false => remove_if_present(&**files, &path),
-        };
+        let (findings, master) = (self.findings(), self.shared.registry().differing_master.clone());
+        let fault = master.or((findings.has_fault() || findings.needs_comparison).then(String::new));
+        if std::mem::replace(&mut *lock(&self.stored_fault), fault.clone()) == fault {
+            return;
+        }
+        let stored = remove_if_present(&**files, &path).and_then(|()| match fault {
+            Some(address) => files
+                .open(&path, Mode::CreateNew)?
+                .write_at(&[IoSlice::new(address.as_bytes())], 0)
+                .map(drop),
+            None => Ok(()),
+        });
         if let Err(error) = stored {
             tracing::warn!(
                 "can't update {}, so a restart may hide a finding until the next comparison: {error}",

@@ -34,6 +34,10 @@ pub(super) enum CompactionError {
     MasterChanged,
     #[error("a repair has replaced the base meanwhile")]
     Repaired,
+    #[error(
+        "the master {0} still runs, and has the results of the failed commands: start its proxy, and run `redoubt compact --from-master`"
+    )]
+    MasterLives(String),
     #[error("the master's RDB can't be a base: {0}")]
     MasterRdb(String),
     #[error("the journal does not commit the master's last writes")]

@@ -67,6 +67,8 @@ impl Findings {
         let failure = failure.map(|cause| Warning::new(Topic::FailedCommand, cause, FAILED_COMMAND));
         let difference = self.difference.as_ref().map(|it| {
             let detail = it.detail.as_deref().unwrap_or("the keys are not known yet");
+            // The comparison's words take the journal for right, but the master's key may be an acknowledged write.
+            let detail = detail.replace("exists, but should not", "is not in the journal");
             let cause = format!("at offset {} on {}, {detail}", it.at, it.address);
             Warning::new(Topic::MasterDiffers, cause, MASTER_DIFFERS)
         });

@@ -302,10 +302,9 @@ async fn save_lost_writes(
     let who = {
         let registry = shared.registry();
         let has_skipped = (registry.reloads.repair).is_some_and(|it| it.kind == RepairKind::SkippedCommands);
-        let differs = registry.is_differing(address);
-        if may_have_lost || (differs && registry.differing_master.as_ref() == Some(address)) {
+        if may_have_lost || registry.differing_master.as_ref() == Some(address) {
             Who::AnyServer
-        } else if differs
+        } else if registry.is_differing(address)
             || (has_skipped
                 && registry
                     .reloads

@@ -97,7 +97,7 @@ pub(crate) struct Registry {
     pub(crate) last_error: Option<String>,
     /// The replicas that differ from the journal and have not loaded a base since.
     differing: BTreeSet<String>,
-    /// The last of `differing` that differed as the master. It may restart, and then no longer shows that it was one.
+    /// A server that differed as the master. If it becomes a replica here, it is saved and gets a full sync.
     pub(crate) differing_master: Option<String>,
     /// Those of `differing` that were sent a whole base, but have not acknowledged it.
     sent_base: BTreeSet<String>,
@@ -226,6 +226,10 @@ impl Registry {
         Some((link.id, *link.limit.insert(link.sent.max(from))))
     }
 
+    pub(super) fn expel(&mut self, address: &str) {
+        self.expelled.extend(self.links.get(address).map(|link| link.id));
+    }
+
     /// Stops every link at `limit`, including a later one.
     pub(super) fn stop_at(&mut self, limit: Offset) {
         self.limit = Some(limit);
@@ -251,11 +255,6 @@ impl Registry {
             let offsets = (link.acked, link.sent);
             self.breaks.record(address, offsets, now);
         }
-    }
-
-    /// Records that the server at `address` equals the journal again.
-    pub(crate) fn forget_differing(&mut self, address: &str) {
-        self.differing.remove(address);
     }
 
     /// Returns the offset at which connection `id` is held.
@@ -291,6 +290,7 @@ impl Registry {
                 // The replica has loaded its base, so its old data is gone.
                 link.state = LinkState::CatchingUp;
                 self.reloads.finish(address, id);
+                self.differing_master.take_if(|master| master == address);
                 self.differing.remove(address);
                 self.sent_base.remove(address);
                 if !self.expelled.contains(&id) {
@@ -314,7 +314,10 @@ impl Registry {
 
     /// Whether the replica at `address` must get a base, whatever offset it claims.
     pub(crate) fn needs_base(&self, address: &str) -> bool {
-        self.is_differing(address) || self.reloading.as_deref() == Some(address)
+        self.is_differing(address)
+            || [&self.reloading, &self.differing_master]
+                .iter()
+                .any(|it| it.as_deref() == Some(address))
     }
 
     /// Records that the replica at `address` differs from the journal. Its link must close, and its next sync must be a full sync.

@@ -155,6 +155,12 @@ impl Shared {
         self.differing.send_replace(());
     }
 
+    /// Closes the link of the replica at `address`, if it has one.
+    pub(crate) fn expel(&self, address: &str) {
+        self.registry().expel(address);
+        self.differing.send_replace(());
+    }
+
     /// Closes the link of the replica at `address`, and gives that replica a full sync.
     pub(crate) fn reload(&self, address: &str) {
         self.registry().reload(address);

@@ -78,10 +78,7 @@ impl Case {
     async fn begin(fault: Fault, mode: Mode) -> Case {
         let nodes = NodeSet::start("--editlog-bytes 4MiB --reserve-bytes 8MiB").await;
         let options = CellOptions::default().server((fault.server)());
-        let options = options.flags(
-            "server",
-            "--maxmemory 256mb --enable-debug-command yes --crash-memcheck-enabled no",
-        );
+        let options = options.flags("server", "--maxmemory 256mb --enable-debug-command yes");
         let mut deployment = Deployment::prepare(
             nodes,
             mode,

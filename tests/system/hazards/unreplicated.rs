@@ -256,20 +256,40 @@ async fn h36_the_master_of_three_cells_is_compared_and_keeps_its_values() {
 #[tokio::test]
 async fn h36_no_failover_discards_the_values_of_a_master_without_a_saved_file() {
     for is_noticed in [false, true] {
-        let cells = Cells::start(2, &on_path(REDIS_SERVER), |cell| {
+        let mut cells = Cells::start(2, &on_path(REDIS_SERVER), |cell| {
             cell.server.add_flags(DEBUGGABLE);
             let dir = cell.dir().display().to_string();
             cell.proxy.set_flag("--aside-dir", dir);
         })
         .await;
         cells.compact().await;
-        let former = cells.roles().await.0;
+        let port = cells.roles().await.0.port;
+        let former = cells.all.iter().position(|cell| cell.port == port).unwrap();
         exec(&mut cells.client().await, ("EVAL", CREATE, 0)).await;
         if is_noticed {
             cells.compact().await;
             let verdict = wait_for_problem(&cells, "master_differs", r#"key \"k\" of database 0"#).await;
-            assert_contains(&verdict, &["`redoubt failover`"]);
+            assert!(
+                verdict.contains("`redoubt failover`") && !verdict.contains("replica_differs"),
+                "{verdict}"
+            );
+            // The next process has never fed that server.
+            cells.all[former].replay.restart().await;
+            let found = || {
+                cells.all[former]
+                    .replay
+                    .log()
+                    .matches("differs from the journal")
+                    .count()
+            };
+            let before = found();
+            eventually("the next comparison", SOON, || async {
+                ensure(found() > before, "it is late")
+            })
+            .await;
+            wait_for_problem(&cells, "master_differs", "not in the journal").await;
         }
+        let former = &cells.all[former];
         cells.nodes.run(&["failover"]).await;
         if !is_noticed {
             cells.wait_for_offers(1, None).await;

@@ -186,6 +186,8 @@ spec:
             - "0"
             - --repl-diskless-load
             - on-empty-db
+            - --crash-memcheck-enabled
+            - "no"
             - --dir
             - /data
             {{- if .Values.cells.passwordSecret }}

@@ -171,6 +171,13 @@ impl Compaction<'_> {
     /// Makes a base at the tail, without the commands that fail.
     pub(super) async fn skip_failed_commands(&self) -> Result<RepairResult, CompactionError> {
         let (journal, mut scratch, program) = self.start_scratch_server().await?;
+        // The leader refuses this order only while the master's proxy runs.
+        if let Some(master) = servers(self.shared).master()
+            && let Ok(state) = inspect(self.shared, self.config, &master).await
+            && state.master_replid == Some(journal.lineage.last().replid)
+        {
+            return Err(CompactionError::MasterLives(master.address));
+        }
         self.check_memory(&journal).await?;
         let (tail, mut result) = (journal.position.tail, RepairResult::default());
         if let Some(error) = CompactionError::one_way(&program, &journal) {

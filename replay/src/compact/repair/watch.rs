@@ -63,7 +63,7 @@ pub(in crate::compact) async fn run(compactor: &Compactor) {
     while compactor.shared.client.cluster().is_none() {
         env.sleep(TICK).await;
     }
-    let mut had_fault = compactor.had_fault();
+    compactor.load_fault();
     watch.compare_at = watch.next_comparison(compactor.compare_every.min(COMPARISON_DELAY_MAX));
     loop {
         env.sleep(TICK).await;
@@ -72,10 +72,8 @@ pub(in crate::compact) async fn run(compactor: &Compactor) {
         {
             compactor.change_findings(|findings| findings.forget_outdated(&journal));
         }
-        if had_fault && servers(&compactor.shared).master().is_some() {
-            had_fault = false;
-            compactor.change_findings(|findings| findings.needs_comparison = true);
-        }
+        // A former master may have reloaded.
+        compactor.store_fault();
         if compactor.findings().failure.is_none() {
             watch.search_if_suspected().await;
             watch.compare_if_due().await;
@@ -216,10 +214,17 @@ impl Watch<'_> {
         is_due |= self.retry_at.take_if(|at| env.now() >= *at).is_some()
             && (findings.needs_comparison || is_own_master);
         // A standby is compared at each compaction. The leader lists no master during an election.
-        if servers(&compactor.shared).own_standby().is_some() {
-            compactor.change_findings(|findings| findings.uncompared = None);
+        if let Some(standby) = servers(&compactor.shared).own_standby() {
+            // Another replay feeds a former master at any other address.
+            let is_foreign = |master: &mut String| !standby.own_links.contains(master);
+            compactor.shared.registry().differing_master.take_if(is_foreign);
+            let reaches_master = servers(&compactor.shared).master().is_some();
+            compactor.change_findings(|findings| {
+                findings.uncompared = None;
+                findings.needs_comparison &= reaches_master;
+            });
         }
-        if !is_due {
+        if !is_due || servers(&compactor.shared).master().is_none() {
             return;
         }
         let compared = async {

@@ -10,6 +10,9 @@ use redoubt_rdb::KeyName;
 use redoubt_types::Db;
 use std::sync::Arc;
 
+/// The keys of one pipeline. Other clients may wait for all of them.
+const BATCH_KEYS: usize = 32;
+
 /// Reads and writes one key in one step, so no concurrent write is lost. A master replicates no `DEL` of a key that it lacks. A number in a
 /// script is a double, which would round the latest expiry times beyond the range of `RESTORE`.
 const SCRIPT: &str = "#!lua flags=allow-oom
@@ -32,11 +35,20 @@ pub fn rewrite_keys<'a>(
 ) -> BoxFuture<'a, Result<(), GiveError>> {
     Box::pin(async move {
         let mut router = Router::connect(env, net, into).await?;
-        for (db, key) in keys {
-            let request = Request::about(key).and(&[b"EVAL", SCRIPT.as_bytes(), b"1", key]);
-            let what = format!("the script that rewrites key {}", KeyName::new(*db, key));
-            router.call(*db, request, &what).await?;
-            router.has_written = true;
+        let by_db = keys.chunk_by(|(one, _), (other, _)| one == other);
+        for batch in by_db.flat_map(|keys| keys.chunks(BATCH_KEYS)) {
+            let rewrite =
+                |(_, key): &(Db, Bytes)| Request::about(key).and(&[b"EVAL", SCRIPT.as_bytes(), b"1", key]);
+            let answers = router
+                .send(batch[0].0, &Vec::from_iter(batch.iter().map(rewrite)))
+                .await?;
+            for ((db, key), answer) in batch.iter().zip(&answers) {
+                router.check(
+                    answer,
+                    &format!("the script that rewrites key {}", KeyName::new(*db, key)),
+                )?;
+                router.has_written = true;
+            }
         }
         Ok(())
     })

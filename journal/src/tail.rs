@@ -14,6 +14,7 @@ use crate::budget::{Account, BufferCharge};
 use crate::copy::JournalCopy;
 use crate::raft::ProposeError;
 use crate::storage::{ReadError, RecordKind};
+use futures_util::FutureExt;
 use redoubt_types::limits::TAIL_MARK_EVERY;
 use redoubt_types::{BootTime, Chain, Lineage, LineageStep, Offset};
 use std::collections::VecDeque;
@@ -248,10 +249,25 @@ impl Cursor {
         read
     }
 
+    /// Reads the index. A page of it is built under a lock, and nothing polls the cursor of a stalled reader. So a task of its own does that,
+    /// or the stalled reader would stop all others.
+    async fn read_index(
+        &self,
+        entries_max: usize,
+    ) -> Result<Result<Vec<IndexEntry>, ReadError>, ProposeError> {
+        let (copy, seek) = (self.copy.clone(), self.seek);
+        let mut reading = Box::pin(async move { copy.index(seek, entries_max).await });
+        if let Some(read) = (&mut reading).now_or_never() {
+            return Ok(read);
+        }
+        let read = self.copy.env().spawn(reading).await;
+        read.ok_or_else(|| ProposeError::NotReady("the node is shutting down".into()))
+    }
+
     async fn read_next_entries(&mut self) -> Result<bool, TailError> {
         let is_tight = self.account.as_deref().is_some_and(Account::is_half_used);
         let divisor = if is_tight { TIGHT_DIVISOR } else { 1 };
-        let index_entries = self.copy.index(self.seek, READ_ENTRIES / divisor).await;
+        let index_entries = self.read_index(READ_ENTRIES / divisor).await?;
         let index_entries = index_entries.map_err(|source| TailError::Damaged { at: self.at, source })?;
         let (Some(first), Some(last)) = (index_entries.first(), index_entries.last()) else {
             return Ok(false);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 /// The flags of `redoubt repair-keys`.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("password_file", |it| it.requires(clap::builder::Resettable::Reset)))]
 pub(crate) struct RepairKeys {
     #[command(flatten)]
     pub(crate) journal: Journal,

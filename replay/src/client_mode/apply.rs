@@ -83,7 +83,7 @@ impl Follower {
 
     /// Writes a mark to the target. The mark says that the target differs from the journal at `place`, so that no later run continues with
     /// this target. If the mark can't be written, this function only logs an error.
-    async fn mark_broken(&self, place: &Place) {
+    pub(super) async fn mark_broken(&self, place: &Place) {
         let mut broken = self.own_position.clone();
         broken.stage = Stage::Broken;
         broken.place = place.clone();

@@ -27,6 +27,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+const REPAIR_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The pause between two attempts to reach the target.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// A new connection counts as idle if the journal has no batch for it within this time.
@@ -89,6 +90,8 @@ pub(crate) struct Follower {
     pub(crate) known_dbs: BTreeSet<Db>,
     /// The target's state before a batch whose outcome is unknown, and the number of consecutive attempts to apply that batch.
     pub(crate) uncertain_batch: Option<(TargetState, u32)>,
+    /// The offset of the journal's last repair when this process began.
+    repaired_at: Option<Offset>,
 }
 
 /// Applies the journal to the target for ever. If configured to stop at the tail, it returns the offset reached. The future may be dropped
@@ -170,7 +173,9 @@ async fn follow_for_ever(
         filter: config.filter.clone(),
         keys: CommandTable::default(),
     };
-    let follower = Follower {
+    let repaired_at = journal.base.and_then(|base| Some(base.repair()?.at));
+    let mut follower = Follower {
+        repaired_at,
         rate_limit: CommandRate::new(config.commands_per_second_max, env.now()),
         retry: env.retry(),
         env,
@@ -185,7 +190,34 @@ async fn follow_for_ever(
         known_dbs: BTreeSet::from([POSITION_DB]),
         uncertain_batch: None,
     };
-    follower.run().await
+    let watching = wait_for_repair(follower.env.clone(), follower.client.clone(), repaired_at);
+    let at = tokio::select! {
+        biased;
+        ended = follower.run() => return ended,
+        at = watching => at,
+    };
+    if follower.may_have_written || follower.last_read_position.is_some() {
+        follower.mark_broken(&follower.own_position.place).await;
+    }
+    Err(unfit(&follower.config.into, Unfollowable::Broken(at)))
+}
+
+/// Returns the offset of the next repair after the one at `known`. Its base may hold writes that the stream lacks (H36).
+async fn wait_for_repair(env: Env, client: Client, known: Option<Offset>) -> Offset {
+    loop {
+        env.sleep(REPAIR_CHECK_EVERY).await;
+        let base = client
+            .describe(RPC_DEADLINE)
+            .await
+            .ok()
+            .and_then(|journal| journal.base);
+        if let Some(repair) = base
+            .and_then(|base| base.repair())
+            .filter(|it| Some(it.at) > known)
+        {
+            return repair.at;
+        }
+    }
 }
 
 /// Waits until a mirror has every write that its source has acknowledged before this call.
@@ -206,7 +238,7 @@ async fn wait_for_mirror(env: &Env, client: &Client) {
 }
 
 impl Follower {
-    async fn run(mut self) -> Result<Offset, SinkError> {
+    async fn run(&mut self) -> Result<Offset, SinkError> {
         let mut last_logged = String::new();
         loop {
             let Err(reason) = self.run_connection(&mut last_logged).await;
@@ -263,6 +295,9 @@ impl Follower {
             }
             unloaded => self.load(&mut target, unloaded).await?,
         };
+        if let Some(at) = self.repaired_at.filter(|at| *at > place.offset) {
+            return Err(DisconnectReason::Unfit(Unfollowable::Broken(at)));
+        }
         tracing::info!(
             target = self.config.into.address(),
             offset = place.offset.get(),

@@ -214,9 +214,9 @@ pub enum Unfollowable {
     /// It is being detached.
     #[error("an earlier --let-go at offset {0} did not finish: run --let-go again")]
     LettingGo(Offset),
-    /// An effect failed on it.
+    /// An effect failed on it, or it lacks a repair of the journal.
     #[error(
-        "a command of the journal failed on it before offset {0}, so it differs from the journal: empty it, and start again"
+        "a command of the journal failed on it before offset {0}, or the journal was repaired there, so it differs from the journal: empty it, and start again"
     )]
     Broken(Offset),
     /// It holds a part of a base.

@@ -275,7 +275,7 @@ impl<'a> Compaction<'a> {
         // The scratch server lacks a later repair, so it would blame a server that is right.
         let repair_of = |journal: &Description| journal.base.as_ref().and_then(Base::repair);
         if repair_of(&self.compactor.describe().await?) != repair_of(&journal) {
-            return Err(CompactionError::Repaired);
+            return Err(CompactionError::BaseReplaced);
         }
         self.judge_servers(compared, &read, witness);
         self.compare(server, compared, live).await?;

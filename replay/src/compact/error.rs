@@ -32,8 +32,8 @@ pub(super) enum CompactionError {
     MemoryRanOut,
     #[error("the master has changed meanwhile: check `redoubt status`, and try again")]
     MasterChanged,
-    #[error("a repair has replaced the base meanwhile")]
-    Repaired,
+    #[error("the journal has got another base meanwhile")]
+    BaseReplaced,
     #[error(
         "the master {0} still runs, and has the results of the failed commands: start its proxy, and run `redoubt compact --from-master`"
     )]

@@ -323,6 +323,74 @@ async fn h36_no_failover_discards_the_values_of_a_master_without_a_saved_file() 
 }
 
 #[tokio::test]
+async fn h36_client_mode_gives_up_a_target_that_lacks_a_repair() {
+    let cells = Cells::start(1, &on_path(REDIS_SERVER), |_| {}).await;
+    let (mut client, dir) = (cells.client().await, tempfile::tempdir().unwrap());
+    let (target, log) = (redoubt_tests::Server::start(&[]).await, dir.path().join("log"));
+    let args = [
+        "--into",
+        &format!("redis://{}", target.address()),
+        "--endpoints",
+        &cells.nodes.endpoints(),
+    ];
+    let start = || redoubt_tests::Program::start("redoubt-replay", &args, &log);
+    let replay = start();
+    exec(&mut client, ("EVAL", CREATE, 0)).await;
+    run_commands(&mut client, "SET later 1").await;
+    wait_for_key(target.port, "later", true).await;
+    cells.nodes.run(&["compact", "--from-master"]).await;
+    assert!(!replay.wait_for_exit(SOON).await.success());
+    assert!(!start().wait_for_exit(SOON).await.success());
+    assert_eq!(
+        std::fs::read_to_string(&log)
+            .unwrap()
+            .matches("the journal was repaired")
+            .count()
+            .min(2),
+        2
+    );
+    exec(&mut target.connect().await, "FLUSHALL").await;
+    let _replay = start();
+    wait_for_key(target.port, "k", true).await;
+}
+
+#[tokio::test]
+async fn h36_repair_keys_logs_in_at_the_serving_cell() {
+    let (cells, dir) = (
+        Cells::start(1, &on_path(REDIS_SERVER), |_| {}).await,
+        tempfile::tempdir().unwrap(),
+    );
+    let (mut client, file) = (cells.client().await, dir.path().join("password"));
+    std::fs::write(&file, "secret").unwrap();
+    exec(&mut client, ("EVAL", CREATE, 0)).await;
+    run_commands(
+        &mut client,
+        "ACL SETUSER fixer on >secret ~* +info +select +eval +dump +pexpiretime +restore +set +del",
+    )
+    .await;
+    // The default user has no password, so the server refuses this one.
+    let (code, _, err) = run(
+        &cells,
+        &["repair-keys", "--password-file", file.to_str().unwrap()],
+    )
+    .await;
+    assert!(code == 1 && err.contains("AUTH"), "{err}");
+    let into = format!("redis://fixer@{}", cells.all[0].address());
+    let printed = run(
+        &cells,
+        &[
+            "repair-keys",
+            "--into",
+            &into,
+            "--password-file",
+            file.to_str().unwrap(),
+        ],
+    )
+    .await;
+    assert_contains(&succeeded(printed), &["rewritten keys: 1"]);
+}
+
+#[tokio::test]
 async fn h36_a_missing_name_is_not_taken_for_a_failed_command_and_is_never_skipped() {
     let cells = Cells::start(1, &on_path(REDIS_SERVER), |cell| {
         cell.server.add_flags("--rename-command INCR PLUS")

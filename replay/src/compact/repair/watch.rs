@@ -8,7 +8,7 @@ use crate::compact::servers::servers;
 use crate::config::TRIAL_DEADLINE;
 use crate::scratch::memory::wait_for_shortage;
 use redoubt_env::simulation;
-use redoubt_types::{BootTime, RunId};
+use redoubt_types::{Base, BootTime, RunId};
 use std::future::pending;
 use std::time::Duration;
 
@@ -81,6 +81,21 @@ pub(in crate::compact) async fn run(compactor: &Compactor) {
     }
 }
 
+/// Waits until the journal has a base with another `property`.
+async fn wait_for_other<T: PartialEq>(compactor: &Compactor, property: impl Fn(&Base) -> Option<T>) {
+    let mut first = None;
+    loop {
+        if let Ok(journal) = compactor.describe().await {
+            let current = journal.base.as_ref().and_then(&property);
+            if first.as_ref().is_some_and(|first| *first != current) {
+                return;
+            }
+            first = Some(current);
+        }
+        compactor.shared.env.sleep(TICK).await;
+    }
+}
+
 impl Watch<'_> {
     /// Returns the first regular time of a comparison that is at least `delay` away. The times follow the wall clock, so restarts don't
     /// postpone a comparison for ever. They differ between journals, so that the masters of a host don't fork together.
@@ -126,6 +141,8 @@ impl Watch<'_> {
         let searched = tokio::select! {
             biased;
             searched = searching => searched,
+            // The nodes may now trim the stream that the scratch server needs.
+            () = wait_for_other(compactor, |base| Some(base.name)) => Err(CompactionError::BaseReplaced),
             // The replica may be loading its data again.
             () = wait_for_shortage(env), if !simulation::is_active() => Err(CompactionError::MemoryRanOut),
             never = async {
@@ -145,6 +162,9 @@ impl Watch<'_> {
                 return show(
                     "this host lacks the memory to name it, which `redoubt export` does on another host",
                 );
+            }
+            Err(CompactionError::BaseReplaced) => {
+                return compactor.change_findings(|findings| findings.suspicion = None);
             }
             // An election may have interrupted the search.
             Err(error) if error.remedy(None).is_none() => return,
@@ -231,7 +251,12 @@ impl Watch<'_> {
             let _turn = compactor.turn.lock().await;
             Compaction::new(compactor, &drop).compare_master().await
         };
-        let Err(error) = compared.await else { return };
+        let compared = tokio::select! {
+            biased;
+            compared = compared => compared,
+            () = wait_for_other(compactor, Base::repair) => Err(CompactionError::BaseReplaced),
+        };
+        let Err(error) = compared else { return };
         tracing::warn!(
             "the master is not compared with the journal: {}",
             compactor.explain(&error)

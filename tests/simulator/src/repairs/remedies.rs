@@ -60,7 +60,7 @@ pub(crate) async fn follow_remedies(cluster: &'static Cluster, number: usize, se
 /// Starts a standby's server empty, if `message` says that it has skipped a command that a repair has mended since.
 fn restart_if_named(cluster: &Cluster, journal: &Journal, message: &str) {
     let is_named = |cell: &&Cell| {
-        message.contains(&format!("{} can't", cell.name)) && message.contains("failed on the server")
+        message.starts_with(&format!("Cell {} ", cell.name)) && message.contains("failed on the server")
     };
     let is_settled = |cell: &&Cell| clock::now() > cell.server.started_at.get() + GONE_AFTER;
     let has_repair = ["the master makes a base", "a base skips a failed command"]

@@ -348,7 +348,10 @@ async fn a_failed_compaction_reports_its_reason() {
     wait_until_following(journal, &replica, tail).await;
     journal.set_server("redis 7.0.15, 2 databases");
     let why = fixture.compact().await.unwrap_err();
-    assert!(why.contains("commands of the journal failed"), "{why}");
+    assert!(
+        why.contains("lacks a module, a database or the new name of a renamed command for SELECT"),
+        "{why}"
+    );
     journal.set_server("redis 7.0.15, 16 databases");
     fixture.compact().await.unwrap();
     let why = fixture.compact().await.unwrap_err();

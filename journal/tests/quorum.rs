@@ -9,8 +9,9 @@ use redoubt_journal::config::NodeConfig;
 use redoubt_journal::copy::JournalCopy;
 use redoubt_journal::raft::CheckpointEvery;
 use redoubt_journal::storage::{ClusterMembershipSeed, SeedMember};
+use redoubt_journal::tail::{Cursor, TailEvent};
 use redoubt_proto::v1::{self, Reason};
-use redoubt_types::Chain;
+use redoubt_types::{Chain, Offset};
 use std::time::Duration;
 
 const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";
@@ -49,6 +50,34 @@ async fn appends_are_admitted_once_and_served_by_every_node() {
     assert_eq!(grant.position.unwrap().tail, expected.len() as u64);
     trio.assert_all_serve(&expected).await;
     trio.stop_all().await;
+}
+
+/// A node does not poll the cursor of a reader whose window is full.
+#[tokio::test]
+async fn a_stalled_reader_of_old_entries_stops_no_other_reader() {
+    let mut trio = Trio::start().await;
+    let ((leader, _), mut chain) = (trio.acquire(7).await, Chain::EMPTY);
+    for number in 0..50 {
+        let request = append(1, REPLID, number * SET.len() as u64, chain, SET);
+        send_one(&trio.nodes[leader], request).await.unwrap();
+        chain = chain.extend(SET);
+    }
+    trio.stop_all().await;
+    let config = node_config(
+        &format!("n{leader}"),
+        &trio.nodes[leader].address,
+        trio.dirs[leader].path(),
+    );
+    let node = JournalCopy::open(Env::real(), config).await.unwrap();
+    let open = async || Cursor::open(node.clone(), Offset::ZERO, true).await.unwrap().0;
+    let (mut stalled, mut other) = (open().await, open().await);
+    let mut waiting = std::pin::pin!(stalled.next());
+    assert!(
+        futures_util::poll!(waiting.as_mut()).is_pending(),
+        "the index is in memory"
+    );
+    let event = tokio::time::timeout(Duration::from_secs(10), other.next()).await;
+    assert!(matches!(event, Ok(Ok(TailEvent::Entry(..)))));
 }
 
 #[tokio::test]

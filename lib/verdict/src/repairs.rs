@@ -1,11 +1,11 @@
-//! Puts a command that fails on replicas before the problems that it causes. Their usual remedies would restart servers, and the master
-//! has the only copy of that command's result (H36).
+//! Puts a command that fails on replicas, or a master that differs, before the problems that it causes. Their usual remedies would restart
+//! or replace the master, which has the only copy of a write (H36).
 
 use crate::{Facts, Kind, Problem};
 
 pub(crate) fn put_first(facts: &Facts<'_>, problems: &mut Vec<Problem>) {
     let Some(first) = problems.iter().position(|it| it.kind == Kind::FailedCommand) else {
-        return;
+        return put_differing_master_first(problems);
     };
     let mut failed = problems.remove(first);
     let mut regions = facts.statuses().filter_map(|node| facts.region_of(node));
@@ -32,4 +32,20 @@ pub(crate) fn put_first(facts: &Facts<'_>, problems: &mut Vec<Problem>) {
         );
     }
     problems.insert(0, failed);
+}
+
+/// The master may also be listed as a replica that differs.
+fn put_differing_master_first(problems: &mut [Problem]) {
+    let Some(master) = problems.iter().position(|it| it.kind == Kind::MasterDiffers) else {
+        return;
+    };
+    if let Some(replica) = problems[..master]
+        .iter()
+        .position(|it| it.kind == Kind::ReplicaDiffers)
+    {
+        problems[replica..=master].rotate_right(1);
+    }
+    for problem in problems.iter_mut().filter(|it| it.kind == Kind::ReplicaDiffers) {
+        problem.remedy = format!("Mend the master's difference first. {}", problem.remedy);
+    }
 }

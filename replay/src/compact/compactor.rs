@@ -147,10 +147,7 @@ impl Compactor {
     /// Records that the master equals the journal.
     pub(super) fn record_match(&self) {
         if let Some(master) = servers(&self.shared).master() {
-            self.shared
-                .registry()
-                .differing_master
-                .take_if(|it| *it == master.address);
+            self.shared.registry().forget_differing(&master.address);
         }
         self.change_findings(Findings::settle);
         self.notes.ask_for_comparison(false);

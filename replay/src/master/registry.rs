@@ -226,6 +226,12 @@ impl Registry {
         Some((link.id, *link.limit.insert(link.sent.max(from))))
     }
 
+    /// Records that the master at `address` equals the journal again.
+    pub(crate) fn forget_differing(&mut self, address: &str) {
+        self.differing.remove(address);
+        self.differing_master.take_if(|master| master == address);
+    }
+
     pub(super) fn expel(&mut self, address: &str) {
         self.expelled.extend(self.links.get(address).map(|link| link.id));
     }

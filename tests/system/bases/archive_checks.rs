@@ -242,7 +242,7 @@ async fn a_drill_fails_if_a_command_does_not_replay_and_a_compaction_mends_that(
     );
     let (code, _, err) = drill(&lacking).await;
     assert!(
-        code == 1 && err.contains("1 commands of the journal failed"),
+        code == 1 && err.contains("the new name of a renamed command for SET at offset"),
         "{code}: {err}"
     );
 

@@ -171,7 +171,14 @@ async fn h19_a_writable_standby_supplies_no_base_although_its_witness_is_qualifi
         ("SETRANGE", "visitors", 8, &7_u64.to_le_bytes()[..]),
     )
     .await;
-    assert_eq!(cells.compact().await, Maker::Scratch);
+    // The other replay may compact until its next offer has told the leader of its replicas.
+    eventually("a base from a scratch server", Duration::from_secs(5), || async {
+        ensure(
+            cells.compact().await == Maker::Scratch,
+            "a standby has made the base",
+        )
+    })
+    .await;
     let loaded = cells.roles().await.0.start_replica().await;
     wait_for_key(&loaded.connect().await, "visitors", SOON).await;
     let expected: u64 = query(&mut cells.client().await, ("PFCOUNT", "visitors")).await;

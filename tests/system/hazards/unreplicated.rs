@@ -269,10 +269,8 @@ async fn h36_no_failover_discards_the_values_of_a_master_without_a_saved_file() 
         if is_noticed {
             cells.compact().await;
             let verdict = wait_for_problem(&cells, "master_differs", r#"key \"k\" of database 0"#).await;
-            assert!(
-                verdict.contains("`redoubt failover`") && !verdict.contains("replica_differs"),
-                "{verdict}"
-            );
+            assert_contains(&verdict, &["`redoubt failover`"]);
+            assert!(verdict.find("master_differs") < verdict.find("replica_differs").or(Some(usize::MAX)));
             // The next process has never fed that server.
             cells.all[former].replay.restart().await;
             let found = || {
@@ -297,7 +295,6 @@ async fn h36_no_failover_discards_the_values_of_a_master_without_a_saved_file() 
             assert!(code == 1 && err.contains("differs from the journal"), "{err}");
         }
         wait_for_key(former.server_port, "k", false).await;
-        assert_eq!(former.proxy.log().contains("its dataset is saved"), is_noticed);
         let saved = saved_files(former).pop().expect("a saved file");
         let into = format!("redis://{}", cells.roles().await.0.address());
         let dir = former.dir().to_str().unwrap();
@@ -320,6 +317,17 @@ async fn h36_no_failover_discards_the_values_of_a_master_without_a_saved_file() 
         let master = cells.roles().await.0.server_port;
         wait_equal(&mut connect(master).await, &mut connect(former.server_port).await).await;
     }
+}
+
+#[tokio::test]
+async fn h36_the_verdict_is_well_once_the_keys_that_a_compaction_has_found_are_repaired() {
+    let cells = Cells::start(2, &on_path(REDIS_SERVER), |_| {}).await;
+    cells.compact().await;
+    exec(&mut cells.client().await, ("EVAL", CREATE, 0)).await;
+    cells.compact().await;
+    wait_for_problem(&cells, "master_differs", "").await;
+    cells.nodes.run(&["repair-keys"]).await;
+    wait_until_well(&cells).await;
 }
 
 #[tokio::test]

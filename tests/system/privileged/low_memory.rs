@@ -2,9 +2,10 @@
 
 use crate::support::cells::{Cells, Maker};
 use redoubt_tests::{
-    CellProcesses, DEBUGGABLE, Process, REDIS_SERVER, assert_contains, binary, exec, on_path, redoubt,
-    write_all_types,
+    CellProcesses, DEBUGGABLE, Process, REDIS_SERVER, assert_contains, binary, connect, ensure, eventually,
+    exec, info_field, on_path, redoubt, write_all_types,
 };
+use std::time::Duration;
 
 fn fill_the_memory(cell: &mut CellProcesses) {
     let file = cell.dir().join("meminfo");
@@ -44,4 +45,29 @@ async fn a_single_cell_names_the_memory_that_its_compaction_lacks() {
         "Free that memory on the replay's host",
     ];
     assert_contains(&err, &parts);
+}
+
+#[tokio::test]
+async fn h36_the_verdict_says_that_the_master_is_not_compared_for_lack_of_memory() {
+    let cells = Cells::start(1, &on_path(REDIS_SERVER), |cell| {
+        cell.replay.set_flag("--compare-master-every", "1s");
+        fill_the_memory(cell);
+    })
+    .await;
+    exec(&mut cells.client().await, ("SET", "large", "v".repeat(5 << 20))).await;
+    let mut server = connect(cells.all[0].server_port).await;
+    eventually("the warning", Duration::from_secs(10), || async {
+        let (_, verdict, _) = redoubt(&["health", "--endpoints", &cells.nodes.endpoints()]).await;
+        ensure(
+            verdict.contains("the master is not compared with the journal: a scratch server needs"),
+            verdict,
+        )
+    })
+    .await;
+    let forks = info_field(&mut server, "stats", "total_forks").await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(info_field(&mut server, "stats", "total_forks").await, forks);
+
+    // The remedy for a fault needs no copy.
+    cells.nodes.run(&["compact", "--from-master"]).await;
 }

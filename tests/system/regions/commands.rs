@@ -172,6 +172,9 @@ async fn a_removed_mirror_serves_by_itself_only_under_another_master_name() {
     b.kill("node").await;
     b.start_ended();
     assert_refused(&b, "mirror promote --accept-loss", "another --sentinel-master").await;
+    // The refusal needs only the first cell's report, and that cell's name must not be the one name below.
+    b.wait_for("both names", |status| status.own.master_name_crcs.len() == 2)
+        .await;
     b.kill("proxy-0").await;
     b.wait_for("one name", |status| status.own.master_name_crcs.len() == 1)
         .await;

@@ -48,6 +48,9 @@ pub(crate) fn skip_with_consent(failed: &FailedCommands) -> Result<(), String> {
     })
 }
 
+/// A feed without progress asks this often whether the journal still has its bytes.
+const TRIM_CHECK_EVERY: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// The progress of a server that is fed up to an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
@@ -153,6 +156,19 @@ impl Feed {
         Ok((replid, Some(failed)))
     }
 
+    /// Fails if a link has failed, and the journal no longer has the bytes after `fed`. No further link can succeed then.
+    async fn check_not_trimmed(&self, fed: Offset) -> Result<(), ServerError> {
+        let needed = fed.max(self.base.as_ref().map_or(Offset::ZERO, Base::at));
+        let trouble = self.shared.registry().last_error.clone();
+        if let Some(trouble) = trouble
+            && (self.shared.client.bases().await).is_ok_and(|(_, beginning)| beginning > needed)
+        {
+            let why = format!("the journal has trimmed offset {needed} meanwhile, so try again: {trouble}");
+            return Err(ServerError::Unexpected(why));
+        }
+        Ok(())
+    }
+
     /// Waits until `server` has reached `goal`. `observe` receives its offsets on the way, each with its number of failed commands.
     async fn wait_for(
         &self,
@@ -162,7 +178,7 @@ impl Feed {
     ) -> Result<ReplId, ServerError> {
         let env = &self.shared.env;
         let (mut fed, mut progressed_at, mut polls) = (Offset::ZERO, env.now(), 0);
-        let began = progressed_at;
+        let (began, mut asked_at) = (progressed_at, progressed_at);
         loop {
             polls += 1;
             if polls > QUICK_POLLS {
@@ -192,6 +208,10 @@ impl Feed {
             // link that sends the base then closes.
             if replication.sync_in_progress && full_syncs <= FEED_FULL_SYNCS_MAX {
                 progressed_at = env.now();
+            }
+            if env.now().since(progressed_at.max(asked_at)) > TRIM_CHECK_EVERY {
+                asked_at = env.now();
+                self.check_not_trimmed(fed).await?;
             }
             if env.now().since(progressed_at) > FEED_STALL_MAX {
                 let link = if replication.link_up { "up" } else { "down" };

@@ -3,11 +3,11 @@
 
 use super::candidates::Candidate;
 use super::compactor::Compactor;
-use super::error::CompactionError;
+use super::error::{CompactionError, Shortage};
 use super::evidence::{Content, Evidence, Finding, Stamp};
 use super::inspect::inspect;
 use super::live_replica::LiveDataset;
-use super::memory::Shortage;
+
 use super::pair::{AskedWitness, NoPair, Pair};
 use crate::config::{COMMIT_DEADLINE, COMPACTION_CONFIRM_DEADLINE, CompactionConfig};
 use crate::master::Shared;

@@ -1,7 +1,6 @@
 //! Defines the failures of a compaction.
 
 use super::live_replica::LiveError;
-use super::memory::Shortage;
 use crate::scratch::{ScratchError, ServerProgram};
 use crate::source::HistoryError;
 use redoubt_client::{ClientError, Description, NoMajority, WriterError};
@@ -111,6 +110,13 @@ pub(super) enum CompactionError {
     NoMajority(#[from] NoMajority),
     #[error("can't commit the new base to the journal: {0}")]
     Commit(WriterError),
+}
+
+/// The memory that a scratch server needs, and the smaller amount that is free.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shortage {
+    pub(super) needed: u64,
+    pub(super) free: u64,
 }
 
 impl CompactionError {

@@ -50,12 +50,13 @@ impl Findings {
         (self.difference, self.uncompared, self.needs_comparison) = (None, None, false);
     }
 
-    /// Forgets a failure before the base of `journal`, and the difference of a former master.
+    /// Forgets a failure before the base of `journal`, and a difference of a former master or from before a repair.
     pub(super) fn forget_outdated(&mut self, journal: &Description) {
         let base = journal.base.as_ref().map(Base::at);
         self.failure.take_if(|(at, _)| Some(*at) < base);
+        let repaired_at = journal.base.as_ref().and_then(Base::repair).map(|it| it.at);
         self.difference
-            .take_if(|it| it.replid != journal.lineage.last().replid);
+            .take_if(|it| it.replid != journal.lineage.last().replid || Some(it.at) <= repaired_at);
     }
 
     pub(super) fn warnings(&self) -> Vec<Warning> {

@@ -1,7 +1,7 @@
 //! Checks that a scratch server would fit into this host's memory. If it would not, a full sync can qualify the standby instead.
 
 use super::compactor::Compactor;
-use super::error::CompactionError;
+use super::error::{CompactionError, Shortage};
 use super::inspect::inspect;
 use super::servers::servers;
 use crate::config::{CATCH_UP_POLL_EVERY, LIVE_REPLICA_WAIT, RELOAD_DEADLINE, RELOAD_PAUSE};
@@ -11,13 +11,6 @@ use redoubt_env::simulation;
 
 /// A server needs at least this much memory for a key, beyond the key's bytes in an RDB.
 const KEY_BYTES_MIN: u64 = 40;
-
-/// The memory that a scratch server needs, and the smaller amount that is free.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Shortage {
-    pub(super) needed: u64,
-    pub(super) free: u64,
-}
 
 impl Compactor {
     /// Returns the shortage, if a copy of the dataset does not fit. The base gives the dataset's size if no live server does.

@@ -52,8 +52,9 @@ impl Compaction<'_> {
         if master.committed < live.at {
             return Err(CompactionError::Uncommitted);
         }
+        let base = self.base_before(live.at, &journal).await;
         let saved = scratch
-            .save_at(client, (journal.base, live.at), OnFailure::Refuse, self.progress)
+            .save_at(client, (base, live.at), OnFailure::Refuse, self.progress)
             .await?;
         let content = scratch.finish(&saved, self.progress).await?;
         let mut result = RepairResult::default();
@@ -76,6 +77,18 @@ impl Compaction<'_> {
         self.compactor
             .record_difference(&master.server, live, Some(detail));
         Ok(result)
+    }
+
+    /// Returns the newest base up to the offset `at`. Other replays go on compacting, so the nodes may have removed the base of `journal`.
+    async fn base_before(&self, at: Offset, journal: &Description) -> Option<Base> {
+        let (mut bases, _) = self.shared.client.bases().await.unwrap_or_default();
+        // A node may hold the base of a repair that was never committed.
+        bases.retain(|base| base.repair() == journal.base.as_ref().and_then(Base::repair));
+        bases.extend(journal.base.clone());
+        bases
+            .into_iter()
+            .filter(|base| base.at() <= at)
+            .max_by_key(Base::at)
     }
 
     /// Makes the master's dataset the base.
@@ -142,7 +155,13 @@ impl Compaction<'_> {
         scratch: &mut Scratch,
         journal: &Description,
     ) -> Result<Vec<String>, CompactionError> {
-        let (live, span) = (&master.live, (journal.base.clone(), master.committed));
+        let (live, span) = (
+            &master.live,
+            (
+                self.base_before(master.committed, journal).await,
+                master.committed,
+            ),
+        );
         let saved = scratch
             .save_at(&self.shared.client, span, OnFailure::Skip, self.progress)
             .await?;

@@ -67,8 +67,8 @@ async fn h23_a_login_without_a_reply_does_not_stop_the_next_command() {
     // The server omits the error if it has not sent the reply to `INFO` yet.
     let commands = format!("INFO none|AUTH app wrong|{FAILING_BITFIELD}");
     send(&mut client, &commands).await;
-    let mut server = lab.cluster.connect("master-1").await;
-    wait_for_key(&mut server, "k", SOON).await;
+    let server = lab.cluster.connect("master-1").await;
+    wait_for_key(&server, "k", SOON).await;
 }
 
 #[tokio::test]

@@ -71,13 +71,21 @@ async fn a_stalled_reader_of_old_entries_stops_no_other_reader() {
     let node = JournalCopy::open(Env::real(), config).await.unwrap();
     let open = async || Cursor::open(node.clone(), Offset::ZERO, true).await.unwrap().0;
     let (mut stalled, mut other) = (open().await, open().await);
-    let mut waiting = std::pin::pin!(stalled.next());
-    assert!(
-        futures_util::poll!(waiting.as_mut()).is_pending(),
-        "the index is in memory"
-    );
-    let event = tokio::time::timeout(Duration::from_secs(10), other.next()).await;
-    assert!(matches!(event, Ok(Ok(TailEvent::Entry(..)))));
+    // The thread that reads the files may answer before the cursor waits for it. So stall at the first read that does wait.
+    let _waiting = loop {
+        let mut next = Box::pin(stalled.next());
+        if futures_util::poll!(next.as_mut()).is_pending() {
+            break next;
+        }
+    };
+    let mut entries = 0;
+    let read_all = async {
+        while let TailEvent::Entry(..) = other.next().await.unwrap() {
+            entries += 1;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), read_all).await.unwrap();
+    assert!(entries > 16, "{entries} entries fit into the live index");
 }
 
 #[tokio::test]

@@ -14,6 +14,7 @@ mod large_writes;
 mod memory;
 mod real_clients;
 mod redis_crate;
+mod refused_multi;
 mod round_trip;
 mod same_as_master;
 mod same_as_redis;

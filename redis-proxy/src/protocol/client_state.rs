@@ -7,6 +7,7 @@ use super::client_names::{ClientNames, Name};
 use super::identity::{Credentials, Identity};
 use super::login::{Step, steps};
 use super::resp_version::Protocol;
+use super::transaction::{Phase, TransactionState};
 use bytes::Bytes;
 use redoubt_env::planted;
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
@@ -15,7 +16,7 @@ use redoubt_types::limits::IDENTITY_CHANGES_MAX;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// The most unanswered changes, including those of transactions. A client with more has an incomplete record.
+/// The most unanswered changes, including those of `WATCH`. A client with more has an incomplete record.
 const PENDING_MAX: usize = 4096;
 /// A command that no server knows. It aborts a transaction.
 const ABORT: &[u8] = b"*1\r\n$14\r\nREDOUBT-ABORTS\r\n";
@@ -93,9 +94,6 @@ enum Change {
     Hello(Protocol, Option<Credentials>, Option<Name>),
     Name(Name),
     ReadOnly(bool),
-    Multi,
-    Exec,
-    Discard,
     Watch,
     Unwatch,
     Reset,
@@ -107,9 +105,6 @@ impl Change {
     fn of(head: &RequestHead, is_exact: bool) -> Option<Self> {
         let is = |word| head.is(0, word);
         Some(match steps(head)[..] {
-            [] if is("multi") => Change::Multi,
-            [] if is("exec") => Change::Exec,
-            [] if is("discard") => Change::Discard,
             [] if is("watch") => Change::Watch,
             [] if is("unwatch") => Change::Unwatch,
             [] if is("reset") => Change::Reset,
@@ -141,9 +136,8 @@ impl Change {
         Change::Hello(protocol, login, name)
     }
 
-    fn concerns_transaction(&self) -> bool {
-        use Change::*;
-        matches!(self, Multi | Exec | Discard | Watch | Unwatch)
+    fn concerns_watch(&self) -> bool {
+        matches!(self, Change::Watch | Change::Unwatch)
     }
 }
 
@@ -152,8 +146,9 @@ impl Change {
 pub(crate) struct ClientState {
     identity: Identity,
     names: ClientNames,
-    /// The commands since `MULTI`, while a transaction is open. Only [`ClientState::queue`] adds to them.
-    transaction: Option<Vec<Repeated>>,
+    transaction: TransactionState,
+    /// The commands of the open transaction. Only [`ClientState::queue`] adds to them.
+    queued: Vec<Repeated>,
     is_watching: bool,
     /// Whether the server has accepted a change that this record lacks.
     is_incomplete: bool,
@@ -180,32 +175,33 @@ impl ClientState {
 
     /// Records that command `number` was sent. `is_exact` says whether `head` holds all arguments as the server reads them.
     pub(crate) fn on_command(&mut self, number: u64, head: &RequestHead, is_exact: bool) {
+        self.is_incomplete |= !self.transaction.on_command(number, head);
         let Some(change) = Change::of(head, is_exact) else {
             return;
         };
-        let large_changes = self.pending.iter().filter(|(_, it)| !it.concerns_transaction());
-        let has_room = change.concerns_transaction() || large_changes.count() < IDENTITY_CHANGES_MAX;
+        let large_changes = self.pending.iter().filter(|(_, it)| !it.concerns_watch());
+        let has_room = change.concerns_watch() || large_changes.count() < IDENTITY_CHANGES_MAX;
         match has_room && self.pending.len() < PENDING_MAX {
             true => self.pending.push_back((number, change)),
             false => self.is_incomplete = true,
         }
     }
 
-    /// Adds command `number` to the open transaction, if there is one. Call this function before [`ClientState::on_reply`].
-    pub(crate) fn queue(&mut self, number: u64, bytes: Bytes, is_error: bool) {
-        let Some(queued) = &mut self.transaction else {
+    /// Adds a command to the open transaction, if there is one. Call this function before [`ClientState::on_reply`].
+    pub(crate) fn queue(&mut self, bytes: Bytes, is_error: bool) {
+        if !self.is_in_transaction() {
             return;
-        };
+        }
         // Only some servers abort a transaction because of these two commands. So the next server decides.
         let is_nested =
-            matches!(self.pending.front(), Some((it, Change::Multi | Change::Watch)) if *it == number);
-        let bytes = if is_error && !is_nested {
+            || RequestHead::first(&bytes, 1).is_some_and(|it| it.is(0, "multi") || it.is(0, "watch"));
+        let bytes = if is_error && !is_nested() {
             ABORT.into()
         } else {
             bytes
         };
-        if !is_error || queued.last().is_none_or(|last| last.bytes != bytes) {
-            queued.push(Repeated {
+        if !is_error || self.queued.last().is_none_or(|last| last.bytes != bytes) {
+            self.queued.push(Repeated {
                 bytes,
                 is_required: !is_error,
             });
@@ -219,26 +215,23 @@ impl ClientState {
         {
             self.apply(change, is_error);
         }
+        let was_open = self.is_in_transaction();
+        self.transaction.on_reply(number, is_error);
+        if was_open && !self.is_in_transaction() {
+            (self.queued, self.is_watching) = (Vec::new(), false);
+        }
     }
 
     fn apply(&mut self, change: Change, is_error: bool) {
         let in_transaction = self.is_in_transaction();
         match change {
-            // Even a refused `EXEC` ends the transaction.
-            Change::Exec if in_transaction => (self.transaction, self.is_watching) = (None, false),
             Change::Hello(_, Some(_), _) | Change::Unclear(true) if is_error => {
                 self.has_doubtful_login = true
             }
             _ if is_error => {}
-            Change::Discard => (self.transaction, self.is_watching) = (None, false),
-            Change::Reset => {
-                (self.identity, self.names) = Default::default();
-                (self.transaction, self.is_watching) = (None, false);
-            }
-            Change::Multi => self.transaction = Some(Vec::new()),
+            Change::Reset => (self.identity, self.names, self.is_watching) = Default::default(),
             Change::Watch => self.is_watching = true,
             Change::Unwatch => self.is_watching &= in_transaction,
-            Change::Exec => {}
             Change::Select(db) if db == self.identity.db => {}
             // The server has only queued the command, and may never run it.
             _ if in_transaction => self.is_incomplete = true,
@@ -260,24 +253,25 @@ impl ClientState {
         if let Some(head) = RequestHead::whole(command) {
             self.on_command(0, &head, true);
         }
-        self.queue(0, command.clone(), is_error);
+        self.queue(command.clone(), is_error);
         self.on_reply(0, is_error);
     }
 
     /// Forgets the commands that have no reply, because they did not run.
     pub(crate) fn forget_pending(&mut self) {
         self.pending.clear();
+        self.transaction.forget_unanswered();
     }
 
     /// Returns the identity that the server's connection has for certain. A change that waits for its reply makes it uncertain.
     pub(crate) fn identity(&self) -> Option<&Identity> {
-        let is_changing = self.pending.iter().any(|(_, it)| !it.concerns_transaction());
+        let is_changing = self.pending.iter().any(|(_, it)| !it.concerns_watch());
         (!self.is_incomplete && !self.has_doubtful_login && !is_changing).then_some(&self.identity)
     }
 
     /// Whether no transaction is open, and no change waits for its reply.
     pub(crate) fn is_settled(&self) -> bool {
-        self.transaction.is_none() && self.pending.is_empty()
+        self.transaction.is_settled() && self.pending.is_empty()
     }
 
     /// Returns the state, if the client has logged in or has left database 0, and has no open transaction.
@@ -293,6 +287,8 @@ impl ClientState {
 
     /// Returns the state without the database, for a connection that carries no data. A busy server would refuse `SELECT`.
     pub(crate) fn without_database(&self) -> Self {
+        let mut transaction = self.transaction.clone();
+        transaction.forget_unanswered();
         ClientState {
             identity: Identity {
                 db: 0,
@@ -300,7 +296,8 @@ impl ClientState {
                 ..self.identity.clone()
             },
             names: self.names.clone(),
-            transaction: self.transaction.clone(),
+            transaction,
+            queued: self.queued.clone(),
             pending: VecDeque::new(),
             ..*self
         }
@@ -310,8 +307,14 @@ impl ClientState {
         self.identity.protocol
     }
 
+    /// Whether a transaction was open at the last reply.
     pub(crate) fn is_in_transaction(&self) -> bool {
-        self.transaction.is_some()
+        self.transaction.is_open()
+    }
+
+    /// Returns the treatment that the server will give the client's next command.
+    pub(crate) fn phase(&self) -> Phase {
+        self.transaction.phase()
     }
 
     pub(crate) fn is_watching(&self) -> bool {
@@ -332,8 +335,8 @@ impl ClientState {
             first.remove(0);
         }
         let mut rounds = VecDeque::from([first]);
-        if let Some(queued) = &self.transaction {
-            rounds.extend([vec![Repeated::new(&[b"MULTI"], true)], queued.clone()]);
+        if self.is_in_transaction() {
+            rounds.extend([vec![Repeated::new(&[b"MULTI"], true)], self.queued.clone()]);
         }
         (!self.is_incomplete && !self.has_doubtful_login).then_some(rounds)
     }

@@ -9,7 +9,7 @@ fn after(commands: &[&str]) -> ClientState {
     }
     for (number, words) in (1..).zip(commands) {
         let is_error = words.starts_with('-');
-        state.queue(number, encoded(words.trim_start_matches('-')).into(), is_error);
+        state.queue(encoded(words.trim_start_matches('-')).into(), is_error);
         state.on_reply(number, is_error);
     }
     assert!(!format!("{state:?}").contains("pw"));

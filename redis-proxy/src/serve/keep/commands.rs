@@ -3,6 +3,7 @@
 //! A front has no server that it could ask, so the commands are listed here. A command that is missing from a list closes its client.
 
 use crate::protocol::command_kind::{has_uncountable_replies, is_any};
+use crate::protocol::transaction::Boundary;
 use bytes::Bytes;
 use redoubt_resp::command_table::is_known;
 use redoubt_resp::request::RequestHead;
@@ -78,7 +79,7 @@ pub(super) fn change_nothing(
     mut in_transaction: bool,
 ) -> bool {
     commands.all(|head| {
-        in_transaction &= !is_any(&head, 0, &["exec", "discard", "reset"]);
+        in_transaction &= matches!(Boundary::of(&head), None | Some(Boundary::Multi));
         in_transaction || is_any(&head, 0, HARMLESS) || PLAIN_READS.split(' ').any(|read| head.is(0, read))
     })
 }

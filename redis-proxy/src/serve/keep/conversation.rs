@@ -357,7 +357,7 @@ impl Conversation {
                     self.scripts.record(&command, &self.reply_start, in_transaction);
                     self.reply_start.clear();
                 }
-                self.state.queue(self.replies, command, is_error);
+                self.state.queue(command, is_error);
             }
             None => self.has_partial_transaction |= in_transaction,
         }

@@ -303,6 +303,13 @@ impl<'a> Connection<'a> {
 
     /// Runs a command of [`Class::State`].
     async fn change_state(&mut self, head: &RequestHead) -> io::Result<()> {
+        if head.is(0, "multi")
+            && self.transaction.is_none()
+            && let Some(refusal) = self.refusal_of_multi().await?
+        {
+            self.queries.client.reply(&refusal);
+            return Ok(());
+        }
         let client = &mut self.queries.client;
         let name = head.name().to_ascii_lowercase();
         let line = match (&name[..], self.transaction.take()) {

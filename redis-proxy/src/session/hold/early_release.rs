@@ -16,9 +16,10 @@
 //! This script has written a key, and the reply shows the script's author that the write happened. So the proxy also considers the command.
 //! Such an error proves that the command was not executed only if the command is built in and runs no script.
 //!
-//! Inside a transaction nothing is executed before EXEC, not even a script, so the replies before EXEC reveal nothing. Sending MULTI does
-//! not prove that a transaction has begun, because the user may lack the permission for MULTI. Only the reply to MULTI proves it.
+//! Inside a transaction nothing is executed before EXEC, not even a script, so the replies before EXEC reveal nothing. Only the reply to
+//! MULTI proves that a transaction has begun.
 
+use crate::protocol::transaction::{Boundary, TransactionState};
 use redoubt_env::planted;
 use redoubt_resp::command_table::CommandTable;
 use redoubt_resp::reply::Value;
@@ -91,19 +92,19 @@ impl ServerCommands {
     /// Returns the kind of this command.
     pub fn kind_of(&self, head: &RequestHead) -> RequestKind {
         let is = |word: &str| head.is(0, word);
-        match () {
-            () if is("multi") => RequestKind::Multi,
-            () if is("exec") => RequestKind::Exec,
-            () if is("discard") || is("reset") => RequestKind::Discard,
-            () if is("auth") || is("hello") || is("quit") || is("unwatch") || is("watch") => {
+        match Boundary::of(head) {
+            Some(Boundary::Multi) => RequestKind::Multi,
+            Some(Boundary::Exec) => RequestKind::Exec,
+            Some(Boundary::Discard) => RequestKind::Discard,
+            None if is("auth") || is("hello") || is("quit") || is("unwatch") || is("watch") => {
                 RequestKind::NoData
             }
-            () if kills_script(head) => RequestKind::NoData,
+            None if kills_script(head) => RequestKind::NoData,
             // Unlike the other `NoData` replies, the reply to `FUNCTION STATS` shows some data: information about the stored functions. So
             // `Replies` holds this reply back while a change to the functions is uncommitted.
-            () if is("function") && head.is(1, "stats") => RequestKind::NoData,
-            () if runs_script(head) => RequestKind::Anything,
-            () => match self.0.get(head.name()).filter(|command| !command.is_module) {
+            None if is("function") && head.is(1, "stats") => RequestKind::NoData,
+            None if runs_script(head) => RequestKind::Anything,
+            None => match self.0.get(head.name()).filter(|command| !command.is_module) {
                 Some(command) if command.is_readonly => RequestKind::Read,
                 Some(_) => RequestKind::Command,
                 None => RequestKind::Anything,
@@ -133,8 +134,7 @@ impl ReplyClass {
 #[derive(Debug, Default)]
 pub struct ExpectedReplies {
     pending: VecDeque<RequestKind>,
-    /// Whether the server has confirmed that a transaction is open.
-    in_multi: bool,
+    transaction: TransactionState,
     /// Whether replies can no longer be matched to commands.
     is_out_of_step: bool,
 }
@@ -157,7 +157,7 @@ impl ExpectedReplies {
 
     /// Records that the connection starts inside a transaction.
     pub fn begun_in_multi(&mut self) {
-        self.in_multi = true;
+        self.transaction.record(Boundary::Multi, false);
     }
 
     /// Classifies the next complete reply, which must not be a push.
@@ -185,34 +185,30 @@ impl ExpectedReplies {
         match kind {
             RequestKind::Exec => true,
             // Inside a transaction these commands are only queued.
-            RequestKind::Command | RequestKind::Anything => !self.in_multi,
+            RequestKind::Command | RequestKind::Anything => !self.transaction.is_open(),
             RequestKind::NoData | RequestKind::Read | RequestKind::Multi | RequestKind::Discard => false,
         }
     }
 
     fn reveals_nothing(&mut self, kind: RequestKind, reply: &[u8]) -> bool {
-        match kind {
+        let is_error = reply.starts_with(b"-");
+        let boundary = match kind {
             // `NOTBUSY` reveals that the script has ended, so it does not count as a reply that reveals nothing.
-            RequestKind::NoData => !reply.starts_with(b"-NOTBUSY"),
+            RequestKind::NoData => return !reply.starts_with(b"-NOTBUSY"),
             RequestKind::Read | RequestKind::Command | RequestKind::Anything => {
-                // A reply that is neither QUEUED nor an error means that no transaction is open. A renamed command may have ended it.
-                self.in_multi &= reply.starts_with(b"+QUEUED\r\n") || reply.starts_with(b"-");
-                self.in_multi || is_certain_refusal(kind, reply)
+                // A renamed command may have ended the transaction.
+                if !(is_error || reply.starts_with(b"+QUEUED\r\n")) || reply.starts_with(b"-EXECABORT") {
+                    self.transaction.record(Boundary::Exec, is_error);
+                }
+                return self.transaction.is_open() || is_certain_refusal(kind, reply);
             }
-            RequestKind::Multi => {
-                self.in_multi |= reply.starts_with(b"+OK");
-                true
-            }
-            RequestKind::Discard => {
-                self.in_multi = false;
-                true
-            }
-            RequestKind::Exec => {
-                self.in_multi = false;
-                // An error means that nothing was executed, because the replies of executed commands come inside an array.
-                reply.starts_with(b"-")
-            }
-        }
+            RequestKind::Multi => Boundary::Multi,
+            RequestKind::Exec => Boundary::Exec,
+            RequestKind::Discard => Boundary::Discard,
+        };
+        self.transaction.record(boundary, is_error);
+        // An error means that `EXEC` has executed nothing, because the replies of executed commands come inside an array.
+        is_error || boundary != Boundary::Exec
     }
 }
 

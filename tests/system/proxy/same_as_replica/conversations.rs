@@ -17,6 +17,7 @@ const ARGUMENTS: usize = 1_100_000;
 /// Sequences that a random program rarely or never has.
 const SMALL: &[&str] = &[
     "AUTH reader pw|GET k|GET h|HGET h f|ACL WHOAMI|MULTI|GET k|EXEC|RESET|HGET h f",
+    "AUTH single pw|MULTI|GET k|SCAN 0 MATCH k COUNT 100000|EXEC|RESET|MULTI|GET k|EXEC",
     "MULTI|FCALL get 1 k|FCALL_RO get 1 k|EXEC",
     "SELECT 1|GET s:0|EVAL \"return redis.call('GET', 's:0')\" 0|KEYS *|RESET|DBSIZE",
     "CLIENT SETNAME name|KEYS k|CLIENT GETNAME|CLIENT TRACKING ON|GET k|CLIENT GETNAME",

@@ -6,8 +6,11 @@ use crate::support::read_ports::{Mode, ReadPorts, wait_for_replica};
 use redoubt_tests::{Options, Server, connect, exec, words_of};
 use std::path::Path;
 
-/// A user with few rights. It may run `EVAL` but not `EVAL_RO`.
-const USER: &str = "ACL SETUSER reader on >pw ~k +get +eval +@connection +@transaction";
+/// The first user has few rights. It may run `EVAL` but not `EVAL_RO`.
+const USERS: [&str; 2] = [
+    "ACL SETUSER reader on >pw ~k +get +eval +@connection +@transaction",
+    "ACL SETUSER single on >pw ~* +@all -multi",
+];
 /// The keys of the fixed conversations, and keys that the generator's own writes lack.
 const WRITES: [&str; 9] = [
     "SET k 1",
@@ -38,7 +41,9 @@ impl Systems {
         let cells = ReadPorts::start(mode, Options::default().server(server)).await;
         wait_for_replica(master.port, replica.port).await;
         // A stock master does not replicate its users.
-        exec(&mut replica.connect().await, words_of(USER)).await;
+        for user in USERS {
+            exec(&mut replica.connect().await, words_of(user)).await;
+        }
         let systems = Systems {
             cells,
             replica,
@@ -46,7 +51,8 @@ impl Systems {
             mode,
         };
         let long_key = "k".repeat(LONG_KEY_BYTES);
-        let mut writes = vec![words_of(USER), vec!["SET", &long_key, &long_key]];
+        let mut writes = vec![vec!["SET", &long_key, &long_key]];
+        writes.extend(USERS.map(words_of));
         writes.extend(LIBRARIES[..3].iter().map(|code| vec!["FUNCTION", "LOAD", code]));
         writes.extend(WRITES.map(words_of));
         let writes = Vec::from_iter(writes.iter().map(|words| SentCommand::from_words(words)));

@@ -18,10 +18,10 @@ mod holding_back;
 mod long_code;
 mod mending;
 mod owed_replies;
+mod queued;
 mod routing;
 mod setting_changes;
 mod sharing;
-mod transaction;
 
 pub(crate) use mending::MendingWait;
 
@@ -31,6 +31,7 @@ use crate::cell::shard::UnansweredCommands;
 use crate::protocol::command_kind::{
     begins_to_cache, changes_functions, has_uncountable_replies, may_block, subscribes,
 };
+use crate::protocol::transaction::Phase;
 use crate::serve::forward::shared::shareable::ShareableCommands;
 use crate::serve::inspect::pause::WriteCommands;
 use crate::serve::inspect::wait::Wait;
@@ -45,11 +46,11 @@ use crate::session::upstream::protected_connections::Peers;
 use bytes::BytesMut;
 use error_trigger::append_error_trigger;
 use mending::Mending;
+use queued::QueuedCommands;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use setting_changes::SettingChanges;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use transaction::Transaction;
 
 /// The treatment of the bytes of the command in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,7 +173,7 @@ pub struct Requests {
     mending: Option<Mending>,
     /// A WAIT that is answered once its pause is over.
     paused: Option<Wait>,
-    transaction: Transaction,
+    queued: QueuedCommands,
     write_pause: WritePause,
     /// Whether a script keeps the server busy.
     busy_state: BusyState,
@@ -217,7 +218,7 @@ impl Requests {
             edits: Vec::new(),
             mending: None,
             paused: None,
-            transaction: Transaction::default(),
+            queued: QueuedCommands::default(),
             write_pause: WritePause::default(),
             busy_state: BusyState::Free,
             not_forwarded: None,
@@ -351,8 +352,12 @@ impl Requests {
 
     /// Records the state that a command leaves on the connection.
     fn track_command(&mut self, head: &RequestHead, form: Option<Form>, passed: &mut Passed) {
-        self.transaction
-            .track(head, self.write_pause.held_writes.as_deref());
+        let phase = self.sharing.state.phase();
+        self.queued
+            .track(head, phase, self.write_pause.held_writes.as_deref());
+        if phase == Phase::Closed {
+            self.settings.forget_queued();
+        }
         self.counts.commands += 1;
         let asked = self.server.as_ref().map(|server| server.kind_of(head));
         self.asked.push(asked.unwrap_or(RequestKind::Anything));
@@ -373,11 +378,17 @@ impl Requests {
         if let Some(unanswered) = &mut self.unanswered {
             unanswered.on_command(self.counts.commands, head, || self.scanner.whole_head());
         }
+        self.track_sharing(head, form.is_some());
+        let in_transaction = self.may_be_in_transaction();
         if let Some(mending) = &mut self.mending {
             let number = (!self.counts.uncountable).then_some(self.counts.commands);
-            mending.on_command(head, number, self.transaction.is_open());
+            mending.on_command(head, number, in_transaction);
         }
-        self.track_sharing(head, form.is_some());
+    }
+
+    /// Whether the server may queue the next command.
+    fn may_be_in_transaction(&self) -> bool {
+        self.sharing.state.phase() != Phase::Closed
     }
 
     fn handle_protocol_error(&mut self, error: RequestError, output: &mut BytesMut) -> ProtocolError {

@@ -22,6 +22,7 @@
 //! restores the client's state.
 
 use crate::protocol::command_kind::is_any;
+use crate::protocol::transaction::Boundary;
 use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::accept::thread_state::{ThreadContext, leave_requested};
 use crate::serve::forward::moving_client::{MovingClient, RequestPosition};
@@ -50,7 +51,7 @@ enum Forwarding {
 
 impl Forwarding {
     fn for_command(head: &RequestHead, in_multi: bool) -> Self {
-        let transacts = is_any(head, 0, &["multi", "exec", "discard", "reset", "quit"]);
+        let transacts = Boundary::of(head).is_some() || head.is(0, "quit");
         // These commands are forwarded only outside a transaction. Inside a transaction, the server would only queue them.
         let connects = is_any(head, 0, &["hello", "auth", "unwatch"]);
         if transacts || (!in_multi && (connects || kills_script(head))) {

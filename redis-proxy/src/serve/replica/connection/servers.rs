@@ -1,7 +1,7 @@
 //! Runs the commands that are no queries, on the standby's server or on the master.
 
 use super::super::commands::Class;
-use super::super::expiry::is_error;
+use super::super::expiry::{EXEC, MULTI, is_error};
 use super::super::freshness::CHECK_EVERY;
 use super::super::links::NoMaster;
 use super::super::requests::{Request, encode};
@@ -119,6 +119,28 @@ impl Connection<'_> {
             }
         }
         Ok(Err(self.queries.unavailable()))
+    }
+
+    /// Returns a server's error if the client lacks the right to `MULTI`. An empty transaction shows that, and leaves no state.
+    pub(super) async fn refusal_of_multi(&mut self) -> io::Result<Option<Bytes>> {
+        // That transaction would use up a `CLIENT CACHING`. The client's own `EXEC` then brings the error.
+        if self.has_caching_choice {
+            return Ok(None);
+        }
+        let (empty, deadline) = ([MULTI, EXEC].concat(), self.queries.cell.options.release_deadline);
+        let links = &mut self.queries.links;
+        let reply = if !links.is_listening() && links.open_server().await? {
+            let reply = self.call_server(&empty, deadline).await?;
+            self.call_server(b"", deadline).await?;
+            Some(reply)
+        } else {
+            let reply = self.call_master(&empty).await?.ok();
+            if reply.is_some() {
+                self.queries.reply_from_master(false).await?;
+            }
+            reply
+        };
+        Ok(reply.filter(|reply| reply.starts_with(b"-NOPERM")))
     }
 
     /// Runs a command of [`Class::Identity`] on one link. The other link is then outdated, and is opened again when it is needed.

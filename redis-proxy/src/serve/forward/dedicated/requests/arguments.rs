@@ -21,8 +21,8 @@ impl Requests {
         if self.counts.uncountable {
             return;
         }
-        if self.transaction.is_open() {
-            self.transaction.edit_last(edit);
+        if self.may_be_in_transaction() {
+            self.queued.edit_last(edit);
         }
         // No edit changes `+QUEUED`. But the server runs the command at once if it has refused `MULTI`.
         self.expect_edits(false, vec![(0, edit)]);
@@ -56,13 +56,13 @@ impl Requests {
     pub(super) fn replaced_arguments(&mut self, head: &RequestHead) -> Option<Vec<Bytes>> {
         let tag = self.cursor_tag?;
         if head.is(0, "exec") {
-            let queued = self.transaction.take_edits();
+            let queued = self.queued.take_edits();
             self.expect_edits(true, queued);
             return None;
         }
         if head.is(0, "acl") && head.is(1, "setuser") && self.repeats_removals {
             // The user may have `nopass`, or be gone, by the time that the server executes this command.
-            let may_run_late = self.transaction.is_open() || self.is_blocked(self.counts.replies);
+            let may_run_late = self.may_be_in_transaction() || self.is_blocked(self.counts.replies);
             if may_run_late || self.settings.may_drop_passwords() {
                 return None;
             }

@@ -36,7 +36,8 @@ impl Requests {
         let Some(writes) = &self.write_pause.held_writes else {
             return false;
         };
-        writes.may_write(head) || (head.is(0, "exec") && self.transaction.may_write())
+        writes.may_write(head)
+            || (head.is(0, "exec") && self.may_be_in_transaction() && self.queued.may_write)
     }
 
     /// Records whether a script keeps the server busy. A busy server refuses other scripts with a `BUSY` error. But a script that did run
@@ -67,7 +68,7 @@ impl Requests {
         let asked = self.server.as_ref().map(|server| server.kind_of(head));
         let loses_count = has_uncountable_replies(head);
         let must_wait = !self.counts.uncountable
-            && !self.transaction.is_open()
+            && !self.may_be_in_transaction()
             && (asked == Some(RequestKind::Anything)
                 || ((loses_count || needs_conditions) && asked.is_some()));
         must_wait.then_some(reason)
@@ -82,7 +83,7 @@ impl Requests {
     /// Whether the client has sent so many changes of settings that its next command must wait for a barrier. Each barrier reads and commits
     /// all of them, and the replies of other clients wait for it too. A transaction can't be divided.
     pub(crate) fn awaits_commit(&self) -> bool {
-        self.settings.uncommitted >= SETTINGS_PER_BARRIER && !self.transaction.is_open()
+        self.settings.uncommitted >= SETTINGS_PER_BARRIER && !self.may_be_in_transaction()
     }
 
     /// Ends [`Requests::awaits_commit`].

@@ -17,7 +17,6 @@ impl Requests {
             let is_error = matches!(reply.kind, b'-' | b'!');
             self.counts.replies = number;
             self.sharing.on_reply(number, is_error);
-            self.settings.on_reply(number, is_error);
             if let Some(mending) = &mut self.mending {
                 mending.on_reply(number, is_error);
             }
@@ -61,6 +60,6 @@ impl Requests {
 
     /// Whether the server has certainly executed every command that was sent to it. `reply_count` is the number of replies so far.
     pub(crate) fn is_settled(&self, reply_count: u64) -> bool {
-        !self.counts.uncountable && !self.transaction.is_open() && reply_count >= self.counts.commands
+        !self.counts.uncountable && !self.may_be_in_transaction() && reply_count >= self.counts.commands
     }
 }

@@ -30,7 +30,7 @@ impl Requests {
                 let number = (!self.counts.uncountable).then_some(self.counts.commands);
                 match self
                     .settings
-                    .track(head, &self.scanner, number, self.transaction.is_open())
+                    .track(head, &self.scanner, number, self.sharing.state.phase())
                 {
                     Ok(()) => match self
                         .replaced_arguments(head)
@@ -63,7 +63,7 @@ impl Requests {
                 }
                 Route::Drop
             }
-            CommandAction::Pause(asked, _) if !self.transaction.is_open() => {
+            CommandAction::Pause(asked, _) if !self.may_be_in_transaction() => {
                 let marker = format!("{}{}", self.marker_prefix, asked.code());
                 // `CLIENT KILL` needs the same permissions as `CLIENT PAUSE`. It kills no client here, because the marker is
                 // not a valid client type. If the user has the permissions, the server replies with an error that repeats the
@@ -90,7 +90,7 @@ impl Requests {
     /// Records that the reply to this command must be redacted, if it must. If the redaction needs more data, sends another command in
     /// place of the client's command. For example, `SLOWLOG LEN` becomes `SLOWLOG GET -1`.
     fn redact(&mut self, head: &RequestHead, output: &mut BytesMut, passed: &mut Passed) -> Route {
-        let redacted = if let Some(of_queued) = self.transaction.take_redaction(head) {
+        let redacted = if let Some(of_queued) = self.queued.take_redaction(head) {
             Some(of_queued)
         } else if describes_cluster(head) && self.peers.shard().is_some() {
             Some(Redacted::Info)
@@ -105,11 +105,11 @@ impl Requests {
             return Route::Forward;
         }
         let replacement = redacted.question(head);
-        if self.transaction.is_open() {
-            self.transaction.redact_last(redacted);
-        } else {
-            passed.redacted.push((self.counts.commands, redacted));
+        if self.may_be_in_transaction() {
+            self.queued.redact_last(redacted.clone());
         }
+        // No redaction changes `+QUEUED`. But the server runs the command at once if it refuses `MULTI`.
+        passed.redacted.push((self.counts.commands, redacted));
         let Some(replacement) = replacement else {
             return Route::Forward;
         };

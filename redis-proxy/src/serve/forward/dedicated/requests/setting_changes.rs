@@ -2,6 +2,7 @@
 
 use crate::cell::settings::changes::{Forwarded, Step};
 use crate::cell::settings::names::{Change, changed_by};
+use crate::protocol::transaction::{Phase, UNCOUNTED};
 use crate::serve::inspect::RefusalCode;
 use redoubt_resp::request::{RequestHead, RequestScanner};
 
@@ -11,17 +12,6 @@ pub(super) const SETTINGS_PER_BARRIER: usize = 32;
 /// The most such changes in one transaction. One barrier must read and commit them all.
 const SETTINGS_PER_TRANSACTION: usize = 1000;
 
-/// The server's reply to the `MULTI` of the open transaction.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum MultiReply {
-    /// There is no transaction, the server has refused it, or replies can't be counted.
-    #[default]
-    Unconfirmed,
-    /// The reply with this number has not arrived yet.
-    Awaited(u64),
-    Accepted,
-}
-
 /// One client's changes of users and parameters.
 #[derive(Debug, Default)]
 pub(super) struct SettingChanges {
@@ -29,18 +19,16 @@ pub(super) struct SettingChanges {
     pub(super) unreported: Vec<Forwarded>,
     /// The number of changes in the open transaction, including the refused ones.
     queued: usize,
-    multi: MultiReply,
     /// The number of changes since the client last waited for a barrier.
     pub(super) uncommitted: usize,
 }
 
 impl SettingChanges {
-    pub(super) fn on_reply(&mut self, number: u64, is_error: bool) {
-        if self.multi == MultiReply::Awaited(number) {
-            self.multi = match is_error {
-                true => MultiReply::Unconfirmed,
-                false => MultiReply::Accepted,
-            };
+    /// Call this while no transaction is open. Changes still count as queued only if the server has refused their `MULTI`, and has run them.
+    pub(super) fn forget_queued(&mut self) {
+        if std::mem::take(&mut self.queued) > 0 {
+            let (number, step) = (None, Step::EndsTransaction { executes: false });
+            self.unreported.push(Forwarded { number, step });
         }
     }
 
@@ -64,13 +52,9 @@ impl SettingChanges {
         head: &RequestHead,
         scanner: &RequestScanner,
         number: Option<u64>,
-        in_transaction: bool,
+        phase: Phase,
     ) -> Result<(), RefusalCode> {
-        if !in_transaction {
-            self.multi = MultiReply::Unconfirmed;
-        } else if head.is(0, "multi") {
-            self.multi = number.map_or(MultiReply::Unconfirmed, MultiReply::Awaited);
-        }
+        let in_transaction = phase != Phase::Closed;
         let changes = changed_by(head, || scanner.whole_head());
         let step = match (changes.is_empty(), in_transaction) {
             (false, false) => Step::Changes(changes),
@@ -78,16 +62,16 @@ impl SettingChanges {
                 self.queued += 1;
                 return Err(RefusalCode::MANY_SETTINGS);
             }
-            (false, true) => match self.multi {
-                MultiReply::Accepted => Step::OnlyQueues(changes),
-                MultiReply::Awaited(multi) if self.queued == 0 => {
+            (false, true) => match phase {
+                Phase::Open => Step::OnlyQueues(changes),
+                Phase::Requested(multi) if self.queued == 0 && multi != UNCOUNTED => {
                     self.unreported.push(Forwarded {
                         number: Some(multi),
                         step: Step::BeginsTransaction,
                     });
                     Step::Queues(changes)
                 }
-                MultiReply::Awaited(_) | MultiReply::Unconfirmed => Step::Queues(changes),
+                _ => Step::Queues(changes),
             },
             (true, false) if self.queued > 0 => Step::EndsTransaction {
                 // A refused change makes the server abort the transaction.

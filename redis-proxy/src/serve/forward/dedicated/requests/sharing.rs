@@ -3,10 +3,10 @@
 use super::Requests;
 use crate::protocol::client_names::ClientNames;
 use crate::protocol::identity::Identity;
+use crate::protocol::transaction::UNCOUNTED;
 use crate::serve::forward::dedicated::sharing_rules::SharingRules;
-use crate::serve::forward::shared::shareable::ShareableCommands;
+use crate::serve::forward::shared::shareable::{ConnectionNeed, ShareableCommands};
 use crate::session::counters::DedicatedReason;
-use bytes::Bytes;
 use redoubt_resp::request::{RequestHead, RequestScanner};
 use std::sync::Arc;
 
@@ -20,10 +20,6 @@ impl Requests {
         plain: Arc<ShareableCommands>,
         sharing: SharingRules,
     ) -> Self {
-        if sharing.state.is_in_transaction() {
-            let args = vec![Bytes::from_static(b"MULTI")];
-            self.transaction.track(&RequestHead { args, arg_count: 1 }, None);
-        }
         Requests {
             sharing,
             scanner,
@@ -36,13 +32,16 @@ impl Requests {
     /// Records whether a command keeps the client from returning to a shared connection. A command that the proxy `may_mend` leaves no
     /// state, but a shared connection does not accept it.
     pub(super) fn track_sharing(&mut self, head: &RequestHead, may_mend: bool) {
-        if let Some(plain) = &self.plain {
-            let need = plain.anonymous_need(head);
-            let is_whole_array = self.scanner.holds_whole_multibulk() && !may_mend;
-            let commands = self.server.as_ref().map(|server| &server.0);
-            self.sharing
-                .on_command(self.counts.commands, head, (need, is_whole_array), commands);
-        }
+        let plain = self.plain.as_ref();
+        let need = plain.map_or(ConnectionNeed::Needs, |plain| plain.anonymous_need(head));
+        let is_whole_array = self.scanner.holds_whole_multibulk() && !may_mend;
+        let commands = self.server.as_ref().map(|server| &server.0);
+        let number = match self.counts.uncountable {
+            true => UNCOUNTED,
+            false => self.counts.commands,
+        };
+        self.sharing
+            .on_command(number, head, (need, is_whole_array), commands);
     }
 
     /// Returns the total number of replies that the client must receive before it may return to a shared connection. Returns `None` if the

@@ -84,7 +84,9 @@ async fn a_stalled_reader_of_old_entries_stops_no_other_reader() {
             entries += 1;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), read_all).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(10), read_all)
+        .await
+        .unwrap();
     assert!(entries > 16, "{entries} entries fit into the live index");
 }
 

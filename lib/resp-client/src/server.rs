@@ -4,16 +4,13 @@ use crate::{Connection, Error};
 use bytes::Bytes;
 use redoubt_env::net::Net;
 use redoubt_env::{Elapsed, Env};
+use redoubt_resp::command_table::has_subcommands;
 use redoubt_resp::reply::Value;
 use std::io;
 use std::time::Duration;
 
 /// The size of one read.
 const READ_BYTES: usize = 64 * 1024;
-/// The commands whose second word is a part of their name.
-const WITH_SUBCOMMANDS: [&str; 9] = [
-    "ACL", "CLIENT", "CLUSTER", "COMMAND", "CONFIG", "FUNCTION", "MODULE", "SCRIPT", "SENTINEL",
-];
 
 /// The reason that a call failed. `command` is a name such as `CONFIG SET`. It never has arguments, because they may be secret.
 #[derive(Debug, thiserror::Error)]
@@ -198,8 +195,8 @@ pub fn without_arguments(error: &str) -> &str {
 fn name_of<W: AsRef<[u8]>>(command: &[W]) -> String {
     let mut words = command.iter().map(|word| String::from_utf8_lossy(word.as_ref()));
     let name = words.next().unwrap_or_default();
-    let has_subcommands = WITH_SUBCOMMANDS.contains(&&*name.to_ascii_uppercase());
-    match has_subcommands.then(|| words.next()).flatten() {
+    let is_container = has_subcommands(name.as_bytes()) || name.eq_ignore_ascii_case("sentinel");
+    match is_container.then(|| words.next()).flatten() {
         Some(subcommand) => format!("{name} {subcommand}"),
         None => name.into_owned(),
     }

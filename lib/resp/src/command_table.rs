@@ -1,30 +1,20 @@
 //! Reads a server's reply to `COMMAND`, which gives each command's arity, flags and keys.
 //!
-//! Only this module knows the layout of that reply. Decisions that depend on a command's properties belong in the callers.
+//! Only this module knows the layout of that reply. Decisions that depend on a command's properties belong in the callers. [`Facts`]
+//! has the properties that the reply lacks.
 
+mod facts;
 mod keys;
 
+pub use facts::{Fact, Facts, has_subcommands, is_known};
 pub use keys::{Key, KeyPositions};
 
 use crate::reply::Value;
-use fnv::{FnvHashMap, FnvHashSet};
-use std::sync::{Arc, LazyLock};
+use fnv::FnvHashMap;
+use std::sync::Arc;
 
 /// The longest name that is looked up, including its subcommand. All built-in names are shorter.
 const NAME_BYTES_MAX: usize = 64;
-
-/// Whether a tested server has the command `name`, in any letter case. A subcommand's name has the form `client|list`. The lists of
-/// commands in Redoubt's code consider only these commands.
-pub fn is_known(name: &[u8]) -> bool {
-    static KNOWN: LazyLock<FnvHashSet<&[u8]>> = LazyLock::new(|| {
-        let lines = include_str!("command_table/known.txt").lines();
-        let names = lines
-            .filter(|line| !line.starts_with('#'))
-            .flat_map(str::split_whitespace);
-        names.map(str::as_bytes).collect()
-    });
-    in_lower_case(name, &mut [0; NAME_BYTES_MAX]).is_some_and(|name| KNOWN.contains(name))
-}
 
 fn in_lower_case<'a>(name: &[u8], buffer: &'a mut [u8; NAME_BYTES_MAX]) -> Option<&'a [u8]> {
     let lower_case = buffer.get_mut(..name.len())?;
@@ -59,8 +49,10 @@ pub struct CommandInfo {
     pub is_pubsub: bool,
     /// The flag `movablekeys`.
     pub has_movable_keys: bool,
-    /// The flag `may_replicate`.
+    /// The flag `may_replicate`. No tested server shows it, so [`Fact::MayReplicate`] counts too.
     pub may_replicate: bool,
+    /// The command's facts.
+    pub facts: Facts,
     /// The number of arguments, including the name. A negative number gives a minimum: -2 means at least 2.
     arity: i64,
 }
@@ -70,8 +62,12 @@ impl CommandInfo {
         let fields = entry.as_array()?;
         let flags = fields.get(2)?.as_array()?;
         let has = |flag| has_flag(flags, flag);
+        let name = fields.first()?.as_str()?.to_ascii_lowercase();
+        let (command, subcommand) = name.split_once('|').unwrap_or((&name, ""));
+        let facts = Facts::of(command.as_bytes(), subcommand.as_bytes());
         Some(CommandInfo {
-            name: fields.first()?.as_str()?.to_ascii_lowercase(),
+            name,
+            facts,
             keys: KeyPositions::parse(fields, has("movablekeys")),
             has_subcommands: !subcommands_of(entry).is_empty(),
             is_write: has("write"),
@@ -82,7 +78,7 @@ impl CommandInfo {
             is_noscript: has("noscript"),
             is_pubsub: has("pubsub"),
             has_movable_keys: has("movablekeys"),
-            may_replicate: has("may_replicate"),
+            may_replicate: has("may_replicate") || facts.has(Fact::MayReplicate),
             arity: fields.get(1)?.as_int().unwrap_or(-1),
         })
     }

@@ -14,7 +14,7 @@ const TEXT_BYTES_MAX: usize = 256;
 const REDIS_RDB_SINCE: u32 = 12;
 const VALKEY_RDB_SINCE: u32 = 80;
 /// These modules are parts of a server's release, and write no data outside their keys.
-const BUILT_IN_MODULES: [&str; 2] = ["vectorset", "lua"];
+pub const BUILT_IN_MODULES: &[&str] = &["vectorset", "lua"];
 
 /// A server's capabilities, as a session record describes them: `redis 7.4.1, 16 databases, module bf 20802`.
 #[derive(Clone, Debug, PartialEq, Eq)]

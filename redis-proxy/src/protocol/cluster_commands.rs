@@ -2,46 +2,14 @@
 
 use bytes::Bytes;
 use redoubt_env::planted;
+use redoubt_resp::command_table::Fact;
 use redoubt_resp::request::RequestHead;
-
-/// The subcommands of `CLUSTER` whose replies the proxy rewrites.
-const DESCRIBING: &[&str] = &[
-    "count-failure-reports",
-    "info",
-    "links",
-    "myid",
-    "myshardid",
-    "nodes",
-    "replicas",
-    "shards",
-    "slaves",
-    "slots",
-];
-/// The other subcommands of the tested servers that change nothing.
-const READING: &[&str] = &[
-    "countkeysinslot",
-    "getkeysinslot",
-    "getslotmigrations",
-    "help",
-    "keyslot",
-    "slot-stats",
-];
 
 /// Precedes the node id in a master's `CLUSTER COUNT-FAILURE-REPORTS`. The server repeats the unknown id in its error, which would otherwise
 /// equal its error for `CLUSTER REPLICAS`.
 pub(crate) const FAILURE_REPORTS_MARK: &str = "failure-reports-of:";
 /// The command that the server gets in place of `ASKING`. It has the same reply and ACL categories, and no effect on a master.
 pub(crate) const ASKING_REPLACEMENT: &[&[u8]] = &[b"READWRITE"];
-
-/// Whether the reply describes the server's cluster.
-pub(crate) fn describes_cluster(head: &RequestHead) -> bool {
-    head.is(0, "cluster") && DESCRIBING.iter().any(|word| head.is(1, word))
-}
-
-/// Whether the reply shows which shard owns each slot.
-pub(crate) fn shows_owners(head: &RequestHead) -> bool {
-    head.is(0, "cluster") && ["slots", "shards", "nodes"].iter().any(|word| head.is(1, word))
-}
 
 /// Returns the command that a master's server must get in place of `head`, so that the reply can be recognized by its content.
 pub(crate) fn marked(head: &RequestHead) -> Option<Vec<Bytes>> {
@@ -63,7 +31,10 @@ pub(crate) fn is_asking(head: &RequestHead) -> bool {
 /// Whether a `CLUSTER` command leaves the topology as it is (S6).
 pub(crate) fn is_harmless(head: &RequestHead) -> bool {
     head.is(0, "cluster")
-        && (head.arg_count == 1 || DESCRIBING.iter().chain(READING).any(|word| head.is(1, word)))
+        && (head.arg_count == 1
+            || head
+                .facts()
+                .has_any(&[Fact::DescribesCluster, Fact::ReadsCluster]))
 }
 
 /// Whether a shard relies on this parameter's value (S1, S2).

@@ -4,7 +4,7 @@
 //! *unclear* and counts as touching every key (H21). Examples are modules' commands, scripts, commands on a whole database, and reads with
 //! incomplete key specifications. This module does no I/O.
 
-use redoubt_resp::command_table::{CommandInfo, CommandTable, is_known};
+use redoubt_resp::command_table::{CommandInfo, CommandTable, Fact, Facts, is_known};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 
@@ -18,14 +18,6 @@ pub enum Effect {
     /// Any key.
     Unclear,
 }
-
-/// Commands of the stream that touch no key. Most of them only control the stream.
-const KEYLESS_COMMANDS: &[&str] = &[
-    "exec", "multi", "ping", "publish", "replconf", "select", "spublish",
-];
-/// Read commands whose reply may depend on more than the values of their keys. `PFCOUNT` also depends on a count that the server caches.
-/// The server updates that cache without sending a separate write in the replication stream.
-const READS_BEYOND_KEYS: &[&str] = &["pfcount"];
 
 /// The server's commands that name all their keys.
 #[derive(Clone, Debug, Default)]
@@ -42,10 +34,7 @@ impl KeyedCommands {
         let [name, rest @ ..] = args else {
             return Effect::Unclear;
         };
-        if KEYLESS_COMMANDS
-            .iter()
-            .any(|n| name.eq_ignore_ascii_case(n.as_bytes()))
-        {
+        if Facts::of_name(name).has_any(&[Fact::Framing, Fact::Housekeeping, Fact::Publishes]) {
             return Effect::Nothing;
         }
         match self.0.find(name, rest.first().copied().unwrap_or_default()) {
@@ -78,12 +67,9 @@ fn has_clear_keys(command: &CommandInfo) -> bool {
 
 /// Whether the command is a read whose reply depends only on the keys in its fixed range.
 pub(crate) fn reads_only_named(command: &CommandInfo) -> bool {
+    // `PFCOUNT` may replicate. Its reply depends on a count that the server caches in the value.
     let may_use_other_keys = command.has_movable_keys || command.is_blocking || command.may_replicate;
-    command.is_readonly
-        && !command.is_write
-        && has_clear_keys(command)
-        && !may_use_other_keys
-        && !READS_BEYOND_KEYS.contains(&&*command.name)
+    command.is_readonly && !command.is_write && has_clear_keys(command) && !may_use_other_keys
 }
 
 #[cfg(test)]

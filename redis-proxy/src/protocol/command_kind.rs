@@ -1,38 +1,26 @@
-//! Recognizes the commands that block, or that change how a connection's replies arrive.
+//! Recognizes the commands whose kind depends on more than their [`Fact`].
 
 use redoubt_env::planted;
-use redoubt_resp::command_table::{CommandInfo, CommandTable};
+use redoubt_resp::command_table::{CommandTable, Fact, Facts};
 use redoubt_resp::request::RequestHead;
+
+/// The commands that begin and end each kind of subscription: to channels, patterns and shard channels.
+pub(crate) const SUBSCRIPTIONS: [[&str; 2]; 3] = [
+    ["subscribe", "unsubscribe"],
+    ["psubscribe", "punsubscribe"],
+    ["ssubscribe", "sunsubscribe"],
+];
 
 /// Whether the argument at `position` is one of `words`, in any letter case.
 pub(crate) fn is_any(head: &RequestHead, position: usize, words: &[&str]) -> bool {
     words.iter().any(|word| head.is(position, word))
 }
 
-/// Whether the command may block before it replies, by the server's `commands`. The list decides until the server has listed them.
-pub(crate) fn may_block(head: &RequestHead, commands: Option<&CommandTable>) -> bool {
-    const BLOCKING: &[&str] = &[
-        "blmove",
-        "blmpop",
-        "blpop",
-        "brpop",
-        "brpoplpush",
-        "bzmpop",
-        "bzpopmax",
-        "bzpopmin",
-        "wait",
-        "waitaof",
-        "xread",
-        "xreadgroup",
-    ];
-    is_any(head, 0, BLOCKING)
-        || (has_flag(head, commands, |it| it.is_blocking) && !planted::on("only_listed_commands_block"))
-}
-
-fn has_flag(head: &RequestHead, commands: Option<&CommandTable>, flag: fn(&CommandInfo) -> bool) -> bool {
-    commands
-        .and_then(|table| table.find(head.name(), head.arg(1)))
-        .is_some_and(flag)
+/// Whether the command may block before it replies, by its `facts` or by the server's `commands`.
+pub(crate) fn may_block(head: &RequestHead, facts: Facts, commands: Option<&CommandTable>) -> bool {
+    let listed = commands.and_then(|table| table.find(head.name(), head.arg(1)));
+    facts.has(Fact::Blocks)
+        || (listed.is_some_and(|it| it.is_blocking) && !planted::on("only_listed_commands_block"))
 }
 
 /// Whether the command switches the Lua debugger, which has its own protocol, on or off.
@@ -40,28 +28,15 @@ pub(crate) fn debugs_scripts(head: &RequestHead) -> bool {
     head.is(0, "script") && head.is(1, "debug")
 }
 
-/// Whether the command makes the server push messages to the client, as a subscription or MONITOR does.
-pub(crate) fn subscribes(head: &RequestHead) -> bool {
-    is_any(head, 0, &["subscribe", "psubscribe", "ssubscribe", "monitor"])
-}
-
 /// Whether the command changes the server's functions.
 pub(crate) fn changes_functions(head: &RequestHead, commands: Option<&CommandTable>) -> bool {
+    let listed = || commands?.find(head.name(), head.arg(1));
     head.is(0, "function")
-        && (is_any(head, 1, &["load", "delete", "flush", "restore"])
-            || has_flag(head, commands, |it| it.is_write))
+        && (head.facts().has(Fact::ChangesFunctions) || listed().is_some_and(|it| it.is_write))
 }
 
 /// Whether the command makes the client receive invalidations.
 pub(crate) fn begins_to_cache(head: &RequestHead) -> bool {
     let to_channel = || head.args.iter().skip(1).any(|arg| arg == "__redis__:invalidate");
     (head.is(0, "client") && head.is(1, "tracking")) || (head.is(0, "subscribe") && to_channel())
-}
-
-/// Whether the server answers the command never, or several times.
-pub(crate) fn has_uncountable_replies(head: &RequestHead) -> bool {
-    subscribes(head)
-        || is_any(head, 0, &["unsubscribe", "punsubscribe", "sunsubscribe"])
-        || debugs_scripts(head)
-        || (head.is(0, "client") && head.is(1, "reply"))
 }

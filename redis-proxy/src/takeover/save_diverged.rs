@@ -14,6 +14,7 @@ use crate::takeover::adopt::snapshot::Snapshot;
 use bytes::BytesMut;
 use redoubt_env::PartialFile;
 use redoubt_env::files::Mode;
+use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_resp::stream::commands;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{Offset, RunId};
@@ -26,8 +27,6 @@ use std::time::Duration;
 const INSPECTED_BYTES_MAX: u64 = 64 * 1024;
 /// How long the server may take to send the inspected bytes.
 const READ_DEADLINE: Duration = Duration::from_secs(5);
-/// The commands that a master writes to its stream by itself.
-const HOUSEKEEPING_COMMANDS: [&str; 3] = ["ping", "select", "replconf"];
 
 /// A failure to save the dataset.
 pub(super) struct NotSaved {
@@ -129,7 +128,6 @@ async fn wrote_only_housekeeping(context: &CellContext, state: &ServerState, ext
         return false;
     };
     let mut parsed = commands(&bytes);
-    let is_housekeeping =
-        parsed.all(|c| c.is_ok_and(|c| HOUSEKEEPING_COMMANDS.iter().any(|name| c.is(name))));
+    let is_housekeeping = parsed.all(|c| c.is_ok_and(|c| Facts::of_name(c.name()).has(Fact::Housekeeping)));
     is_housekeeping && parsed.rest().is_empty()
 }

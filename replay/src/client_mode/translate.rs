@@ -23,6 +23,7 @@ use bytes::Bytes;
 use master_only::as_client_command;
 use redoubt_rdb::{Item, RdbReader};
 use redoubt_resp::command_table::CommandTable;
+use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_resp::stream::{Command, commands, encoded};
 use redoubt_types::{Db, Offset};
 use restored_hash::restored_hash_rdb;
@@ -30,8 +31,6 @@ use std::borrow::Cow;
 
 /// The database of the position's key.
 pub(crate) const POSITION_DB: Db = Db::new(0);
-/// The commands of the stream that change no data.
-const NO_EFFECT: [&str; 4] = ["MULTI", "EXEC", "PING", "REPLCONF"];
 /// The most bytes of a command's name that a message shows.
 const NAME_BYTES_MAX: usize = 32;
 
@@ -165,7 +164,7 @@ impl Translator {
                 continue;
             }
             let is_skipped =
-                NO_EFFECT.iter().any(|name| command.is(name)) || self.filter.skips(command.name());
+                Facts::of_name(command.name()).has(Fact::Framing) || self.filter.skips(command.name());
             if !is_skipped {
                 self.translate_command(&command, db, at, &mut effects)?;
             }

@@ -8,23 +8,9 @@ use crate::scratch::RdbContent;
 use crate::server::command_count;
 use redoubt_env::planted;
 use redoubt_rdb::DIGEST_VERSION;
+use redoubt_resp::command_table::Fact;
 use redoubt_resp::info::Info;
 use serde::{Deserialize, Serialize};
-
-/// Only these commands let a read-only replica get data from elsewhere than its master's stream. `CONFIG SET` can make it writable.
-const WATCHED_COMMANDS: [&str; 11] = [
-    "config|set",
-    "debug",
-    "replicaof",
-    "slaveof",
-    "failover",
-    "cluster|failover",
-    "cluster|replicate",
-    "cluster|reset",
-    "module|load",
-    "module|loadex",
-    "module|unload",
-];
 
 /// The proxy tries its rights with invalid calls of these commands. Such a call changes nothing.
 const REHEARSED_COMMANDS: [&str; 2] = ["replicaof", "cluster|failover"];
@@ -34,7 +20,8 @@ const REHEARSED_COMMANDS: [&str; 2] = ["replicaof", "cluster|failover"];
 pub(super) struct Stamp {
     run_id: String,
     evicted_keys: u64,
-    calls: [u64; WATCHED_COMMANDS.len()],
+    /// The calls of each command of [`Fact::ChangesReplica`].
+    calls: Vec<u64>,
 }
 
 impl Stamp {
@@ -73,7 +60,11 @@ impl Stamp {
         Ok(Stamp {
             run_id: run_id.to_owned(),
             evicted_keys: evicted_keys * u64::from(!is_blind),
-            calls: WATCHED_COMMANDS.map(|command| calls(command) * u64::from(!is_blind)),
+            calls: Vec::from_iter(
+                Fact::ChangesReplica
+                    .names()
+                    .map(|it| calls(it) * u64::from(!is_blind)),
+            ),
         })
     }
 }

@@ -1,6 +1,7 @@
 //! Describes the commands of the journal that have failed on a server (H36). This module is pure.
 
 use redoubt_rdb::KeyName;
+use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_types::{Db, Offset};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,8 +10,6 @@ use std::fmt;
 const LISTED_MAX: usize = 1000;
 /// The most keys of one command that a sentence names.
 const NAMED_KEYS_MAX: usize = 3;
-/// These commands change each of their keys without reading another.
-const INDEPENDENT_KEYS: [&str; 4] = ["del", "unlink", "mset", "msetnx"];
 
 /// A command of the stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +98,7 @@ impl FailedCommands {
     pub(super) fn follow(&mut self, command: &StreamCommand) {
         let is_suspect = |(key, _): &(Vec<u8>, bool)| self.suspects.contains(&(command.db, key.clone()));
         if command.keys.len() > 1
-            && !INDEPENDENT_KEYS.contains(&&*command.name)
+            && !Facts::of_name(&command.name).has(Fact::IndependentKeys)
             && command.keys.iter().any(is_suspect)
         {
             let written = command.keys.iter().filter(|(_, is_written)| *is_written);

@@ -11,6 +11,7 @@ use crate::source::{HistoryError, StreamPosition};
 use bytes::BytesMut;
 use redoubt_client::TailEvent;
 use redoubt_resp::command_table::CommandTable;
+use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_resp::stream::{StreamScanner, commands};
 use redoubt_types::{Db, Offset};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,8 +19,6 @@ use std::ops::RangeInclusive;
 
 /// The most transactions at which a feed stops. A stop takes about a millisecond.
 const STOPS_MAX: u32 = 50_000;
-/// These commands only frame the others. `EXEC` counts as failed if a command before it is unknown.
-const FRAMING: [&str; 4] = ["multi", "exec", "ping", "replconf"];
 
 /// The facts about the failures of a feed.
 #[derive(Default)]
@@ -135,7 +134,8 @@ impl<'a> Trace<'a> {
     async fn examine(&mut self, transaction: &[u8], at: Offset, db: Db) -> Result<bool, ServerError> {
         let all = self.parse(transaction, at, db).await?;
         let mut failed = Vec::from_iter(all.iter().filter(|it| self.seen.may_have_failed(it)));
-        failed.retain(|command| !FRAMING.contains(&&*command.name));
+        // `EXEC` counts as failed if a command before it is unknown.
+        failed.retain(|command| !Facts::of_name(&command.name).has(Fact::Framing));
         let writes = failed.iter().filter(|command| !command.shows_lack());
         writes.for_each(|command| self.candidates.add(command));
         if !failed.is_empty() && self.stops < STOPS_MAX {

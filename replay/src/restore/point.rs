@@ -5,11 +5,10 @@ use crate::source::{HistoryError, Moment, StreamPosition, find_position};
 use bytes::{Buf, BytesMut};
 use redoubt_client::{Client, ClientError, TailEvent};
 use redoubt_env::Env;
+use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_resp::stream::commands;
 use redoubt_types::{Base, Chain, Offset, Txid, WallTime};
 
-/// The commands that a stream may hold before the first write. A master pings its replicas even if no client writes.
-const NON_WRITE_COMMANDS: [&str; 5] = ["PING", "SELECT", "REPLCONF", "PUBLISH", "SPUBLISH"];
 /// A command longer than this counts as a write, without being read to its end.
 const NON_WRITE_BYTES_MAX: usize = 64 * 1024;
 
@@ -230,7 +229,7 @@ async fn first_write(
         let mut consumed = 0;
         for command in commands(&unread) {
             let command = command?;
-            if !NON_WRITE_COMMANDS.iter().any(|name| command.is(name)) {
+            if !Facts::of_name(command.name()).has_any(&[Fact::Housekeeping, Fact::Publishes]) {
                 return Ok(Some((at, entry.captured)));
             }
             consumed += command.raw.len();

@@ -2,11 +2,9 @@
 
 use crate::server::{ServerConnection, ServerError};
 use redoubt_client::Client;
+use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_resp::configuration::{Lines, NewName, Parameter};
 use redoubt_types::limits::RPC_DEADLINE;
-
-/// The commands that enter the stream although they are no writes.
-const PROPAGATED_READS: [&str; 3] = ["PFCOUNT", "PUBLISH", "SPUBLISH"];
 
 /// The master's lines that must match, and the kept parameters that decide how a write is stored.
 #[derive(Default)]
@@ -37,7 +35,11 @@ impl MasterConfiguration {
     pub(super) async fn renames(&self, stock: &mut ServerConnection) -> Result<Lines, ServerError> {
         let mut lines = Lines::default();
         for (command, name) in self.lines.renames.known() {
-            if PROPAGATED_READS.contains(&command) || stock.is_write(command).await? {
+            // A script enters the stream as its effects.
+            let facts = Facts::of_name(command);
+            if (facts.has(Fact::MayReplicate) && !facts.has(Fact::RunsScript))
+                || stock.is_write(command).await?
+            {
                 lines.renames.insert(command, NewName::Known(name.to_owned()));
             }
         }

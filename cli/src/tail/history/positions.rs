@@ -1,13 +1,9 @@
 //! Decides whether an argument of a command in the stream is a key. This module is pure.
 //!
-//! An archive has no server that could answer `COMMAND`, so the positions are listed here. A command that is not listed has one key, its
-//! first argument. Of a later server's or an unknown module's command, every argument counts, because a line too many harms less than a
-//! missing line.
+//! An archive has no server that could answer `COMMAND`, so the command's [`Fact`] gives the positions. Of a later server's or an unknown
+//! module's command, every argument counts, because a line too many harms less than a missing line.
 
-use redoubt_resp::command_table::is_known;
-
-/// The modules whose commands with several keys are listed here.
-const KNOWN_MODULES: [&str; 8] = ["JSON", "TS", "BF", "CF", "CMS", "TOPK", "TDIGEST", "FT"];
+use redoubt_resp::command_table::{Fact, Facts};
 
 /// Whether the argument at `index` is a key. The command's name has the index 0. `earlier` has at least the first three of the arguments
 /// before it. `follows_store` says whether the previous argument is the word `STORE` or `STOREDIST`.
@@ -27,30 +23,20 @@ pub(super) fn is_key(earlier: &[&[u8]], index: usize, follows_store: bool) -> bo
             .zip(count)
             .is_some_and(|(position, count)| position / step < count)
     };
-    match String::from_utf8_lossy(name).to_ascii_uppercase().as_str() {
-        "SELECT" | "PING" | "REPLCONF" | "PUBLISH" | "SPUBLISH" | "SCRIPT" | "FUNCTION" | "CLUSTER"
-        | "TRIMSLOTS" | "FLUSHALL" | "FLUSHDB" | "SWAPDB" => false,
-        "DEL" | "UNLINK" | "SDIFFSTORE" | "SINTERSTORE" | "SUNIONSTORE" | "PFMERGE" | "PFCOUNT" => true,
-        "MSET" | "MSETNX" => index % 2 == 1,
-        "JSON.MSET" | "TS.MADD" => index % 3 == 1,
-        "RENAME" | "RENAMENX" | "COPY" | "SMOVE" | "LMOVE" | "BLMOVE" | "RPOPLPUSH" | "BRPOPLPUSH"
-        | "ZRANGESTORE" | "GEOSEARCHSTORE" | "TS.CREATERULE" | "TS.DELETERULE" => index <= 2,
-        "BITOP" => index >= 2,
-        "XGROUP" | "PFDEBUG" => index == 2,
-        "ZDIFFSTORE" | "ZINTERSTORE" | "ZUNIONSTORE" | "CMS.MERGE" | "TDIGEST.MERGE" => {
-            index == 1 || is_counted(2, 1)
-        }
-        "LMPOP" | "ZMPOP" => is_counted(1, 1),
-        "EVAL" | "EVALSHA" | "FCALL" => is_counted(2, 1),
-        "MSETEX" => is_counted(1, 2),
-        "SORT" | "GEORADIUS" | "GEORADIUSBYMEMBER" => index == 1 || (index > 2 && follows_store),
-        name => {
-            let is_unknown = match name.split_once('.') {
-                Some((module, _)) => !KNOWN_MODULES.contains(&module),
-                None => !is_known(name.as_bytes()),
-            };
-            index == 1 || is_unknown
-        }
+    let facts = Facts::of_name(name);
+    match () {
+        () if facts.has(Fact::KeysNone) => false,
+        () if facts.has(Fact::KeysAll) || facts == Facts::default() => true,
+        () if facts.has(Fact::KeysInPairs) => index % 2 == 1,
+        () if facts.has(Fact::KeysInTriples) => index % 3 == 1,
+        () if facts.has(Fact::KeysTwo) => index <= 2,
+        () if facts.has(Fact::KeysFromSecond) => index >= 2,
+        () if facts.has(Fact::KeySecond) => index == 2,
+        () if facts.has(Fact::KeyThenCounted) => index == 1 || is_counted(2, 1),
+        () if facts.has(Fact::KeysCountedByFirst) => is_counted(1, 1),
+        () if facts.has(Fact::KeysCountedBySecond) => is_counted(2, 1),
+        () if facts.has(Fact::KeysInCountedPairs) => is_counted(1, 2),
+        () => index == 1 || (index > 2 && follows_store && facts.has(Fact::KeyThenStore)),
     }
 }
 

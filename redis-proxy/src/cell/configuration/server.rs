@@ -6,6 +6,7 @@
 use super::read_file;
 use crate::session::upstream::{Control, NAMES_PER_PART, call_hidden};
 use redoubt_env::Env;
+use redoubt_resp::compatibility::BUILT_IN_MODULES;
 use redoubt_resp::configuration::{Lines, NewName};
 use redoubt_resp::info::parse_info;
 use redoubt_resp::reply::Value;
@@ -16,8 +17,6 @@ use std::path::Path;
 /// The commands that are checked if the user may not run `ACL CAT`. Every supported server has them.
 const OFTEN_DISABLED: &str = "ACL BGREWRITEAOF BGSAVE DEBUG DEL EVAL EVALSHA FAILOVER FLUSHALL FLUSHDB FUNCTION KEYS MIGRATE MODULE MONITOR \
                               PEXPIRE RENAME RESTORE SAVE SCRIPT SHUTDOWN SLAVEOF SORT SPOP SREM SWAPDB SYNC";
-/// The modules that are a part of the server's program.
-const BUILT_IN: [&str; 2] = ["lua", "vectorset"];
 
 /// Returns the server's lines. A renamed command gets its new name from `sources`, or from the server's own file if this host has it.
 ///
@@ -39,7 +38,7 @@ pub async fn read_server(env: &Env, control: &mut Control, sources: &[Lines]) ->
     if info
         .modules()
         .iter()
-        .any(|(name, _)| !BUILT_IN.contains(&name.as_str()))
+        .any(|(name, _)| !BUILT_IN_MODULES.contains(&name.as_str()))
     {
         let modules = call_hidden(control, &[b"MODULE", b"LIST"]).await?;
         lines.modules = Vec::from_iter(
@@ -112,7 +111,7 @@ async fn stock_names(control: &mut Control, names: &[&str]) -> io::Result<Vec<St
 
 /// Returns the path and the arguments in an entry of `MODULE LIST`.
 fn module_line(module: &Value) -> Option<Vec<String>> {
-    if BUILT_IN.contains(&module.field("name")?.as_str()?) {
+    if BUILT_IN_MODULES.contains(&module.field("name")?.as_str()?) {
         return None;
     }
     let words = std::iter::once(module.field("path")?).chain(module.field("args")?.as_array()?);

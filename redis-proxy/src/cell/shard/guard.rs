@@ -15,13 +15,10 @@
 use super::first_key::FirstKeys;
 use bytes::Bytes;
 use redoubt_env::planted;
+use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_shards::{Slots, slot_of};
 use redoubt_types::Offset;
 use std::collections::BTreeSet;
-
-/// A script can delete whole slots with these commands. A server outside cluster mode can't replay them.
-const SLOT_DELETIONS: [&[u8]; 2] = [b"cluster", b"trimslots"];
-const DELETIONS: [&[u8]; 3] = [b"del", b"unlink", b"hdel"];
 
 /// Reads the stream of one session. It keeps no value in memory.
 #[derive(Default)]
@@ -161,12 +158,13 @@ impl SlotGuard {
         if is_cut {
             return None;
         }
-        let is = |word: &[u8]| name.eq_ignore_ascii_case(word);
-        if SLOT_DELETIONS.into_iter().any(is) {
+        let facts = Facts::of_name(name);
+        if facts.has(Fact::DeletesSlots) {
             self.refusal.get_or_insert(Refusal::SlotDeletion);
         }
         let mut passes = |key: &[u8]| {
-            DELETIONS.into_iter().any(is) || (is(b"restore") && (is_earlier || self.copies.remove(key)))
+            facts.has(Fact::Deletes)
+                || (name.eq_ignore_ascii_case(b"restore") && (is_earlier || self.copies.remove(key)))
         };
         self.slot = key.filter(|key| !passes(key)).map(slot_of);
         self.skipped = (0, left);

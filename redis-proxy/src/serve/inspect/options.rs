@@ -3,6 +3,7 @@
 //! The functions see only the request's head, which holds its first arguments. Each function returns `None` if it would need an argument
 //! beyond the head.
 
+use redoubt_resp::command_table::Fact;
 use redoubt_resp::request::RequestHead;
 
 /// Whether an `XADD` has `IDMP` or `IDMPAUTO` among its options. The options of `XADD` come in any order, before the entry's id.
@@ -62,9 +63,5 @@ pub(super) fn is_cut_by_nul(arg: &[u8]) -> bool {
 
 /// Whether the server may run another command than the proxy sees. It sometimes takes `SHUTDOWN\0x` for `SHUTDOWN`.
 pub(super) fn has_nul_in_keyword(head: &RequestHead) -> bool {
-    const INSPECTED: &[&str] = &[
-        "acl", "client", "cluster", "config", "function", "module", "script",
-    ];
-    is_cut_by_nul(head.name())
-        || (INSPECTED.iter().any(|name| head.is(0, name)) && is_cut_by_nul(head.arg(1)))
+    is_cut_by_nul(head.name()) || (is_cut_by_nul(head.arg(1)) && head.facts().has(Fact::Inspected))
 }

@@ -1,43 +1,14 @@
 //! Knows which commands may be sent to a second master. This module is pure.
 //!
-//! A front has no server that it could ask, so the commands are listed here. A command that is missing from a list closes its client.
+//! A front has no server that it could ask, so only the [`Fact`]s decide. A command without one closes its client.
 
-use crate::protocol::command_kind::{has_uncountable_replies, is_any};
 use crate::protocol::transaction::Boundary;
 use bytes::Bytes;
-use redoubt_resp::command_table::is_known;
+use redoubt_resp::command_table::Fact;
 use redoubt_resp::request::RequestHead;
 use redoubt_resp::stream::encoded;
 use std::time::Duration;
 
-/// The reads that depend only on the keys that they name. A test compares this list with a server's own table.
-const PLAIN_READS: &str = "bitcount bitfield_ro bitpos dump exists expiretime geodist geohash geopos geosearch get getbit \
-    getrange hexists hget hgetall hkeys hlen hmget hrandfield hscan hstrlen hvals lcs lindex llen lpos lrange mget pexpiretime pttl scard \
-    sdiff sinter sismember smembers smismember srandmember sscan strlen substr sunion ttl type xlen xpending xrange xrevrange zcard zcount \
-    zlexcount zmscore zrandmember zrange zrangebylex zrangebyscore zrank zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore";
-/// Commands that change nothing outside their connection.
-const HARMLESS: &[&str] = &[
-    "auth", "echo", "hello", "multi", "ping", "select", "unwatch", "watch",
-];
-/// The subcommands of `CLIENT` that leave no state, or whose state is repeated.
-const CLIENT_COMMANDS: &[&str] = &[
-    "capa",
-    "getname",
-    "getredir",
-    "help",
-    "id",
-    "info",
-    "kill",
-    "list",
-    "pause",
-    "setinfo",
-    "setname",
-    "trackinginfo",
-    "unblock",
-    "unpause",
-];
-/// The prefixes of the modules for JSON, search, time series and probabilistic types. They keep no state for a connection.
-const DATA_MODULES: &[&str] = &["bf", "cf", "cms", "ft", "json", "tdigest", "topk", "ts"];
 /// A shorter timeout could be rounded down to 0, which means for ever.
 const TIMEOUT_MIN: Duration = Duration::from_millis(10);
 
@@ -56,17 +27,11 @@ pub(super) enum Kind {
 
 impl Kind {
     pub(super) fn of(head: &RequestHead) -> Self {
-        let is_of_data_module = || {
-            let prefix = head.name().split(|byte| *byte == b'.').next().unwrap_or_default();
-            DATA_MODULES
-                .iter()
-                .any(|it| prefix.eq_ignore_ascii_case(it.as_bytes()))
-        };
+        let facts = head.facts();
         match () {
-            () if has_uncountable_replies(head) || head.is(0, "quit") => Kind::Last,
-            () if is_any(head, 0, &["eval", "eval_ro", "evalsha", "evalsha_ro", "script"]) => Kind::Script,
-            () if head.is(0, "client") && !is_any(head, 1, CLIENT_COMMANDS) => Kind::Stateful,
-            () if is_known(head.name()) || is_of_data_module() => Kind::Ordinary,
+            () if facts.has(Fact::UncountedReplies) || head.is(0, "quit") => Kind::Last,
+            () if facts.has(Fact::UsesScriptCache) => Kind::Script,
+            () if facts.has_any(&[Fact::Stateless, Fact::Recorded]) => Kind::Ordinary,
             () => Kind::Stateful,
         }
     }
@@ -80,22 +45,19 @@ pub(super) fn change_nothing(
 ) -> bool {
     commands.all(|head| {
         in_transaction &= matches!(Boundary::of(&head), None | Some(Boundary::Multi));
-        in_transaction || is_any(&head, 0, HARMLESS) || PLAIN_READS.split(' ').any(|read| head.is(0, read))
+        in_transaction || head.facts().has(Fact::Repeatable)
     })
 }
 
 /// Returns the position of a blocking command's timeout, and its unit.
 fn timeout_position(head: &RequestHead) -> Option<(usize, Duration)> {
-    if is_any(
-        head,
-        0,
-        &["blpop", "brpop", "brpoplpush", "blmove", "bzpopmin", "bzpopmax"],
-    ) {
+    let facts = head.facts();
+    if facts.has(Fact::TimeoutLast) {
         return Some((head.arg_count - 1, Duration::from_secs(1)));
-    } else if is_any(head, 0, &["blmpop", "bzmpop"]) {
+    } else if facts.has(Fact::TimeoutFirst) {
         return Some((1, Duration::from_secs(1)));
     }
-    let mut position = is_any(head, 0, &["xread", "xreadgroup"]).then_some(1)?;
+    let mut position = facts.has(Fact::TimeoutOption).then_some(1)?;
     while position < head.arg_count && !head.is(position, "streams") {
         position += match () {
             () if head.is(position, "block") => return Some((position + 1, Duration::from_millis(1))),
@@ -164,11 +126,12 @@ mod tests {
     #[test]
     fn a_server_marks_each_plain_read_as_one_that_neither_writes_nor_blocks() {
         let server = ServerProcess::start(REDIS_SERVER, &[""; 0], None);
-        for name in PLAIN_READS.split(' ') {
+        let is_read = |name: &&str| !head(name).facts().has_any(&[Fact::Recorded, Fact::NoData]);
+        for name in Fact::Repeatable.names().filter(is_read) {
             let entry = String::from_utf8(replies(&server, &format!("COMMAND INFO {name}\r\n"))).unwrap();
             let has = |flag| entry.lines().any(|line| line == flag);
             assert!(
-                has("+readonly") && !has("+may_replicate") && !has("+blocking"),
+                has("+readonly") && !head(name).facts().has(Fact::MayReplicate) && !has("+blocking"),
                 "{name}: {entry}"
             );
         }

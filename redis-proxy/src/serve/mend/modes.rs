@@ -1,15 +1,8 @@
 //! Follows the modes of a connection in which its client could tell a replacement from its own command.
 
-use crate::protocol::command_kind::{debugs_scripts, is_any};
+use crate::protocol::command_kind::{SUBSCRIPTIONS, debugs_scripts, is_any};
 use crate::protocol::resp_version::Protocol;
 use redoubt_resp::request::RequestHead;
-
-/// The commands that begin and end each kind of subscription.
-const SUBSCRIPTIONS: [[&str; 2]; 3] = [
-    ["subscribe", "unsubscribe"],
-    ["psubscribe", "punsubscribe"],
-    ["ssubscribe", "sunsubscribe"],
-];
 
 /// The limits on the replacement of one command.
 #[derive(Clone, Copy, Debug)]

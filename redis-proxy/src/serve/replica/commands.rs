@@ -4,10 +4,11 @@ use super::expiry::{EXEC, Evidence, MULTI};
 use super::requests::{Request, encode};
 use crate::cell::settings::names::{changed_by, parameter};
 use crate::protocol::command_keys::reads_only_named;
+use crate::protocol::command_kind::SUBSCRIPTIONS;
 use crate::serve::inspect::{CommandAction, inspect};
 use crate::session::upstream::protected_connections::Peers;
 use bytes::{Bytes, BytesMut};
-use redoubt_resp::command_table::{CommandInfo, CommandTable};
+use redoubt_resp::command_table::{CommandInfo, CommandTable, Fact};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 use redoubt_shards::slot_of;
@@ -128,6 +129,7 @@ pub(super) struct Commands {
 
 fn class_of(command: &CommandInfo, is_shard: bool) -> Class {
     let (name, subcommand) = command.name.split_once('|').unwrap_or((&command.name, ""));
+    let has = |fact| command.facts.has(fact);
     match (name, subcommand) {
         ("auth" | "hello" | "select" | "readonly" | "readwrite", _) => Class::Identity,
         // A server refuses this command unless it is in cluster mode.
@@ -139,16 +141,16 @@ fn class_of(command: &CommandInfo, is_shard: bool) -> Class {
         ("dbsize", _) | ("cluster", "countkeysinslot" | "getkeysinslot") | ("function", "list" | "dump") => {
             Class::KeylessRead
         }
-        ("ping" | "echo" | "time" | "command" | "cluster", _)
+        _ if has(Fact::NoData) => Class::AnyServer,
+        ("command" | "cluster", _)
         | ("client", "setname" | "setinfo" | "getname" | "id" | "info" | "capa" | "no-evict" | "no-touch") => {
             Class::AnyServer
         }
-        ("subscribe" | "psubscribe" | "ssubscribe" | "unsubscribe" | "punsubscribe" | "sunsubscribe", _) => {
-            Class::Subscription
-        }
-        ("publish" | "spublish" | "script", _) | ("function", "kill") => Class::Change,
-        ("eval" | "evalsha" | "fcall", _) => Class::Script,
-        ("eval_ro" | "evalsha_ro" | "fcall_ro", _) => Class::Read,
+        _ if SUBSCRIPTIONS.as_flattened().contains(&name) => Class::Subscription,
+        _ if has(Fact::Publishes) => Class::Change,
+        ("script", _) | ("function", "kill") => Class::Change,
+        _ if has(Fact::RunsScript) && has(Fact::MayReplicate) => Class::Script,
+        _ if has(Fact::RunsScript) => Class::Read,
         _ if command.is_write => Class::Write,
         _ if command.is_readonly => Class::Read,
         // `WATCH` is an example.
@@ -375,25 +377,12 @@ impl Commands {
     }
 
     fn kind_of_read(head: &RequestHead, command: &CommandInfo, key_count: usize) -> QueryKind {
-        /// The reads whose keys are counted, and which run no script.
-        const COUNTED: [&str; 7] = [
-            "sintercard",
-            "sunioncard",
-            "sdiffcard",
-            "zdiff",
-            "zinter",
-            "zintercard",
-            "zunion",
-        ];
-        /// These commands show or change a consumer group's deliveries or a key's last use. A server replicates neither in full.
-        const UNREPLICATED: [&str; 4] = ["dump", "touch", "xinfo", "xpending"];
-        let is_unreplicated = UNREPLICATED.iter().any(|name| head.is(0, name))
-            || (head.is(0, "object") && (head.is(1, "idletime") || head.is(1, "freq")));
+        let is_unreplicated = command.facts.has(Fact::Unreplicated);
         let name = head.name();
         // A cursor is valid in one server only.
         let has_cursor = name[name.len().saturating_sub(4)..].eq_ignore_ascii_case(b"scan");
         let names_all_keys =
-            reads_only_named(command) || (command.keys.is_counted() && COUNTED.contains(&&*command.name));
+            reads_only_named(command) || (command.keys.is_counted() && command.facts.has(Fact::CountedRead));
         let lacks_arguments = head.args.len() < head.arg_count;
         let may_block = || lacks_arguments || (1..head.arg_count).any(|at| head.is(at, "block"));
         match key_count {

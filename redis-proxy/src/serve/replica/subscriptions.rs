@@ -1,13 +1,7 @@
 //! Counts a client's subscriptions by the master's confirmations. This module is pure.
 
+use crate::protocol::command_kind::SUBSCRIPTIONS;
 use redoubt_resp::request::RequestHead;
-
-/// The commands that subscribe and unsubscribe: for channels, patterns and shard channels.
-const COMMANDS: [[&str; 2]; 3] = [
-    ["subscribe", "unsubscribe"],
-    ["psubscribe", "punsubscribe"],
-    ["ssubscribe", "sunsubscribe"],
-];
 
 /// The number of subscriptions of each kind.
 #[derive(Debug, Default)]
@@ -20,7 +14,7 @@ impl Subscriptions {
 
     /// Returns how many confirmations the command gets, unless it fails.
     pub(super) fn confirmations_for(&self, head: &RequestHead) -> u64 {
-        match COMMANDS
+        match SUBSCRIPTIONS
             .iter()
             .position(|[_, unsubscribe]| head.is(0, unsubscribe))
         {
@@ -33,7 +27,7 @@ impl Subscriptions {
     pub(super) fn record(&mut self, frame: &[u8]) -> Option<&'static str> {
         let mut lines = frame.strip_suffix(b"\r\n")?.split(|byte| *byte == b'\n');
         let name = lines.nth(2)?.strip_suffix(b"\r")?;
-        let mut commands = COMMANDS.as_flattened().iter().enumerate();
+        let mut commands = SUBSCRIPTIONS.as_flattened().iter().enumerate();
         let (position, command) = commands.find(|(_, command)| command.as_bytes() == name)?;
         let count: u64 = str::from_utf8(lines.next_back()?.strip_prefix(b":")?)
             .ok()?

@@ -3,6 +3,7 @@
 use super::commands::{CROSSSLOT, Class, Query, QueryKind, Route, ScriptUse};
 use super::expiry::Evidence;
 use super::requests::{REQUEST_BYTES_MAX, Request};
+use redoubt_resp::command_table::Fact;
 
 const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.";
 const NOT_ALLOWED: &str = "-ERR Command not allowed inside a transaction";
@@ -67,10 +68,7 @@ impl Transaction {
         let mut bytes = Vec::new();
         for (request, route) in self.queued {
             let Route::Query(query) = route else {
-                if !["ping", "echo", "time"]
-                    .iter()
-                    .any(|name| request.head.is(0, name))
-                {
+                if !request.head.facts().has(Fact::NoData) {
                     return Execution::Refuse(MIXED);
                 }
                 bytes.extend_from_slice(&request.bytes.unwrap_or_default());

@@ -12,19 +12,18 @@
 //! A server ignores the tag's bits. So a tagged cursor that the proxy can't see, as in a script's arguments, works within its session.
 
 use crate::protocol::number::parse_number;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_types::Epoch;
 
 const TAG_SHIFT: u32 = 45;
 const TAG_MAX: u64 = 255;
 
 /// Returns the position of the cursor among the arguments, if the command is a scan.
-pub(crate) fn cursor_position(head: &RequestHead) -> Option<usize> {
-    match () {
-        () if head.is(0, "scan") => Some(1),
-        () if head.is(0, "hscan") || head.is(0, "sscan") || head.is(0, "zscan") => Some(2),
-        () => None,
-    }
+pub(crate) fn cursor_position(facts: Facts) -> Option<usize> {
+    let positions = [(1, Fact::CursorFirst), (2, Fact::CursorSecond)];
+    positions
+        .into_iter()
+        .find_map(|(position, class)| facts.has(class).then_some(position))
 }
 
 /// The tag of one session's cursors.

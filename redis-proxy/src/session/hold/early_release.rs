@@ -21,13 +21,10 @@
 
 use crate::protocol::transaction::{Boundary, TransactionState};
 use redoubt_env::planted;
-use redoubt_resp::command_table::CommandTable;
+use redoubt_resp::command_table::{CommandTable, Fact};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 use std::collections::VecDeque;
-
-/// The commands whose replies come from a client's script.
-const SCRIPTS: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"];
 
 /// The errors with which a server refuses a command before executing it. None of them depends on data.
 const REFUSALS: &[&[u8]] = &[
@@ -70,7 +67,7 @@ pub fn is_certain_refusal(kind: RequestKind, reply: &[u8]) -> bool {
 
 /// Whether this command's reply comes from a client's script.
 pub fn runs_script(head: &RequestHead) -> bool {
-    SCRIPTS.iter().any(|name| head.is(0, name))
+    head.facts().has(Fact::RunsScript)
 }
 
 /// Whether the command kills the running script. A busy server accepts such a command.
@@ -103,8 +100,11 @@ impl ServerCommands {
             // Unlike the other `NoData` replies, the reply to `FUNCTION STATS` shows some data: information about the stored functions. So
             // `Replies` holds this reply back while a change to the functions is uncommitted.
             None if is("function") && head.is(1, "stats") => RequestKind::NoData,
-            None if runs_script(head) => RequestKind::Anything,
-            None => match self.0.get(head.name()).filter(|command| !command.is_module) {
+            None => match self
+                .0
+                .get(head.name())
+                .filter(|it| !it.is_module && !it.facts.has(Fact::RunsScript))
+            {
                 Some(command) if command.is_readonly => RequestKind::Read,
                 Some(_) => RequestKind::Command,
                 None => RequestKind::Anything,

@@ -5,17 +5,11 @@
 use crate::protocol::command_keys::{Effect, KeyedCommands};
 use bytes::{Buf, Bytes, BytesMut};
 use redoubt_env::planted;
+use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_resp::stream::commands;
 use redoubt_shards::{Slots, slot_of};
 use redoubt_types::Offset;
 use std::collections::BTreeSet;
-
-/// Effects that delete keys of any slot without naming them.
-const FLUSHES: &[&str] = &["flushall", "flushdb", "sflush", "swapdb", "trimslots", "cluster"];
-/// Frequent effects with large values, whose only key is their first argument.
-const SINGLE_KEY: &[&str] = &[
-    "set", "hset", "lpush", "rpush", "sadd", "zadd", "xadd", "append", "restore",
-];
 
 /// The data that the source must copy again.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -85,9 +79,13 @@ impl TouchedKeys {
         let (mut bytes, offset) = std::mem::take(&mut self.unparsed);
         let mut effects = commands(&bytes[bytes.len().min(start.since(offset).unwrap_or(0) as usize)..]);
         for effect in &mut effects {
+            let facts = effect
+                .as_ref()
+                .map(|it| Facts::of_name(it.name()))
+                .unwrap_or_default();
             match effect {
                 Ok(effect)
-                    if (FLUSHES.iter().any(|name| effect.is(name))
+                    if (facts.has(Fact::ChangesAnyKey)
                         || self.table.is_unknown_without_keys(&effect.args))
                         && !planted::on("s08_flush_is_ignored") =>
                 {
@@ -95,7 +93,7 @@ impl TouchedKeys {
                 }
                 // A script can hide a name in this way.
                 Ok(effect) if effect.name().contains(&0) => self.changes = None,
-                Ok(effect) if SINGLE_KEY.iter().any(|name| effect.is(name)) => {
+                Ok(effect) if facts.has(Fact::LargeValues) => {
                     self.note(Effect::Named, effect.args.get(1..2).unwrap_or_default())
                 }
                 Ok(effect) => self.note(self.table.effect(&effect.args), &effect.args[1..]),

@@ -28,9 +28,7 @@ pub(crate) use mending::MendingWait;
 use super::sharing_rules::SharingRules;
 use crate::cell::settings::changes::Forwarded;
 use crate::cell::shard::UnansweredCommands;
-use crate::protocol::command_kind::{
-    begins_to_cache, changes_functions, has_uncountable_replies, may_block, subscribes,
-};
+use crate::protocol::command_kind::{begins_to_cache, changes_functions, may_block};
 use crate::protocol::transaction::Phase;
 use crate::serve::forward::shared::shareable::ShareableCommands;
 use crate::serve::inspect::pause::WriteCommands;
@@ -47,6 +45,7 @@ use bytes::BytesMut;
 use error_trigger::append_error_trigger;
 use mending::Mending;
 use queued::QueuedCommands;
+use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use setting_changes::SettingChanges;
 use std::sync::{Arc, Mutex};
@@ -144,6 +143,8 @@ pub struct Requests {
     /// The prefix of every marker's name.
     marker_prefix: Arc<str>,
     route: Route,
+    /// The facts about the command whose head was scanned last.
+    facts: Facts,
     /// Whether the scanner has returned a command's head, but not yet the first bytes of that command.
     body_due: bool,
     /// The bytes received so far of a command whose route depends on its content.
@@ -202,6 +203,7 @@ impl Requests {
             has_asked_for_map: false,
             marker_prefix,
             route: Route::Forward,
+            facts: Facts::default(),
             body_due: false,
             undecided: BytesMut::new(),
             code_search: None,
@@ -301,6 +303,7 @@ impl Requests {
                     break;
                 }
                 Ok(Some(RequestEvent::Head(head))) => {
+                    self.facts = head.facts();
                     let form = self.form_to_mend(&head);
                     if self.must_wait(&head, form) {
                         self.first = Some(head);
@@ -346,7 +349,7 @@ impl Requests {
         self.write_pause.stalled = self.not_forwarded.is_none() && self.is_held(head);
         self.not_forwarded.is_some()
             || self.write_pause.stalled
-            || self.asks_for_map(head)
+            || self.asks_for_map()
             || form.is_some_and(|form| self.waits_to_mend(form))
     }
 
@@ -362,13 +365,13 @@ impl Requests {
         let asked = self.server.as_ref().map(|server| server.kind_of(head));
         self.asked.push(asked.unwrap_or(RequestKind::Anything));
         passed.caches |= begins_to_cache(head);
-        self.has_subscribed |= subscribes(head);
+        self.has_subscribed |= self.facts.has(Fact::Listens);
         let commands = self.server.as_ref().map(|server| &server.0);
         self.changes_functions |= changes_functions(head, commands);
         // The proxy answers a WAIT itself.
-        if may_block(head, commands) && !head.is(0, "wait") && !head.is(0, "waitaof") {
+        if may_block(head, self.facts, commands) && !head.is(0, "wait") && !head.is(0, "waitaof") {
             self.counts.last_blocking_command = self.counts.commands;
-        } else if has_uncountable_replies(head) {
+        } else if self.facts.has(Fact::UncountedReplies) {
             // From now on, only a blocking command that is still unanswered counts as one.
             if !self.counts.uncountable && !self.is_blocked(self.counts.replies) {
                 self.counts.last_blocking_command = 0;
@@ -382,7 +385,7 @@ impl Requests {
         let in_transaction = self.may_be_in_transaction();
         if let Some(mending) = &mut self.mending {
             let number = (!self.counts.uncountable).then_some(self.counts.commands);
-            mending.on_command(head, number, in_transaction);
+            mending.on_command((head, self.facts), number, in_transaction);
         }
     }
 

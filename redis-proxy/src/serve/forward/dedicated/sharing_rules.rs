@@ -5,11 +5,10 @@
 //! has only *greeted* the server, as libraries do when they connect, need not wait that long.
 
 use crate::protocol::client_state::ClientState;
-use crate::protocol::command_kind::{debugs_scripts, is_any, may_block, subscribes};
+use crate::protocol::command_kind::may_block;
 use crate::serve::forward::shared::shareable::ConnectionNeed;
-use crate::serve::rewrite::cursors::cursor_position;
 use crate::session::counters::DedicatedReason;
-use redoubt_resp::command_table::CommandTable;
+use redoubt_resp::command_table::{CommandTable, Fact};
 use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::{IDENTITY_CHANGES_MAX, REQUEST_HEAD_ARG_BYTES_MAX};
 use std::collections::VecDeque;
@@ -20,44 +19,6 @@ const PLAIN_STREAK: u32 = 16;
 /// A library may send its greeting in several steps, and return to sharing after each. A client that has returned this often is past its
 /// greeting.
 const GREETING_RETURNS_MAX: u8 = 4;
-/// The commands of greetings that are not plain.
-const GREETING_COMMANDS: &[&str] = &["auth", "client", "hello", "info", "readonly", "role", "select"];
-/// The subcommands of `CLIENT` that leave no state. A master ignores the capabilities of `CLIENT CAPA`.
-const STATELESS_CLIENT_COMMANDS: &[&str] = &["capa", "getname"];
-
-/// Commands that need a dedicated connection while they run, but leave no state on it. The blocking commands also leave no state, but are
-/// not listed here.
-const STATELESS_COMMANDS: &[&str] = &[
-    "acl",
-    "bgrewriteaof",
-    "bgsave",
-    "cluster",
-    "command",
-    "config",
-    "dbsize",
-    "flushall",
-    "flushdb",
-    "sflush",
-    "debug",
-    "function",
-    "info",
-    "lastsave",
-    "latency",
-    "memory",
-    "module",
-    "object",
-    "pubsub",
-    // Cluster clients send these two, which have no effect on a master.
-    "readonly",
-    "readwrite",
-    "role",
-    "save",
-    "script",
-    "slowlog",
-];
-
-/// The commands whose whole effect on the connection is in its [`ClientState`].
-const RECORDED_COMMANDS: &[&str] = &["auth", "discard", "exec", "multi", "select", "unwatch", "watch"];
 
 /// The facts that decide whether one client may share a connection.
 #[derive(Debug, Default)]
@@ -112,16 +73,24 @@ impl SharingRules {
         if matches!(need, ConnectionNeed::Plain | ConnectionNeed::Names) {
             return;
         }
-        let greets = is_any(head, 0, GREETING_COMMANDS);
+        let facts = head.facts();
+        let greets = facts.has(Fact::Greeting);
+        let is_module = || {
+            commands
+                .and_then(|it| it.get(head.name()))
+                .is_some_and(|it| it.is_module)
+        };
         self.has_greeted |= greets && is_whole_array;
         self.is_past_greeting |= !greets;
         match () {
-            () if debugs_scripts(head) => self.keep_dedicated(DedicatedReason::OtherState),
             () if head.is(0, "client") => self.record_client_command(number, head),
-            () if subscribes(head) => self.keep_dedicated(DedicatedReason::Subscription),
+            () if facts.has(Fact::Listens) => self.keep_dedicated(DedicatedReason::Subscription),
             () if head.is(0, "hello") => self.sent_hello = true,
-            () if is_any(head, 0, RECORDED_COMMANDS) || is_any(head, 0, STATELESS_COMMANDS) => {}
-            () if may_block(head, commands) || cursor_position(head).is_some() => {}
+            () if may_block(head, facts, commands) => {}
+            // The client of a module would keep moving between both kinds of connection. `RESET` may change the RESP version.
+            () if facts.has_any(&[Fact::Stateless, Fact::Recorded])
+                && !is_module()
+                && !head.is(0, "reset") => {}
             () => self.keep_dedicated(DedicatedReason::OtherState),
         }
     }
@@ -134,7 +103,8 @@ impl SharingRules {
         // `CLIENT REPLY` may get no reply.
         if head.is(1, "reply") || self.client_commands.len() >= IDENTITY_CHANGES_MAX {
             self.keep_dedicated(reason);
-        } else if !is_any(head, 1, STATELESS_CLIENT_COMMANDS) {
+        } else if !head.is(1, "capa") && !head.is(1, "getname") {
+            // The other subcommands may leave state, or show the connection's id. A master ignores the capabilities.
             self.client_commands.push_back((number, reason));
         }
     }

@@ -6,24 +6,9 @@
 
 use crate::protocol::resp_version::is_plain_name;
 use crate::serve::rewrite::cursors::cursor_position;
-use redoubt_resp::command_table::{CommandInfo, CommandTable};
+use redoubt_resp::command_table::{CommandInfo, CommandTable, Fact};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
-
-/// Commands that are plain although their flags don't show it. They touch only data, or nothing at all.
-const PLAIN_DESPITE_FLAGS: &[&str] = &[
-    "echo",
-    "eval",
-    "eval_ro",
-    "evalsha",
-    "evalsha_ro",
-    "fcall",
-    "fcall_ro",
-    "ping",
-    "publish",
-    "spublish",
-    "time",
-];
 
 /// The kind of connection that a command needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,8 +109,9 @@ impl ShareableCommands {
 
     /// Returns what this command would need if anonymous clients could share a connection.
     pub(crate) fn anonymous_need(&self, head: &RequestHead) -> ConnectionNeed {
-        let need = self.commands.find(head.name(), head.arg(1)).map(need_of);
-        let need = need.or_else(|| {
+        let command = self.commands.find(head.name(), head.arg(1));
+        let is_scan = command.is_some_and(|command| cursor_position(command.facts).is_some());
+        let need = command.map(need_of).or_else(|| {
             self.is_unknown_client_command(head)
                 .then_some(ConnectionNeed::Plain)
         });
@@ -135,9 +121,7 @@ impl ShareableCommands {
             ConnectionNeed::Needs if head.is(0, "select") && head.arg_count == 2 && head.is(1, "0") => {
                 ConnectionNeed::Plain
             }
-            ConnectionNeed::Plain if self.tags_cursors && cursor_position(head).is_some() => {
-                ConnectionNeed::Needs
-            }
+            ConnectionNeed::Plain if self.tags_cursors && is_scan => ConnectionNeed::Needs,
             ConnectionNeed::Quits if head.arg_count != 1 => ConnectionNeed::Needs,
             need => need,
         }
@@ -163,10 +147,15 @@ fn need_of(command: &CommandInfo) -> ConnectionNeed {
     match &*command.name {
         "client|setname" | "client|setinfo" => ConnectionNeed::Names,
         "quit" => ConnectionNeed::Quits,
-        // On newer servers these commands block the connection until the keys are deleted.
-        "flushall" | "flushdb" | "sflush" => ConnectionNeed::Needs,
+        _ if command.facts.has(Fact::Flushes) => ConnectionNeed::Needs,
         _ if (command.is_readonly || command.is_write) && !is_unshareable => ConnectionNeed::Plain,
-        name if PLAIN_DESPITE_FLAGS.contains(&name) => ConnectionNeed::Plain,
+        // These commands touch only data, or nothing at all, although their flags don't show it.
+        _ if command
+            .facts
+            .has_any(&[Fact::RunsScript, Fact::NoData, Fact::Publishes]) =>
+        {
+            ConnectionNeed::Plain
+        }
         _ => ConnectionNeed::Needs,
     }
 }

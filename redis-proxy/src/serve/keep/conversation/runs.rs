@@ -2,40 +2,12 @@
 //!
 //! A run ends before any unusual input, which is left to the [`RequestScanner`](redoubt_resp::request::RequestScanner).
 
-use redoubt_resp::command_table::is_known;
+use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_resp::request::skip_command;
 
-/// The commands that may change a client's state, its scripts, or the way in which it gets replies.
-const STATEFUL: &[&str] = &[
-    "auth",
-    "client",
-    "discard",
-    "eval",
-    "eval_ro",
-    "evalsha",
-    "evalsha_ro",
-    "exec",
-    "hello",
-    "monitor",
-    "multi",
-    "psubscribe",
-    "punsubscribe",
-    "quit",
-    "readonly",
-    "readwrite",
-    "reset",
-    "script",
-    "select",
-    "ssubscribe",
-    "subscribe",
-    "sunsubscribe",
-    "unsubscribe",
-    "unwatch",
-    "watch",
-];
-
 fn leaves_no_state(name: &[u8]) -> bool {
-    is_known(name) && !STATEFUL.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
+    let facts = Facts::of_name(name);
+    facts.has(Fact::Stateless) && !facts.has(Fact::UsesScriptCache)
 }
 
 /// Returns the length of the run at the start of `input`, in bytes and in commands.
@@ -80,10 +52,9 @@ mod tests {
 
     #[test]
     fn no_command_of_a_run_concerns_the_clients_state() {
-        let known = include_str!("../../../../../lib/resp/src/command_table/known.txt");
         let names = Vec::from_iter(
-            known
-                .split_whitespace()
+            Fact::Stateless
+                .names()
                 .filter(|name| leaves_no_state(name.as_bytes())),
         );
         assert!(names.len() > 200);

@@ -6,7 +6,6 @@ use super::super::freshness::CHECK_EVERY;
 use super::super::links::NoMaster;
 use super::super::requests::{Request, encode};
 use super::Connection;
-use crate::protocol::cluster_commands::shows_owners;
 use crate::protocol::login::{hides_option, login_count, name_in_hello};
 use crate::serve::inspect::{CommandAction, inspect};
 use crate::serve::relay;
@@ -16,6 +15,7 @@ use crate::session::upstream::DEFAULT_USER;
 use crate::session::upstream::protected_connections::DatasetView;
 use crate::session::upstream::protected_connections::Peers;
 use bytes::Bytes;
+use redoubt_resp::command_table::Fact;
 use redoubt_resp::request::RequestHead;
 use redoubt_types::ServerCondition;
 use std::io;
@@ -300,7 +300,7 @@ impl Connection<'_> {
         if let Some(refresh) = self
             .view
             .as_ref()
-            .filter(|_| shows_owners(head))
+            .filter(|_| head.facts().has(Fact::ShowsOwners))
             .and_then(|view| view.refresh())
         {
             refresh.await;

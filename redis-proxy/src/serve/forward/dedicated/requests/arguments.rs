@@ -3,11 +3,11 @@
 
 use super::Requests;
 use crate::cell::settings::passwords::with_repeatable_removals;
-use crate::protocol::cluster_commands::shows_owners;
 use crate::serve::rewrite::cursors::cursor_position;
 use crate::serve::rewrite::prefixes::{Edit, EditedReply};
 use bytes::Bytes;
 use redoubt_env::net::BoxFuture;
+use redoubt_resp::command_table::Fact;
 use redoubt_resp::request::RequestHead;
 
 impl Requests {
@@ -40,9 +40,9 @@ impl Requests {
     }
 
     /// Returns `true` once for each command that shows the owners of the slots. The command must then wait for [`Requests::map_refresh`].
-    pub(super) fn asks_for_map(&mut self, head: &RequestHead) -> bool {
+    pub(super) fn asks_for_map(&mut self) -> bool {
         self.has_asked_for_map =
-            !self.has_asked_for_map && shows_owners(head) && self.peers.shard().is_some();
+            !self.has_asked_for_map && self.facts.has(Fact::ShowsOwners) && self.peers.shard().is_some();
         self.has_asked_for_map
     }
 
@@ -70,7 +70,7 @@ impl Requests {
             let removable = |user: &[u8]| Some(self.peers.user_space()?.removable_passwords(user));
             return with_repeatable_removals(&args, |user| removable(user).unwrap_or_default());
         }
-        let position = cursor_position(head)?;
+        let position = cursor_position(self.facts)?;
         let mut args = self.scanner.whole_head()?.args;
         self.edit_reply(Edit::TagCursor(tag));
         let cursor = args.get_mut(position)?;

@@ -2,9 +2,9 @@
 
 use super::setting_changes::SETTINGS_PER_BARRIER;
 use super::{NotForwarded, Requests};
-use crate::protocol::command_kind::has_uncountable_replies;
 use crate::serve::inspect::pause::WriteCommands;
 use crate::session::hold::{BusyState, RequestKind};
+use redoubt_resp::command_table::Fact;
 use redoubt_resp::request::RequestHead;
 use std::sync::Arc;
 
@@ -66,7 +66,7 @@ impl Requests {
             BusyState::Unasked => NotForwarded::Unasked,
         };
         let asked = self.server.as_ref().map(|server| server.kind_of(head));
-        let loses_count = has_uncountable_replies(head);
+        let loses_count = self.facts.has(Fact::UncountedReplies);
         let must_wait = !self.counts.uncountable
             && !self.may_be_in_transaction()
             && (asked == Some(RequestKind::Anything)

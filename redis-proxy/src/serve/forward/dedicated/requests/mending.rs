@@ -4,17 +4,14 @@
 //! bytes then wait here until they are complete.
 
 use super::{Requests, Route};
-use crate::protocol::command_kind::is_any;
 use crate::protocol::login::{Step, steps};
 use crate::serve::mend::{COMMAND_BYTES_MAX, Form, Modes};
 use crate::session::upstream::conditions::{Conditions, User};
 use bytes::BytesMut;
+use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_resp::request::RequestHead;
 use redoubt_resp::stream::encode_command;
 use std::sync::Arc;
-
-/// The commands that may change a connection's conditions or its RESP version.
-const CHANGE_CONDITIONS: &[&str] = &["acl", "auth", "config", "hello", "reset"];
 
 /// The state that one connection needs to mend commands.
 #[derive(Debug)]
@@ -22,7 +19,7 @@ pub(super) struct Mending {
     user: User,
     /// The number of an unanswered login, and the user if the server accepts it.
     login: Option<(u64, User)>,
-    /// The number of the last of [`CHANGE_CONDITIONS`].
+    /// The number of the last command that may have changed the conditions.
     last_change: u64,
     modes: Modes,
     /// The conditions for the commands that have arrived.
@@ -43,11 +40,16 @@ pub(crate) enum MendingWait {
 
 impl Mending {
     /// Records command `number`. That is `None` if replies can't be counted.
-    pub(super) fn on_command(&mut self, head: &RequestHead, number: Option<u64>, in_transaction: bool) {
+    pub(super) fn on_command(
+        &mut self,
+        (head, facts): (&RequestHead, Facts),
+        number: Option<u64>,
+        in_transaction: bool,
+    ) {
         // The reply to a queued command does not show whether it has run.
         let number = number.filter(|_| !in_transaction);
         self.modes.on_command(head, number.is_some(), in_transaction);
-        if !is_any(head, 0, CHANGE_CONDITIONS) {
+        if !facts.has(Fact::ChangesConditions) {
             return;
         }
         (self.conditions, self.last_change) = (None, number.unwrap_or(self.last_change));

@@ -1,7 +1,7 @@
 //! Decides whether the server gets a command unchanged, or another command in its place.
 
 use super::{Passed, Requests, Route};
-use crate::protocol::cluster_commands::{ASKING_REPLACEMENT, describes_cluster, is_asking};
+use crate::protocol::cluster_commands::{ASKING_REPLACEMENT, is_asking};
 use crate::serve::inspect::{CodeSearch, CommandAction, RefusalCode, inspect};
 use crate::serve::mend::Form;
 use crate::serve::rewrite::server_info::Redacted;
@@ -9,6 +9,7 @@ use crate::session::hold::RequestKind;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::blocking::lock;
 use redoubt_env::planted;
+use redoubt_resp::command_table::Fact;
 use redoubt_resp::request::RequestHead;
 use redoubt_resp::stream::encode_command;
 
@@ -92,7 +93,7 @@ impl Requests {
     fn redact(&mut self, head: &RequestHead, output: &mut BytesMut, passed: &mut Passed) -> Route {
         let redacted = if let Some(of_queued) = self.queued.take_redaction(head) {
             Some(of_queued)
-        } else if describes_cluster(head) && self.peers.shard().is_some() {
+        } else if self.facts.has(Fact::DescribesCluster) && self.peers.shard().is_some() {
             Some(Redacted::Info)
         } else {
             Redacted::of(head)

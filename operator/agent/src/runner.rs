@@ -3,16 +3,15 @@
 //! A pid file is written in both cases. So an agent that uses systemd can adopt a process that was started directly, and vice versa.
 
 pub(crate) mod launcher;
-mod process;
+pub(crate) mod pid_file;
 mod systemd;
 
-pub(crate) use process::Process;
 pub(crate) use systemd::Systemd;
 
 use crate::directory::{Directory, write_text};
 use crate::render::{Invocation, Rendering, Role, SERVER_CONFIG, server_config};
 use crate::{logs, secrets};
-use redoubt_env::Env;
+use redoubt_env::{Env, Process};
 use rustix::process::Signal;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -34,8 +33,8 @@ impl Runner {
         rendering: &Rendering,
     ) -> io::Result<Option<Process>> {
         // An old process may still run if somebody has deleted its workload's record. Stop it first.
-        let pid_file = self.directory.pid_file(name, role);
-        if let Some(leftover) = self.directory.run(move |_| Process::adopt(&pid_file)).await? {
+        let path = self.directory.pid_file(name, role);
+        if let Some(leftover) = self.directory.run(move |_| pid_file::adopt(&path)).await? {
             self.stop(name, role, Some(&leftover)).await?;
         }
         let Invocation { mut command, config } = rendering.processes[&role].clone();

@@ -7,9 +7,10 @@
 //! If the agent dies before step 3, the pipe closes and the launcher exits. So a restarted agent finds a pid file for every running
 //! program, and never starts a second copy.
 
-use super::Process;
+use super::pid_file;
 use crate::directory::{Directory, failed};
 use crate::render::Role;
+use redoubt_env::Process;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use std::convert::Infallible;
 use std::fs::OpenOptions;
@@ -34,7 +35,7 @@ pub(super) fn spawn(
 ) -> io::Result<Option<Process>> {
     let (dir, log) = (directory.workload(name), directory.log(name, role));
     let (mut launcher, mut pipe_writer) = start_launcher(LAUNCH, command, &dir, &log)?;
-    let recorded = Process::record(launcher.id(), &directory.pid_file(name, role));
+    let recorded = pid_file::record(launcher.id(), &directory.pid_file(name, role));
     if matches!(recorded, Ok(Some(_))) {
         // The write fails only if the launcher has died. The returned `Process` then reports that it has ended.
         let _ = pipe_writer.write_all(b"\n");

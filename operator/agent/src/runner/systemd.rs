@@ -2,9 +2,10 @@
 //!
 //! The units live in the manager's runtime directory and never restart by themselves. The agent alone decides when a process starts.
 
-use super::Process;
+use super::pid_file;
 use crate::directory::{Directory, failed, read_text, write_text};
 use crate::render::Role;
+use redoubt_env::Process;
 use redoubt_env::files::if_found;
 use redoubt_executor::{Command, Executor, Weight};
 use std::ffi::OsString;
@@ -74,10 +75,10 @@ impl Systemd {
         self.systemctl(name, &["restart", &unit]).await?;
         let pid = self.property(name, &unit, "MainPID").await?;
         let pid = pid.parse().map_err(io::Error::other)?;
-        let pid_file = directory.pid_file(name, role);
+        let path = directory.pid_file(name, role);
         let recording = directory.run(move |_| {
             // The unit runs even if the pid file can't be written, so such an error is only logged.
-            Process::record(pid, &pid_file).or_else(|error| {
+            pid_file::record(pid, &path).or_else(|error| {
                 tracing::warn!(%error, unit, "can't write the pid file, so this process will be restarted when the agent restarts");
                 Process::open(pid)
             })

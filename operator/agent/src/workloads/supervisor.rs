@@ -9,9 +9,10 @@ use crate::health::Health;
 use crate::logs;
 use crate::record::{Goal, Record};
 use crate::render::{Role, render};
-use crate::runner::Process;
+use crate::runner::pid_file;
 use futures_util::FutureExt;
 use futures_util::future::select_all;
+use redoubt_env::Process;
 use redoubt_security::PacedLog;
 use std::collections::BTreeMap;
 use std::io;
@@ -44,8 +45,8 @@ impl Supervisor {
     /// Finds the processes and the data that an earlier agent has left.
     pub(super) async fn adopt(&mut self) -> io::Result<()> {
         for &role in self.entry.record().roles() {
-            let pid_file = self.shared.directory.pid_file(&self.entry.name, role);
-            let adopted = self.shared.directory.run(move |_| Process::adopt(&pid_file));
+            let path = self.shared.directory.pid_file(&self.entry.name, role);
+            let adopted = self.shared.directory.run(move |_| pid_file::adopt(&path));
             if let Some(process) = adopted.await? {
                 tracing::info!(workload = self.entry.name, pid = %process.pid(), "adopted {role}");
                 self.track_process(role, process);

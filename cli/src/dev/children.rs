@@ -70,7 +70,8 @@ impl Children {
         let program = command_line.program.file_name().unwrap_or_default();
         // If the supervisor is killed before this line, the child has no pid file. A later run then finds the child by its working
         // directory.
-        if let Some(identity) = proc::identify(files, pid, &program.to_string_lossy()) {
+        if let Some(process) = proc::open(pid) {
+            let identity = proc::identify(&process, &program.to_string_lossy());
             let record = serde_json::to_vec(&identity).unwrap_or_default();
             small_files::replace(files, &paths.pid(&component.name), &record)?;
         }

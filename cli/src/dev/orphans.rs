@@ -1,7 +1,7 @@
 //! Finds the processes that are still running after their supervisor was killed, and stops them in order.
 //!
 //! The file `DIR/NAME/pid` identifies a component's process. If the supervisor died before it wrote that file, this module finds the
-//! process by its working directory. This module never stops an unrelated process: see [`proc::is_alive`].
+//! process by its working directory. This module never stops an unrelated process: see [`proc::find`].
 
 use super::core::stop_timeout;
 use super::paths::{Paths, kind_of};
@@ -9,14 +9,12 @@ use super::proc::{self, Identity};
 use crate::args::ComponentKind;
 use crate::failure::Failure;
 use crate::{duration, output, small_files};
-use redoubt_env::Env;
 use redoubt_env::files::{Files, remove_if_present};
+use redoubt_env::{Env, Process};
+use rustix::process::Signal;
 use std::path::Path;
 use std::time::Duration;
 
-/// How often to check whether an orphan has exited. An orphan is not a child of this process, so the operating system does not report its
-/// exit.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a killed process may take to exit.
 const KILL_WAIT: Duration = Duration::from_secs(10);
 
@@ -24,7 +22,7 @@ const KILL_WAIT: Duration = Duration::from_secs(10);
 struct Orphan {
     name: String,
     kind: ComponentKind,
-    identity: Identity,
+    process: Process,
 }
 
 /// Returns all components under `paths` that are running.
@@ -37,11 +35,11 @@ fn find(files: &dyn Files, paths: &Paths) -> Result<Vec<Orphan>, Failure> {
         let Some(kind) = kind_of(&name) else { continue };
         let recorded = small_files::read(files, &paths.pid(&name)).ok();
         let recorded: Option<Identity> = recorded.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let recorded = recorded.filter(|identity| proc::is_alive(files, identity));
-        let identity =
+        let recorded = recorded.and_then(|identity| proc::find(files, &identity));
+        let process =
             recorded.or_else(|| find_by_working_directory(files, &paths.component(&name), &name, kind));
-        if let Some(identity) = identity {
-            found.push(Orphan { name, kind, identity });
+        if let Some(process) = process {
+            found.push(Orphan { name, kind, process });
         }
     }
     Ok(found)
@@ -54,7 +52,7 @@ fn find_by_working_directory(
     folder: &Path,
     name: &str,
     kind: ComponentKind,
-) -> Option<Identity> {
+) -> Option<Process> {
     proc::pids(files).into_iter().find_map(|pid| {
         // Do the cheapest check first: most processes have another working directory.
         if proc::working_directory(pid)? != folder {
@@ -67,7 +65,7 @@ fn find_by_working_directory(
         } else {
             program == format!("redoubt-{}", kind.word()) && arguments.iter().any(|a| a == name)
         };
-        is_ours.then(|| proc::identify(files, pid, &program))?
+        is_ours.then(|| proc::open(pid))?
     })
 }
 
@@ -82,25 +80,24 @@ pub(crate) async fn stop_all(env: &Env, paths: &Paths) -> Result<bool, Failure> 
     for kind in ComponentKind::SHUTDOWN_ORDER {
         let of_kind: Vec<_> = orphans.iter().filter(|o| o.kind == kind).collect();
         for orphan in &of_kind {
-            let pid = orphan.identity.pid;
+            let pid = orphan.process.pid();
             output::note(&format!(
                 "{} (pid {pid}) is left over from a `redoubt dev up` that was killed; stopping it",
                 orphan.name
             ));
-            if proc::is_alive(files, &orphan.identity) {
-                proc::terminate(pid);
-            }
+            let _reported_below = orphan.process.signal(Signal::TERM);
         }
         for orphan in &of_kind {
-            let Orphan { name, identity, .. } = orphan;
-            let pid = identity.pid;
-            if !is_gone_within(env, identity, stop_timeout(kind)).await {
+            let Orphan { name, process, .. } = orphan;
+            let pid = process.pid();
+            let ended = env.timeout(stop_timeout(kind), process.wait_for_end()).await;
+            if ended.is_err() {
                 let waited = duration::format(stop_timeout(kind));
                 output::note(&format!(
                     "{name} (pid {pid}) did not end within {waited}; killing it"
                 ));
                 proc::kill_with_forks(pid);
-                if !is_gone_within(env, identity, KILL_WAIT).await {
+                if env.timeout(KILL_WAIT, process.wait_for_end()).await.is_err() {
                     return Err(Failure::failed(format!(
                         "{name} (pid {pid}) still runs after SIGKILL, and may be stuck in I/O: try again when it is gone"
                     )));
@@ -111,13 +108,4 @@ pub(crate) async fn stop_all(env: &Env, paths: &Paths) -> Result<bool, Failure> 
         }
     }
     Ok(!orphans.is_empty())
-}
-
-async fn is_gone_within(env: &Env, identity: &Identity, wait: Duration) -> bool {
-    let until = env.now().plus(wait);
-    let is_gone = async || match proc::is_alive(env.files().as_ref(), identity) {
-        true => Err(()),
-        false => Ok(()),
-    };
-    env.poll_until(until, POLL_INTERVAL, is_gone).await.is_ok()
 }

@@ -4,6 +4,7 @@
 //! start time, the machine's boot id and the program.
 
 use crate::small_files;
+use redoubt_env::Process;
 use redoubt_env::files::Files;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde::{Deserialize, Serialize};
@@ -22,33 +23,18 @@ pub(crate) struct Identity {
     pub(crate) program: String,
 }
 
-/// The fields of /proc/PID/stat that are used here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Stat {
-    state: char,
-    flags: u64,
-    start_ticks: u64,
-}
-
 /// The flag of a process that is exiting (PF_EXITING in the kernel's include/linux/sched.h).
 const EXITING: u64 = 0x4;
 /// SIGKILL in the masks of pending signals in /proc/PID/status.
 const KILL_PENDING: u64 = 1 << 8;
 
-/// Parses /proc/PID/stat. The second field is the program's name in parentheses. It may itself contain spaces and parentheses, so the other
-/// fields begin after the *last* parenthesis.
-fn parse_stat(text: &str) -> Option<Stat> {
-    let (_, fields) = text.rsplit_once(')')?;
-    let mut fields = fields.split_ascii_whitespace();
-    let state = fields.next()?.chars().next()?;
-    // Fields are numbered from 1, the state is the 3rd, the flags are the 9th and the start time is the 22nd.
-    let flags = fields.nth(5)?.parse().ok()?;
-    let start_ticks = fields.nth(12)?.parse().ok()?;
-    Some(Stat {
-        state,
-        flags,
-        start_ticks,
-    })
+/// Whether /proc/PID/stat shows a process that is exiting, or a zombie. The second field is the program's name in parentheses. It may itself
+/// contain spaces and parentheses, so the other fields begin after the *last* parenthesis.
+fn is_exiting(stat: &str) -> Option<bool> {
+    let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
+    // Fields are numbered from 1, the state is the 3rd, and the flags are the 9th.
+    let (state, flags) = (fields.next()?, fields.nth(5)?.parse::<u64>().ok()?);
+    Some(matches!(state, "Z" | "X") || flags & EXITING != 0)
 }
 
 /// Whether a process with these arguments runs `program`. The program is normally the first argument. For a script, the interpreter is
@@ -62,12 +48,6 @@ fn runs_program(arguments: &[String], program: &str) -> bool {
 
 fn proc_file(pid: u32, name: &str) -> PathBuf {
     PathBuf::from(format!("/proc/{pid}/{name}"))
-}
-
-fn stat(files: &dyn Files, pid: u32) -> Option<Stat> {
-    let stat = parse_stat(&small_files::read_text(files, &proc_file(pid, "stat")).ok()?)?;
-    // A zombie has exited, and only waits for its parent to reap it.
-    (!matches!(stat.state, 'Z' | 'X')).then_some(stat)
 }
 
 /// Returns the arguments of a process, starting with the program. The list is empty if the process doesn't exist.
@@ -104,36 +84,32 @@ pub(crate) fn pids(files: &dyn Files) -> Vec<u32> {
     names.iter().filter_map(|n| n.parse().ok()).collect()
 }
 
-fn boot_id(files: &dyn Files) -> String {
-    let id = small_files::read_text(files, Path::new("/proc/sys/kernel/random/boot_id"));
-    id.unwrap_or_default().trim().to_owned()
+/// Returns the process `pid`, if it runs. No component has pid 1.
+pub(crate) fn open(pid: u32) -> Option<Process> {
+    Process::open(pid).ok()?.filter(|_| pid > 1)
 }
 
-/// Returns the identity of the process `pid` that runs `program`, or `None` if the process doesn't exist.
-pub(crate) fn identify(files: &dyn Files, pid: u32, program: &str) -> Option<Identity> {
-    let Stat { start_ticks, .. } = stat(files, pid)?;
-    Some(Identity {
-        pid,
-        start_ticks,
-        boot_id: boot_id(files),
+/// Returns the identity of a process that runs `program`.
+pub(crate) fn identify(process: &Process, program: &str) -> Identity {
+    Identity {
+        pid: process.pid(),
+        start_ticks: process.start_ticks,
+        boot_id: process.boot_id.clone(),
         program: program.to_owned(),
-    })
+    }
 }
 
-/// Whether the process with this identity still runs. Another process that reuses its pid does not count.
-pub(crate) fn is_alive(files: &dyn Files, identity: &Identity) -> bool {
-    stat(files, identity.pid).is_some_and(|s| s.start_ticks == identity.start_ticks)
-        && boot_id(files) == identity.boot_id
-        && runs_program(&arguments(files, identity.pid), &identity.program)
+/// Returns the process with this identity, if it still runs. Another process that reuses its pid does not count.
+pub(crate) fn find(files: &dyn Files, identity: &Identity) -> Option<Process> {
+    let Identity { pid, program, .. } = identity;
+    open(*pid)
+        .filter(|it| identify(it, program) == *identity && runs_program(&arguments(files, *pid), program))
 }
 
 /// Whether an unreaped child has exited or was killed. A killed process may linger until its pending writes finish, but does no more work.
 pub(crate) fn is_dying(files: &dyn Files, pid: u32) -> bool {
-    let Some(stat) = stat(files, pid) else {
-        return true;
-    };
-    let status = small_files::read_text(files, &proc_file(pid, "status")).unwrap_or_default();
-    stat.flags & EXITING != 0 || kill_is_pending(&status)
+    let read = |name: &str| small_files::read_text(files, &proc_file(pid, name)).unwrap_or_default();
+    is_exiting(&read("stat")).unwrap_or(true) || kill_is_pending(&read("status"))
 }
 
 /// Whether /proc/PID/status shows a pending SIGKILL for the thread or the process.
@@ -148,7 +124,7 @@ fn kill_is_pending(status: &str) -> bool {
         .any(|mask| mask & KILL_PENDING != 0)
 }
 
-/// Sends SIGTERM to a process. Ignores a process that has already exited.
+/// Sends SIGTERM to an unreaped child. Ignores a child that has already exited.
 pub(crate) fn terminate(pid: u32) {
     if let Some(pid) = to_pid(pid) {
         let _ = kill_process(pid, Signal::TERM);
@@ -173,18 +149,12 @@ mod tests {
     use redoubt_env::Env;
 
     #[test]
-    fn parse_stat_accepts_parentheses_in_the_program_name() {
+    fn a_program_name_may_contain_parentheses() {
         let odd = "123 (a) R (b) S 1 123 123 0 -1 4194304 100 0 0 0 0 0 0 0 20 0 1 0 170907 3133440 418";
-        assert_eq!(
-            parse_stat(odd),
-            Some(Stat {
-                state: 'S',
-                flags: 4_194_304,
-                start_ticks: 170_907
-            })
-        );
-        assert_eq!(parse_stat("123 (x) S 1"), None);
-        assert_eq!(parse_stat(""), None);
+        assert_eq!(is_exiting(odd), Some(false));
+        assert_eq!(is_exiting(&odd.replace("4194304", "4194308")), Some(true));
+        assert_eq!(is_exiting("123 (x) S 1"), None);
+        assert_eq!(is_exiting(""), None);
     }
 
     #[test]
@@ -224,14 +194,14 @@ mod tests {
     async fn a_reused_pid_does_not_match_the_identity() {
         let env = Env::real();
         let files = env.files().as_ref();
-        let own_pid = std::process::id();
+        let own = open(std::process::id()).unwrap();
         let exe = std::env::current_exe().unwrap();
-        let identity = identify(files, own_pid, exe.file_name().unwrap().to_str().unwrap()).unwrap();
-        assert!(is_alive(files, &identity));
+        let identity = identify(&own, exe.file_name().unwrap().to_str().unwrap());
+        assert!(find(files, &identity).is_some());
         let is_alive_with = |change: fn(&mut Identity)| {
             let mut other = identity.clone();
             change(&mut other);
-            is_alive(files, &other)
+            find(files, &other).is_some()
         };
         assert!(!is_alive_with(|other| other.start_ticks += 1));
         assert!(!is_alive_with(|other| other.boot_id = "another boot".into()));

@@ -110,3 +110,12 @@ fn start_ticks(stat: &str) -> Option<u64> {
     let has_ended = matches!((state, threads), ("Z" | "X", "0" | "1"));
     field(22).filter(|_| !has_ended)?.parse().ok()
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_program_name_may_contain_parentheses() {
+        let odd = "123 (a) R (b) S 1 123 123 0 -1 4194304 100 0 0 0 0 0 0 0 20 0 1 0 170907 3133440 418";
+        assert_eq!(super::start_ticks(odd), Some(170_907));
+    }
+}

@@ -11,7 +11,7 @@ pub use server::{Server, ServerError, without_arguments};
 use bytes::{Bytes, BytesMut};
 use redoubt_env::net::Conn;
 use redoubt_env::{Elapsed, Env};
-use redoubt_rdb::{KeySeen, Transfer, TransferError};
+use redoubt_rdb::{CheckedRdb, KeySeen, Transfer, TransferError};
 use redoubt_resp::psync::{HandshakeOutcome, MasterAnswerError, ReplicaHandshake, ReplicaIdentity};
 use redoubt_resp::reply::{ReplyError, ReplyScanner, Value, parse_frame};
 use redoubt_types::{Offset, ReplId};
@@ -185,6 +185,29 @@ impl<C: Conn> Connection<C> {
                 None => {}
             }
         }
+    }
+
+    /// Reads and checks the whole RDB that the server is sending. `write` gets each chunk with its position in the file. Only the last chunk
+    /// may be shorter than `chunk_bytes_min`. `failed` converts the errors of the server and of its RDB.
+    pub async fn download<E, F: Future<Output = Result<(), E>>>(
+        &mut self,
+        env: &Env,
+        read_deadline: Duration,
+        chunk_bytes_min: usize,
+        failed: fn(Error) -> E,
+        mut write: impl FnMut(Vec<u8>, u64) -> F,
+    ) -> Result<CheckedRdb, E> {
+        let (mut transfer, mut chunk, mut end) = (Transfer::default(), Vec::new(), 0);
+        while !transfer.is_whole() {
+            let bytes = self.rdb_bytes(env, &mut transfer, read_deadline, |_| {});
+            chunk.extend_from_slice(&bytes.await.map_err(failed)?);
+            if !chunk.is_empty() && (chunk.len() >= chunk_bytes_min || transfer.is_whole()) {
+                let at = end;
+                end += chunk.len() as u64;
+                write(std::mem::take(&mut chunk), at).await?;
+            }
+        }
+        transfer.finish_checked().map_err(|error| failed(error.into()))
     }
 
     /// Returns the next bytes of the RDB that the server is sending, and calls `on_key` for each key in them. The result is empty before

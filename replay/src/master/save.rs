@@ -17,13 +17,13 @@ use bytes::BytesMut;
 use redoubt_env::files::read_password;
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, PartialFile};
-use redoubt_rdb::Transfer;
 use redoubt_resp::info::parse_info;
 use redoubt_resp::psync::{HandshakeOutcome, MasterHandshake, PsyncAnswer, ReplicaIdentity};
 use redoubt_resp::reply::Value;
 use redoubt_resp_client::{Connection, Server, ServerError};
 use redoubt_types::{BootTime, HostPort, Offset, ReplId};
 use std::fmt::Display;
+use std::future::ready;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -246,19 +246,13 @@ impl Download<'_> {
         let _closed = env.timeout(HANDSHAKE_DEADLINE, link.shutdown()).await;
         requested.map_err(unreadable)??;
 
-        let (mut transfer, mut written) = (Transfer::default(), 0);
-        while !transfer.is_whole() {
-            let rdb = self
-                .server
-                .rdb_bytes(&env, &mut transfer, LIVE_SILENCE_MAX, |_| {});
-            let rdb = rdb.await.map_err(unreadable)?;
-            if !rdb.is_empty() {
-                let result = self.part.file().write_at(&[IoSlice::new(&rdb)], written);
-                result.map_err(|e| unwritable(self.dir, &e))?;
-                written += rdb.len() as u64;
-            }
-        }
-        transfer.finish_checked().map_err(unreadable)?;
+        let (file, dir) = (self.part.file(), self.dir);
+        let write = move |chunk: Vec<u8>, at: u64| {
+            let written = file.write_at(&[IoSlice::new(&chunk)], at);
+            ready(written.map_err(|e| unwritable(dir, &e)))
+        };
+        let download = self.server.download(&env, LIVE_SILENCE_MAX, 0, unreadable, write);
+        download.await?;
         let published = self.part.publish(&self.path).await;
         published.map_err(|e| unwritable(self.dir, &e))
     }

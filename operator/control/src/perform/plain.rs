@@ -6,7 +6,6 @@ use crate::task::{RecordChange, Target};
 use bytes::Bytes;
 use redoubt_env::files::Mode;
 use redoubt_executor::{Command, Failure, Weight};
-use redoubt_rdb::Transfer;
 use redoubt_resp::info::parse_info;
 use redoubt_resp_client::{Connection, Server};
 use redoubt_types::HostPort;
@@ -142,22 +141,15 @@ async fn download(job: &TaskContext, mut server: Connection, path: &Path) -> Res
         })
         .await?;
     server.send(&[&["SYNC"]]).await.map_err(Failure::transient)?;
-    let (mut transfer, mut written) = (Transfer::default(), 0);
-    while !transfer.is_whole() {
-        let mut chunk = Vec::new();
-        while chunk.len() < CHUNK_BYTES && !transfer.is_whole() {
-            let bytes = server.rdb_bytes(&context.env, &mut transfer, TRANSFER_SILENCE_MAX, |_| {});
-            chunk.extend_from_slice(&bytes.await.map_err(Failure::transient)?);
-        }
-        let (file, offset) = (Arc::clone(&file), written);
-        written += chunk.len() as u64;
-        context
-            .on_disk(partial.clone(), move |_, _| {
-                file.write_at(&[IoSlice::new(&chunk)], offset)
-            })
-            .await?;
-    }
-    transfer.finish_checked().map_err(Failure::transient)?;
+    let write = |chunk: Vec<u8>, at: u64| {
+        let file = Arc::clone(&file);
+        context.on_disk(partial.clone(), move |_, _| {
+            file.write_at(&[IoSlice::new(&chunk)], at)
+        })
+    };
+    let (env, failed) = (&context.env, Failure::transient);
+    let download = server.download(env, TRANSFER_SILENCE_MAX, CHUNK_BYTES, failed, write);
+    download.await?;
     let dir = context.flags.bases_dir.clone();
     context
         .on_disk(path.to_owned(), move |files, path| {

@@ -7,11 +7,12 @@ use super::AdoptError;
 use crate::session::upstream::{Control, OWN, Upstream};
 use redoubt_env::Env;
 use redoubt_env::files::File;
-use redoubt_rdb::{CheckedRdb, Summary, Transfer};
+use redoubt_rdb::{CheckedRdb, Summary};
 use redoubt_resp::info::{parse_info, parse_server};
 use redoubt_resp::psync::{HandshakeOutcome, ReplicaIdentity};
 use redoubt_resp_client::Connection;
 use redoubt_types::{Offset, ReplId, RunId};
+use std::future::ready;
 use std::io::IoSlice;
 use std::time::Duration;
 
@@ -109,23 +110,18 @@ impl Snapshot {
         file: &dyn File,
         mut progress: impl FnMut(u64),
     ) -> Result<(Summary, u64), AdoptError> {
-        let (mut transfer, mut written) = (Transfer::default(), 0);
-        while !transfer.is_whole() {
-            let rdb = self.conn.rdb_bytes(&self.env, &mut transfer, SILENCE_MAX, |_| {});
-            let rdb = rdb.await.map_err(failed)?;
-            if !rdb.is_empty() {
-                file.write_at(&[IoSlice::new(&rdb)], written)
-                    .map_err(AdoptError::Spool)?;
-                written += rdb.len() as u64;
-                progress(written);
-            }
-        }
+        let write = |chunk: Vec<u8>, at: u64| {
+            let written = file.write_at(&[IoSlice::new(&chunk)], at);
+            let reported = written.map(|()| progress(at + chunk.len() as u64));
+            ready(reported.map_err(AdoptError::Spool))
+        };
+        let download = self.conn.download(&self.env, SILENCE_MAX, 0, failed, write);
         let CheckedRdb {
             mut summary,
             checksum,
             unparsed,
             ..
-        } = transfer.finish_checked().map_err(failed)?;
+        } = download.await?;
         if unparsed.is_some() {
             summary.keys = self.keys;
         }

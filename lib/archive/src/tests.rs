@@ -415,7 +415,7 @@ fn base_at(place: &Place) -> (Base, Bytes) {
         db: place.db,
         bytes: summary.bytes,
         keys: 0,
-        digest: u128::from_be_bytes(summary.digest.to_bytes()),
+        digest: summary.digest.to_u128(),
         ..base(0)
     };
     (base, rdb)

@@ -343,11 +343,7 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
                 Some(format!("its RDB has the wrong checksum {:016x}", rdb.checksum))
             }
             Ok(CheckedRdb { summary, .. }) => (!summary.matches(base)).then(|| {
-                let actual = (
-                    summary.bytes,
-                    summary.keys,
-                    u128::from_be_bytes(summary.digest.to_bytes()),
-                );
+                let actual = (summary.bytes, summary.keys, summary.digest.to_u128());
                 let claimed = (base.bytes, base.keys, base.digest);
                 format!("its RDB's size, key count and digest are {actual:?}, but should be {claimed:?}")
             }),

@@ -27,9 +27,9 @@ pub struct CheckedRdb {
 impl Summary {
     /// Whether the file has the content that the manifest `base` records. If either side could not parse the file, only the size counts.
     pub fn matches(&self, base: &Base) -> bool {
-        let recorded = Digest::from_bytes(base.digest.to_be_bytes());
-        let is_unknown = [self.digest, recorded].contains(&Digest::UNKNOWN);
-        self.bytes == base.bytes && (is_unknown || (self.keys, self.digest) == (base.keys, recorded))
+        let digest = self.digest.to_u128();
+        let is_unknown = [digest, base.digest].contains(&Digest::UNKNOWN.to_u128());
+        self.bytes == base.bytes && (is_unknown || (self.keys, digest) == (base.keys, base.digest))
     }
 }
 
@@ -256,7 +256,7 @@ pub(crate) mod tests {
             rdb_version: 15,
             server: String::new(),
             keys: 1,
-            digest: u128::from_be_bytes(digest.to_bytes()),
+            digest: digest.to_u128(),
         };
         assert!(summary.matches(&base(summary.bytes, summary.digest)));
         assert!(summary.matches(&base(summary.bytes, Digest::UNKNOWN)));

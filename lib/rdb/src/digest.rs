@@ -35,6 +35,11 @@ impl Digest {
         self.0.to_be_bytes()
     }
 
+    /// Returns the digest as a base's manifest records it.
+    pub const fn to_u128(self) -> u128 {
+        self.0
+    }
+
     /// Combines two digests. The order does not matter.
     #[must_use]
     pub const fn and(self, other: Digest) -> Digest {

@@ -101,7 +101,7 @@ impl Sketch {
     fn add_key(&mut self, db: Db, name: &[u8], digest: Digest) {
         let words = words(db, name);
         let bucket = &mut self.0[bucket(&words)];
-        let digest = u128::from_be_bytes(digest.to_bytes());
+        let digest = digest.to_u128();
         bucket.keys += 1;
         bucket.digests = bucket.digests.wrapping_add(digest);
         for (sum, word) in bucket.words.iter_mut().zip(words) {

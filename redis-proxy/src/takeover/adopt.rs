@@ -348,7 +348,7 @@ impl Adopter<'_> {
             rdb_version: summary.version,
             server: summary.server.unwrap_or_default(),
             keys: summary.keys,
-            digest: u128::from_be_bytes(summary.digest.to_bytes()),
+            digest: summary.digest.to_u128(),
         };
         let rate = self.adoption.bytes_per_second_max;
         self.client

@@ -248,7 +248,7 @@ mod tests {
             rdb_version: 12,
             server: "redis 7.4.1".to_owned(),
             keys: 3,
-            digest: u128::from_be_bytes(digest.to_bytes()),
+            digest: digest.to_u128(),
         }
     }
 

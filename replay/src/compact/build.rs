@@ -206,7 +206,7 @@ impl<'a> Compaction<'a> {
         let had_unknown_type = journal
             .base
             .as_ref()
-            .is_some_and(|base| base.digest.to_be_bytes() == Digest::UNKNOWN.to_bytes());
+            .is_some_and(|base| base.digest == Digest::UNKNOWN.to_u128());
         let (read, live_dir, witness) = match pair {
             Some(pair) => {
                 let read = LiveServer {

@@ -46,7 +46,7 @@ impl StreamPosition {
             rdb_version: summary.version,
             server: summary.server.clone().unwrap_or_default(),
             keys: summary.keys,
-            digest: u128::from_be_bytes(summary.digest.to_bytes()),
+            digest: summary.digest.to_u128(),
         }
     }
 }

@@ -309,7 +309,7 @@ async fn assert_bases_are_whole(cluster: &DevCluster) {
             }
         }
         let summary = rdb.finish().unwrap();
-        assert_eq!(summary.digest.to_bytes(), base.digest.to_be_bytes());
+        assert_eq!(summary.digest.to_u128(), base.digest);
     }
 }
 

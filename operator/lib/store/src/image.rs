@@ -62,7 +62,7 @@ impl Image {
             rdb_version: summary.version,
             server: AUTHOR.to_owned(),
             keys: summary.keys,
-            digest: u128::from_be_bytes(summary.digest.to_bytes()),
+            digest: summary.digest.to_u128(),
         };
         Ok((base, file.into()))
     }

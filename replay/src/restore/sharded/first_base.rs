@@ -21,7 +21,7 @@ impl MergedRdb {
     /// When `target` holds anything else, or does not answer.
     pub async fn is_loaded_in(&self, target: &Client) -> Result<bool, ShardedError> {
         let journal = target.describe(DEADLINE).await?;
-        let digest = u128::from_be_bytes(self.summary.digest.to_bytes());
+        let digest = self.summary.digest.to_u128();
         // Without a digest, nothing shows that an earlier run has loaded the same dataset.
         let is_same =
             self.summary.digest != Digest::UNKNOWN && journal.base.is_some_and(|base| base.digest == digest);

@@ -61,7 +61,7 @@ impl Injection {
             rdb_version: 10,
             server: "redis 7.0.15".to_owned(),
             keys: dataset.keys().len() as u64,
-            digest: u128::from_be_bytes(summary.digest.to_bytes()),
+            digest: summary.digest.to_u128(),
         };
         let flaw = self.random.pick(&[
             Flaw::OnOneNode,

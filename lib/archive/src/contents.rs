@@ -1,12 +1,11 @@
 //! Lists the contents of an archive and keeps the list up to date.
 
-use crate::limits::{LIST_EVERY, REQUESTS_AT_ONCE};
+use crate::limits::LIST_EVERY;
 use crate::span::{Place, Span};
-use crate::store::{ArchiveError, BaseObjects, JournalArchive};
-use futures_util::future::try_join_all;
+use crate::store::{ArchiveError, JournalArchive};
 use redoubt_env::{Env, Task};
-use redoubt_types::{Base, BaseName, Offset, Settings, WallTime};
-use std::collections::BTreeSet;
+use redoubt_types::{Base, Offset, Settings, WallTime};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -136,22 +135,8 @@ async fn bases(
 ) -> Result<Vec<Base>, ArchiveError> {
     let listed = archive.base_objects(beginning.at).await?;
     let names = Vec::from_iter(listed.complete().filter(|name| last.reaches(name.at)));
-    let mut bases = Vec::new();
-    for names in names.chunks(REQUESTS_AT_ONCE) {
-        let reads = Vec::from_iter(names.iter().map(|name| base(archive, *name, &listed, cached)));
-        bases.extend(try_join_all(reads).await?.into_iter().flatten());
-    }
-    Ok(bases)
-}
-
-async fn base(
-    archive: &JournalArchive,
-    name: BaseName,
-    listed: &BaseObjects,
-    cached: &[Base],
-) -> Result<Option<Base>, ArchiveError> {
-    match cached.iter().find(|base| base.name == name) {
-        Some(base) => Ok(Some(base.clone())),
-        None => archive.usable_base(name, listed).await,
-    }
+    let mut bases = BTreeMap::from_iter(cached.iter().map(|base| (base.name, base.clone())));
+    bases.retain(|name, _| names.binary_search(name).is_ok());
+    archive.read_bases(names, &listed, &mut bases).await?;
+    Ok(bases.into_values().collect())
 }

@@ -16,7 +16,6 @@ mod location;
 mod probe;
 mod settings;
 
-pub(crate) use bases::BaseObjects;
 pub use checks::CheckKind;
 pub use find::Overview;
 

@@ -2,8 +2,9 @@
 
 use super::{ArchiveError, JournalArchive, PutPolicy, format_error, store_error};
 use crate::format::{self, FormatError};
-use crate::limits::{PART_BYTES, PARTS_AT_ONCE, PARTS_MAX};
+use crate::limits::{PART_BYTES, PARTS_AT_ONCE, PARTS_MAX, REQUESTS_AT_ONCE};
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, WriteMultipart};
@@ -84,6 +85,22 @@ impl JournalArchive {
             Err(error) if error.is_damage() => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Adds the usable bases among `names` to `known`. It reads only the manifests that `known` lacks.
+    pub(crate) async fn read_bases(
+        &self,
+        mut names: Vec<BaseName>,
+        listed: &BaseObjects,
+        known: &mut BTreeMap<BaseName, Base>,
+    ) -> Result<(), ArchiveError> {
+        names.retain(|name| !known.contains_key(name));
+        for names in names.chunks(REQUESTS_AT_ONCE) {
+            let reads = Vec::from_iter(names.iter().map(|name| self.usable_base(*name, listed)));
+            let usable = try_join_all(reads).await?.into_iter().flatten();
+            known.extend(usable.map(|base| (base.name, base)));
+        }
+        Ok(())
     }
 
     /// Streams a base's RDB from byte `from`, in chunks as they arrive. Does not check the bytes against the manifest.

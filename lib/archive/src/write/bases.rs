@@ -9,11 +9,9 @@ use crate::inspect::Inspector;
 use crate::inspect::chain::Findings;
 use crate::limits::{
     BASE_CHUNK_DEADLINE, BASE_STALL, BASES_EVERY, BASES_PAUSE_MIN, INSPECT_PAUSES_MAX, PAGE_OBJECTS,
-    REQUESTS_AT_ONCE,
 };
 use crate::span::Span;
 use crate::store::ArchiveError;
-use futures_util::future::try_join_all;
 use futures_util::stream;
 use redoubt_client::ClientError;
 use redoubt_env::planted;
@@ -187,18 +185,8 @@ impl BaseArchiver {
         let (archive, bases) = (&self.job.archive, &mut self.archived.bases);
         let listed = archive.base_objects(Offset::ZERO).await?;
         bases.retain(|name, base| listed.manifests.contains(name) && listed.has_rdb(base));
-        let unread = Vec::from_iter(listed.complete().filter(|name| !bases.contains_key(name)));
-        for names in unread.chunks(REQUESTS_AT_ONCE) {
-            let reads = Vec::from_iter(names.iter().map(|name| archive.usable_base(*name, &listed)));
-            bases.extend(
-                try_join_all(reads)
-                    .await?
-                    .into_iter()
-                    .flatten()
-                    .map(|base| (base.name, base)),
-            );
-        }
-        Ok(())
+        let names = Vec::from_iter(listed.complete());
+        Ok(archive.read_bases(names, &listed, bases).await?)
     }
 
     async fn copy(&self, base: &Base) -> Result<(), WriteError> {

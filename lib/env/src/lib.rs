@@ -140,6 +140,12 @@ impl Env {
         tokio::time::sleep(timer_delay(d)).await;
     }
 
+    /// Waits for a random time between half of `d` and one and a half times `d`.
+    pub async fn sleep_about(&self, d: Duration) {
+        let jitter = d / 1024 * (self.random_nonzero() % 1024) as u32;
+        self.sleep(d / 2 + jitter).await;
+    }
+
     /// Waits until the clock reads `at`.
     pub async fn sleep_until(&self, at: BootTime) {
         self.sleep(at.since(self.now())).await;

@@ -142,8 +142,7 @@ pub fn drill_periodically(
         let mut lacked_memory_at = None;
         loop {
             // Replays that have started together look at different times, so usually only one of them drills.
-            env.sleep(pause / 2 + pause / 1024 * (env.random_nonzero() % 1024) as u32)
-                .await;
+            env.sleep_about(pause).await;
             // The verdict names a journal without a quorum.
             let Ok(journal) = client.describe(RPC_DEADLINE).await else {
                 continue;

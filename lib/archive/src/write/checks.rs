@@ -37,12 +37,9 @@ fn show(job: &Job, kind: CheckKind, check: ArchiveCheck) {
 
 /// Verifies the archive whenever the last verification, of any replay, has reached the age `every`. Runs for ever.
 pub(super) async fn verify_periodically(job: Job, every: Duration) {
-    let pause = every / VERIFY_LOOKS;
     loop {
         // Replays that have started together look at different times, so usually only one of them verifies.
-        job.env
-            .sleep(pause / 2 + pause / 1024 * (job.env.random_nonzero() % 1024) as u32)
-            .await;
+        job.env.sleep_about(every / VERIFY_LOOKS).await;
         let condition = job.condition.borrow().clone();
         let age = |last: &ArchiveCheck| Duration::from_millis(last.ended.ms().abs_diff(job.env.wall().ms()));
         let is_due = condition

@@ -60,6 +60,10 @@ impl Bucket {
         Vec::from_iter(all.into_iter().filter(|path| path.as_ref().contains(part)))
     }
 
+    async fn overwrite(&self, path: &Path, content: impl Into<PutPayload>) {
+        self.objects.put(path, content.into()).await.unwrap();
+    }
+
     async fn lose(&self, paths: &[Path]) {
         assert!(!paths.is_empty());
         for path in paths {
@@ -201,11 +205,8 @@ async fn a_writer_uploads_each_kind_of_lost_object_again() {
         bucket.lose(&bucket.paths(part).await).await;
         setup.wait_until_whole(part).await;
     }
-    bucket
-        .objects
-        .put(&bucket.paths("/settings/").await[0], "garbage".into())
-        .await
-        .unwrap();
+    let settings = bucket.paths("/settings/").await;
+    bucket.overwrite(&settings[0], "garbage").await;
     setup.wait_until_whole("damaged settings").await;
     for part in ["oldest", "middle", "newest"] {
         let stream = bucket.paths("/stream/").await;
@@ -239,12 +240,7 @@ async fn a_verification_mends_a_hole_before_the_base_and_stores_other_damage() {
     assert_eq!(last().await.unwrap().failure, None);
     assert_eq!(verify_intact(&setup.archive).await.beginning, Offset::ZERO);
 
-    setup
-        .bucket
-        .objects
-        .put(&stream[2], "garbage".into())
-        .await
-        .unwrap();
+    setup.bucket.overwrite(&stream[2], "garbage").await;
     let names_object = |check: ArchiveCheck| check.failure.is_some_and(|it| it.contains(stream[2].as_ref()));
     setup
         .wait_until("damage", async || last().await.is_some_and(names_object))
@@ -344,15 +340,10 @@ async fn a_restore_ignores_a_damaged_first_object_and_incomplete_bases() {
         setup.archive.put_base(&base, rdb_stream(rdb)).await.unwrap();
     }
     let manifests = setup.bucket.paths(".base").await;
-    setup
-        .bucket
-        .objects
-        .put(&manifests[0], "garbage".into())
-        .await
-        .unwrap();
+    setup.bucket.overwrite(&manifests[0], "garbage").await;
     setup.bucket.lose(&setup.bucket.paths(".rdb").await[2..]).await;
     let oldest = setup.bucket.paths("/stream/").await.remove(0);
-    setup.bucket.objects.put(&oldest, "".into()).await.unwrap();
+    setup.bucket.overwrite(&oldest, "").await;
     let contents = in_time(Contents::list(&setup.archive)).await.unwrap();
     assert_eq!(
         Vec::from_iter(contents.bases.iter().map(|base| base.at())),
@@ -398,7 +389,7 @@ async fn an_inspection_notices_an_object_that_is_cut_short_and_its_repair() {
         (intact.slice(..intact.len() - 100), 0),
         (intact, 2),
     ] {
-        setup.bucket.objects.put(&path, bytes.into()).await.unwrap();
+        setup.bucket.overwrite(&path, bytes).await;
         for _ in 0..2 {
             let found = inspector.inspect(Offset::ZERO).await.unwrap();
             assert_eq!(found.restorable.unwrap().0, objects[last_restorable].0.end.at);

@@ -39,15 +39,13 @@ struct Record {
     run_id: RunId,
     /// The journal's id when the server got its settings. A later id of that journal shows a rejoin.
     cluster: Option<ClusterId>,
-    /// A user that did not exist has no value.
-    values: BTreeMap<SettingName, Option<Vec<u8>>>,
-    /// When the server got the first change of each name.
-    changed_at: BTreeMap<SettingName, WallTime>,
+    /// Each name's earlier value, and when the server got its first change. A user that did not exist has no value.
+    values: BTreeMap<SettingName, (Option<Vec<u8>>, WallTime)>,
 }
 
 impl Record {
     fn entries(&self) -> impl Iterator<Item = Setting> {
-        self.values.iter().map(|(name, value)| Setting {
+        self.values.iter().map(|(name, (value, _))| Setting {
             name: name.clone(),
             value: value.clone(),
             is_created: false,
@@ -59,7 +57,7 @@ impl Record {
         let mut settings = Settings::default();
         settings.entries.extend(self.entries());
         let cluster = self.cluster.map(|id| id.to_string()).unwrap_or_default();
-        let times = String::from_iter(self.changed_at.values().map(|at| format!(" {}", at.ms())));
+        let times = String::from_iter(self.values.values().map(|(_, at)| format!(" {}", at.ms())));
         [
             format!("{} {cluster}{times}\n", self.run_id).into_bytes(),
             settings_to_file(&settings),
@@ -76,20 +74,22 @@ impl Record {
         let cluster = words.next()?.parse().ok();
         let entries = settings_from_file(parts.next()?).ok()?.entries;
         let values = BTreeMap::from_iter(entries.into_iter().map(|it| (it.name, it.value)));
-        let time = |name: &SettingName| Some((name.clone(), WallTime::from_ms(words.next()?.parse().ok()?)));
+        let timed = values.into_iter().map(|(name, value)| {
+            let changed_at = WallTime::from_ms(words.next()?.parse().ok()?);
+            Some((name, (value, changed_at)))
+        });
         Some(Record {
             run_id,
             cluster,
-            changed_at: values.keys().map(time).collect::<Option<_>>()?,
-            values,
+            values: timed.collect::<Option<_>>()?,
         })
     }
 
     /// Whether the mirror had the first change of `name` before its promotion, which has kept the stream up to `kept_until`. If the source
     /// lacks such a name, an administrator has removed it, and its earlier value may be a password that was revoked long ago.
     fn was_mirrored(&self, name: &SettingName, kept_until: Option<WallTime>) -> bool {
-        let times = self.changed_at.get(name).zip(kept_until);
-        times.is_some_and(|(changed, kept)| changed.ms() + MIRRORED_WITHIN_MS < kept.ms())
+        let times = self.values.get(name).zip(kept_until);
+        times.is_some_and(|((_, changed), kept)| changed.ms() + MIRRORED_WITHIN_MS < kept.ms())
     }
 
     /// Returns the names among `entries` whose earlier value is still needed. The journal itself deletes a created user in a rejoin.
@@ -129,7 +129,6 @@ impl Originals {
                 run_id,
                 cluster: None,
                 values: BTreeMap::new(),
-                changed_at: BTreeMap::new(),
             })
         }))
     }
@@ -157,10 +156,9 @@ impl Originals {
     ) {
         self.with_record(run_id, |record| {
             let names = record.lacking(entries).into_iter();
-            let values = Vec::from_iter(names.filter_map(|name| Some((name.clone(), earlier(name)?))));
+            let values = names.filter_map(|name| Some((name.clone(), (earlier(name)?, self.env.wall()))));
+            let values = Vec::from_iter(values);
             if !values.is_empty() {
-                let times = values.iter().map(|(name, _)| (name.clone(), self.env.wall()));
-                record.changed_at.extend(times);
                 record.values.extend(values);
                 record.cluster = record.cluster.or(self.client.cluster());
                 self.save(record);
@@ -250,7 +248,6 @@ impl Originals {
             self.with_record(run_id, |record| {
                 for entry in entries {
                     record.values.remove(&entry.name);
-                    record.changed_at.remove(&entry.name);
                 }
                 self.save(record);
             });
@@ -271,18 +268,14 @@ mod tests {
     }
 
     fn record() -> Record {
+        let [first, second] = [1000, 2000].map(WallTime::from_ms);
         let values = BTreeMap::from([
-            (user("app", false).name, None),
-            (SettingName::Parameter("save".into()), Some(Vec::new())),
+            (user("app", false).name, (None, first)),
+            (SettingName::Parameter("save".into()), (Some(Vec::new()), second)),
         ]);
         Record {
             run_id: RunId::from_random([1; 20]),
             cluster: Some(ClusterId::new([2; 16])),
-            changed_at: values
-                .keys()
-                .cloned()
-                .zip([1000, 2000].map(WallTime::from_ms))
-                .collect(),
             values,
         }
     }

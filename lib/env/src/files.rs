@@ -118,6 +118,14 @@ pub trait Files: Send + Sync {
     /// Another error when the system call fails for another reason.
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>>;
 
+    /// Works like [`Mode::CreateNew`], but only this process's user may open the file. The default suits a file system without users.
+    ///
+    /// # Errors
+    /// The same as for [`Files::open`].
+    fn create_private(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.open(path, Mode::CreateNew)
+    }
+
     /// Returns the sorted names of the entries of `dir`.
     ///
     /// # Errors
@@ -469,6 +477,12 @@ impl Files for RealFiles {
             .create_new(mode == Mode::CreateNew)
             .open(path)?;
         Ok(Arc::new(RealFile(file)))
+    }
+
+    fn create_private(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create_new(true).mode(0o600);
+        Ok(Arc::new(RealFile(options.open(path)?)))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {

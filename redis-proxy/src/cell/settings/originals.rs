@@ -10,7 +10,7 @@ use super::server::{self, CallError};
 use crate::session::upstream::{Control, DEFAULT_USER};
 use redoubt_client::{Client, SETTINGS_FILE_BYTES_MAX, WriterError, settings_from_file, settings_to_file};
 use redoubt_env::blocking::lock;
-use redoubt_env::files::{Mode, read_small, remove_if_present};
+use redoubt_env::files::{read_small, remove_if_present};
 use redoubt_env::{Env, planted};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{
@@ -137,9 +137,8 @@ impl Originals {
         let (files, part) = (self.env.files(), self.path.with_extension("new"));
         let write = || -> io::Result<()> {
             remove_if_present(&**files, &part)?;
-            files
-                .open(&part, Mode::CreateNew)?
-                .write_at(&[IoSlice::new(&record.encode())], 0)?;
+            let file = files.create_private(&part)?;
+            file.write_at(&[IoSlice::new(&record.encode())], 0)?;
             files.rename(&part, &self.path)
         };
         if let Err(error) = write() {

@@ -9,7 +9,7 @@ use redoubt_client::{Cell, Client, Writer, WriterError};
 use redoubt_env::Env;
 use redoubt_resp::compatibility::is_older;
 use redoubt_resp::configuration::{Difference, Lines};
-use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::limits::{RPC_DEADLINE, SUCCESSOR_CATCH_UP_MAX};
 use redoubt_verdict::{hand_over_refusal, product_and_version};
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(25);
 const CELL_DISCOVERY_WAIT: Duration = Duration::from_secs(2);
 /// The leader forgets a handover that has not begun within this time. Until then, the writer may still withdraw a refusal.
 const PLAN_EXPIRY: Duration = Duration::from_secs(6);
-/// The leader waits 10 s for the chosen cell to be fit and to catch up.
-const CATCH_UP_WAIT: Duration = Duration::from_secs(11);
+/// After this time, the leader no longer waits for the chosen cell.
+const CATCH_UP_WAIT: Duration = SUCCESSOR_CATCH_UP_MAX.saturating_add(Duration::from_secs(1));
 /// The pause between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 

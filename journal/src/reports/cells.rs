@@ -18,6 +18,7 @@ use redoubt_env::net::host_of;
 use redoubt_env::planted;
 use redoubt_proto::v1;
 use redoubt_resp::compatibility::is_older;
+use redoubt_types::limits::SUCCESSOR_CATCH_UP_MAX;
 use redoubt_types::warning::{Topic, Warning, with_remedy};
 use redoubt_types::{BootTime, CellDetails, Epoch, HolderId, Offset, WallTime, Zone};
 use std::collections::BTreeMap;
@@ -37,8 +38,6 @@ const FIRST_REPORTS_WITHIN: Duration = Duration::from_secs(3);
 const RETURN_AFTER: Duration = Duration::from_millis(400);
 /// A successor that is silent for this long loses its handover. The verdict and `redoubt failover` then call that cell dead.
 const SUCCESSOR_SILENCE_MAX: Duration = Duration::from_secs(5);
-/// How long the successor may take to catch up. The current writer keeps serving during this time.
-const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// How long a planned handover reserves the lease for the successor.
 const HAND_OVER_MAX: Duration = Duration::from_secs(5);
 /// How long a claimant must wait for a free lease if another cell's server is nearer to the tail.
@@ -352,7 +351,7 @@ impl Cells {
         let chosen = chosen.clone();
         let to = HolderId::new(chosen.holder)
             .ok_or("the chosen cell can't take over: its proxy reported no id")?;
-        let until = now.plus(CATCH_UP_MAX);
+        let until = now.plus(SUCCESSOR_CATCH_UP_MAX);
         reports.catching_up = Some((HandOver { epoch, to, until }, tail));
         Ok(chosen)
     }

@@ -68,6 +68,8 @@ pub const LEASE: Duration = Duration::from_millis(1500);
 pub const LEASE_MARGIN: Duration = Duration::from_millis(150);
 /// The interval between lease renewals. The lease stays valid even if two renewals in a row are lost.
 pub const LEASE_RENEW_EVERY: Duration = Duration::from_millis(375);
+/// How long the leader waits for the successor of a handover to be fit and to catch up. The current writer keeps serving during this time.
+pub const SUCCESSOR_CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// How long the proxy may hold a reply. After this time, the proxy closes the client's connection without sending the reply. The time
 /// exceeds an election (twice [`ELECTION_TIMEOUT_MAX`]) plus a lease.
 pub const RELEASE_DEADLINE: Duration = Duration::from_secs(15);

@@ -13,7 +13,7 @@ use redoubt_resp::configuration::{Class, Difference, Lines, Parameter, class_of}
 use redoubt_resp::info::{Flavor, parse_info, parse_server};
 use redoubt_shards::split_shard_name;
 use redoubt_types::Offset;
-use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::limits::{MAXCLIENTS_MIN, RPC_DEADLINE};
 use redoubt_verdict::{ADD_LINES, is_silent};
 use std::collections::BTreeMap;
 use std::io;
@@ -232,11 +232,13 @@ fn notes(parameters: &BTreeMap<&str, &str>, is_valkey: bool) -> Vec<String> {
                 .to_owned(),
         );
     }
-    if value("maxclients").parse().is_ok_and(|count: u32| count < 100) {
-        notes.push(
-            "warning: the other servers get maxclients 100, because their proxies need connections too"
-                .to_owned(),
-        );
+    if value("maxclients")
+        .parse()
+        .is_ok_and(|count: u32| count < MAXCLIENTS_MIN)
+    {
+        notes.push(format!(
+            "warning: the other servers get maxclients {MAXCLIENTS_MIN}, because their proxies need connections too"
+        ));
     }
     notes
 }

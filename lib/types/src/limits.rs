@@ -23,6 +23,9 @@ pub const RETRY_BOUNDARIES: usize = 1024;
 pub const UNCOMMITTED_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// The `repl-backlog-size` that the proxy sets while its server is still a replica (H13).
 pub const BACKLOG_BYTES: u64 = 256 * 1024 * 1024;
+/// The lowest `maxclients` that a proxy gives its server. With fewer, one command could lock the proxies out of all servers. It must be a
+/// power of ten, because the proxy compares the numbers of digits.
+pub const MAXCLIENTS_MIN: u32 = 100;
 /// The maximum number of already committed bytes that a new capture reads again from the master, to compare them with the journal (H16).
 /// Clients wait during the comparison, and each small write costs a message. Comparing a megabyte of small writes would exceed the time
 /// allowed for a whole handover.

@@ -6,7 +6,7 @@ use crate::session::upstream::cause::{Cause, HasCause};
 use crate::session::upstream::{BARRIER, Control, OWN};
 use redoubt_resp::info::{Role, parse_info, parse_replication};
 use redoubt_resp::reply::Value;
-use redoubt_types::limits::BARRIER_REPLY_WAIT_MAX;
+use redoubt_types::limits::{BARRIER_REPLY_WAIT_MAX, MAXCLIENTS_MIN};
 use redoubt_types::{Setting, SettingName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,9 +18,6 @@ pub(super) const USER_RIGHTS: &str = "+acl|list +acl|setuser +acl|deluser +acl|g
 const BATCH_MAX: usize = 32;
 /// A rule that no server knows.
 const UNKNOWN_RULE: &str = "redoubt-check";
-
-/// The lowest `maxclients` that is applied. With fewer, one command could lock the proxies out of all servers.
-const MAXCLIENTS_MIN: &[u8] = b"100";
 
 /// Users and parameters, with their values on the server. A user that exists, but was not read, has an empty value.
 pub(super) type Values = BTreeMap<SettingName, Vec<u8>>;
@@ -258,9 +255,9 @@ pub fn command(entry: &Setting) -> Vec<Vec<u8>> {
     let words = |words: &[&[u8]]| Vec::from_iter(words.iter().map(|word| word.to_vec()));
     match (&entry.name, entry.value.as_deref()) {
         (SettingName::Parameter(name), Some(digits))
-            if name == b"maxclients" && digits.len() < MAXCLIENTS_MIN.len() =>
+            if name == b"maxclients" && digits.len() < MAXCLIENTS_MIN.to_string().len() =>
         {
-            words(&[b"CONFIG", b"SET", name, MAXCLIENTS_MIN])
+            words(&[b"CONFIG", b"SET", name, MAXCLIENTS_MIN.to_string().as_bytes()])
         }
         (SettingName::Parameter(name), value) => words(&[b"CONFIG", b"SET", name, value.unwrap_or_default()]),
         (SettingName::User(name), None) => words(&[b"ACL", b"DELUSER", name]),

@@ -13,6 +13,8 @@ const FILE_BYTES_MAX: usize = 64 * 1024;
 pub(super) struct Awaited {
     env: Env,
     file: Option<PathBuf>,
+    /// Whether the file existed at the start. It may list only nodes that are no endpoints any more.
+    had_file: bool,
     endpoints: BTreeSet<String>,
 }
 
@@ -29,11 +31,13 @@ impl Awaited {
         let bytes = file
             .as_ref()
             .and_then(|file| read_small(&**env.files(), file, FILE_BYTES_MAX).ok());
+        let had_file = bytes.is_some();
         let text = String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default();
         let listed = endpoints.iter().filter(|at| text.lines().any(|line| line == *at));
         Awaited {
             env: env.clone(),
             file,
+            had_file,
             endpoints: listed.cloned().collect(),
         }
     }
@@ -79,7 +83,7 @@ impl Awaited {
 
     /// Removes the file, because the administrator has chosen.
     pub(super) fn forget(self) {
-        if let Some(file) = self.file.filter(|_| !self.endpoints.is_empty())
+        if let Some(file) = self.file.filter(|_| self.had_file || !self.endpoints.is_empty())
             && let Err(error) = remove_if_present(&**self.env.files(), &file)
         {
             tracing::warn!(

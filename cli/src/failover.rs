@@ -144,10 +144,7 @@ impl Handover<'_> {
         let wanted = reported
             .filter(|it| !it.is_empty())
             .unwrap_or(&self.recorded_renames);
-        let missing = |cell: &Cell| {
-            let difference = Difference::of(wanted, &cell.settings);
-            [difference.missing, difference.unconfirmed].concat()
-        };
+        let missing = |cell: &Cell| Difference::of(wanted, &cell.settings).lacking();
         let standbys = view
             .cells
             .iter()

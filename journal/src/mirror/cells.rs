@@ -89,8 +89,7 @@ fn difference(master: &RegionCell, cell: &RegionCell) -> Option<String> {
     let values = Difference::values(&master.settings, &cell.settings);
     let mut found = Vec::from_iter(values.into_iter().filter_map(describe));
     let lines = Difference::of(&master.settings, &cell.settings);
-    let missing = lines.missing.iter().chain(&lines.unconfirmed);
-    found.extend(missing.map(|line| format!("no line `{line}`")));
+    found.extend(lines.lacking().iter().map(|line| format!("no line `{line}`")));
     found.extend(lines.extra.iter().map(|line| format!("the line `{line}`")));
     let text = format!(
         "cell {} of the mirror differs from the source's master: it has {}",

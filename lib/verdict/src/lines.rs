@@ -21,7 +21,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, cell: &Cell, serv
         settings
     };
     let difference = Difference::of(&comparable(serving), &comparable(cell));
-    let (name, missing) = (&cell.name, [difference.missing, difference.unconfirmed].concat());
+    let (name, missing) = (&cell.name, difference.lacking());
     let mut problems = Vec::new();
     if !missing.is_empty() {
         let message = format!(

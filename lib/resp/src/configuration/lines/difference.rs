@@ -63,6 +63,11 @@ impl Difference {
         difference
     }
 
+    /// Returns the master's lines that the cell can't show: the missing and the unconfirmed ones.
+    pub fn lacking(&self) -> Vec<String> {
+        self.missing.iter().chain(&self.unconfirmed).cloned().collect()
+    }
+
     /// Compares the settings that [`Difference::of`] leaves out. Returns the name and value of each that the master does not share, with
     /// the master's value if it has reported one.
     pub fn values<'a>(master: &'a [String], cell: &'a [String]) -> Vec<(&'a str, &'a str, Option<&'a str>)> {

@@ -14,6 +14,7 @@ use crate::session::upstream::cause::{Cause, Diagnosis, HasCause};
 use crate::session::upstream::remedy::REACH_THE_NODES;
 use crate::session::upstream::{Control, OWN, Upstream};
 use redoubt_client::{Client, WriterError};
+use redoubt_env::blocking::lock;
 use redoubt_env::{Env, planted};
 use redoubt_resp::configuration::Lines;
 use redoubt_resp::info::parse_server;
@@ -107,7 +108,7 @@ pub(crate) struct Applier {
     /// Whether the server's settings have changed since the cell last reported them.
     has_changed: Arc<AtomicBool>,
     /// The revision with which the last session began, and the journal's lines at that revision.
-    lines_at_takeover: watch::Sender<Option<(u64, Lines)>>,
+    lines_at_takeover: std::sync::Mutex<Option<(u64, Lines)>>,
 }
 
 #[derive(Default)]
@@ -153,7 +154,7 @@ impl Applier {
             is_journal_new: AtomicBool::new(false),
             is_first_session: AtomicBool::new(false),
             has_changed: Arc::default(),
-            lines_at_takeover: watch::Sender::default(),
+            lines_at_takeover: std::sync::Mutex::default(),
         }
     }
 
@@ -182,7 +183,7 @@ impl Applier {
 
     /// Returns the revision and the journal's lines with which a session has begun since the last call.
     pub(crate) fn take_lines_at_takeover(&self) -> Option<(u64, Lines)> {
-        self.lines_at_takeover.send_replace(None)
+        lock(&self.lines_at_takeover).take()
     }
 
     /// Makes the process `run_id` follow the journal's settings. Returns the last result, or `None` if the first takes longer than `wait`.

@@ -9,6 +9,7 @@ use crate::session::Session;
 use crate::session::limits::JOURNAL_DEADLINE;
 use crate::session::upstream::Control;
 use redoubt_client::WriterError;
+use redoubt_env::blocking::lock;
 use redoubt_env::planted;
 use redoubt_resp::configuration::Lines;
 use redoubt_types::warning::with_remedy;
@@ -93,8 +94,7 @@ impl Applier {
 
         let table = &state.table;
         let lines = Lines::from_setting(table.get(&Lines::setting_name()));
-        self.lines_at_takeover
-            .send_replace(Some((table.revision(), lines)));
+        *lock(&self.lines_at_takeover) = Some((table.revision(), lines));
         let mut known = state.configured.clone();
         if state.has_few_users() {
             known = server::read_users_except(&mut control, |_| false)

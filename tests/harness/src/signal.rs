@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// The longest wait for a stop. A thread can't stop in an uninterruptible system call, such as a sync on a disk that hangs.
-const STOP_MAX: Duration = Duration::from_secs(2);
+const STOP_MAX: Duration = Duration::from_secs(10);
 
-/// Sends `signal` to a process. After SIGSTOP, it waits until every thread has stopped, for 2 s at most.
+/// Sends `signal` to a process. After SIGSTOP, it waits until every thread has stopped.
 ///
 /// The kernel gives SIGSTOP to one thread, and the other threads go on until that thread gets a core.
 ///
 /// # Errors
-/// When the process has ended.
+/// When the process has ended, or has not stopped after 10 s.
 pub fn send_signal(pid: u32, signal: Signal) -> std::io::Result<()> {
     kill_process(Pid::from_raw(pid as i32).expect("a process id"), signal)?;
     let can_run =
@@ -24,7 +24,7 @@ pub fn send_signal(pid: u32, signal: Signal) -> std::io::Result<()> {
                 "process {pid} has not stopped after {STOP_MAX:?}. Its threads:\n{}",
                 describe_threads(pid)
             );
-            break;
+            return Err(std::io::ErrorKind::TimedOut.into());
         }
         std::thread::sleep(Duration::from_micros(200));
     }

@@ -104,6 +104,9 @@ const TOPICS: [(Topic, &str, &str); 16] = [
 ];
 
 impl Topic {
+    /// The topics with which a replay reports that the master may have the only copy of a write.
+    pub const OF_UNIQUE_MASTER: [Topic; 2] = [Topic::FailedCommand, Topic::MasterDiffers];
+
     fn code_and_words(self) -> (&'static str, &'static str) {
         let known = TOPICS.iter().find(|(topic, ..)| *topic == self);
         known.map_or(("", ""), |(_, code, words)| (code, words))

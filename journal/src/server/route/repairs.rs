@@ -69,8 +69,7 @@ impl Repairs for Router {
         response.refused = check_leader(&open.copy, &r.cluster_id, &r.journal).err();
         if response.refused.is_none() {
             let is_reported = |topic| open.replica_reports.has_warning(open.copy.env(), topic);
-            response.is_master_unique =
-                is_reported(Topic::FailedCommand) || is_reported(Topic::MasterDiffers);
+            response.is_master_unique = Topic::OF_UNIQUE_MASTER.into_iter().any(is_reported);
             let journal = &open.copy.state().admission;
             let repair = journal.base().zip(journal.lineage()).and_then(|(base, lineage)| {
                 (base.repair()).filter(|it| it.may_follow(&lineage.last().replid, lineage, base.at()))

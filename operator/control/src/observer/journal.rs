@@ -152,7 +152,7 @@ impl JournalReader {
                 is_mirror: is_mirror(region.as_ref()),
                 is_fenced: region.is_some_and(|it| it.own.role == RegionRole::Fenced),
                 has_unique_master: (status.warnings_of_replays(vitals).iter())
-                    .any(|(_, it)| matches!(it.topic, Topic::FailedCommand | Topic::MasterDiffers)),
+                    .any(|(_, it)| Topic::OF_UNIQUE_MASTER.contains(&it.topic)),
             }),
             roles,
             read_replicas,

@@ -19,6 +19,7 @@ mod open_files;
 mod partial_file;
 pub mod planted;
 pub mod ports;
+mod process;
 mod rate_limit;
 mod retries;
 mod service_manager;
@@ -34,6 +35,7 @@ mod compat;
 pub use child::Child;
 pub use open_files::raise_open_files;
 pub use partial_file::PartialFile;
+pub use process::Process;
 pub use rate_limit::RateLimit;
 pub use retries::{Retry, backoff};
 pub use service_manager::ServiceState;
@@ -136,6 +138,12 @@ impl Env {
     /// Waits for `d`.
     pub async fn sleep(&self, d: Duration) {
         tokio::time::sleep(timer_delay(d)).await;
+    }
+
+    /// Waits for a random time between half of `d` and one and a half times `d`.
+    pub async fn sleep_about(&self, d: Duration) {
+        let jitter = d / 1024 * (self.random_nonzero() % 1024) as u32;
+        self.sleep(d / 2 + jitter).await;
     }
 
     /// Waits until the clock reads `at`.

@@ -15,7 +15,12 @@ LAST_RELEASE ?= $(or $(FROM),$(EXPORTS_FROM),f852aabf)
 RELEASE ?= HEAD
 # The programs of a cluster, without the operator, the tests and the benchmarks.
 PROGRAMS := --bins --package redoubt-cli --package redoubt-journal --package redoubt-proxy --package redoubt-replay
+# The programs of the packages.
+ALL_PROGRAMS := $(PROGRAMS) --package redoubt-agent --package redoubt-operator
 TARGET := $(or $(CARGO_TARGET_DIR),target)
+# If set, `make up` and the long runs use the programs in this folder or in its bin/, and don't build them.
+PROGRAMS_DIR ?=
+programs_of = $(or $(wildcard $(PROGRAMS_DIR:%=%/bin)),$(PROGRAMS_DIR),$(TARGET)/$(1))
 # The directory of the client libraries that tests run against the proxy.
 CLIENTS := $(TARGET)/clients
 # Programs that this machine lacks. `$(FETCH) TOOL...` unpacks them.
@@ -57,14 +62,14 @@ help-all:
 	@echo 'Long runs:'; $(call show_help,$(call described_in,tests/long-runs.mk))
 	@echo 'Benchmarks:'; $(call show_help,$(call described_in,benches/benchmarks.mk))
 
-help.up = build, and run a whole cluster on this machine (Ctrl-C stops it; the data stays in $(DIR); PORT_BASE=N for other ports)
+help.up = build, and run a whole cluster on this machine (Ctrl-C stops it; the data stays in $(DIR); PORT_BASE=N for other ports; PROGRAMS_DIR=DIR runs an unpacked tarball without a build)
 up: servers
-	$(CARGO) build --release $(PROGRAMS)
-	$(TARGET)/release/redoubt dev up --cells 2 --front --dir $(DIR) $(if $(PORT_BASE),--port-base $(PORT_BASE))
+	$(if $(PROGRAMS_DIR),,$(CARGO) build --profile trial $(PROGRAMS))
+	$(call programs_of,trial)/redoubt dev up --cells 2 --front --dir $(DIR) $(if $(PORT_BASE),--port-base $(PORT_BASE))
 
 help.packages = build an archive and a Debian package of all programs, into $(TARGET)/packages (TUNED=1 for faster programs and a longer build)
 packages: $(if $(TUNED),servers)
-	$(CARGO) build --profile dist $(PROGRAMS) --package redoubt-agent --package redoubt-operator
+	$(CARGO) build --profile dist $(ALL_PROGRAMS)
 ifneq ($(TUNED),)
 	@$(FETCH) llvm-profdata
 	CARGO="$(CARGO)" packaging/build-tuned $(TARGET)/dist $(TARGET)/tuned
@@ -73,7 +78,10 @@ endif
 
 help.down = stop that cluster from another terminal, or stop the processes that a killed `make up` left running
 down:
-	@if [ -x $(TARGET)/release/redoubt ]; then $(TARGET)/release/redoubt dev down --dir $(DIR); fi
+	@for program in $(call programs_of,trial)/redoubt $(TARGET)/release/redoubt; do \
+		if [ -x $$program ]; then exec $$program dev down --dir $(DIR); fi; \
+	done; \
+	if [ -d $(DIR) ]; then echo 'found no program that could stop the cluster: give the same PROGRAMS_DIR as to `make up`' >&2; fi
 
 # The second package gives the crate the features of the whole workspace, so Cargo reuses the build of `make test`.
 help.unit = run the tests in the src folder of one crate (P=CRATE, such as P=journal)
@@ -145,10 +153,10 @@ features_of = $(CARGO) tree $(1) $(PLANTED) --prefix none --format '{p} {f}' | s
 
 clippy = $(CARGO) clippy --workspace --all-targets $(PLANTED) --features redoubt-cli/programs $(1) -- -D warnings
 # The checks that are written in Python with type annotations.
-TYPED_CHECKS := tests/check-server tests/make-next-server tests/import-cycles tests/unused-planted-bugs tests/slowest-tests tests/released/exports.py tests/harness/src/regions/link.py \
+TYPED_CHECKS := tests/check-server tests/features-of-profiles tests/make-next-server tests/import-cycles tests/unused-planted-bugs tests/slowest-tests tests/released/exports.py tests/harness/src/regions/link.py \
 	tests/system/proxy/same_as_master
 
-help.lint = check formatting, clippy, the version, the dependencies, import cycles, and that each planted bug has a test and is in no release build
+help.lint = check formatting, clippy, the version, the dependencies and their features, import cycles, and that each planted bug has a test and is in no release build
 lint: ruff
 	@released=$$(cat tests/released/version.txt) && if [ "$$($(call version_in,.))" = "$$released" ]; then \
 		echo "the last release has the version $$released too: raise it, as \"Making a release\" in CONTRIBUTING.md says" >&2; exit 1; \
@@ -165,6 +173,7 @@ lint: ruff
 	@if $(call features_of,--workspace) | grep -vxFf $(TARGET)/features.txt | grep -Ev '^(redoubt-|$$)'; then \
 		echo 'add the crates above, or their users, to tests/features/Cargo.toml: `make unit` would compile crates again' >&2; exit 1; \
 	fi
+	@tests/features-of-profiles release $(call described_in,$(MAKEFILE_LIST))
 	@awk 'FNR == 1 { open = 0 } open && !/^ *(\/\/|$$)/ { if (!/^ *biased;/) { print FILENAME ":" FNR ": select! without `biased;`: its choice would not be a function of the input"; bad = 1 } open = 0 } \
 		/select! *{$$/ { open = 1 } END { exit bad }' $$(git ls-files '*.rs')
 	@if $(CARGO) tree --workspace --edges features,normal,build --invert redoubt-env | grep -Eq 'planted-bugs|"simulation"'; then \

@@ -3,10 +3,10 @@
 .PHONY: bench-build bench bench-stock bench-append bench-connections bench-bases bench-compaction bench-journals bench-shards
 .PHONY: bench-standby-reads bench-front bench-regions bench-open
 
-# The benchmarks measure the programs as the packages have them. The feature only changes how a program finds the kernel's vDSO at its
-# start. Without it, a program crashes under valgrind on Linux 6.4 and later.
+# The benchmarks measure the programs as the packages have them. The last three crates have no program. They only give the dependencies the
+# features that the operator and the agent add.
 bench-build:
-	$(CARGO) build --profile dist $(PROGRAMS) --package redoubt-benches --features rustix/use-libc-auxv
+	$(CARGO) build --profile dist $(PROGRAMS) $(addprefix --package redoubt-,benches kubernetes vip schema)
 
 help.bench = compare with a stock Redis, WAITAOF and twemproxy; counts system calls with perf and instructions with valgrind, if they are there (ARGS="--proxy NAME=HOST:PORT" adds another proxy)
 bench: servers twemproxy versions networks bench-build

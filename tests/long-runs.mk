@@ -3,11 +3,11 @@
 # Tests use fixed seeds. The value `new` in a seed's variable draws a new one, and the long runs set that value by default.
 SEED_VARIABLES := REGIONS_SEED CLIENT_MODE_SEED COMPARE_SEED EVERY_COMMAND_SEED HOSTS_SEED HUNT_SEED JOURNALS_SEED MEMBER_SEED OPERATOR_SEED REDOUBT_TEST_SEED SHARD_SEED
 NEW_SEEDS = $(foreach variable,$(SEED_VARIABLES),$(variable)=$(or $($(variable)),new))
-# Long runs test the release programs. They use Cargo's own runner, because nextest ends a test that runs for long.
-LONG_RUN = $(NEW_SEEDS) REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACKTRACE=0 $(CARGO) test --workspace $(PLANTED)
+# Long runs test the checked programs, or those of PROGRAMS_DIR. They use Cargo's own runner, because nextest ends a test that runs for long.
+LONG_RUN = $(NEW_SEEDS) REDOUBT_BIN_DIR="$(abspath $(call programs_of,simulator))" RUST_BACKTRACE=0 $(CARGO) test --workspace $(PLANTED)
 
 .PHONY: sentinel-clients replica-readers cluster-clients rolling-clients planned-events three-hosts front-clients from-sentinel examples day regions
-.PHONY: ui-check nightly release simulator simulate simulate-planted record-planted compare hunt outages remedies memory-limits
+.PHONY: ui-check nightly release checked simulator simulate simulate-planted record-planted compare hunt outages remedies memory-limits
 .PHONY: server-faults calm hosts client-mode folds adoption configurations journals shards operator members handovers kubernetes
 .PHONY: record-greetings fuzz stores every-command
 
@@ -88,7 +88,7 @@ day: servers networks versions prometheus nextest test-build
 REGIONS_SWITCHES ?= 100
 REGIONS_DISASTERS ?= 20
 help.regions = 100 switches under faults, and 20 lost regions (REGIONS_SWITCHES=N, REGIONS_DISASTERS=N, REGIONS_SEED=S)
-regions: servers networks release
+regions: servers networks checked
 	REGIONS_SWITCHES=$(REGIONS_SWITCHES) REGIONS_DISASTERS=$(REGIONS_DISASTERS) \
 		$(LONG_RUN) --test system -- --nocapture --test-threads 1 regions::chaos::
 
@@ -99,21 +99,26 @@ ui-check: servers test-build
 
 # Proptest saves a failing case in the crate's proptest-regressions, and tries it first from then on.
 NIGHTLY_CASES ?= 100000
+NIGHTLY = PROPTEST_CASES=$(NIGHTLY_CASES) $(CARGO) test --lib --package redoubt-features $(PLANTED)
 help.nightly = run the storage property tests $(NIGHTLY_CASES) times instead of 256 (NIGHTLY_CASES=N for another number)
 nightly:
-	PROPTEST_CASES=$(NIGHTLY_CASES) $(CARGO) test --lib --package redoubt-journal-storage --features planted-bugs -- --skip fuzz:: --skip workers::
-	PROPTEST_CASES=$(NIGHTLY_CASES) $(CARGO) test --lib --package redoubt-journal --features planted-bugs -- raft::checkpoint
+	$(NIGHTLY) --package redoubt-journal-storage -- --skip fuzz:: --skip workers::
+	$(NIGHTLY) --package redoubt-journal -- raft::checkpoint
 
 release:
 	$(CARGO) build --release --workspace --exclude redoubt-simulator
+
+# The checked build is optimized, but has all assertions. Its planted bugs stay off unless a variable names them.
+BUILD_CHECKED := $(CARGO) build --workspace --features redoubt-env/planted-bugs
+checked:
+	$(if $(PROGRAMS_DIR),,$(BUILD_CHECKED) --profile simulator --bins $(addprefix --exclude redoubt-,simulator model benches example))
 
 # How long `make simulate` runs new seeds, the one seed that it repeats instead, and the kinds of fault that it is limited to.
 SIMULATE_TIME ?= 10m
 SEED ?=
 FOCUS ?=
-# The simulator is optimized like a release, but has the planted bugs and all assertions.
 SIMULATOR := $(TARGET)/$(if $(TUNED),tuned-)simulator/redoubt-simulator
-BUILD_SIMULATOR := $(CARGO) build --workspace --bin redoubt-simulator --features redoubt-env/planted-bugs
+BUILD_SIMULATOR := $(BUILD_CHECKED) --bin redoubt-simulator
 simulator:
 ifeq ($(TUNED),)
 	$(BUILD_SIMULATOR) --profile simulator
@@ -138,7 +143,7 @@ record-planted: test-build
 # The output has a table of the compared commands.
 COMPARE_COMMANDS ?= 1000000
 help.compare = $(COMPARE_COMMANDS) random commands to a plain Redis and through the proxy (COMPARE_COMMANDS=N, COMPARE_SEED=S)
-compare: servers versions release
+compare: servers versions checked
 	COMPARE_COMMANDS=$(COMPARE_COMMANDS) $(LONG_RUN) --test system -- --exact --nocapture --test-threads=1 \
 		proxy::same_as_redis::a_random_program_is_answered_as_by_a_plain_server \
 		proxy::same_as_redis::clients_with_users_and_databases_are_answered_as_by_a_plain_server \
@@ -162,13 +167,13 @@ every-command: servers versions test-build
 HUNT_READS ?= 10000000
 # Three modes: dedicated connections, shared connections, and shared connections with clean reads.
 help.hunt = $(HUNT_READS) reads while everything is killed and stopped; none may see a lost write (HUNT_READS=N, HUNT_SEED=S)
-hunt: servers release
+hunt: servers checked
 	HUNT_READS=$(HUNT_READS) $(LONG_RUN) --test system -- --nocapture --test-threads=1 see_only_committed_writes
 
 # The output gives the length of each kind of outage.
 OUTAGE_ROUNDS ?= 50
 help.outages = how long nothing is written when something dies: $(OUTAGE_ROUNDS) of each kind (OUTAGE_ROUNDS=N)
-outages: servers release
+outages: servers checked
 	OUTAGE_ROUNDS=$(OUTAGE_ROUNDS) $(LONG_RUN) --test system -- --nocapture --test-threads=1 failover::outages:: failover::lost_zone::
 
 # Some tests mount small disks, so it needs root.
@@ -199,13 +204,13 @@ calm: servers test-build
 # Creates network namespaces, so it needs root.
 HOSTS_ROUNDS ?= 200
 help.hosts = $(HOSTS_ROUNDS) rounds of host faults, in network namespaces (HOSTS_ROUNDS=N, HOSTS_SEED=S)
-hosts: servers networks release
+hosts: servers networks checked
 	HOSTS_ROUNDS=$(HOSTS_ROUNDS) $(LONG_RUN) --test system -- --exact --nocapture \
 		privileged::hosts::host_faults_cause_no_lost_write_and_no_stale_read
 
 CLIENT_MODE_KILLS ?= 1000
 help.client-mode = $(CLIENT_MODE_KILLS) kills of a replay in client mode (CLIENT_MODE_KILLS=N, CLIENT_MODE_SEED=S)
-client-mode: servers release
+client-mode: servers checked
 	CLIENT_MODE_KILLS=$(CLIENT_MODE_KILLS) $(LONG_RUN) --test system -- --exact --nocapture \
 		client_mode::a_target_equals_the_master_however_often_replay_is_killed
 
@@ -213,7 +218,7 @@ client-mode: servers release
 FOLDS ?= 20
 FOLD_KILLS ?= 100
 help.folds = $(FOLDS) compactions under load, then $(FOLD_KILLS) kills during compactions, with one cell and with three (FOLDS=N, FOLD_KILLS=N)
-folds: servers release
+folds: servers checked
 	for cells in 1 3; do \
 		FOLD_CELLS=$$cells FOLDS=$(FOLDS) FOLD_KILLS=$(FOLD_KILLS) $(LONG_RUN) --test system -- --exact --nocapture --test-threads=1 \
 			bases::compaction::a_compacted_journal_stays_bounded_and_equals_a_full_replay \
@@ -222,7 +227,7 @@ folds: servers release
 
 ADOPT_KEYS ?= 1000000
 help.adoption = a server with $(ADOPT_KEYS) keys is adopted while it is written to, and exported again (ADOPT_KEYS=N)
-adoption: servers release
+adoption: servers checked
 	ADOPT_KEYS=$(ADOPT_KEYS) $(LONG_RUN) --test system -- --exact --nocapture \
 		proxy::adopt::h22_a_server_is_adopted_under_writes_and_is_not_durable_before
 
@@ -236,7 +241,7 @@ configurations: servers versions nextest test-build
 JOURNALS ?= 100
 JOURNALS_ROUNDS ?= 25
 help.journals = $(JOURNALS) journals under load while their nodes are killed and replaced (JOURNALS=N, JOURNALS_ROUNDS=N, JOURNALS_SEED=S)
-journals: servers release
+journals: servers checked
 	ulimit -n "$$(ulimit -Hn)"; \
 	JOURNALS=$(JOURNALS) JOURNALS_ROUNDS=$(JOURNALS_ROUNDS) $(LONG_RUN) --test system -- --nocapture journal::named::chaos::
 
@@ -245,7 +250,7 @@ SHARD_MOVES ?= 200
 SHARD_RUNS ?= SHARD_STOCK=1 SHARD_SERVER=redis-8.8.0 SHARD_SERVER=valkey-9.1.2
 # Creates a network namespace, so it needs root.
 help.shards = $(SHARD_MOVES) moves of slots under load and faults, on three servers and a stock Redis Cluster (SHARD_MOVES=N, SHARD_SEED=S)
-shards: servers networks versions release
+shards: servers networks versions checked
 	for setting in $(SHARD_RUNS); do \
 		echo "== $$setting"; \
 		env $$setting SHARD_MOVES=$(SHARD_MOVES) $(LONG_RUN) --test system -- --nocapture shards::chaos::moves || exit; \
@@ -254,23 +259,23 @@ shards: servers networks versions release
 # The operator's long runs need root.
 OPERATOR_ROUNDS ?= 100
 help.operator = $(OPERATOR_ROUNDS) rounds of faults in two data centres, in network namespaces (OPERATOR_ROUNDS=N, OPERATOR_SEED=S)
-operator: servers networks release
+operator: servers networks checked
 	OPERATOR_ROUNDS=$(OPERATOR_ROUNDS) $(LONG_RUN) --test operator -- --nocapture chaos::
 
 MEMBER_EDITS ?= 100
 help.members = $(MEMBER_EDITS) edits of the members file with crashes, for the journal and for etcd (MEMBER_EDITS=N, MEMBER_SEED=S)
-members: servers networks etcd release
+members: servers networks etcd checked
 	MEMBER_EDITS=$(MEMBER_EDITS) $(LONG_RUN) --test operator -- --nocapture members::edits::
 
 VIP_HANDOVERS ?= 50
 help.handovers = $(VIP_HANDOVERS) handovers of a virtual IP under load, with the longest pause of a client (VIP_HANDOVERS=N)
-handovers: servers networks release
+handovers: servers networks checked
 	VIP_HANDOVERS=$(VIP_HANDOVERS) $(LONG_RUN) --test operator -- --nocapture vip::handovers::
 
 # Where `make kubernetes` keeps the API server that it builds.
 KUBE_BUILT ?= $(TOOLS)/kubernetes-built/bin
 help.kubernetes = the operator against two API servers of the newest tested Kubernetes, which it builds with Go
-kubernetes: servers networks schemas release
+kubernetes: servers networks schemas checked
 	operator/tests/fetch-kubernetes $(KUBE_BUILT) --build
 	KUBE_BIN="$(abspath $(KUBE_BUILT))" KUBE_AWAY_SECONDS=60 $(LONG_RUN) --test operator -- --nocapture --test-threads=1 kubernetes::
 

@@ -1,14 +1,18 @@
-# The tour. `make up` would build for release first, so only its last command runs, with the tests' programs.
+# The tour. `make up` would build the programs first, so only its last command runs, with the tests' programs.
 unset REDOUBT_PROXY_LEASE_MS
 mkdir target
-ln -s "$PROGRAMS" target/release
+ln -s "$PROGRAMS" target/trial
 pick 'make up'
 up=$($picked --dry-run --no-print-directory -C "$REPOSITORY" | tail -n 1)
+# With an unpacked tarball, it runs the same command and builds nothing.
+mkdir tarball && ln -s "$PROGRAMS" tarball/bin
+without_build=$($picked --dry-run --no-print-directory -C "$REPOSITORY" PROGRAMS_DIR="$PWD/tarball" | grep -v fetch-tools)
+is "$PWD/tarball/bin/${up#*/trial/}" echo "$without_build"
 spawn up bash -c "$up"
 eventually test -e .redoubt/cluster.json
 
 run 'export PATH'
-is "$PWD/target/release/redoubt" command -v redoubt
+is "$PWD/target/trial/redoubt" command -v redoubt
 run 'set greeting'
 printed '^OK$'
 run 'get greeting'

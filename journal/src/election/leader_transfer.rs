@@ -7,6 +7,7 @@ use crate::space::budget::DiskSpace;
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::Env;
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ const CHECK_DISK_EVERY: Duration = Duration::from_millis(250);
 const PAUSE_AFTER_HANDOVER: Duration = Duration::from_secs(5);
 /// How long a leader waits for its successor.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
+/// How often it checks meanwhile that the successor still runs.
+const CHECK_SUCCESSOR_EVERY: Duration = Duration::from_millis(100);
 
 /// Chooses this leader's successor, and transfers the leadership to it.
 pub(crate) struct LeaderTransfer {
@@ -68,11 +71,27 @@ impl LeaderTransfer {
         let me = self.consensus.identity().node.get();
         let mut metrics = raft.metrics();
         let new_leader = metrics.wait_until(move |now| now.current_leader.is_some_and(|id| id != me));
-        if self.env.timeout(HAND_OVER_WITHIN, new_leader).await.is_err() {
-            tracing::warn!(
-                to,
-                "the handover of the leadership timed out: no other node has become the leader yet"
-            );
+        tokio::select! {
+            biased;
+            led = self.env.timeout(HAND_OVER_WITHIN, new_leader) => {
+                if led.is_err() {
+                    tracing::warn!(to, "the handover of the leadership timed out: no other node has become the leader yet");
+                }
+            }
+            () = self.wait_until_down(to) => tracing::info!(to, "the other node has stopped, so it can't become the leader"),
+        }
+    }
+
+    /// Waits until the port of member `id` refuses connections, as it does when all nodes stop together.
+    async fn wait_until_down(&self, id: u64) {
+        loop {
+            self.env.sleep(CHECK_SUCCESSOR_EVERY).await;
+            let member = self.consensus.other_members().find(|(it, _)| it.get() == id);
+            let Some((_, peer)) = member else { continue };
+            let connected = self.env.connect_to_node(&peer.address, HAND_OVER_WITHIN).await;
+            if connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
+                return;
+            }
         }
     }
 

@@ -14,7 +14,7 @@ impl Requests {
     /// Continues the requests of a client that comes from a shared connection and may return there. `first` is its next command, whose
     /// bytes are still in `scanner`.
     pub(crate) fn continue_from_shared(
-        mut self,
+        self,
         scanner: RequestScanner,
         first: Option<RequestHead>,
         plain: Arc<ShareableCommands>,

@@ -43,10 +43,11 @@ NEXTEST = REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" REDOUBT_CLIENTS_DIR="$(ab
 	PROPTEST_RNG_SEED=$(PROPTEST_SEED) RUST_BACKTRACE=0 $(CARGO) nextest
 
 .DEFAULT_GOAL := help
-.PHONY: help help-all up packages down unit test-build test test-system planted upgrade record-release exports lint proto advisories clean
+.PHONY: help help-all up packages down unit test-build test test-system test-long planted upgrade record-release exports lint proto advisories clean
 
-test test-system planted: export PROXY_THREADS := $(PROXY_THREADS)
-test test-system: export NODE_THREADS := $(NODE_THREADS)
+test test-system test-long planted: export PROXY_THREADS := $(PROXY_THREADS)
+test test-system test-long: export NODE_THREADS := $(NODE_THREADS)
+unit test test-build: export RUSTC_WRAPPER ?= $(abspath tests/unoptimized-tests)
 
 # The variable `help.NAME` describes the target NAME, and stands beside it. `make help` shows these targets.
 FIRST_TARGETS := up down clean packages unit test test-system lint simulate bench
@@ -97,10 +98,12 @@ test-build:
 # The tests of `make planted`: the simulator's searches, and the twins outside the crates' src/. The twin of the power cuts
 # starts no process.
 PLANTED_TESTS := kind(test) & test(/(^|::)(catches_|planted_bugs_|h19_planted_bugs_)/) & not test(/^power_cut::/)
+# The tests of `make test-long`. Each line of the file is a pattern for their names.
+LONG_TESTS := kind(test) & test(/^($(shell sed '/^\#/d; /^$$/d' tests/long-tests.txt | paste -sd'|'))/) & not ($(PLANTED_TESTS))
 # Of the other tests, the default filter in .config/nextest.toml selects those of `make test`. `make test-system` runs the rest.
 # A filter in TESTS selects among all tests instead.
 QUICK_TESTS := -E 'not ($(PLANTED_TESTS))'
-SYSTEM_TESTS := --ignore-default-filter -E 'not default() & not ($(PLANTED_TESTS))'
+SYSTEM_TESTS := --ignore-default-filter -E 'not default() & not ($(PLANTED_TESTS)) & not ($(LONG_TESTS))'
 HAS_FILTER = $(findstring -E,$(TESTS))
 # `make test` runs none of the operator's system tests, so it builds them only for a filter. That changes no crate's features, because
 # redoubt-features has those of the whole workspace.
@@ -115,9 +118,13 @@ test: servers nextest
 	echo "$$left tests$(if $(HAS_FILTER),, and the operator's system tests) are left to \`make test-system\`."; \
 	exit $$status
 
-help.test-system = run all other tests of the product, as root; lists and installs the system packages that are missing
+help.test-system = run the other tests of CI, as root; lists and installs the system packages that are missing
 test-system: system-tools test-build
 	$(NEXTEST) run --workspace --tests $(PLANTED) --profile system $(if $(HAS_FILTER),--ignore-default-filter,$(SYSTEM_TESTS)) $(TESTS)
+
+help.test-long = run the slow system tests that CI leaves out, as root
+test-long: system-tools test-build
+	$(NEXTEST) run --workspace --tests $(PLANTED) --profile system --ignore-default-filter -E '$(LONG_TESTS)' $(TESTS)
 
 help.planted = check that the simulator and the tests with real processes catch the planted bugs, as root
 planted: system-tools test-build

@@ -8,5 +8,5 @@ mod plan_tests;
 
 pub(crate) use confirmed::confirmed;
 pub use history::{HistoryError, Moment};
-pub(crate) use history::{PositionSearch, StreamPosition, find_position, position_after_tail};
+pub(crate) use history::{PositionSearch, StreamPosition, find_position, next_entry, position_after_tail};
 pub(crate) use plan::{LinkAction, LinkPlan, PlanError};

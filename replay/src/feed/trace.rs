@@ -5,11 +5,9 @@
 
 use super::Feed;
 use super::failed::{FailedCommands, StreamCommand};
-use crate::config::JOURNAL_SILENCE_MAX;
 use crate::server::{FailedCalls, ServerConnection, ServerError};
-use crate::source::{HistoryError, StreamPosition};
+use crate::source::{HistoryError, StreamPosition, next_entry};
 use bytes::BytesMut;
-use redoubt_client::TailEvent;
 use redoubt_resp::command_table::CommandTable;
 use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_resp::stream::{StreamScanner, commands};
@@ -107,12 +105,7 @@ impl<'a> Trace<'a> {
         );
         let (mut at, mut db, mut unread) = (start.at, start.db, BytesMut::new());
         while at < goal {
-            let event = shared.env.timeout(JOURNAL_SILENCE_MAX, tailer.next()).await;
-            let entry = match event.map_err(HistoryError::from)?.map_err(HistoryError::from)? {
-                TailEvent::Entry(entry) => entry,
-                TailEvent::Lineage(_) | TailEvent::Mark { .. } => continue,
-                TailEvent::End => return Err(HistoryError::Short(goal).into()),
-            };
+            let entry = next_entry(&shared.env, &mut tailer, goal).await?;
             let mut ends = Vec::new();
             let scanned = scanner.scan(&entry.bytes, |it| {
                 ends.push((entry.start.advance(it.end as u64), it.db))

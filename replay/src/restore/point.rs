@@ -1,9 +1,9 @@
 //! Resolves a *moment* (the tail, an offset, a txid or a time) to a position in the journal and a base to start from.
 
-use crate::config::{JOURNAL_SILENCE_MAX, REBUILD_CONFIRM_DEADLINE};
-use crate::source::{HistoryError, Moment, StreamPosition, find_position};
+use crate::config::REBUILD_CONFIRM_DEADLINE;
+use crate::source::{HistoryError, Moment, StreamPosition, find_position, next_entry};
 use bytes::{Buf, BytesMut};
-use redoubt_client::{Client, ClientError, TailEvent};
+use redoubt_client::{Client, ClientError};
 use redoubt_env::Env;
 use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_resp::stream::commands;
@@ -220,11 +220,7 @@ async fn first_write(
     }
     let mut tailer = client.tail(at, true);
     while at < tail {
-        let entry = match env.timeout(JOURNAL_SILENCE_MAX, tailer.next()).await?? {
-            TailEvent::Entry(entry) => entry,
-            TailEvent::Lineage(_) | TailEvent::Mark { .. } => continue,
-            TailEvent::End => return Err(HistoryError::Short(tail)),
-        };
+        let entry = next_entry(env, &mut tailer, tail).await?;
         unread.extend_from_slice(&entry.bytes);
         let mut consumed = 0;
         for command in commands(&unread) {

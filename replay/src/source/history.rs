@@ -3,7 +3,7 @@
 //! values for its own offset.
 
 use crate::config::JOURNAL_SILENCE_MAX;
-use redoubt_client::{Client, Description, TailError, TailEvent, TailedEntry};
+use redoubt_client::{Client, Description, TailError, TailEvent, TailedEntry, Tailer};
 use redoubt_env::{Elapsed, Env};
 use redoubt_rdb::Summary;
 use redoubt_resp::stream::{StreamError, StreamScanner};
@@ -213,13 +213,7 @@ pub(crate) async fn position_after_tail(
     let (tail, mut from) = (journal.position, StreamPosition::at_base(journal.base.as_ref()));
     if tail.tail > from.at {
         let mut last_byte = client.tail(Offset::new(tail.tail.get() - 1), true);
-        let captured = loop {
-            match env.timeout(JOURNAL_SILENCE_MAX, last_byte.next()).await?? {
-                TailEvent::Entry(entry) => break entry.captured,
-                TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
-                TailEvent::End => return Err(HistoryError::Short(tail.tail)),
-            }
-        };
+        let captured = next_entry(env, &mut last_byte, tail.tail).await?.captured;
         from = StreamPosition {
             at: tail.tail,
             chain: tail.tail_chain,
@@ -251,11 +245,25 @@ pub(crate) async fn find_position(
     let mut tailer = None;
     while !search.is_done {
         let tailer = tailer.get_or_insert_with(|| client.tail(from.at, true));
-        match env.timeout(JOURNAL_SILENCE_MAX, tailer.next()).await?? {
-            TailEvent::Entry(entry) => search.add(&entry)?,
-            TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
-            TailEvent::End => return Err(HistoryError::Short(tail)),
-        }
+        search.add(&next_entry(env, tailer, tail).await?)?;
     }
     Ok(search.position)
+}
+
+/// Returns the next entry of a stream that must reach `goal`.
+///
+/// # Errors
+/// When the stream can't be read, is silent for too long, or ends.
+pub(crate) async fn next_entry(
+    env: &Env,
+    tailer: &mut Tailer,
+    goal: Offset,
+) -> Result<TailedEntry, HistoryError> {
+    loop {
+        match env.timeout(JOURNAL_SILENCE_MAX, tailer.next()).await?? {
+            TailEvent::Entry(entry) => return Ok(entry),
+            TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
+            TailEvent::End => return Err(HistoryError::Short(goal)),
+        }
+    }
 }

@@ -12,9 +12,9 @@ use super::changes::{Changes, KeyId};
 use super::fork::Evidence;
 use crate::config::JOURNAL_SILENCE_MAX;
 use crate::restore::point::{MomentError, RestorePoint, oldest_position};
-use crate::source::HistoryError;
+use crate::source::{HistoryError, next_entry};
 use bytes::{Buf, BytesMut};
-use redoubt_client::{Client, TailEvent};
+use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_resp::stream::{Command, commands};
 use redoubt_types::{Db, Offset};
@@ -73,11 +73,7 @@ impl Scan {
     ) -> Result<(), HistoryError> {
         let (mut tailer, mut unread) = (journal.tail(at, true), BytesMut::new());
         while at < tail && self.untouched.values().any(|names| !names.is_empty()) {
-            let entry = match env.timeout(JOURNAL_SILENCE_MAX, tailer.next()).await?? {
-                TailEvent::Entry(entry) => entry,
-                TailEvent::Lineage(_) | TailEvent::Mark { .. } => continue,
-                TailEvent::End => return Err(HistoryError::Short(tail)),
-            };
+            let entry = next_entry(env, &mut tailer, tail).await?;
             at = at.advance(entry.bytes.len() as u64);
             unread.extend_from_slice(&entry.bytes);
             let mut consumed = 0;

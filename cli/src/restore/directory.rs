@@ -3,8 +3,9 @@
 //! The command copies the journal's files, makes the copy a cluster of one node, and runs that node in its own process. The node opens no
 //! port. The original directory does not change.
 
+use crate::connect::plain_client;
 use crate::failure::Failure;
-use redoubt_client::{Client, ClientConfig};
+use redoubt_client::Client;
 use redoubt_env::net::{BoxFuture, Conn, Listener, Net};
 use redoubt_env::{Env, Task};
 use redoubt_journal::config::{MetadataStore, NodeConfig, NodeError};
@@ -67,12 +68,7 @@ impl SavedJournal {
             Box::pin(async { drop(stopped.await) }),
         ));
         // The copy of a named journal is now the journal `default` of its own node.
-        let config = ClientConfig {
-            endpoints: vec![ADDRESS.to_owned()],
-            journal: JournalName::default(),
-            cluster: None,
-        };
-        let client = Client::new(env, config);
+        let client = plain_client(&env, &[ADDRESS.to_owned()]);
         tokio::select! {
             biased;
             ended = &mut node => {

@@ -9,6 +9,7 @@ use redoubt_env::net::{BoxFuture, Net};
 use redoubt_executor::{Command, Executor, Failure, Pool, Weight, root_cause};
 use redoubt_security::{Caller, ClusterTls, Reloads, Role};
 use redoubt_workload::{Action, Deployed, SettingsCheck, Site, Token, Workload};
+use serde::de::DeserializeOwned;
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
@@ -86,12 +87,7 @@ impl Site for AgentSite {
                 agent: self.name.clone(),
             };
             let response = connection.observe(request).await.map_err(failure)?;
-            let deployed = serde_json::from_str(&response.get_ref().deployed_json).map_err(|error| {
-                Failure::Transient(format!(
-                    "can't decode the agent's answer (version mismatch?): {error}"
-                ))
-            })?;
-            Ok((deployed, connection))
+            Ok((decode(&response.get_ref().deployed_json)?, connection))
         };
         Box::pin(self.agents.executor.run_pooled(command, &self.pool, attempt))
     }
@@ -128,11 +124,7 @@ impl Site for AgentSite {
             };
             let mut connection = self.connection(idle).await?;
             let result = match connection.check(request).await {
-                Ok(response) => serde_json::from_str(&response.get_ref().result_json).map_err(|error| {
-                    Failure::Transient(format!(
-                        "can't decode the agent's answer (version mismatch?): {error}"
-                    ))
-                })?,
+                Ok(response) => decode(&response.get_ref().result_json)?,
                 Err(status) if status.code() == Code::Unimplemented => {
                     SettingsCheck::Skipped("the host's agent is too old to check settings".to_owned())
                 }
@@ -142,6 +134,12 @@ impl Site for AgentSite {
         };
         Box::pin(self.agents.executor.run_pooled(command, &self.pool, attempt))
     }
+}
+
+fn decode<T: DeserializeOwned>(json: &str) -> Result<T, Failure> {
+    let message =
+        |error: serde_json::Error| format!("can't decode the agent's answer (version mismatch?): {error}");
+    serde_json::from_str(json).map_err(|error| Failure::Transient(message(error)))
 }
 
 impl AgentSite {

@@ -309,15 +309,9 @@ impl ArchiveWriter {
 
     /// Whether every current member says that it has trimmed `offset`. A silent endpoint is then a former member, or a former address.
     async fn have_all_members_trimmed(&self, offset: Offset) -> bool {
-        let mut statuses = self
-            .job
-            .client
-            .status()
-            .await
-            .into_iter()
-            .flat_map(|(_, status)| status);
-        let Some(confirmed) = statuses.find(|it| it.description.as_ref().is_some_and(|it| it.confirmed))
-        else {
+        let responses = self.job.client.status().await;
+        let mut statuses = responses.into_iter().flat_map(|(_, status)| status);
+        let Some(confirmed) = statuses.find(|it| it.confirmed().is_some()) else {
             return false;
         };
         let members = confirmed.members.iter();

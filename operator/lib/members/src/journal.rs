@@ -69,7 +69,7 @@ impl JournalAdapter {
             match status {
                 Ok(status) => {
                     report.responses.insert(address, to_response(&status));
-                    if let Some(description) = status.description.as_ref().filter(|d| d.confirmed) {
+                    if let Some(description) = status.confirmed() {
                         report.quorums.insert(description.cluster.to_string());
                         leaders
                             .extend((!status.standings.is_empty()).then_some((description.cluster, status)));

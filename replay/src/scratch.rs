@@ -280,6 +280,14 @@ pub(crate) struct Scratch {
 }
 
 impl Scratch {
+    fn new(process: Process, server: ServerConnection) -> Self {
+        Scratch {
+            process,
+            server,
+            feed: None,
+        }
+    }
+
     /// Starts an empty server and waits until it replies. Checks that it would execute the stream of `journal` as the master did (H17).
     ///
     /// # Errors
@@ -318,14 +326,7 @@ impl Scratch {
             modules,
             rdb_version: server.rdb_version().await?,
         };
-        Ok((
-            Scratch {
-                process,
-                server,
-                feed: None,
-            },
-            program,
-        ))
+        Ok((Scratch::new(process, server), program))
     }
 
     /// Starts a server from the file `rdb`, or else empty, and waits until it has loaded. The file must be below the directory of `config`.
@@ -351,13 +352,7 @@ impl Scratch {
         loop {
             let mut server = process.wait_for_connection(config).await?;
             match server.identity().await {
-                Ok((identity, _)) if !identity.loading => {
-                    return Ok(Scratch {
-                        process,
-                        server,
-                        feed: None,
-                    });
-                }
+                Ok((identity, _)) if !identity.loading => return Ok(Scratch::new(process, server)),
                 _ if until.since(env.now()).is_zero() => {
                     let why = format!("the server has not loaded its RDB within {SCRATCH_SAVE_DEADLINE:?}");
                     return Err(ServerError::Unexpected(why).into());

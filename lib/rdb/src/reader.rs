@@ -10,12 +10,11 @@ use crate::error::{Fault, RdbError};
 use crate::item::{Item, ItemObserver, ItemReporter, KeyReporter, split_dump};
 use crate::lexer::{Input, Lexer};
 use crate::name::KeyName;
-use crate::summary::{KeySeen, Kind, Magic, Summary, Unread, VALKEY_SINCE, newest};
+use crate::summary::{KeySeen, Kind, Magic, Summary, VALKEY_SINCE, newest};
 use crate::value::{ModuleData, Value};
 use crate::write::single_key_rdb;
 use crc_fast::CrcAlgorithm;
 use redoubt_types::Db;
-use std::collections::BTreeMap;
 
 /// Checks that the reader knows all types of a server's RDB version. `dump` is the server's reply to `FUNCTION DUMP`. That reply holds the
 /// version just before its last eight bytes, even if the server has no functions.
@@ -109,24 +108,7 @@ impl RdbReader {
         RdbReader {
             stage: Stage::Magic,
             lexer: Lexer::default(),
-            summary: Summary {
-                magic: Magic::Redis,
-                version: 0,
-                server: None,
-                stream_db: None,
-                repl_id: None,
-                repl_offset: None,
-                created_s: None,
-                keys: 0,
-                expires: 0,
-                keys_by_db: BTreeMap::new(),
-                functions: 0,
-                digest: Digest::EMPTY,
-                meaning: Digest::EMPTY,
-                unread: Unread::default(),
-                checksummed: false,
-                bytes: 0,
-            },
+            summary: Summary::default(),
             crc: crc_fast::Digest::new(CrcAlgorithm::Crc64Redis),
             db: Db::new(0),
             type_byte: 0,

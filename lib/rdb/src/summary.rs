@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// The product that an RDB's header names. Each product numbers its RDB versions in its own way.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Magic {
     /// `REDIS` and four digits: Redis, and Valkey up to 8.
+    #[default]
     Redis,
     /// `VALKEY` and three digits: Valkey since 9.0.
     Valkey,
@@ -93,7 +94,7 @@ pub struct Unread {
 }
 
 /// The result of reading an RDB to its end.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// The product whose numbering [`version`](Self::version) uses.
     pub magic: Magic,

@@ -28,7 +28,7 @@ use tokio::sync::watch;
 pub(crate) type Snapshot = SnapshotOf<TypeConfig, Arc<Checkpoint>>;
 
 /// The journal's state after the entries that this node has applied.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct JournalState {
     /// The journal's position, writer, session and lineage.
     pub admission: Admission,
@@ -75,18 +75,9 @@ impl JournalState {
     /// Returns the state at `checkpoint`, or before the first entry if there is none.
     pub(crate) fn from_checkpoint(checkpoint: Option<Checkpoint>, every: CheckpointEvery, env: &Env) -> Self {
         let beginning = JournalState {
-            admission: Admission::new(),
-            index: EntryIndex::default(),
-            lease: LeaseKeeper::default(),
-            catalog: Arc::default(),
-            settings: Arc::default(),
-            shard: Arc::default(),
-            applied: None,
-            membership: StoredMembership::default(),
             checkpoint_every: every,
             since_checkpoint: CheckpointEvery { entries: 0, bytes: 0 },
-            last_checkpoint: (0, Offset::ZERO),
-            beginning: Offset::ZERO,
+            ..JournalState::default()
         };
         let Some(checkpoint) = checkpoint else {
             return beginning;

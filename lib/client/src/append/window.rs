@@ -96,6 +96,7 @@ impl StreamEnd {
 }
 
 /// The unanswered entries of one append stream, and the state of their retries.
+#[derive(Default)]
 pub(crate) struct Window {
     end: Offset,
     end_chain: Chain,
@@ -120,11 +121,8 @@ impl Window {
             end: start,
             end_chain: chain,
             committed: start,
-            unanswered: VecDeque::new(),
-            sent: 0,
             next_id: 1,
-            probing: false,
-            probe_refusals: 0,
+            ..Window::default()
         }
     }
 

@@ -105,7 +105,7 @@ pub(crate) enum MarkOutcome {
 }
 
 /// Checks the messages of a tail's successive streams, and queues the verified events.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Verifier {
     /// The next byte that is wanted.
     position: Offset,
@@ -126,12 +126,8 @@ impl Verifier {
     pub(crate) fn new(from: Offset) -> Self {
         Verifier {
             position: from,
-            chain: None,
-            lineage: None,
-            future_steps: VecDeque::new(),
-            out: VecDeque::new(),
-            tail_at_start: None,
             is_first_comparison: true,
+            ..Verifier::default()
         }
     }
 

@@ -2,7 +2,6 @@
 
 use crate::Client;
 use crate::error::WriterError;
-use crate::refusal::NodeError;
 use bytes::Bytes;
 use redoubt_proto::v1;
 use redoubt_types::HolderId;
@@ -38,13 +37,10 @@ impl Client {
             (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
             (request.note, request.known_version) = (Some(note), known.version);
             let mut service = nodes.reports(node)?;
-            let response = nodes.call_if_known(timeout, service.exchange_notes(request));
-            let Some(response) = response.await? else {
+            let rpc = service.exchange_notes(request);
+            let Some(response) = self.call_if_accepted(timeout, rpc, |it| &it.refused).await? else {
                 return Ok(None);
             };
-            if let Some(refusal) = &response.refused {
-                return Err(NodeError::refused(refusal));
-            }
             let notes = response.notes.into_iter();
             let notes = notes.filter_map(|note| Some((HolderId::new(note.holder)?, note.content)));
             Ok(Some(ReplayNotes {

@@ -2,7 +2,6 @@
 
 use crate::Client;
 use crate::error::WriterError;
-use crate::refusal::NodeError;
 use bytes::Bytes;
 use redoubt_proto::v1;
 use redoubt_types::{Db, HolderId, Offset};
@@ -90,10 +89,8 @@ impl Client {
             let order = request.order.get_or_insert_default();
             (order.id, order.task) = (id, task_to(task));
             let mut service = nodes.repairs(node)?;
-            let response = nodes
-                .call_if_known(timeout, service.order_repair(request))
-                .await?;
-            refuse(response.as_ref().and_then(|it| it.refused.as_ref()))?;
+            let rpc = service.order_repair(request);
+            let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;
             Ok(response.map(|it| state_from(it.state.unwrap_or_default())))
         };
         self.call_leader(deadline, send_request).await
@@ -118,11 +115,9 @@ impl Client {
             request.tasks = tasks.iter().copied().map(task_to).collect();
             request.state = Some(state_to(state));
             let mut service = nodes.repairs(node)?;
-            let response = nodes
-                .call_if_known(timeout, service.report_repair(request))
-                .await?;
+            let rpc = service.report_repair(request);
+            let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;
             let response = response.unwrap_or_default();
-            refuse(response.refused.as_ref())?;
             let known = |order: v1::RepairOrder| {
                 let (task, _) = TASKS.iter().find(|(_, wire)| *wire == order.task())?;
                 Some((order.id, *task))
@@ -145,11 +140,9 @@ impl Client {
             let mut request = v1::GetFindingsRequest::default();
             (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
             let mut service = nodes.repairs(node)?;
-            let response = nodes
-                .call_if_known(timeout, service.get_findings(request))
-                .await?;
+            let rpc = service.get_findings(request);
+            let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;
             let response = response.unwrap_or_default();
-            refuse(response.refused.as_ref())?;
             Ok(Findings {
                 is_master_unique: response.is_master_unique,
                 repaired_at: response.repaired_at.map(Offset::new),
@@ -157,10 +150,6 @@ impl Client {
         };
         self.call_leader(deadline, send_request).await
     }
-}
-
-fn refuse(refusal: Option<&v1::Refusal>) -> Result<(), NodeError> {
-    refusal.map_or(Ok(()), |refusal| Err(NodeError::refused(refusal)))
 }
 
 fn task_to(task: RepairTask) -> i32 {

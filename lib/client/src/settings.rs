@@ -71,8 +71,7 @@ impl Client {
                 newer_than,
             };
             let rpc = service.get_settings(request);
-            if let Some(response) = nodes.call_if_known(timeout, rpc).await? {
-                Refusal::check(&response.refused)?;
+            if let Some(response) = self.call_if_accepted(timeout, rpc, |it| &it.refused).await? {
                 return Ok((response.settings.map(from_wire), None));
             }
             // An earlier release exits at an entry with settings. So the journal has no settings if this node has applied its whole log.
@@ -106,7 +105,7 @@ impl Client {
                 }),
             };
             let rpc = service.put_settings(request);
-            let Some(response) = nodes.call_if_known(timeout, rpc).await? else {
+            let Some(response) = self.call_if_accepted(timeout, rpc, |it| &it.refused).await? else {
                 let why = format!(
                     "{} runs a version that can't store ACL users and CONFIG parameters: upgrade it first",
                     nodes.endpoint(node)
@@ -119,7 +118,7 @@ impl Client {
                 };
                 return Err(NodeError::Refused(Refusal::new(reason, why)));
             };
-            Refusal::check(&response.refused).map(|()| response.is_stored)
+            Ok(response.is_stored)
         };
         self.call_leader(deadline, send).await
     }

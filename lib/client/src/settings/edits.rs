@@ -2,13 +2,11 @@
 
 use crate::client::Client;
 use crate::error::WriterError;
-use crate::refusal::{NodeError, Refusal};
 use redoubt_proto::settings::{edit_to_wire, update_from_wire};
 use redoubt_proto::v1;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{Epoch, Settings, SettingsEdit, SettingsUpdate};
 use std::time::Duration;
-use tonic::{Response, Status};
 
 /// The pause between two requests to a leader that can't wait for a change.
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -145,17 +143,5 @@ impl Client {
             return Ok(update);
         };
         Ok(update_from_wire(response))
-    }
-
-    /// Returns a response without a refusal, or `None` if the node may not know the method.
-    async fn call_if_accepted<T>(
-        &self,
-        timeout: Duration,
-        rpc: impl Future<Output = Result<Response<T>, Status>>,
-        refused: fn(&T) -> &Option<v1::Refusal>,
-    ) -> Result<Option<T>, NodeError> {
-        let response = self.inner.nodes.call_if_known(timeout, rpc).await?;
-        Refusal::check(response.as_ref().map_or(&None, refused))?;
-        Ok(response)
     }
 }

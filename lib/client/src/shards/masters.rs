@@ -94,9 +94,8 @@ impl Client {
             request.answer = answer.as_ref().map(|(_, answer)| wire::answer_to(answer));
             let mut service = nodes.shard_masters(node)?;
             let rpc = service.next_question(request);
-            let response = nodes.call_if_known(timeout, rpc).await?;
+            let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;
             let response = response.ok_or_else(unknown_method)?;
-            Refusal::check(&response.refused)?;
             let question = response.question.and_then(wire::question_from);
             Ok(question.map(|it| (response.id, it)))
         };

@@ -35,10 +35,10 @@ struct Report {
     archive: Option<ArchiveStatus>,
 }
 
-impl Report {
-    fn is_fresh(&self, now: BootTime) -> bool {
-        now.since(self.received_at) <= REPORT_AGE_MAX
-    }
+/// Returns the reports that are not outdated, in the order of their replays' names.
+fn fresh(reports: &BTreeMap<String, Report>, now: BootTime) -> impl Iterator<Item = &Report> {
+    let is_fresh = move |report: &&Report| now.since(report.received_at) <= REPORT_AGE_MAX;
+    reports.values().filter(is_fresh)
 }
 
 /// The latest report of each replay, by name.
@@ -91,9 +91,9 @@ impl ReplicaReports {
     pub(crate) fn recent_reports(&self, env: &Env) -> Vec<v1::ReplicaStatus> {
         let (reports, now) = (lock(&self.0), env.now());
         let mut statuses = Vec::new();
-        for (replay, report) in reports.iter().filter(|(_, report)| report.is_fresh(now)) {
+        for report in fresh(&reports, now) {
             statuses.extend(report.request.replicas.iter().map(|replica| v1::ReplicaStatus {
-                replay: replay.clone(),
+                replay: report.request.replay.clone(),
                 report: Some(replica.clone()),
                 age_ms: now.since(report.received_at).as_millis() as u64,
             }));
@@ -103,38 +103,30 @@ impl ReplicaReports {
 
     /// Returns the warnings that replays reported recently, each with its replay's name.
     pub(crate) fn warnings(&self, env: &Env) -> Vec<(String, Warning)> {
-        let (reports, now) = (lock(&self.0), env.now());
-        let fresh = reports.iter().filter(|(_, report)| report.is_fresh(now));
-        let named =
-            fresh.flat_map(|(replay, report)| report.warnings.iter().map(|it| (replay.clone(), it.clone())));
-        named.collect()
+        let named = |report: &Report, warning: &Warning| (report.request.replay.clone(), warning.clone());
+        fresh(&lock(&self.0), env.now())
+            .flat_map(|report| report.warnings.iter().map(move |it| named(report, it)))
+            .collect()
     }
 
     /// Whether a replay has recently reported a warning about `topic`.
     pub(crate) fn has_warning(&self, env: &Env, topic: Topic) -> bool {
-        let (reports, now) = (lock(&self.0), env.now());
-        let fresh = reports.values().filter(|report| report.is_fresh(now));
-        fresh
-            .flat_map(|report| &report.warnings)
-            .any(|it| it.topic == topic)
+        fresh(&lock(&self.0), env.now()).any(|report| report.warnings.iter().any(|it| it.topic == topic))
     }
 
     /// Returns the latest facts that replays reported recently about the archive.
     pub(crate) fn archive(&self, env: &Env) -> Option<ArchiveStatus> {
-        let (reports, now) = (lock(&self.0), env.now());
-        let fresh = reports.values().filter(|report| report.is_fresh(now));
-        fresh
+        fresh(&lock(&self.0), env.now())
             .filter_map(|report| report.archive.clone())
             .reduce(ArchiveStatus::merge)
     }
 
     /// Returns those warnings as the replays have worded them, each after its replay's name.
     pub(crate) fn warning_texts(&self, env: &Env) -> Vec<String> {
-        let (reports, now) = (lock(&self.0), env.now());
-        let fresh = reports.iter().filter(|(_, report)| report.is_fresh(now));
-        let texts =
-            fresh.flat_map(|(replay, report)| report.request.warnings.iter().map(move |text| (replay, text)));
-        texts.map(|(replay, text)| format!("{replay}: {text}")).collect()
+        fresh(&lock(&self.0), env.now())
+            .map(|report| &report.request)
+            .flat_map(|r| r.warnings.iter().map(move |text| format!("{}: {text}", r.replay)))
+            .collect()
     }
 
     /// Whether a replay other than `replay` has recently reported that it feeds `replica`.
@@ -146,9 +138,8 @@ impl ReplicaReports {
 
     /// Returns the live replicas that differ from the journal, according to their own replays or to `schedule`.
     pub(crate) fn differing(&self, env: &Env, schedule: &CompactionSchedule) -> Vec<String> {
-        let (reports, now) = (lock(&self.0), env.now());
-        let fresh = reports.values().filter(|report| report.is_fresh(now));
-        let known = fresh.flat_map(|report| &report.request.differing);
+        let reports = lock(&self.0);
+        let known = fresh(&reports, env.now()).flat_map(|report| &report.request.differing);
         let all: BTreeSet<_> = known.chain(schedule.differing()).collect();
         all.into_iter().cloned().collect()
     }

@@ -6,7 +6,7 @@ mod list;
 
 pub use list::{ClosedCopies, JournalCopy, JournalList, ListedJournal};
 
-use crate::client::{Client, ClientConfig};
+use crate::client::Client;
 use crate::error::{ClientError, WriterError};
 use crate::reason::Reason;
 use crate::refusal::{NodeError, NodeFailures, Refusal};
@@ -33,13 +33,7 @@ impl Client {
     /// confirms.
     #[must_use]
     pub fn of_journal(&self, journal: &JournalName) -> Client {
-        let nodes = &self.inner.nodes;
-        let config = ClientConfig {
-            endpoints: (0..nodes.len()).map(|n| nodes.endpoint(n).to_owned()).collect(),
-            journal: journal.clone(),
-            cluster: None,
-        };
-        Client::with_user_agent(self.inner.env.clone(), config, nodes.user_agent)
+        self.only_at(journal, |_| true)
     }
 
     /// If `reason` is a final refusal because this client's named journal does not exist, returns an explanation for the user. Returns

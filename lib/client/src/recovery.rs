@@ -137,16 +137,16 @@ impl Client {
 
     /// Returns a new client that lacks the old nodes of `recovery`, and is not bound to a cluster yet.
     pub fn without_old_nodes(&self, recovery: &Recovery) -> Client {
-        self.only_at(|endpoint| !recovery.is_old(endpoint))
+        self.only_at(self.journal(), |endpoint| !recovery.is_old(endpoint))
     }
 
     /// Returns a new, unbound client of those endpoints that `keeps` accepts.
-    fn only_at(&self, keeps: impl Fn(&str) -> bool) -> Client {
+    pub(crate) fn only_at(&self, journal: &JournalName, keeps: impl Fn(&str) -> bool) -> Client {
         let nodes = &self.inner.nodes;
         let endpoints = (0..nodes.len()).map(|node| nodes.endpoint(node));
         let config = ClientConfig {
             endpoints: endpoints.filter(|at| keeps(at)).map(str::to_owned).collect(),
-            journal: self.inner.name.clone(),
+            journal: journal.clone(),
             cluster: None,
         };
         Client::with_user_agent(self.inner.env.clone(), config, nodes.user_agent)

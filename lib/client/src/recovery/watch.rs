@@ -204,7 +204,9 @@ async fn choose(client: &Client, answers: &Answers<'_>) -> Choice {
                 }
                 Some(false) if planted::on("h26_each_journal_chooses") => Choice::Leave(recovery),
                 Some(false) => {
-                    let answering = client.only_at(|endpoint| answers.iter().any(|(at, _)| *at == endpoint));
+                    let answering = client.only_at(client.journal(), |endpoint| {
+                        answers.iter().any(|(at, _)| *at == endpoint)
+                    });
                     choose_by_other_journals(&answering, recovery).await
                 }
             }
@@ -219,7 +221,7 @@ async fn choose(client: &Client, answers: &Answers<'_>) -> Choice {
 /// Leaves the old quorum only if it has no later writes in any other journal that this program may read. The journals share their nodes,
 /// so an administrator can keep only one cluster for all of them.
 async fn choose_by_other_journals(client: &Client, recovery: Recovery) -> Choice {
-    let old = client.only_at(|endpoint| recovery.is_old(endpoint));
+    let old = client.only_at(client.journal(), |endpoint| recovery.is_old(endpoint));
     let Ok(list) = old.journals(Duration::ZERO).await else {
         return Choice::LookAgain;
     };

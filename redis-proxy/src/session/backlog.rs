@@ -217,8 +217,8 @@ impl Backlog {
     }
 
     /// Extends a client's `CONFIG SET` if its `maxmemory` needs a smaller backlog. A later command would come too late, because the server
-    /// evicts keys at once. The server sets all parameters of a command or none, and checks the client's rights.
-    pub(crate) fn extend_config_set(&self, mut args: Vec<Bytes>) -> Option<Vec<Bytes>> {
+    /// evicts keys at once. The server sets all parameters of a command or none, and checks the client's rights. Also returns the new size.
+    pub(crate) fn extend_config_set(&self, mut args: Vec<Bytes>) -> Option<(Vec<Bytes>, u64)> {
         let mut pairs = args.get(2..)?.chunks_exact(2);
         let limit = pairs.find(|pair| pair[0].eq_ignore_ascii_case(LIMIT.as_bytes()))?;
         let limit = Some(parse_memory(&limit[1])?).filter(|limit| *limit > 0);
@@ -227,7 +227,7 @@ impl Backlog {
             return None;
         }
         args.extend(fitted.arguments().map(Bytes::from));
-        Some(args)
+        Some((args, fitted.size))
     }
 }
 

@@ -36,6 +36,8 @@ pub struct Pressure {
     uncommitted_max: u64,
     /// The size of the server's backlog.
     backlog_bytes: AtomicU64,
+    /// The size that a client's command has given the backlog since the last inspection.
+    shrunk_bytes: AtomicU64,
     progress: Mutex<StreamProgress>,
     is_active: watch::Sender<bool>,
     /// The total of forwarded request bytes.
@@ -74,6 +76,7 @@ impl Pressure {
         Pressure {
             uncommitted_max,
             backlog_bytes: AtomicU64::new(u64::MAX),
+            shrunk_bytes: AtomicU64::new(u64::MAX),
             progress: Mutex::new(StreamProgress {
                 written: committed,
                 captured: committed,
@@ -92,10 +95,21 @@ impl Pressure {
     /// Records the size of the server's backlog. A quarter of it may be uncommitted, and an eighth may pass between two barriers. The rest
     /// is for the batches that cross these limits.
     pub(crate) fn fit_to_backlog(&self, bytes: u64) {
-        let bytes = bytes.max(BACKLOG_BYTES_MIN);
-        if self.backlog_bytes.swap(bytes, Ordering::Relaxed) != bytes {
-            self.update_backpressure(self.lock());
-        }
+        let progress = self.lock();
+        // The inspection may have read `bytes` before that command ran.
+        let bytes = bytes.min(self.shrunk_bytes.swap(u64::MAX, Ordering::Relaxed));
+        self.backlog_bytes
+            .store(bytes.max(BACKLOG_BYTES_MIN), Ordering::Relaxed);
+        self.update_backpressure(progress);
+    }
+
+    /// Records that a client's command has made the backlog smaller. Clients could overrun it before the next inspection.
+    pub(crate) fn on_backlog_shrunk(&self, bytes: u64) {
+        let progress = self.lock();
+        self.shrunk_bytes.store(bytes, Ordering::Relaxed);
+        self.backlog_bytes
+            .fetch_min(bytes.max(BACKLOG_BYTES_MIN), Ordering::Relaxed);
+        self.update_backpressure(progress);
     }
 
     /// Returns the size at which a pipeline batch is full. Each thread can send one batch beyond both limits, because a batch counts only
@@ -289,6 +303,18 @@ mod tests {
         assert!(is_active(&p) && !p.may_pass());
         p.fit_to_backlog(256 << 20);
         assert!(!is_active(&p) && p.may_pass());
+    }
+
+    #[test]
+    fn a_clients_smaller_backlog_counts_at_once_and_outlasts_an_earlier_inspection() {
+        let p = Pressure::new(32 << 20, offset(0));
+        p.capture(offset(1 << 20), offset(0), false);
+        p.on_backlog_shrunk(1 << 20);
+        assert!(is_active(&p));
+        p.fit_to_backlog(256 << 20);
+        assert!(is_active(&p));
+        p.fit_to_backlog(256 << 20);
+        assert!(!is_active(&p));
     }
 
     #[test]

@@ -115,7 +115,7 @@ fn an_adoption_needs_memory_for_its_connections_and_for_what_it_adds_to_the_back
 #[test]
 fn a_lower_limit_and_a_smaller_backlog_go_in_one_command() {
     let extended = |line: &'static str| {
-        let args = server(0, 256, 0).extend_config_set(line.split(' ').map(Bytes::from).collect())?;
+        let (args, _) = server(0, 256, 0).extend_config_set(line.split(' ').map(Bytes::from).collect())?;
         String::from_utf8(args.join(&b' ')).ok()
     };
     assert_eq!(

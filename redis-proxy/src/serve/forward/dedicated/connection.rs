@@ -501,8 +501,10 @@ impl Connection {
                 if self.replies.received(n, now).is_err() {
                     return Step::Close(ConnectionEnd::Dropped("the server's replies are not valid RESP"));
                 }
-                self.requests
-                    .record_replies(reply_count, self.replies.last_frames(), observer);
+                let frames = self.replies.last_frames();
+                if let Some(bytes) = self.requests.record_replies(reply_count, frames, observer) {
+                    self.session.pressure.on_backlog_shrunk(bytes);
+                }
                 for pause_request in self.replies.take_asked() {
                     self.session.pause.apply(pause_request, now);
                     let propagation = pause::propagate_pause(Arc::clone(&self.session), self.env.clone());

@@ -168,6 +168,8 @@ pub struct Requests {
     pub(super) repeats_removals: bool,
     /// The server's backlog, which a `CONFIG SET maxmemory` may have to shrink.
     pub(super) backlog: Option<Arc<Mutex<Backlog>>>,
+    /// The number of the last such command while it is unanswered, and the backlog's size after it.
+    shrinking: Option<(u64, u64)>,
     /// The replies with edits that were requested since the last `take_edits`.
     edits: Vec<EditedReply>,
     /// Set if the connection mends commands.
@@ -217,6 +219,7 @@ impl Requests {
             cursor_tag: None,
             repeats_removals: false,
             backlog: None,
+            shrinking: None,
             edits: Vec::new(),
             mending: None,
             paused: None,

@@ -5,18 +5,22 @@ use redoubt_resp::reply::FrameEnd;
 
 impl Requests {
     /// Records the server's replies. `frames` follow the first `reply_count` replies of this connection. `observer` gets each reply's
-    /// number, and whether the reply is an error.
+    /// number, and whether the reply is an error. Returns the backlog's size, if the server has accepted a command that shrinks it.
     pub(crate) fn record_replies(
         &mut self,
         reply_count: u64,
         frames: &[FrameEnd],
         mut observer: Option<impl FnMut(u64, bool)>,
-    ) {
+    ) -> Option<u64> {
+        let mut backlog_bytes = None;
         let replies = frames.iter().filter(|frame| !frame.is_push());
         for (number, reply) in (reply_count + 1..).zip(replies) {
             let is_error = matches!(reply.kind, b'-' | b'!');
             self.counts.replies = number;
             self.sharing.on_reply(number, is_error);
+            if let Some((_, size)) = self.shrinking.take_if(|(awaited, _)| *awaited == number) {
+                backlog_bytes = (!is_error).then_some(size);
+            }
             if let Some(mending) = &mut self.mending {
                 mending.on_reply(number, is_error);
             }
@@ -27,6 +31,7 @@ impl Requests {
                 observer(number, is_error);
             }
         }
+        backlog_bytes
     }
 
     /// Returns the total number of replies that the client is owed for whole commands. `reply_count` is the number of replies that the

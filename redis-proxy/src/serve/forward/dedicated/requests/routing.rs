@@ -80,12 +80,14 @@ impl Requests {
     }
 
     /// Returns the arguments that the server gets in place of a `CONFIG SET` that lowers `maxmemory`.
-    fn with_smaller_backlog(&self, head: &RequestHead) -> Option<Vec<Bytes>> {
+    fn with_smaller_backlog(&mut self, head: &RequestHead) -> Option<Vec<Bytes>> {
         if !head.is(0, "config") || !head.is(1, "set") {
             return None;
         }
         let backlog = *lock(self.backlog.as_ref()?);
-        backlog.extend_config_set(self.scanner.whole_head()?.args)
+        let (args, size) = backlog.extend_config_set(self.scanner.whole_head()?.args)?;
+        self.shrinking = Some((self.counts.commands, size));
+        Some(args)
     }
 
     /// Records that the reply to this command must be redacted, if it must. If the redaction needs more data, sends another command in

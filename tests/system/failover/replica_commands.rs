@@ -51,6 +51,22 @@ async fn the_port_loads_and_runs_scripts_that_only_read() {
 }
 
 #[tokio::test]
+async fn a_transaction_begins_while_the_standbys_server_is_frozen() {
+    let cells = start(Mode::Current).await;
+    let mut client = RawClient::connect(cells.standby.reads).await;
+    client.assert_replies("GET k", "$1|1|", SOON).await;
+    let is_standby = |name: &&str| cells.cluster.port(name) == cells.standby.server;
+    let server = ["master-1", "master-2"].into_iter().find(is_standby).unwrap();
+    cells.cluster.signal(server, Signal::STOP);
+    client.exchange(&[b"MULTI"], "+OK\r\n", SOON).await;
+    // The server now sends its late replies to the proxy's own transaction, and the client must not get them.
+    cells.cluster.signal(server, Signal::CONT);
+    client
+        .assert_replies("GET k|EXEC", "+QUEUED|*1|$1|1|", SOON)
+        .await;
+}
+
+#[tokio::test]
 async fn a_script_at_the_port_changes_nothing() {
     const SCRIPT: &str = "redis.call('SET', KEYS[1], 2)";
     const LIBRARY: &str = "#!lua name=library\nredis.register_function('put', function(keys) redis.call('SET', keys[1], 2) end)";

@@ -3,6 +3,7 @@
 use super::super::commands::Class;
 use super::super::expiry::{EXEC, MULTI, is_error};
 use super::super::freshness::CHECK_EVERY;
+use super::super::link::LinkState;
 use super::super::links::NoMaster;
 use super::super::requests::{Request, encode};
 use super::Connection;
@@ -24,6 +25,8 @@ use std::time::Duration;
 /// How long a command about the standby's server waits for that server. A former master needs a moment to become a replica.
 const SERVER_WAIT_MAX: Duration = Duration::from_secs(3);
 const SERVER_POLL_EVERY: Duration = Duration::from_millis(20);
+/// How long `MULTI` waits for that server. After that, the proxy accepts it, and the master can still answer its `EXEC`.
+const MULTI_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long a command such as `SAVE` may take.
 const OWN_COMMAND_MAX: Duration = Duration::from_secs(3600);
 const NO_SERVER: &str = "-LOADING this replica's server is down, or may lack the journal's data or users";
@@ -127,12 +130,15 @@ impl Connection<'_> {
         if self.has_caching_choice {
             return Ok(None);
         }
-        let (empty, deadline) = ([MULTI, EXEC].concat(), self.queries.cell.options.release_deadline);
-        let links = &mut self.queries.links;
+        let (empty, links) = ([MULTI, EXEC].concat(), &mut self.queries.links);
         let reply = if !links.is_listening() && links.open_server().await? {
-            let reply = self.call_server(&empty, deadline).await?;
-            self.call_server(b"", deadline).await?;
-            Some(reply)
+            let reply = self.call_server(&empty, MULTI_WAIT_MAX).await.ok();
+            if (reply.is_none() || self.call_server(b"", MULTI_WAIT_MAX).await.is_err())
+                && let Some(server) = &mut self.queries.links.server
+            {
+                server.state = LinkState::OutOfStep;
+            }
+            reply
         } else {
             let reply = self.call_master(&empty).await?.ok();
             if reply.is_some() {

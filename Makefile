@@ -20,7 +20,9 @@ ALL_PROGRAMS := $(PROGRAMS) --package redoubt-agent --package redoubt-operator
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 # If set, `make up` and the long runs use the programs in this folder or in its bin/, and don't build them.
 PROGRAMS_DIR ?=
-programs_of = $(or $(wildcard $(PROGRAMS_DIR:%=%/bin)),$(PROGRAMS_DIR),$(TARGET)/$(1))
+programs_of = $(if $(PROGRAMS_DIR),$(given_programs),$(TARGET)/$(1))
+given_programs = $(patsubst %/redoubt,%,$(or $(firstword $(wildcard $(PROGRAMS_DIR)/bin/redoubt $(PROGRAMS_DIR)/redoubt)), \
+	$(error found no program redoubt in $(PROGRAMS_DIR) or its bin/: give the absolute path of an unpacked tarball, without spaces)))
 # The directory of the client libraries that tests run against the proxy.
 CLIENTS := $(TARGET)/clients
 # Programs that this machine lacks. `$(FETCH) TOOL...` unpacks them.
@@ -82,7 +84,7 @@ down:
 	@for program in $(call programs_of,trial)/redoubt $(TARGET)/release/redoubt; do \
 		if [ -x $$program ]; then exec $$program dev down --dir $(DIR); fi; \
 	done; \
-	if [ -d $(DIR) ]; then echo 'found no program that could stop the cluster: give the same PROGRAMS_DIR as to `make up`' >&2; fi
+	if [ -e $(DIR)/cluster.json ]; then echo 'found no program that could stop the cluster: give the same PROGRAMS_DIR as to `make up`' >&2; exit 1; fi
 
 # The second package gives the crate the features of the whole workspace, so Cargo reuses the build of `make test`.
 help.unit = run the tests in the src folder of one crate (P=CRATE, such as P=journal)

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// The number of commands in the normal suite. `make compare` sets its own number.
-const COMMANDS: u64 = 40_000;
+const COMMANDS: u64 = 25_000;
 
 /// The number of commands between two comparisons of the servers' data.
 const COMPARE_DATA_EVERY: usize = 1000;

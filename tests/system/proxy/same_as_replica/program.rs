@@ -22,6 +22,8 @@ const ROUND_STEPS: usize = 30;
 const PROBLEMS_MAX: usize = 20;
 /// The port refuses these commands, although the server flags them neither `write` nor `admin`.
 const REFUSED: [&str; 5] = ["publish", "spublish", "watch", "script|flush", "script|debug"];
+/// A stock replica runs a script with this text, and its subscribers get a message. The port refuses it.
+const PUBLISHES: &str = "'PUBLISH'";
 
 /// Whether the port must take the command.
 fn is_taken(command: &Command) -> bool {
@@ -101,7 +103,10 @@ impl<'a> Program<'a> {
     fn load_scripts(&mut self, systems: &Systems, tracking: &str) {
         let mut both = self.connect(systems);
         both.call_both(&SentCommand::from_words(&["CLIENT", "TRACKING", tracking]).args);
-        for script in SCRIPTS.iter().filter(|script| !script.contains("set_repl")) {
+        for script in SCRIPTS
+            .iter()
+            .filter(|script| !script.contains("set_repl") && !script.contains(PUBLISHES))
+        {
             let digest = both.call_both(&SentCommand::from_words(&["SCRIPT", "LOAD", script]).args);
             if !digest.is_error() {
                 self.generator.learned.digests.push(digest.bytes().to_vec());
@@ -232,13 +237,21 @@ impl<'a> Program<'a> {
     }
 }
 
-/// Only the examples of the listed differences have a script with `set_repl`, tracking with `REDIRECT`, or a wrong login.
+/// Only the examples of the listed differences have a script that publishes or has `set_repl`, tracking with `REDIRECT`, or a wrong login.
 fn is_comparable(sent: &SentCommand) -> bool {
     let has = |word: &[u8]| sent.args.iter().any(|arg| arg == word);
     match sent.name.as_str() {
         "client|tracking" => !has(b"REDIRECT"),
         "auth" | "hello" => !has(b"nobody"),
-        _ => sent.refused.is_none(),
+        // The command would convert a sorted set on one server only. That shows in `DUMP`, and in ranges with a negative offset.
+        "sort_ro" => sent.args.get(1).is_none_or(|key| key.starts_with(b"l:")),
+        _ => {
+            sent.refused.is_none()
+                && !sent
+                    .args
+                    .iter()
+                    .any(|arg| String::from_utf8_lossy(arg).contains(PUBLISHES))
+        }
     }
 }
 

@@ -14,6 +14,9 @@ use redoubt_types::JournalName;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+/// An empty file of this name in the data directory keeps a node closed whose disk was reverted.
+pub(crate) const REVERTED_MARK: &str = "reverted";
+
 /// A node's configuration.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {

@@ -333,12 +333,14 @@ impl JournalCopy {
             env: self.env.clone(),
             cluster: seed.cluster,
             me,
-            conditions: self.space.conditions.clone(),
+            conditions: self.consensus.conditions.clone(),
             addresses: self.consensus.addresses.clone(),
             process_nonce: self.consensus.process_nonce,
             peers: self.consensus.peers.clone(),
             is_named,
             progress: self.progress(),
+            followers: self.consensus.followers.clone(),
+            restraint: self.consensus.restraint.clone(),
         };
         let start_guard = StartGuard(&self.start_interrupted);
         let machine = &self.consensus.machine;
@@ -347,6 +349,7 @@ impl JournalCopy {
             self.storage.clone(),
             &self.recovered,
             machine.clone(),
+            self.consensus.restraint.clone(),
         );
         let config = Arc::new(raft_config(&seed.cluster.to_string(), is_named).map_err(|e| fatal(&e))?);
         let raft = Raft::new(me.get(), config, network, store, machine.clone())
@@ -391,9 +394,9 @@ impl JournalCopy {
     /// Checks that this node leads, and has applied everything that earlier leaders acknowledged.
     ///
     /// # Errors
-    /// When the node is not the leader, or has not applied an entry of its own term yet.
+    /// When the node is not the leader, has not applied an entry of its own term yet, or has not heard from a quorum for some seconds.
     pub fn leads(&self) -> Result<(), ProposeError> {
-        self.consensus.leading().map(drop)
+        self.consensus.leading_with_quorum().map(drop)
     }
 }
 

@@ -14,16 +14,20 @@
 
 mod allowance;
 pub(crate) mod copies;
+mod copy_dirs;
 mod copy_handle;
 pub(crate) mod heartbeats;
 mod jobs;
 pub(crate) mod lifecycle;
+pub(crate) mod links;
 pub(crate) mod listing;
 pub(crate) mod other_cluster;
 pub(crate) mod place_leaders;
+mod placeholder;
 pub(crate) mod placement;
 pub(crate) mod poll_copies;
 mod questions;
+mod reverted;
 mod stalls;
 pub(crate) mod survey;
 pub(crate) mod sync_members;
@@ -45,6 +49,7 @@ use placement::Placement;
 use questions::Questions;
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
+use redoubt_types::warning::Warning;
 use redoubt_types::{ClusterId, JournalName};
 use stalls::Stalls;
 use std::collections::BTreeMap;
@@ -76,7 +81,12 @@ pub(super) struct Host {
     pub(super) remote: Remote,
     pub(super) questions: Questions,
     pub(super) other_cluster: OtherCluster,
+    /// The warning about a link between two voters that does not pass large packets.
+    pub(super) broken_link: Mutex<Option<Warning>>,
+    /// The id that a new journal gives this node while it is away. It is known before the catalog lists a journal.
+    placeholder: Mutex<Option<redoubt_types::NodeId>>,
     is_stopping: AtomicBool,
+    is_reverted: watch::Sender<bool>,
     stalls: Mutex<Stalls>,
     /// The index is the thread's number.
     late_jobs: Vec<Mutex<LateJobs>>,
@@ -109,7 +119,10 @@ impl Host {
             other_cluster: OtherCluster::default(),
             disk_needs: DiskNeeds::default(),
             budget: Budget::new(config.limits.reader_memory_bytes),
+            broken_link: Mutex::default(),
+            placeholder: Mutex::default(),
             is_stopping: AtomicBool::new(false),
+            is_reverted: watch::Sender::new(reverted::has_mark(&env, &config.dir)),
             stalls: Mutex::default(),
             late_jobs: (0..env.threads()).map(|_| Mutex::default()).collect(),
             opening: Semaphore::new(OPENING_MAX),

@@ -30,7 +30,7 @@ use super::proposal::Proposer;
 use crate::base::commit::BaseChecker;
 use crate::raft::ProposeError;
 use crate::raft::consensus::{Consensus, Raft};
-use crate::raft::disk_state::Conditions;
+use crate::raft::followers::STALLED_AFTER;
 use crate::raft::types::{Peer, StoredMembership, has_joint_majority};
 use crate::storage::SeedMember;
 use futures_util::future::join_all;
@@ -68,7 +68,8 @@ pub struct MemberHealth {
     pub votes: bool,
     /// The number of log entries that it lacks, if known.
     pub lacks: Option<u64>,
-    /// The time since its last response, or `None` if it has not responded since this node started.
+    /// The time since its last response, or `None` if it has not responded since this node started. For a member that takes no entries, the
+    /// time since its last progress.
     pub heard: Option<Duration>,
 }
 
@@ -79,7 +80,6 @@ pub(crate) struct MemberChanges {
     pub(crate) checker: Arc<BaseChecker>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) transfer: Arc<LeaderTransfer>,
-    pub(crate) conditions: Conditions,
 }
 
 impl MemberChanges {
@@ -122,7 +122,9 @@ impl MemberChanges {
                 (Some(0), Some(Duration::ZERO))
             } else {
                 let length = replication.get(&id).map(|m| m.map_or(0, |id| id.index + 1));
-                let heard = self.conditions.disks().last_report(id, now);
+                let heard = self.consensus.conditions.disks().last_report(id, now);
+                // A heartbeat's answer from a stalled member does not count, so every caller takes that member for missing.
+                let heard = heard.map(|heard| heard.max(self.consensus.stalled_for(id).unwrap_or_default()));
                 (length.map(|length| last.saturating_sub(length)), heard)
             };
             let votes = voters.contains(&id);
@@ -135,6 +137,20 @@ impl MemberChanges {
             }
         };
         members.into_iter().map(member_health).collect()
+    }
+
+    /// Returns the members that answer this leader's heartbeats, but take no entries.
+    pub(crate) fn stalled_members(&self) -> BTreeSet<NodeId> {
+        let (consensus, now) = (&self.consensus, self.env.now());
+        let is_stalled = |id: &NodeId| {
+            let silence = consensus.conditions.disks().last_report(id.get(), now);
+            consensus.stalled_for(id.get()).is_some() && silence.is_some_and(|ago| ago < STALLED_AFTER)
+        };
+        consensus
+            .other_members()
+            .map(|(id, _)| id)
+            .filter(is_stalled)
+            .collect()
     }
 
     /// Takes the next step of a membership change.

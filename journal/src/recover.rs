@@ -54,12 +54,14 @@ use super::raft::types::{EncodedCommand, Entry, Membership, Peer, entry_from_dis
 use crate::admission::{Admission, AdmissionOutcome, Command, LogEntry, Position};
 use crate::base::BaseStore;
 use crate::catalog::Catalog;
+use crate::config::REVERTED_MARK;
 use crate::storage::{
     ClusterMembershipSeed, Done, Execution, LogRecord, MapMetadata, Metadata, OpenError, Options, ReadError,
     Salvage, SeedMember, Storage, Vote, metadata_at,
 };
 use crate::verify::NamedCopy;
 use openraft::EntryPayload;
+use redoubt_env::files::remove_if_present;
 use redoubt_env::{Env, planted};
 use redoubt_types::{BaseName, ClusterId, NodeId, Quota, RegionState, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
@@ -213,7 +215,11 @@ impl Survivor {
         let volume = env.files().volume(dir);
         let options = volume.map_or_else(|_| Options::default(), |v| Options::fitting(v.total));
         let metadata = metadata_at(&dir.join("metadata"));
-        self.rewrite_as_new_cluster(env, dir, address, options, metadata)
+        let cluster = self.rewrite_as_new_cluster(env, dir, address, options, metadata)?;
+        // The new cluster has acknowledged nothing that this node lacks.
+        remove_if_present(&**env.files(), &dir.join(REVERTED_MARK))?;
+        env.files().sync_dir(dir)?;
+        Ok(cluster)
     }
 
     /// Like [`Survivor::make_new_cluster`], but for a named journal's copy.

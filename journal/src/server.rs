@@ -240,6 +240,8 @@ async fn serve(router: &Router, listen: String, copies: &mut CopyTasks) -> Resul
     let _placement = env.spawn(async move { place_leaders::run(&own_host).await });
     let own_host = host.clone();
     let _other_cluster = env.spawn(async move { other_cluster::run(&own_host).await });
+    let own_host = host.clone();
+    let _links = env.spawn(async move { crate::host::links::run(&own_host).await });
     let never: Infallible = tokio::select! {
         biased; // only one of them ends
         never = reporting => never,
@@ -261,6 +263,11 @@ fn report_state(host: &Host) {
         }
         CopyState::Repairing(_) => "repairing the log with records from other nodes",
         CopyState::WaitingForSpace => "waiting for free disk space",
+        CopyState::Reverted => {
+            // The node must stay up, so that the verdict can name the cause.
+            host.env.notify_service_manager(ServiceState::Ready);
+            "closed, because its disk was reverted: run `redoubt health`"
+        }
         CopyState::Opening | CopyState::Failed(_) => "opening the log",
     };
     host.env.notify_service_manager(ServiceState::Doing(status_text));

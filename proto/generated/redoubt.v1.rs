@@ -3084,7 +3084,8 @@ pub struct MemberStanding {
     /// The number of log entries that the member lacks. Absent if unknown.
     #[prost(uint64, optional, tag = "3")]
     pub lacks_entries: ::core::option::Option<u64>,
-    /// The time since the member last responded to the leader. Absent if the leader knows of no response.
+    /// The time since the member last responded to the leader. Absent if the leader knows of no response. If the member answers heartbeats but
+    /// has taken no entries for some seconds, this is the time since its last progress.
     #[prost(uint64, optional, tag = "4")]
     pub heard_ms_ago: ::core::option::Option<u64>,
 }
@@ -4040,7 +4041,8 @@ pub struct RaftVoteRequest {
     pub vote: ::core::option::Option<RaftVoteState>,
     #[prost(message, optional, tag = "3")]
     pub last: ::core::option::Option<RaftLogId>,
-    /// The leader asked the candidate to start this election, to transfer leadership.
+    /// The leader of the preceding term asked the candidate to start this election, to transfer leadership. A voter that follows another
+    /// leader treats the request as an ordinary one.
     #[prost(bool, tag = "4")]
     pub leadership_transfer: bool,
 }
@@ -4191,6 +4193,61 @@ pub struct RaftMeetResponse {
     #[prost(bool, tag = "6")]
     pub twin: bool,
 }
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaftEchoRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub padding: ::prost::bytes::Bytes,
+}
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaftEchoResponse {}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaftCanLeadRequest {
+    #[prost(message, optional, tag = "1")]
+    pub envelope: ::core::option::Option<RaftEnvelope>,
+    /// Wait for the echo of every member, and not only for a quorum's.
+    #[prost(bool, tag = "2")]
+    pub tests_all_links: bool,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaftCanLeadResponse {
+    /// Why the node could not commit as the leader. Absent if it could.
+    #[prost(string, optional, tag = "1")]
+    pub refused: ::core::option::Option<::prost::alloc::string::String>,
+    /// The node has yielded because no cell got through to it, and the writer has not reached it since.
+    #[prost(bool, tag = "2")]
+    pub awaits_writer: bool,
+    /// How long the node's recent syncs take.
+    #[prost(uint64, tag = "3")]
+    pub sync_microseconds: u64,
+    /// The members that the node's large packets have not reached. Set only for `tests_all_links`.
+    #[prost(uint64, repeated, tag = "4")]
+    pub unreached: ::prost::alloc::vec::Vec<u64>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaftRelayAppealRequest {
+    #[prost(message, optional, tag = "1")]
+    pub envelope: ::core::option::Option<RaftEnvelope>,
+    /// The cell is the writer, and not a standby.
+    #[prost(bool, tag = "2")]
+    pub is_from_writer: bool,
+}
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaftRelayAppealResponse {}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaftMarkRevertedRequest {
+    #[prost(message, optional, tag = "1")]
+    pub envelope: ::core::option::Option<RaftEnvelope>,
+}
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaftMarkRevertedResponse {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RaftCondition {
@@ -5210,6 +5267,543 @@ pub mod raft_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "redoubt.v1.Raft";
     impl<T> tonic::server::NamedService for RaftServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod raft_progress_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Calls between journal nodes that replace a leader which runs but can't work. Version 0.1.2 lacks this service.
+    #[derive(Debug, Clone)]
+    pub struct RaftProgressClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl RaftProgressClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> RaftProgressClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RaftProgressClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RaftProgressClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Answers at once. The answer shows that large packets reach this node.
+        pub async fn echo(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RaftEchoRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RaftEchoResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::checksum::ChecksumCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.RaftProgress/Echo",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.RaftProgress", "Echo"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Asks a follower whether it could work as the leader.
+        pub async fn can_lead(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RaftCanLeadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RaftCanLeadResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::checksum::ChecksumCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.RaftProgress/CanLead",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.RaftProgress", "CanLead"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Tells the leader that a cell reaches the caller, and does not get through to the leader.
+        pub async fn relay_appeal(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RaftRelayAppealRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RaftRelayAppealResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::checksum::ChecksumCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.RaftProgress/RelayAppeal",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.RaftProgress", "RelayAppeal"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Tells a follower that it lacks entries that it has acknowledged. That node then closes all its journals for good.
+        pub async fn mark_reverted(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RaftMarkRevertedRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RaftMarkRevertedResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::checksum::ChecksumCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.RaftProgress/MarkReverted",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.RaftProgress", "MarkReverted"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod raft_progress_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with RaftProgressServer.
+    #[async_trait]
+    pub trait RaftProgress: std::marker::Send + std::marker::Sync + 'static {
+        /// Answers at once. The answer shows that large packets reach this node.
+        async fn echo(
+            &self,
+            request: tonic::Request<super::RaftEchoRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RaftEchoResponse>,
+            tonic::Status,
+        >;
+        /// Asks a follower whether it could work as the leader.
+        async fn can_lead(
+            &self,
+            request: tonic::Request<super::RaftCanLeadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RaftCanLeadResponse>,
+            tonic::Status,
+        >;
+        /// Tells the leader that a cell reaches the caller, and does not get through to the leader.
+        async fn relay_appeal(
+            &self,
+            request: tonic::Request<super::RaftRelayAppealRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RaftRelayAppealResponse>,
+            tonic::Status,
+        >;
+        /// Tells a follower that it lacks entries that it has acknowledged. That node then closes all its journals for good.
+        async fn mark_reverted(
+            &self,
+            request: tonic::Request<super::RaftMarkRevertedRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RaftMarkRevertedResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Calls between journal nodes that replace a leader which runs but can't work. Version 0.1.2 lacks this service.
+    #[derive(Debug)]
+    pub struct RaftProgressServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> RaftProgressServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for RaftProgressServer<T>
+    where
+        T: RaftProgress,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/redoubt.v1.RaftProgress/Echo" => {
+                    #[allow(non_camel_case_types)]
+                    struct EchoSvc<T: RaftProgress>(pub Arc<T>);
+                    impl<
+                        T: RaftProgress,
+                    > tonic::server::UnaryService<super::RaftEchoRequest>
+                    for EchoSvc<T> {
+                        type Response = super::RaftEchoResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RaftEchoRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftProgress>::echo(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EchoSvc(inner);
+                        let codec = crate::checksum::ChecksumCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redoubt.v1.RaftProgress/CanLead" => {
+                    #[allow(non_camel_case_types)]
+                    struct CanLeadSvc<T: RaftProgress>(pub Arc<T>);
+                    impl<
+                        T: RaftProgress,
+                    > tonic::server::UnaryService<super::RaftCanLeadRequest>
+                    for CanLeadSvc<T> {
+                        type Response = super::RaftCanLeadResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RaftCanLeadRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftProgress>::can_lead(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CanLeadSvc(inner);
+                        let codec = crate::checksum::ChecksumCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redoubt.v1.RaftProgress/RelayAppeal" => {
+                    #[allow(non_camel_case_types)]
+                    struct RelayAppealSvc<T: RaftProgress>(pub Arc<T>);
+                    impl<
+                        T: RaftProgress,
+                    > tonic::server::UnaryService<super::RaftRelayAppealRequest>
+                    for RelayAppealSvc<T> {
+                        type Response = super::RaftRelayAppealResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RaftRelayAppealRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftProgress>::relay_appeal(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RelayAppealSvc(inner);
+                        let codec = crate::checksum::ChecksumCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redoubt.v1.RaftProgress/MarkReverted" => {
+                    #[allow(non_camel_case_types)]
+                    struct MarkRevertedSvc<T: RaftProgress>(pub Arc<T>);
+                    impl<
+                        T: RaftProgress,
+                    > tonic::server::UnaryService<super::RaftMarkRevertedRequest>
+                    for MarkRevertedSvc<T> {
+                        type Response = super::RaftMarkRevertedResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RaftMarkRevertedRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftProgress>::mark_reverted(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MarkRevertedSvc(inner);
+                        let codec = crate::checksum::ChecksumCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for RaftProgressServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "redoubt.v1.RaftProgress";
+    impl<T> tonic::server::NamedService for RaftProgressServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
@@ -10585,9 +11179,70 @@ pub struct ReportRequest {
     /// The cell's zone. Empty if it has none.
     #[prost(string, tag = "5")]
     pub zone: ::prost::alloc::string::String,
+    /// If set, `cell` is absent. Every node takes such a request, and sets only `node_id` in its response.
+    #[prost(message, optional, tag = "6")]
+    pub appeal: ::core::option::Option<Appeal>,
 }
+/// A cell sends this to all nodes while it does not get through to the leader. The leader yields if only other nodes receive it.
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Appeal {
+    #[prost(enumeration = "appeal::Kind", tag = "1")]
+    pub kind: i32,
+    #[prost(uint64, tag = "2")]
+    pub holder: u64,
+    /// Makes the request larger than one packet, because a link may drop only large packets. A standby sends none.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub padding: ::prost::bytes::Bytes,
+}
+/// Nested message and enum types in `Appeal`.
+pub mod appeal {
+    #[non_exhaustive]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        /// A fit standby's reports get no answer.
+        Standby = 0,
+        /// The writer's reports or appends get no answer.
+        Writer = 1,
+        /// The cell only tests its link to the node.
+        Probe = 2,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Standby => "KIND_STANDBY",
+                Self::Writer => "KIND_WRITER",
+                Self::Probe => "KIND_PROBE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KIND_STANDBY" => Some(Self::Standby),
+                "KIND_WRITER" => Some(Self::Writer),
+                "KIND_PROBE" => Some(Self::Probe),
+                _ => None,
+            }
+        }
+    }
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportResponse {
     #[prost(message, optional, tag = "1")]
     pub refused: ::core::option::Option<Refusal>,
@@ -10609,6 +11264,12 @@ pub struct ReportResponse {
     /// The journal has a partner in another region.
     #[prost(bool, tag = "7")]
     pub is_paired: bool,
+    /// The voters that work now. The cell must reach each of them, or the loss of another node may stop its writes.
+    #[prost(message, repeated, tag = "8")]
+    pub voters: ::prost::alloc::vec::Vec<Member>,
+    /// The responding node's id, in the response to an appeal.
+    #[prost(uint64, tag = "9")]
+    pub node_id: u64,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]

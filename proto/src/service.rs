@@ -35,6 +35,7 @@ pub fn from_older_request(request: Request<v1::ReportCellRequest>) -> Request<v1
         cell: older.cell,
         details: details.as_ref().map(details_to),
         zone: zone.as_ref().map_or("", Zone::as_str).to_owned(),
+        appeal: None,
     })
 }
 
@@ -70,6 +71,7 @@ pub fn from_older_response(response: Response<v1::ReportCellResponse>) -> Respon
         writer_wall_ms: state.writer_wall_ms,
         region_role: state.role,
         is_paired: state.is_paired,
+        ..Default::default()
     })
 }
 
@@ -153,6 +155,7 @@ mod tests {
                 ..Default::default()
             }),
             zone: "east".to_owned(),
+            appeal: None,
         };
         assert_eq!(
             from_older_request(to_older_request(report.clone())).into_inner(),

@@ -11,6 +11,7 @@ mod fitness;
 pub(crate) mod full_journal;
 pub(crate) mod holder;
 pub(crate) mod keep_backlog;
+pub(crate) mod links;
 pub(crate) mod observe;
 pub mod peer_tls;
 pub(crate) mod replay_check;

@@ -208,7 +208,7 @@ impl Compaction {
     /// # Errors
     /// When this node does not lead.
     pub(crate) fn hear_offer(&self, offer: Offer, routine: Routine) -> Result<bool, ProposeError> {
-        self.consensus.leading()?;
+        self.consensus.leading_with_quorum()?;
         let (bytes, editlogs) = self.space.since_base();
         let due =
             self.is_routinely_due(routine) || self.thresholds.is_due(bytes, editlogs) || self.needs_space();
@@ -224,7 +224,7 @@ impl Compaction {
     /// # Errors
     /// When this node does not lead.
     pub(crate) fn request_compaction(&self) -> Result<bool, ProposeError> {
-        self.consensus.leading()?;
+        self.consensus.leading_with_quorum()?;
         let any = self.space.since_base().0 > 0;
         if any {
             self.schedule().want();

@@ -12,9 +12,8 @@ use crate::raft::types::{
 use crate::repair::wire::{FetchError, fetch_response, to_grpc};
 use crate::{ResponseStream, RpcResult, value_and_refusal};
 use futures_util::stream::{self, StreamExt};
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest,
-};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest};
 use prost::Message as _;
 use redoubt_env::blocking::lock;
 use redoubt_frames::Messages;
@@ -45,11 +44,11 @@ fn append_refused(message: String) -> v1::RaftAppendResponse {
     }
 }
 
-fn append_response(result: StreamAppendResult<TypeConfig>) -> v1::RaftAppendResponse {
+fn append_response(result: AppendResult<TypeConfig>) -> v1::RaftAppendResponse {
     let (kind, matching, vote) = match result {
         Ok(id) => (Kind::Success, id, None),
-        Err(StreamAppendError::Conflict(id)) => (Kind::Conflict, Some(id), None),
-        Err(StreamAppendError::HigherVote(vote)) => (Kind::HigherVote, None, Some(vote)),
+        Err(AppendError::Conflict { log_id, .. }) => (Kind::Conflict, Some(log_id), None),
+        Err(AppendError::HigherVote(vote)) => (Kind::HigherVote, None, Some(vote)),
     };
     v1::RaftAppendResponse {
         kind: kind as i32,
@@ -75,11 +74,14 @@ fn append_request(request: v1::RaftAppendRequest) -> Result<AppendEntriesRequest
     })
 }
 
-fn vote_request(request: &v1::RaftVoteRequest) -> Result<VoteRequest<TypeConfig>, String> {
+/// Converts a request to a node whose vote is `own`. openraft wants the vote of the leader that has ordered a transfer, but the request has only
+/// a flag, as in every release. That leader's term precedes the candidate's, and a term has one leader. So the flag says as much as the vote.
+fn vote_request(request: &v1::RaftVoteRequest, own: Vote) -> Result<VoteRequest<TypeConfig>, String> {
     let vote = required_vote(request.vote.as_ref())?;
     let last = request.last.as_ref().map(log_id_from_wire);
+    let follows_that_leader = own.committed && vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term);
     Ok(VoteRequest {
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer_from: (request.leadership_transfer && follows_that_leader).then_some(own),
         ..VoteRequest::new(vote, last)
     })
 }
@@ -163,7 +165,8 @@ impl RaftService {
         is_pre_vote: bool,
     ) -> Result<v1::RaftVoteResponse, String> {
         let raft = self.copy.consensus.raft_if_addressed(request.envelope.as_ref())?;
-        let rpc = vote_request(&request)?;
+        let own = raft.metrics().borrow_watched().vote;
+        let rpc = vote_request(&request, own)?;
         let response = if is_pre_vote {
             if let Some(denial) = self.copy.heartbeats.deny_pre_vote(&raft) {
                 return Ok(denial);
@@ -338,5 +341,27 @@ impl Raft for RaftService {
         };
         let (vote, refused) = value_and_refusal(result.await.map(|vote| vote_to_wire(&vote)));
         Ok(Response::new(v1::RaftSnapshotResponse { vote, refused }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::types::new_vote;
+
+    #[test]
+    fn a_transfer_overrides_only_the_lease_of_the_leader_that_has_ordered_it() {
+        let orderer = |leadership_transfer, own| {
+            let request = v1::RaftVoteRequest {
+                vote: Some(vote_to_wire(&new_vote(8, 2, false))),
+                leadership_transfer,
+                ..Default::default()
+            };
+            vote_request(&request, own).unwrap().leadership_transfer_from
+        };
+        assert_eq!(orderer(true, new_vote(7, 1, true)), Some(new_vote(7, 1, true)));
+        assert_eq!(orderer(false, new_vote(7, 1, true)), None);
+        assert_eq!(orderer(true, new_vote(7, 1, false)), None);
+        assert_eq!(orderer(true, new_vote(8, 3, true)), None);
     }
 }

@@ -21,6 +21,7 @@ use crate::raft::consensus::Consensus;
 use crate::raft::disk_state::Conditions;
 use crate::raft::index_pages::Pages;
 use crate::raft::read_index::QuorumReads;
+use crate::raft::restraint::Restraint;
 use crate::raft::state_machine::{JournalState, StateMachine};
 use crate::raft::transport::connections::Peers;
 use crate::raft::types::log_id_from_disk;
@@ -96,20 +97,24 @@ impl JournalCopy {
     /// before it.
     fn assemble(setup: CopyConfig, directory: OpenDirectory, machine: StateMachine) -> JournalCopy {
         let (env, config, named) = (setup.env, Arc::new(setup.config), setup.named);
-        let (storage, bases, conditions) = (directory.storage, directory.bases, Conditions::default());
+        let (storage, bases) = (directory.storage, directory.bases);
         let every = config.checkpoint_every;
         let pages = Arc::new(Pages::new(env.clone(), storage.clone(), machine.clone(), every));
         let peers = named
             .as_ref()
             .map_or_else(|| Peers::new(env.clone()), |named| named.peers.clone());
         let journal = named.as_ref().map(|named| named.name.clone()).unwrap_or_default();
+        let addresses = Addresses::default();
         let consensus = Arc::new(Consensus {
             env: env.clone(),
             machine: machine.clone(),
             number: named.as_ref().map_or(DEFAULT_NUMBER, |named| named.number),
             process_nonce: env.random_nonzero(),
             identity: Mutex::new(directory.recovered.identity.clone()),
-            addresses: Addresses::default(),
+            restraint: Restraint::new(env.clone(), storage.clone(), addresses.clone()),
+            addresses,
+            conditions: Conditions::default(),
+            followers: Arc::default(),
             peers,
             link: Mutex::default(),
             raft: watch::Sender::new(None),
@@ -132,7 +137,6 @@ impl JournalCopy {
             consensus: consensus.clone(),
             storage: storage.clone(),
             bases: bases.clone(),
-            conditions: conditions.clone(),
             quota,
             disk_needs: setup.disk_needs,
             budget: Mutex::default(),
@@ -178,7 +182,6 @@ impl JournalCopy {
                 checker: checker.clone(),
                 proposer: proposer.clone(),
                 transfer: transfer.clone(),
-                conditions,
             },
             addresses: AddressKeeper {
                 env: env.clone(),

@@ -1,6 +1,6 @@
-//! Replaces the timers and heartbeats of a named journal's Raft group.
+//! Replaces the timers and heartbeats of a named journal's Raft group. In every journal, it also watches whether the leader can commit.
 //!
-//! openraft's ticker is off. Instead each node sends each other node one *shared heartbeat* for all the journals that it leads, and gets
+//! openraft's timers are off. Instead each node sends each other node one *shared heartbeat* for all the journals that it leads, and gets
 //! one response per journal. The protobuf messages are `GroupBeat` and `GroupEcho`.
 //!
 //! | event | reaction |
@@ -16,6 +16,7 @@
 use crate::catalog::Catalog;
 use crate::election::catalog_version::CatalogVersion;
 use crate::election::placement::{Probation, order_by_number, voters_by_name};
+use crate::election::silence::{Silence, Voter};
 use crate::election::spread::Spread;
 use crate::election::timer::{EarlyAttempt, ElectionTimer, LEADER_SILENCE_MAX};
 use crate::raft::consensus::{Consensus, Raft};
@@ -28,8 +29,8 @@ use crate::storage::Storage;
 use futures_util::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant, RaftMetrics};
-use redoubt_env::Env;
 use redoubt_env::blocking::lock;
+use redoubt_env::{Env, planted};
 use redoubt_proto::v1;
 use redoubt_proto::v1::group_echo::Kind;
 use redoubt_types::limits::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL};
@@ -74,6 +75,8 @@ pub(crate) struct HeartbeatState {
     pub(crate) handed_over_term: Option<u64>,
     committed_end: u64,
     election: Option<ElectionTimer>,
+    silence: Silence,
+    pub(crate) appeals: super::appeals::Appeals,
     probation: Probation,
     spread: Spread,
     pub(crate) nearness: super::nearness::Nearness,
@@ -127,17 +130,62 @@ impl Heartbeats {
     }
 
     fn sends_heartbeats(&self, metrics: &Metrics) -> bool {
-        metrics.state.is_leader() && self.heartbeat_state().handed_over_term != Some(metrics.current_term)
+        metrics.state.is_leader() && !self.has_handed_over(metrics) && !self.consensus.restraint.is_silent()
+    }
+
+    fn has_handed_over(&self, metrics: &Metrics) -> bool {
+        metrics.state.is_leader() && self.heartbeat_state().handed_over_term == Some(metrics.current_term)
+    }
+
+    /// Records the members' progress, and begins or ends this leader's silence.
+    fn watch_progress(&self, metrics: &Metrics, now: BootTime) {
+        let (restraint, mut followers) = (&self.consensus.restraint, lock(&self.consensus.followers));
+        let (ends, patience) = (metrics.replication.iter().flatten(), restraint.patience());
+        let ends = ends.map(|(id, matched)| (*id, matched.map_or(0, |id| id.index + 1)));
+        let log_end = metrics.last_log_index.map_or(0, |index| index + 1);
+        followers.observe((metrics.current_term, log_end), ends, patience, now);
+        let (disks, silence) = (
+            self.consensus.conditions.disks(),
+            &mut self.heartbeat_state().silence,
+        );
+        let voter = |id| Voter {
+            silence: disks.last_report(id, now).unwrap_or(Duration::MAX),
+            is_stalled: followers.stalled_for(id).is_some() && !planted::on("heartbeats_count_as_progress"),
+            has_bad_disk: disks.is_slow_or_full(id, now),
+        };
+        if metrics.replication.is_none() || planted::on("leader_without_quorum_sends") {
+            *silence = Silence::Unneeded;
+            restraint.set_silent(false);
+            return;
+        }
+        let configs = metrics.membership_config.membership().get_joint_config();
+        if restraint.set_silent(silence.update((metrics.id, configs), voter, patience, now)) {
+            redoubt_env::simulation::reached("a leader falls silent");
+            tracing::warn!(
+                "this leader can't commit, because no majority takes its entries. It stops its heartbeats for a few seconds, so that the \
+                 other nodes can elect a leader. `redoubt health` names the nodes and links at fault"
+            );
+        }
     }
 
     /// Runs one tick, and must be called every [`HEARTBEAT_INTERVAL`]. If this copy leads, `send` gets each follower's address and
     /// heartbeat. If this copy stands for election, it decrements `elections_left`.
     pub(crate) fn heartbeat(&self, elections_left: &mut usize, mut send: impl FnMut(String, v1::GroupBeat)) {
         let Ok(raft) = self.consensus.raft() else {
-            return self.set_quiet(true);
+            return self.set_quiet(self.is_named);
         };
         let (now, metrics) = (self.env.now(), raft.metrics());
         let metrics = metrics.borrow_watched();
+        self.watch_progress(&metrics, now);
+        if !self.is_named {
+            return;
+        }
+        // Only openraft's own timer lets a leader stand again after its transfer has failed.
+        let has_handed_over = self.has_handed_over(&metrics);
+        raft.runtime_config().elect(has_handed_over);
+        if has_handed_over {
+            trigger_without_waiting(raft.trigger().tick());
+        }
         if self.sends_heartbeats(&metrics) {
             let mut state = self.heartbeat_state();
             state.follows_since = Some(now);
@@ -255,7 +303,7 @@ impl Heartbeats {
         let (now, kind) = (self.env.now(), response.kind());
         let condition = Condition::from_wire(response.condition);
         if matches!(kind, Kind::Behind | Kind::Level) {
-            let conditions = &self.space.conditions;
+            let conditions = &self.consensus.conditions;
             conditions.disks().record_report(follower, condition, now);
         }
         self.heartbeat_state()
@@ -267,25 +315,24 @@ impl Heartbeats {
         }
     }
 
-    /// Returns a response that denies a pre-vote, if shared heartbeats show that there is a leader. openraft does not see those heartbeats.
-    /// Without this check, it would let any restarted node depose the leader of an idle journal.
+    /// Returns a response that denies a pre-vote, if a leader may only be waiting for its disk, or if shared heartbeats show a leader.
+    /// openraft does not see those heartbeats. Without this check, it would let any restarted node depose the leader of an idle journal.
     pub(crate) fn deny_pre_vote(&self, raft: &Raft) -> Option<v1::RaftVoteResponse> {
-        if !self.is_named {
-            return None;
-        }
         let (now, metrics) = (self.env.now(), raft.metrics());
         let metrics = metrics.borrow_watched();
         let is_recent = |ago: Option<Duration>| ago.is_some_and(|ago| ago < ELECTION_TIMEOUT_MAX);
-        let has_leader = if self.sends_heartbeats(&metrics) {
+        let has_leader = if !self.is_named {
+            false
+        } else if self.sends_heartbeats(&metrics) {
             let configs = metrics.membership_config.membership().get_joint_config();
             has_joint_majority(configs, |id| {
-                id == metrics.id || is_recent(self.space.conditions.disks().last_report(id, now))
+                id == metrics.id || is_recent(self.consensus.conditions.disks().last_report(id, now))
             })
         } else {
             let contact = self.consensus.addresses().leader_contact_at();
             is_recent(contact.map(|at| now.since(at)))
         };
-        has_leader.then(|| v1::RaftVoteResponse {
+        (has_leader || self.consensus.restraint.awaits_leader()).then(|| v1::RaftVoteResponse {
             vote: Some(vote_to_wire(&metrics.vote)),
             granted: false,
             last: self
@@ -296,8 +343,8 @@ impl Heartbeats {
         })
     }
 
-    /// Makes an idle leader send a Raft heartbeat, and waits briefly for a quorum. If no quorum responds, openraft refuses the next
-    /// proposal.
+    /// Makes a leader send a Raft heartbeat if it is idle, or if its entries wait for slow disks. Then waits briefly for a quorum. If no
+    /// quorum responds, openraft refuses the next proposal.
     pub(crate) async fn wake(&self) {
         let Some(raft) = self.is_named.then(|| self.consensus.raft()).and_then(Result::ok) else {
             return;
@@ -306,10 +353,7 @@ impl Heartbeats {
             let acknowledged = metrics
                 .last_quorum_acked
                 .map(|at| Instant::elapsed(&at.into_inner()));
-            // An idle leader has no entries in flight. If entries are in flight, the Raft group is only slow, and a heartbeat would not
-            // help because it would queue behind those entries.
             metrics.state.is_leader()
-                && metrics.last_log_index < Some(committed_end(metrics))
                 && acknowledged.is_none_or(|ago| ago >= ACKNOWLEDGED_WITHIN)
                 && metrics.membership_config.voter_ids().any(|id| id != metrics.id)
         };
@@ -336,7 +380,7 @@ impl Heartbeats {
     pub(crate) fn better_leader(&self) -> Option<u64> {
         let (now, metrics) = (self.env.now(), self.consensus.raft().ok()?.metrics());
         let metrics = metrics.borrow_watched();
-        if !self.sends_heartbeats(&metrics) || !is_membership_stable(&metrics) {
+        if !self.is_named || !self.sends_heartbeats(&metrics) || !is_membership_stable(&metrics) {
             return None;
         }
         let voters = voters_by_name(metrics.membership_config.membership());

@@ -1,4 +1,4 @@
-//! Hands the leadership over to another voter: on request, or when the disk is slow or short of space.
+//! Hands the leadership over to another voter: on request, or when the disk is slow or short of space. Checks first that the voter can work.
 
 use super::heartbeat::Heartbeats;
 use crate::raft::consensus::Consensus;
@@ -6,6 +6,8 @@ use crate::raft::disk_state::Condition;
 use crate::space::budget::DiskSpace;
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::Env;
+use redoubt_proto::v1;
+use redoubt_types::limits::SYNC_TIME_MAX;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -36,9 +38,7 @@ impl LeaderTransfer {
         if condition == Condition::Well {
             return CHECK_DISK_EVERY;
         }
-        let now = self.env.now();
-        let well = |id| self.space.conditions.disks().is_well(id, now);
-        let Some(to) = self.most_advanced_follower(well) else {
+        let Some(to) = self.follower_with_better_disk(condition).await else {
             return CHECK_DISK_EVERY;
         };
         tracing::warn!(
@@ -49,10 +49,50 @@ impl LeaderTransfer {
         PAUSE_AFTER_HANDOVER
     }
 
+    async fn follower_with_better_disk(&self, own: Condition) -> Option<u64> {
+        let mut tried = BTreeSet::new();
+        loop {
+            let is_well = |id| self.consensus.conditions.disks().is_well(id, self.env.now());
+            let to = self.most_advanced_follower(|id| is_well(id) && !tried.contains(&id))?;
+            // If all disks become slow at once, a follower reports that a moment later than this node notices it.
+            let is_better =
+                |sync_time| own != Condition::Slow || 2 * sync_time < self.space.storage.current_sync_time();
+            if self.sync_time_if_fit(to).await.is_some_and(is_better) {
+                return Some(to);
+            }
+            tried.insert(to);
+        }
+    }
+
+    /// Returns the sync time of the follower `to`, if it could commit as the leader, and is not known to be cut off from the writer.
+    pub(crate) async fn sync_time_if_fit(&self, to: u64) -> Option<Duration> {
+        let answer = self.consensus.ask_can_lead(to, false).await?;
+        (answer.refused.is_none() && !answer.awaits_writer)
+            .then(|| Duration::from_micros(answer.sync_microseconds))
+    }
+
+    /// Answers a leader that asks whether this node could take its place.
+    pub(crate) async fn describe_fitness(&self, tests_all_links: bool) -> v1::RaftCanLeadResponse {
+        let (sync_time, mut answer) = (
+            self.space.storage.current_sync_time(),
+            v1::RaftCanLeadResponse::default(),
+        );
+        let reaches_quorum;
+        (reaches_quorum, answer.unreached) = self.consensus.test_links(tests_all_links).await;
+        if sync_time >= SYNC_TIME_MAX || self.space.condition() == Condition::Full {
+            answer.refused = Some("its disk is too slow, or full".to_owned());
+        } else if !reaches_quorum {
+            answer.refused = Some("its large packets reach no quorum".to_owned());
+        }
+        answer.awaits_writer = self.heartbeats.heartbeat_state().appeals.awaits_writer;
+        answer.sync_microseconds = sync_time.as_micros() as u64;
+        answer
+    }
+
     /// Transfers the leadership, if this node leads and another voter can take over. After a timeout it stops waiting, and an ordinary
     /// election chooses the leader.
     pub(crate) async fn hand_over(&self) {
-        let is_well = |id| self.space.conditions.disks().is_well(id, self.env.now());
+        let is_well = |id| self.consensus.conditions.disks().is_well(id, self.env.now());
         let well = self.most_advanced_follower(is_well);
         if let Some(to) = well.or_else(|| self.most_advanced_follower(|_| true)) {
             self.hand_over_to(to).await;
@@ -95,7 +135,8 @@ impl LeaderTransfer {
         }
     }
 
-    /// Among the other voters that `suitable` accepts, returns the voter with the longest log. Returns `None` if this node does not lead.
+    /// Among the other voters that `suitable` accepts, returns the voter with the longest log, unless it is stalled. Returns `None` if this
+    /// node does not lead.
     pub(crate) fn most_advanced_follower(&self, suitable: impl Fn(u64) -> bool) -> Option<u64> {
         let metrics = self.consensus.raft().ok()?.metrics();
         let metrics = metrics.borrow_watched();
@@ -107,6 +148,7 @@ impl LeaderTransfer {
         let followers = metrics.replication.as_ref()?.iter();
         followers
             .filter(|(id, _)| **id != me && voters.contains(id) && suitable(**id))
+            .filter(|(id, _)| self.consensus.stalled_for(**id).is_none())
             .max_by_key(|(_, matched)| matched.as_ref().map(|id| id.index))
             .map(|(id, _)| *id)
     }

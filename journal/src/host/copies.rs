@@ -3,6 +3,7 @@
 //! The catalog (the list of named journals) is stored in the journal `default`. A copy that is already on the disk starts without waiting
 //! for the catalog, so that damage to `default` does not delay that copy.
 
+use super::copy_dirs::{self, DELETED};
 use super::{CopyHandle, CopyState, Host, lifecycle};
 use crate::catalog::{JOURNALS, copy_dir, parse_copy_dir};
 use crate::causes::with_causes;
@@ -12,20 +13,17 @@ use crate::warnings::failing_loop;
 use crate::workers;
 use futures_util::future::join_all;
 use redoubt_env::Task;
-use redoubt_env::files::Files;
 use redoubt_types::JournalName;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::Instrument;
 
 /// The pause after a disk error.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// The suffix of a directory that is being removed.
-const DELETED: &str = ".deleted";
 
 /// The tasks of the named journals. Dropping this value stops them as a crash would.
 pub(crate) struct CopyTasks {
@@ -173,7 +171,7 @@ async fn run_copy(host: Arc<Host>, handle: Arc<CopyHandle>, disk: SharedDisk) {
             if uses_sled {
                 disk.forget(handle.number);
             }
-            remove_copy(&*files, &dir, &handle.name, handle.number)
+            copy_dirs::remove(&*files, &dir.join(copy_dir(&handle.name, handle.number)))
         };
         match workers::run(&host.env, remove).await.and_then(|removed| removed) {
             Ok(()) => tracing::info!("the journal is deleted, and its data is removed"),
@@ -205,16 +203,4 @@ fn copy_config(host: &Host, handle: &CopyHandle, disk: &SharedDisk) -> CopyConfi
             peers: host.peers.clone(),
         }),
     }
-}
-
-/// Removes a copy. The directory is renamed first, so that a crash never leaves half a copy to be opened.
-fn remove_copy(files: &dyn Files, dir: &Path, name: &JournalName, number: u64) -> io::Result<()> {
-    let name = copy_dir(name, number);
-    let deleted = dir.join(format!("{name}{DELETED}"));
-    match files.rename(&dir.join(name), &deleted) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-        renamed => renamed?,
-    }
-    files.sync_dir(dir)?;
-    files.remove_dir(&deleted)
 }

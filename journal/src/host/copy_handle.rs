@@ -35,6 +35,8 @@ pub(crate) enum CopyState {
     Open(Arc<OpenCopy>),
     /// The copy has failed, and this process won't open it again.
     Failed(String),
+    /// The node's disk was reverted, and no process will open the copy again.
+    Reverted,
 }
 
 impl CopyState {
@@ -49,6 +51,7 @@ impl CopyState {
             CopyState::Repairing(_) => (Unavailable::CopyRepairing, "this node is repairing its log"),
             CopyState::Open(_) => (Unavailable::Other, ""),
             CopyState::Failed(why) => (Unavailable::CopyFailed, why.as_str()),
+            CopyState::Reverted => (Unavailable::CopyReverted, super::reverted::REASON),
         };
         (code, words.to_owned())
     }

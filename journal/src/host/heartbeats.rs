@@ -1,6 +1,8 @@
 //! Runs one heartbeat timer for all named journals. Each journal is a Raft group, but this node sends only one request to each other node,
 //! with the heartbeats of all those Raft groups. `election/heartbeat.rs` has the rules.
 //!
+//! Each tick also lets the leader of every journal check its own progress, and yield if the cells don't get through to it.
+//!
 //! Each journal does its part on its own thread. A stalled thread sends its journals' heartbeats in a later round, and the other
 //! journals' go on.
 
@@ -9,14 +11,16 @@ use super::allowance::Allowance;
 use super::jobs::RunningJobs;
 use crate::election::catalog_version::CatalogVersion;
 use crate::open_copy::OpenCopy;
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use redoubt_env::Task;
+use redoubt_env::blocking::lock;
 use redoubt_proto::v1::group_echo::Kind;
 use redoubt_proto::v1::groups_client::GroupsClient;
 use redoubt_proto::v1::{BeatRequest, BeatResponse, GroupBeat, GroupEcho};
 use redoubt_types::BootTime;
 use redoubt_types::limits::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL, RPC_DEADLINE};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -33,7 +37,8 @@ struct Tick {
     began: BootTime,
     /// The heartbeats to send, each with its follower's address.
     heartbeats: Vec<(String, GroupBeat)>,
-    handover: Option<Task<()>>,
+    /// A handover, or a call to a reverted follower.
+    task: Option<Task<()>>,
 }
 
 /// Sends the heartbeats of all Raft groups, and moves leaders to their preferred nodes one at a time.
@@ -51,7 +56,7 @@ pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
         let may_elect = !was_paused && !host.stall_prevents_elections();
         let elections = Allowance::new(if may_elect { ELECTIONS_PER_TICK } else { 0 });
         let moves = Allowance::new(usize::from(handovers.is_empty()));
-        let mut handles = host.named();
+        let mut handles = host.all();
         // Start with a different journal in each tick. Otherwise journals that can't elect a leader could use up the limit of elections in
         // every tick, and the journals after them would never get a turn.
         first = (first + ELECTIONS_PER_TICK) % handles.len().max(1);
@@ -62,7 +67,7 @@ pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
         let mut heartbeats: BTreeMap<(String, bool), Vec<GroupBeat>> = BTreeMap::new();
         for tick in ticks {
             let is_late = tick.began != began;
-            handovers.extend(tick.handover);
+            handovers.extend(tick.task);
             for (address, heartbeat) in tick.heartbeats {
                 heartbeats.entry((address, is_late)).or_default().push(heartbeat);
             }
@@ -96,12 +101,25 @@ fn tick(
         // The leader only seems silent if its heartbeats wait behind this tick. So start no election.
         open.copy.heartbeats.heartbeat(&mut 0, queue);
     }
-    let better = moves.take_if(|| open.copy.heartbeats.better_leader());
-    let handover = better.map(|to| start_handover(host, open, to));
+    let (own, span) = (host.clone(), open.span.clone());
+    let reverted = lock(&open.copy.consensus.followers).take_reverted();
+    let task = if !reverted.is_empty() {
+        Some(host.env.spawn(mark_reverted(open, reverted).instrument(span)))
+    } else if let Some(to) =
+        elections.take_if(|| open.copy.heartbeats.heartbeat_state().appeals.successor.take())
+    {
+        let yielding = async move { yield_for_cells(&own, &open, to).await };
+        Some(host.env.spawn(yielding.instrument(span)))
+    } else if let Some(to) = moves.take_if(|| open.copy.heartbeats.better_leader()) {
+        let moving = async move { hand_over_if_level(&own, &open, to, || ()).await };
+        Some(host.env.spawn(moving.instrument(span)))
+    } else {
+        None
+    };
     Tick {
         began,
         heartbeats,
-        handover,
+        task,
     }
 }
 
@@ -117,27 +135,48 @@ pub(crate) async fn hand_over_all(host: &Host) {
     let _in_time = host.env.timeout(RPC_DEADLINE, handovers).await;
 }
 
-/// Starts to move a leader that works. The caller must run on the journal's thread.
-fn start_handover(host: &Arc<Host>, open: Arc<OpenCopy>, to: u64) -> Task<()> {
-    let (own, span) = (host.clone(), open.span.clone());
-    let moving = async move { hand_over_if_level(&own, &open, to, || ()).await };
-    host.env.spawn(moving.instrument(span))
+async fn mark_reverted(open: Arc<OpenCopy>, followers: BTreeSet<u64>) {
+    join_all(followers.iter().map(|id| open.copy.consensus.mark_reverted(*id))).await;
 }
 
-/// Moves the leader if the successor `to` confirms now that its copy is open and up to date. A transfer to a node that stops or starts
-/// would leave the journal without a leader for so long that the lease lapses. It calls `on_move` before the transfer.
-pub(super) async fn hand_over_if_level(host: &Host, open: &OpenCopy, to: u64, on_move: impl FnOnce()) {
-    if crate::mirror::peers::would_be_cut_off(&open.copy, to).await {
-        return;
+/// Hands the leadership to the follower `to`, which hears a cell that does not get through to this node.
+async fn yield_for_cells(host: &Host, open: &OpenCopy, to: u64) {
+    let copy = &open.copy;
+    let answer = copy.consensus.ask_can_lead(to, false).await;
+    if answer.is_some_and(|answer| answer.refused.is_none()) && is_level(host, open, to).await {
+        redoubt_env::simulation::reached("a leader yields to a node that hears a cell");
+        tracing::warn!(
+            to,
+            "the cells reach another node but don't get through to this one, so that node takes over as leader. Check the firewall and \
+             the MTU between the cells and this node, and this node's clock and certificate"
+        );
+        copy.heartbeats.heartbeat_state().appeals.awaits_writer =
+            !redoubt_env::planted::on("yielded_node_leads_again");
+        copy.transfer.hand_over_to(to).await;
     }
-    let Some((address, heartbeat)) = open.copy.heartbeats.heartbeat_for(to) else {
-        return;
-    };
-    let (responses, _) = exchange(host, &address, vec![heartbeat]).await;
-    if matches!(&responses[..], [echo] if echo.kind() == Kind::Level) {
+}
+
+/// Moves a leader that works, if the successor `to` can work too. It calls `on_move` before the transfer.
+pub(super) async fn hand_over_if_level(host: &Host, open: &OpenCopy, to: u64, on_move: impl FnOnce()) {
+    if open.copy.transfer.sync_time_if_fit(to).await.is_some() && is_level(host, open, to).await {
         on_move();
         open.copy.transfer.hand_over_to(to).await;
     }
+}
+
+/// Whether the voter `to` confirms now that its copy is open and up to date. A transfer to a node that stops or starts would leave the
+/// journal without a leader for so long that the lease lapses.
+async fn is_level(host: &Host, open: &OpenCopy, to: u64) -> bool {
+    let copy = &open.copy;
+    if crate::mirror::peers::would_be_cut_off(copy, to).await {
+        return false;
+    }
+    let follower = copy.transfer.most_advanced_follower(|id| id == to);
+    let Some((address, heartbeat)) = follower.and_then(|to| copy.heartbeats.heartbeat_for(to)) else {
+        return false;
+    };
+    let (responses, _) = exchange(host, &address, vec![heartbeat]).await;
+    matches!(&responses[..], [echo] if echo.kind() == Kind::Level)
 }
 
 /// Returns one response for each heartbeat, and the version of the node's catalog. If the node does not answer, each response says that the

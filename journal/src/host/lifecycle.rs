@@ -1,6 +1,6 @@
 //! Runs the life cycle of this node's copy of one journal: it opens the copy, serves, closes it for a repair, and opens it again.
 
-use super::{CopyHandle, CopyState, Host};
+use super::{CopyHandle, CopyState, Host, placeholder};
 use crate::config::{CopyConfig, NodeError};
 use crate::copy::JournalCopy;
 use crate::open_copy::OpenCopy;
@@ -8,9 +8,10 @@ use crate::repair::{FULL_DISK_PAUSE, Repair};
 use crate::storage::{DiskTally, Gap, OpenError};
 use crate::{mirror, workers};
 use futures_util::FutureExt;
+use redoubt_env::blocking::lock;
 use redoubt_env::simulation::{self, Fact};
 use redoubt_shards::{SlotRecord, split_shard_name};
-use redoubt_types::{JournalName, RegionRole};
+use redoubt_types::{JournalName, NodeId, RegionRole};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -18,6 +19,9 @@ use tokio::sync::watch;
 enum CloseReason {
     Stopped,
     ForRepair,
+    Reverted,
+    /// The copy has joined no Raft group, and the journal has a placeholder with this id for the node.
+    ToClaim(NodeId),
 }
 
 /// A guard that resets the handle's state when it is dropped. Otherwise the old state would keep the copy's directory locked.
@@ -36,6 +40,7 @@ struct Lifecycle<'a> {
     disk_counters: DiskTally,
     /// Whether the next job may block the async runtime. This is allowed only at the start, while nothing else runs yet.
     may_block: bool,
+    may_claim: bool,
 }
 
 /// Runs a copy until its handle is stopped. The caller must run on the journal's thread.
@@ -48,14 +53,36 @@ pub(crate) async fn run(host: &Host, handle: &CopyHandle, config: CopyConfig) ->
         host,
         handle,
         may_block: config.named.is_none(),
+        may_claim: !redoubt_env::planted::on("placeholder_is_not_claimed"),
         config,
         disk_counters: DiskTally::default(),
     };
-    while let Some(copy) = lifecycle.open().await? {
-        if let CloseReason::Stopped = lifecycle.serve(copy).await? {
-            break;
+    while !*host.is_reverted.borrow() {
+        let Some(copy) = lifecycle.open().await? else {
+            return Ok(());
+        };
+        match lifecycle.serve(copy).await? {
+            CloseReason::Stopped => return Ok(()),
+            CloseReason::ToClaim(id) => {
+                let (dir, number) = (host.config.dir.clone(), handle.number);
+                lifecycle.may_claim = false;
+                lifecycle
+                    .run_blocking(move |copy| placeholder::claim(&dir, number, copy, id))
+                    .await?;
+            }
+            CloseReason::ForRepair | CloseReason::Reverted => {}
         }
     }
+    if handle.name.is_default() {
+        simulation::reached("a reverted node stays closed");
+        tracing::error!(
+            "{}. It does not vote or serve any more. Start a node on an empty directory, and run `redoubt member replace {} HOST:PORT`",
+            super::reverted::REASON,
+            host.config.name
+        );
+    }
+    let _closed = lifecycle.publish(CopyState::Reverted);
+    handle.stopping().await;
     Ok(())
 }
 
@@ -67,7 +94,7 @@ impl<'a> Lifecycle<'a> {
 
     async fn run_blocking<T: Send + 'static>(
         &mut self,
-        job: fn(&CopyConfig) -> Result<T, NodeError>,
+        job: impl FnOnce(&CopyConfig) -> Result<T, NodeError> + Send + 'static,
     ) -> Result<T, NodeError> {
         if std::mem::take(&mut self.may_block) {
             return job(&self.config);
@@ -146,16 +173,18 @@ impl<'a> Lifecycle<'a> {
         let published = self.publish(CopyState::Open(open.clone()));
         let (host, name) = (self.host, &self.handle.name);
         let other_shards = || other_shards(host, name).boxed();
+        let mut is_reverted = host.is_reverted.subscribe();
         let result = tokio::select! {
             biased; // Check for a stop request first. A requested stop is not a failure, even if the copy fails at the same time.
             () = self.handle.stopping() => Ok(CloseReason::Stopped),
+            _ = is_reverted.wait_for(|is_reverted| *is_reverted) => Ok(CloseReason::Reverted),
             // One cause of a Raft failure is an unreadable record, which a repair can fix.
             error = copy.failed() => if copy.can_be_repaired() { Ok(CloseReason::ForRepair) } else { Err(error) },
             rot = copy.must_step_aside() => {
                 tracing::warn!(path = %rot.path.display(), "closing this node's copy of the journal to repair a damaged file");
                 Ok(CloseReason::ForRepair)
             }
-            error = self.follow_catalog(&copy) => Err(error),
+            reason = self.follow_catalog(&copy) => reason,
             never = mirror::run(&open, &host.remote, &other_shards) => match never {},
         };
         drop((open, published, alive));
@@ -174,7 +203,7 @@ impl<'a> Lifecycle<'a> {
 
     /// Applies each version of the catalog to the copy. For every journal, this sets the copy's quota. For the journal `default`, it then
     /// passes the catalog on to the other copies on this node. For any other journal, it lets the copy join its Raft group.
-    async fn follow_catalog(&self, copy: &JournalCopy) -> NodeError {
+    async fn follow_catalog(&self, copy: &JournalCopy) -> Result<CloseReason, NodeError> {
         let is_default = self.handle.name.is_default();
         let mut catalogs = if is_default {
             copy.catalog()
@@ -190,17 +219,26 @@ impl<'a> Lifecycle<'a> {
             // A recreated copy has a new node id, which is not among the initial voters in the catalog. Such a copy must wait for an
             // invitation before it joins the Raft group (H6).
             let entry = catalog.journals().get(&self.handle.number);
-            let seed = entry.and_then(|entry| entry.seed.clone());
-            let seed = seed.filter(|seed| seed.members.iter().any(|member| member.node == identity.node));
+            let first = entry.and_then(|entry| entry.seed.as_ref());
+            let lists =
+                |id: NodeId| first.is_some_and(|seed| seed.members.iter().any(|member| member.node == id));
+            let placeholder = lock(&self.host.placeholder)
+                .filter(|id| self.may_claim && lists(*id) && *id != identity.node);
+            let seed = first.filter(|_| lists(identity.node)).cloned();
             let seed = seed.or(invitations.borrow_and_update().clone());
             if is_default {
+                *lock(&self.host.placeholder) = identity
+                    .cluster
+                    .map(|own| placeholder::id_for(own.cluster, identity.node));
                 self.host.catalog.send_replace(catalog);
             } else if let Some(stored_seed) = identity.cluster {
                 self.host.route(stored_seed.cluster, self.handle);
+            } else if let Some(id) = placeholder {
+                return Ok(CloseReason::ToClaim(id));
             } else if let Some(seed) = seed {
                 self.host.route(seed.cluster, self.handle);
                 if let Err(why) = copy.join_cluster(seed).await {
-                    return NodeError::Raft(why);
+                    return Err(NodeError::Raft(why));
                 }
                 tracing::info!(id = %identity.node, "this node has created its own copy of the journal");
             }

@@ -161,7 +161,7 @@ fn nearer_voter(host: &Host, open: &OpenCopy, zones: &Zones, end: u64) -> Option
     let own = locate(&host.placement.zone, own_address);
     let matched = raft.metrics().borrow_watched().replication.clone()?;
     let voter = |member: &SeedMember| {
-        let (id, disks) = (member.node.get(), copy.transfer.space.conditions.disks());
+        let (id, disks) = (member.node.get(), copy.consensus.conditions.disks());
         let responds = disks
             .last_report(id, now)
             .is_some_and(|ago| ago < ELECTION_TIMEOUT_MAX);

@@ -69,7 +69,14 @@ impl Host {
         let cluster = copy.consensus.raft_status().cluster_id;
         let response = response.filter(|a| cluster_of(a).is_none_or(|id| Some(id) == cluster.as_ref()));
         let journals = response.map(|a| a.journals.into_iter().map(|j| (j.number, j)).collect());
-        Voter { member, journals }
+        let own = copy.consensus.cluster();
+        Voter {
+            placeholder: own.map_or(member.node, |cluster| {
+                super::placeholder::id_for(cluster, member.node)
+            }),
+            member,
+            journals,
+        }
     }
 
     /// Returns the latest survey, if this node still leads `default` and the voters have not changed since that survey.

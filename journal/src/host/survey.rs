@@ -29,6 +29,8 @@ pub(crate) struct Surveys {
 /// A voter of `default`, and its response.
 pub(super) struct Voter {
     pub(super) member: SeedMember,
+    /// The id that the voter gets in a new journal of which it has no copy.
+    pub(super) placeholder: NodeId,
     /// Its journals by number, or `None` if the voter did not respond.
     pub(super) journals: Option<BTreeMap<u64, ListedJournal>>,
 }
@@ -149,9 +151,8 @@ impl Survey {
             .map(|(_, name)| name)
     }
 
-    /// Returns a new journal's voters, once a majority of the nodes have copies. A node without a copy gets a *placeholder*: a member with
-    /// the id that the node has in `default`. A placeholder never votes. Its purpose is to keep the journal's majority as large as the
-    /// majority of `default`, so that a commit must reach equally many nodes in both. The node's copy replaces the placeholder later.
+    /// Returns a new journal's voters, once a majority of the nodes have copies. A node without a copy gets a
+    /// [placeholder](super::placeholder). That keeps the journal's majority as large as the majority of `default`.
     pub(super) fn first_voters(&self, number: u64) -> Option<Vec<SeedMember>> {
         if 2 * self.voters.iter().filter_map(|voter| voter.copy(number)).count() <= self.voters.len() {
             return None;
@@ -159,7 +160,7 @@ impl Survey {
         let members = self.voters.iter().map(|voter| {
             let mut member = voter.member.clone();
             let id = voter.copy(number).and_then(|copy| NodeId::new(copy.node_id));
-            member.node = id.unwrap_or(member.node);
+            member.node = id.unwrap_or(voter.placeholder);
             (member.node, member)
         });
         let by_id: BTreeMap<_, _> = members.collect();
@@ -197,7 +198,15 @@ impl Survey {
         };
         let wanted = |voter: &Voter| voter.wanted_member(number, &membership.nodes);
         let mut voters: Vec<_> = self.voters.iter().filter_map(wanted).collect();
-        let is_missing = |voter: &&Voter| wanted(voter).is_none_or(|m| m.node_id == voter.member.node.get());
+        // A placeholder of version 0.1.2 has the id that the node has in `default`.
+        let is_placeholder = |voter: &Voter, id| {
+            [voter.placeholder, voter.member.node]
+                .map(NodeId::get)
+                .contains(&id)
+        };
+        let is_missing = |voter: &&Voter| {
+            voter.copy(number).is_none() && wanted(voter).is_none_or(|m| is_placeholder(voter, m.node_id))
+        };
         let missing = self.voters.iter().find(is_missing).map(|v| v.why_no_copy(number));
         // Other members can be repaired while a node is missing, but the journal must not lose voters because of that node.
         let would_shrink = membership.configs.iter().any(|c| c.voters.len() > voters.len());

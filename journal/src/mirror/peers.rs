@@ -81,7 +81,7 @@ pub(super) async fn run(copier: &Copier<'_>) -> Infallible {
             tracing::warn!("can't fence this journal yet: {why}");
         }
         let proven = successors.update(&peers, env.now());
-        let is_well = |id| copy.transfer.space.conditions.disks().is_well(id, env.now());
+        let is_well = |id| copy.consensus.conditions.disks().is_well(id, env.now());
         let successor = copy
             .transfer
             .most_advanced_follower(|id| proven.contains(&id) && is_well(id));

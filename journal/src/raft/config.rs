@@ -18,16 +18,19 @@ pub(crate) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openr
     Config {
         cluster_name: cluster.to_owned(),
         heartbeat_interval: ms(HEARTBEAT_INTERVAL),
-        // A named journal (any journal other than `default`) runs without openraft's timer (the ticker). For such a journal, this value
-        // only sets the deadline of a vote request.
+        // A named journal (any journal other than `default`) runs without openraft's timers. For such a journal, this value only sets the
+        // deadlines of requests.
         election_timeout_min: if is_named {
             ms(ELECTION_TIMEOUT_MAX) - 1
         } else {
             ms(ELECTION_TIMEOUT_MIN)
         },
         election_timeout_max: ms(ELECTION_TIMEOUT_MAX),
-        // Named journals do not use openraft's ticker. They share one heartbeat instead (`election/heartbeat.rs`).
+        // Named journals share one heartbeat instead, and have their own election timer (`election/heartbeat.rs`).
         enable_tick: !is_named,
+        enable_elect: !is_named,
+        // `quorum_loss_probe_interval` stays off. Its fixed times would silence a new leader whose syncs are slow, and it knows neither
+        // shared heartbeats nor stalled followers. `election/silence.rs` does its job.
         max_payload_entries: RAFT_BATCH_ENTRIES_MAX,
         max_append_entries: Some(RAFT_BATCH_ENTRIES_MAX),
         // A node that was cut off must not raise the term when it comes back.

@@ -2,10 +2,13 @@
 //! queries on that state.
 
 use super::address_table::{AddressTable, Addresses};
+use super::disk_state::Conditions;
+use super::followers::Followers;
+use super::restraint::Restraint;
 use super::state_machine::{JournalState, Progress, StateMachine};
 use super::transport::connections::Peers;
 use super::transport::envelope::check_envelope;
-use super::types::{Peer, TypeConfig, membership_to_wire};
+use super::types::{Peer, TypeConfig, has_joint_majority, membership_to_wire};
 use crate::region_link::Link;
 use crate::storage::{Identity, SeedMember};
 use openraft::ServerState;
@@ -14,11 +17,16 @@ use openraft::errors::ForwardToLeader;
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_proto::v1;
+use redoubt_types::limits::ELECTION_TIMEOUT_MAX;
 use redoubt_types::{ClusterId, NodeId};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 use tokio::sync::watch;
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+
+/// A leader that no quorum has answered for this long has probably been replaced.
+const QUORUM_SILENCE_MAX: Duration = Duration::from_millis(2500);
 
 /// The reason why this node did not apply a proposal. After any error except `NotLeader`, other nodes may still apply the proposal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -86,6 +94,10 @@ pub(crate) struct Consensus {
     pub(crate) addresses: Addresses,
     /// The connections to the other members.
     pub(crate) peers: Peers,
+    /// The followers' last responses, and their progress.
+    pub(crate) conditions: Conditions,
+    pub(crate) followers: Arc<Mutex<Followers>>,
+    pub(crate) restraint: Restraint,
     /// This node's knowledge of the other region.
     pub(crate) link: Mutex<Link>,
     /// `None` until the copy belongs to a cluster.
@@ -223,6 +235,40 @@ impl Consensus {
             ));
         }
         Ok((raft, term))
+    }
+
+    /// Returns the term, if this node is [leading](Consensus::leading) and a quorum has answered it recently. A request that changes only the
+    /// leader's memory needs this check. Otherwise a former leader that is cut off would keep the reports of cells and replays for ever.
+    pub(crate) fn leading_with_quorum(&self) -> Result<u64, ProposeError> {
+        let (raft, term) = self.leading()?;
+        let (metrics, silence_max) = (raft.metrics(), QUORUM_SILENCE_MAX + self.restraint.patience());
+        let (metrics, disks, now) = (metrics.borrow_watched(), self.conditions.disks(), self.env.now());
+        let answers =
+            |id| id == metrics.id || disks.last_report(id, now).is_some_and(|ago| ago < silence_max);
+        let has_quorum =
+            has_joint_majority(metrics.membership_config.membership().get_joint_config(), answers);
+        match has_quorum || redoubt_env::planted::on("former_leader_takes_reports") {
+            true => Ok(term),
+            false => Err(ProposeError::NotReady("no quorum answers this leader".into())),
+        }
+    }
+
+    /// Returns this leader, and the voters that answer it and take its entries.
+    pub(crate) fn working_voters(&self) -> Vec<(u64, Peer)> {
+        let Ok(raft) = self.raft() else { return Vec::new() };
+        let (voters, me) = (Vec::from_iter(raft.voter_ids()), self.identity().node.get());
+        let works = |(id, _): &(u64, Peer)| {
+            let silence = self.conditions.disks().last_report(*id, self.env.now());
+            let answers = *id == me || silence.is_some_and(|ago| ago < ELECTION_TIMEOUT_MAX);
+            answers && voters.contains(id) && self.stalled_for(*id).is_none()
+        };
+        let members = self.members().into_iter().map(|(id, peer)| (id.get(), peer));
+        members.filter(works).collect()
+    }
+
+    /// Returns how long a member has made no progress, if it is stalled.
+    pub(crate) fn stalled_for(&self, id: u64) -> Option<Duration> {
+        lock(&self.followers).stalled_for(id)
     }
 
     /// Whether this node leads, or a leader has reached it recently. A successful call from this node to the leader does not count, because

@@ -143,6 +143,13 @@ impl FollowerDisks {
         reports.any(|(condition, at)| !condition.has_space() && now.since(*at) < SILENCE_MAX)
     }
 
+    /// Whether the follower has recently reported a disk that may keep it from taking entries.
+    pub(crate) fn is_slow_or_full(&self, node: u64, now: BootTime) -> bool {
+        self.last_report.get(&node).is_some_and(|(condition, at)| {
+            matches!(condition, Condition::Slow | Condition::Full) && now.since(*at) < SILENCE_MAX
+        })
+    }
+
     /// Whether the follower has recently reported a healthy disk.
     pub(crate) fn is_well(&self, node: u64, now: BootTime) -> bool {
         self.last_report

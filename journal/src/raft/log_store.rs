@@ -2,6 +2,7 @@
 //! completions.
 
 use super::completion::wait_for_completion;
+use super::restraint::Restraint;
 use super::state_machine::StateMachine;
 use super::types::{
     Entry, LogId, TypeConfig, Vote, entry_from_disk, entry_to_disk, log_id_from_disk, log_id_to_disk,
@@ -28,6 +29,7 @@ pub(crate) struct LogStore {
     vote: Arc<Mutex<Option<Vote>>>,
     committed: Option<LogId>,
     machine: StateMachine,
+    restraint: Restraint,
 }
 
 impl LogStore {
@@ -36,6 +38,7 @@ impl LogStore {
         storage: Storage,
         recovered: &Recovered,
         machine: StateMachine,
+        restraint: Restraint,
     ) -> Self {
         let copy = (cluster, recovered.identity.node);
         simulation::observe(|| Fact::Opened {
@@ -51,6 +54,7 @@ impl LogStore {
             vote: Arc::new(Mutex::new(vote)),
             committed,
             machine,
+            restraint,
         }
     }
 
@@ -120,7 +124,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let on_disk = vote_to_disk(vote);
-        wait_for_completion(|done| self.storage.save_vote(on_disk, done)).await?;
+        let save = wait_for_completion(|done| self.storage.save_vote(on_disk, done));
+        self.restraint.while_saving_vote(on_disk.term, save).await?;
         *lock(&self.vote) = Some(*vote);
         let (copy, term) = (self.copy, on_disk.term);
         simulation::observe(|| Fact::Voted { copy, term });

@@ -8,9 +8,9 @@
 //! Before it notes the index, the leader must have committed an entry of its own term. Until then, its commit index may be lower than that
 //! of an earlier leader, and miss writes that the earlier leader acknowledged.
 //!
-//! openraft's `get_read_log_id` is not used, because it counts responses on the replication stream. In 0.10.0-alpha.37, openraft treats the
-//! response to an earlier request as a response to later requests too, if the later requests carry no entries. openraft could thus count a
-//! voter that has since followed another leader (H8).
+//! openraft's `get_read_log_id` is not used, because it counts responses on the replication stream. That stream combines requests
+//! (`transport/coalesce.rs`), so a response does not show which request it answers. A response to a request from before the read could count
+//! a voter that has since followed another leader (H8).
 
 use super::ProposeError;
 use super::consensus::{Consensus, Raft, RaftRole};

@@ -20,9 +20,7 @@ use v1::append_response::Outcome;
 
 /// The maximum number of bytes that one stream has proposed to Raft and that still await a response. The last entry may cross it.
 ///
-/// A follower responds to a heartbeat only after it has synced all earlier entries. So without this limit, a large backlog of entries would
-/// delay the responses to heartbeats. The leader would then refuse new proposals, because it accepts proposals only while a quorum has
-/// responded recently.
+/// Without this limit, a large backlog of entries would delay the writer's renewals, and fill the node's memory.
 const PROPOSED_BYTES_MAX: usize = 2 * APPEND_WINDOW_BYTES;
 
 /// The maximum number of requests of one stream that await a response.

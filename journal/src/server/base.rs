@@ -323,7 +323,10 @@ pub(crate) async fn exchange_notes(
         return Err(invalid_field("content", "a replay's note is too long"));
     }
     let compaction = &copy.compaction;
-    compaction.consensus.leading().map_err(proposal_refusal)?;
+    compaction
+        .consensus
+        .leading_with_quorum()
+        .map_err(proposal_refusal)?;
     Ok(compaction.notes.exchange(copy.env(), note, r.known_version).await)
 }
 

@@ -4,6 +4,7 @@
 use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, check_count, check_leader, check_length};
 use super::responses::{invalid, invalid_field, proposal_refusal, refusal, unexpected_outcome};
 use crate::admission::{Acquire, AdmissionOutcome, Command, LeaseDecision};
+use crate::election::appeals::Appellant;
 use crate::open_copy::OpenCopy;
 use crate::raft::JournalState;
 use redoubt_env::blocking::lock;
@@ -155,7 +156,11 @@ impl OpenCopy {
     /// Records a cell's report. If the cell is the writer and must hand over now, returns the cell's epoch.
     pub(crate) fn record_cell_report(&self, r: v1::ReportRequest) -> Result<Option<u64>, v1::Refusal> {
         self.check(&r.cluster_id, &r.journal)?;
-        let (_, term) = self.copy.consensus.leading().map_err(proposal_refusal)?;
+        let term = self
+            .copy
+            .consensus
+            .leading_with_quorum()
+            .map_err(proposal_refusal)?;
         let cell = r.cell.ok_or_else(|| invalid_field("cell", "is missing"))?;
         check_cell(&cell).map_err(invalid)?;
         if let Some(details) = &r.details {
@@ -177,6 +182,14 @@ impl OpenCopy {
                 .has_warning(self.copy.env(), Topic::FailedCommand)
             && !redoubt_env::planted::on("faulty_cell_keeps_serving");
         let serving_wall = details.serving_wall;
+        if cell.unfit.is_empty() || serving_wall.is_some() {
+            // A report is small, so it does not show that the writer's appends get through.
+            self.copy
+                .heartbeats
+                .heartbeat_state()
+                .appeals
+                .record_arrival(Appellant::Standby);
+        }
         self.cells.put(cell, now);
         self.cells.put_details(holder, details);
         let state = self.copy.state();
@@ -226,6 +239,8 @@ impl OpenCopy {
         service.writer_wall_ms = wall.map(WallTime::ms);
         service.region_role = redoubt_proto::region::role_to(role);
         service.is_paired = state.admission.region().partner.is_some();
+        let voters = self.copy.consensus.working_voters().into_iter();
+        service.voters = Vec::from_iter(voters.map(|(id, peer)| peer.to_wire(id)));
         service
     }
 

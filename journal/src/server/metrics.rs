@@ -63,7 +63,10 @@ pub(crate) async fn page(host: Arc<Host>) -> Page {
 }
 
 fn closed_page(handle: &CopyHandle) -> Page {
-    let has_failed = matches!(&*handle.state.borrow(), CopyState::Failed(_));
+    let has_failed = matches!(
+        &*handle.state.borrow(),
+        CopyState::Failed(_) | CopyState::Reverted
+    );
     role_page(if has_failed { "stopped" } else { ROLES[0] }, false)
 }
 

@@ -21,6 +21,7 @@ use redoubt_proto::v1::catalog_server::CatalogServer;
 use redoubt_proto::v1::cluster_server::ClusterServer;
 use redoubt_proto::v1::groups_server::GroupsServer;
 use redoubt_proto::v1::journal_server::JournalServer;
+use redoubt_proto::v1::raft_progress_server::RaftProgressServer;
 use redoubt_proto::v1::raft_server::RaftServer;
 use redoubt_proto::v1::reads_server::ReadsServer;
 use redoubt_proto::v1::regions_server::RegionsServer;
@@ -190,6 +191,7 @@ fn add_services(routes: Routes, router: &Router) -> Routes {
         .add_service(RegionsServer::new(router.clone()))
         .add_service(AuditServer::new(router.clone()))
         .add_service(GroupsServer::new(router.clone()))
+        .add_service(RaftProgressServer::new(router.clone()))
 }
 
 /// Serves all journals. Dropping the future breaks all connections.

@@ -10,6 +10,7 @@ mod journal;
 mod members;
 mod raft;
 mod raft_groups;
+mod raft_progress;
 mod reads;
 mod regions;
 mod repairs;

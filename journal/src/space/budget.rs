@@ -20,7 +20,7 @@ use crate::base::BaseStore;
 use crate::catalog::{CatalogChange, DEFAULT_NUMBER};
 use crate::raft::ProposeError;
 use crate::raft::consensus::{Consensus, Raft};
-use crate::raft::disk_state::{Condition, Conditions};
+use crate::raft::disk_state::Condition;
 use crate::storage::{FreeSpace, NextBase, Storage};
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::Env;
@@ -181,8 +181,6 @@ pub(crate) struct DiskSpace {
     pub(crate) storage: Storage,
     pub(crate) bases: BaseStore,
     pub(crate) quota: QuotaMeter,
-    /// The disk conditions that followers have reported to this node as leader.
-    pub(crate) conditions: Conditions,
     pub(crate) disk_needs: DiskNeeds,
     /// The latest forecast for this node's disk.
     pub(crate) budget: Mutex<DiskBudget>,
@@ -250,7 +248,8 @@ impl DiskSpace {
         let now = self.env.now();
         let base = self.consensus.state().admission.base().map_or(0, |b| b.bytes);
         let budget = lock(&self.budget);
-        let is_nearly_full = (budget.is_short && budget.fits) || self.conditions.disks().is_any_low(now);
+        let is_nearly_full =
+            (budget.is_short && budget.fits) || self.consensus.conditions.disks().is_any_low(now);
         is_nearly_full && bytes_since_base >= base / GAIN_DIVISOR
     }
 
@@ -287,7 +286,11 @@ impl DiskSpace {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let configs = metrics.membership_config.membership().get_joint_config();
-        let has_space = self.conditions.disks().has_space(me, term, configs, now);
+        let has_space = self
+            .consensus
+            .conditions
+            .disks()
+            .has_space(me, term, configs, now);
         has_space.then_some(()).ok_or(ProposeError::NoRoom)
     }
 
@@ -322,8 +325,12 @@ impl DiskSpace {
         let metrics = metrics.borrow_watched();
         let configs = metrics.membership_config.membership().get_joint_config();
         let me = (self.consensus.identity().node.get(), own_condition);
-        let has_space =
-            own_condition != Condition::Full && self.conditions.disks().accepts_control_entries(me, configs);
+        let has_space = own_condition != Condition::Full
+            && self
+                .consensus
+                .conditions
+                .disks()
+                .accepts_control_entries(me, configs);
         has_space.then_some(()).ok_or(ProposeError::NoRoom)
     }
 }

@@ -80,6 +80,20 @@ impl std::fmt::Debug for Storage {
 }
 
 impl Storage {
+    /// Formats the empty directory `dir` with a given node id. No other directory may ever have had that id (H6). Blocks.
+    ///
+    /// # Errors
+    /// When the directory is not empty, or can't be written.
+    pub fn format_as(
+        env: &Env,
+        dir: &Path,
+        name: &str,
+        node: redoubt_types::NodeId,
+        options: Options,
+    ) -> Result<(), OpenError> {
+        open::format_as(env, dir, name, node, options)
+    }
+
     /// Locks `dir`, formats it for the node `name` if it is empty, and recovers its contents. Blocks.
     ///
     /// # Errors
@@ -146,6 +160,17 @@ impl Storage {
     /// Returns the durations of the syncs that made appended records durable.
     pub fn sync_durations(&self) -> Arc<redoubt_types::Histogram> {
         lock(&self.handle.core.sync_times).histogram.clone()
+    }
+
+    /// Returns how long each of the last syncs has taken at least.
+    pub fn usual_sync_time(&self) -> std::time::Duration {
+        lock(&self.handle.core.sync_times).usual()
+    }
+
+    /// Like [`Storage::usual_sync_time`], but a sync in progress counts with its duration so far.
+    pub fn current_sync_time(&self) -> std::time::Duration {
+        let times = lock(&self.handle.core.sync_times);
+        times.usual().max(times.in_progress(self.handle.env.now()))
     }
 
     /// Whether syncs have been slow for a while.

@@ -5,7 +5,7 @@ use crate::convert;
 use crate::error::WriterError;
 use crate::printable;
 use crate::refusal::{NodeError, Refusal};
-use crate::types::Cell;
+use crate::types::{Cell, Member};
 use redoubt_proto::v1::{self, hand_over_response::Outcome};
 use redoubt_proto::{region, reports, service};
 use redoubt_types::warning::fill_for_older_peer;
@@ -28,6 +28,8 @@ pub struct CellResponse {
     pub role: RegionRole,
     /// Whether the journal has a partner in another region.
     pub is_paired: bool,
+    /// The voters that work now. A leader of version 0.1.2 lists none.
+    pub voters: Vec<Member>,
 }
 
 impl Cell {
@@ -85,6 +87,11 @@ impl Client {
                 tail: response.tail.map(Offset::new),
                 role: region::role_from(response.region_role)?,
                 is_paired: response.is_paired,
+                voters: response
+                    .voters
+                    .iter()
+                    .map(convert::member)
+                    .collect::<Result<_, _>>()?,
                 outage: outage.map(|outage| printable(&outage.to_string())),
                 writer_wall: response.writer_wall_ms.map(WallTime::from_ms),
             })

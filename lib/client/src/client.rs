@@ -18,7 +18,7 @@ use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, Chain, ClusterId, JournalName, Offset, RegionStatus};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -56,6 +56,8 @@ pub(crate) struct ClientShared {
     candidates: Mutex<Vec<ClusterId>>,
     /// A counter that selects the node that the next tail stream asks first.
     tail_counter: AtomicUsize,
+    /// Whether an appender of this client waits so long for an answer that its cell should appeal.
+    pub(crate) are_appends_stalled: AtomicBool,
 }
 
 impl ClientShared {
@@ -170,6 +172,7 @@ impl Client {
                 journal,
                 cluster,
                 candidates: Mutex::default(),
+                are_appends_stalled: AtomicBool::new(false),
             }),
         }
     }

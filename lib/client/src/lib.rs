@@ -9,6 +9,7 @@ mod client;
 mod nodes;
 mod tls_probe;
 
+mod appeal;
 mod audit;
 mod bootstrap;
 mod catalog;
@@ -44,6 +45,7 @@ mod refusal;
 mod types;
 
 mod compat;
+pub use appeal::CutOff;
 pub use compat::*;
 
 pub use address::{parse_address, parse_listed_address, refuse_url};

@@ -192,6 +192,12 @@ impl Nodes {
         Ok(ReportsClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
+    /// Returns a client of the node's Reports service on a new connection.
+    pub(crate) fn reports_for_probe(&self, node: usize) -> Result<ReportsClient<Channel>, NodeFault> {
+        let channel = self.connect(node, GRPC_STREAM_WINDOW_BYTES, GRPC_CONNECTION_WINDOW_BYTES)?;
+        Ok(ReportsClient::new(channel))
+    }
+
     /// Returns a client of the node's Repairs service.
     pub(crate) fn repairs(&self, node: usize) -> Result<RepairsClient<Channel>, NodeFault> {
         Ok(RepairsClient::new(self.channel(node)?))

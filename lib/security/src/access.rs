@@ -6,7 +6,7 @@ use crate::Role;
 pub fn needed(path: &str) -> Role {
     let (service, method) = path.trim_start_matches('/').rsplit_once('/').unwrap_or_default();
     match (service, method) {
-        ("redoubt.v1.Raft" | "redoubt.v1.Groups", _) => Role::Node,
+        ("redoubt.v1.Raft" | "redoubt.v1.RaftProgress" | "redoubt.v1.Groups", _) => Role::Node,
         // Every role includes the reader's rights, so any role may call this service.
         ("grpc.health.v1.Health", _) => Role::Reader,
         ("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection", _) => {
@@ -87,6 +87,7 @@ mod tests {
         }
         assert_eq!(needed("/redoubt.v1.Catalog/ListJournals"), Role::Reader);
         assert_eq!(needed("/redoubt.v1.Groups/Beat"), Role::Node);
+        assert_eq!(needed("/redoubt.v1.RaftProgress/MarkReverted"), Role::Node);
         assert_eq!(needed("/redoubt.v1.ShardMasters/AskMaster"), Role::Admin);
         assert_eq!(needed("/redoubt.v1.Reads/ConfirmTail"), Role::Reader);
         assert_eq!(needed("/redoubt.v1.Reports/GetStatus"), Role::Reader);

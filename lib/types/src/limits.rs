@@ -77,8 +77,7 @@ pub const SUCCESSOR_CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// exceeds an election (twice [`ELECTION_TIMEOUT_MAX`]) plus a lease.
 pub const RELEASE_DEADLINE: Duration = Duration::from_secs(15);
 
-/// The interval between Raft heartbeats. A follower answers a heartbeat only after its pending flush has finished, so the interval must be
-/// much longer than an fsync.
+/// The interval between Raft heartbeats.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum Raft election timeout. A node that gets no message from a leader first waits for the maximum timeout, and grants no vote
 /// meanwhile. It then waits for a random time between the minimum and the maximum, and starts an election. The whole wait is 800 ms + (500
@@ -87,6 +86,8 @@ pub const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The maximum Raft election timeout. See [`ELECTION_TIMEOUT_MIN`].
 pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(800);
 
+/// STUB
+pub const SYNC_TIME_MAX: Duration = Duration::from_secs(1);
 /// The deadline of a single unary RPC. Every RPC has a deadline.
 pub const RPC_DEADLINE: Duration = Duration::from_secs(2);
 /// How long a tail may be silent before its reader tries another node. The node sends a mark at least every [`TAIL_MARK_EVERY`].
@@ -102,6 +103,10 @@ pub const GRPC_STREAM_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 pub const GRPC_CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
 /// The maximum size of an HTTP/2 frame. With the default of 16 KB, a large entry would cost a wake-up for each frame.
 pub const GRPC_FRAME_BYTES_MAX: u32 = 1024 * 1024;
+/// How often the nodes and the cells test the links that only the next failure would need.
+pub const LINK_CHECK_EVERY: Duration = Duration::from_secs(20);
+/// The padding of a request that tests whether a link passes large packets. It exceeds a jumbo frame.
+pub const LINK_PROBE_BYTES: usize = 10 * 1024;
 /// Deadline of one TCP connection attempt from client to node.
 pub const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
 /// The interval between pings on a connection, so that even an idle stream notices a vanished host.

@@ -236,6 +236,19 @@ pub fn rough_duration(duration: Duration) -> String {
     }
 }
 
+/// Returns the warning that the large packets of `sender` don't reach the working node `name`.
+#[must_use]
+pub fn broken_link(sender: &str, name: &str, address: &str) -> Warning {
+    let cause =
+        format!("{sender} does not reach node {name} at {address}, so the next failure may stop all writes");
+    let host = crate::HostPort::host_of(address);
+    let remedy = format!(
+        "In the firewall, allow connections from {sender} to {address}. If `ping -M do -s 1472 {host}` fails on the host of {sender}, the \
+         path drops large packets: give both hosts an MTU that it passes."
+    );
+    Warning::new(Topic::Retry, cause, remedy)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

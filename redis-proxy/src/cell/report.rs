@@ -9,7 +9,7 @@ use super::serving_cell::WriterLocation;
 use crate::cell::service::Service;
 use crate::cell::service::standbys::REPORT_AGE_MAX;
 use crate::session::upstream::remedy::REACH_THE_NODES;
-use redoubt_client::{Cell, CellResponse, Client, Upstream, WriterError};
+use redoubt_client::{Cell, CellResponse, Client, CutOff, Upstream, WriterError};
 use redoubt_env::{Env, Retry, planted};
 use redoubt_security::Reloads;
 use redoubt_types::limits::RPC_DEADLINE;
@@ -60,12 +60,17 @@ impl Reporter {
     ) {
         let (mut logged, mut clock_warning, mut link) = (None, None, LeaderLink::default());
         let [mut reports, mut takeover, mut clients] = [(); 3].map(|()| self.env.retry());
+        let (cut_off, client, holder) = (watch::Sender::new(None), self.client.clone(), self.cell.holder);
+        let seen = cut_off.subscribe();
+        let appeals = async move { client.appeal_while_cut_off(holder, move || *seen.borrow()).await };
+        let _appeals = self.env.spawn(appeals);
         // A cell that has not looked at its server knows nothing yet.
         drop(self.status.server.changed().await);
         loop {
             self.check_takeover(&mut takeover);
             self.check_client_limit(&mut clients);
             let reported = self.report(&mut link, clock_warning.take()).await;
+            cut_off.send_replace(link.is_unanswered.then(|| self.role_in_appeal()).flatten());
             match &reported {
                 Ok(response) => {
                     reports.succeeded();
@@ -138,6 +143,15 @@ impl Reporter {
             link.record_answer(self.env.now().since(sent_at), self.lease);
         }
         reported
+    }
+
+    /// Returns this cell's role, if it could serve with another leader.
+    fn role_in_appeal(&mut self) -> Option<CutOff> {
+        let is_fit = !self.status.is_read_replica && self.describe().unfit.is_empty();
+        match self.is_writer() {
+            true => Some(CutOff::Writer),
+            false => is_fit.then_some(CutOff::Standby),
+        }
     }
 
     fn has_session(&self) -> bool {

@@ -20,7 +20,7 @@ impl Cell {
         &self,
         reloads: Reloads,
         reached_client_limit: ReachedClientLimit,
-    ) -> ([Task<()>; 7], CellStatus) {
+    ) -> ([Task<()>; 8], CellStatus) {
         let context = &self.context;
         let (env, config, client) = (&context.env, &context.config, &context.client);
         let location = &self.signals.writer_location;
@@ -80,6 +80,12 @@ impl Cell {
             env.spawn(Arc::clone(&self.performer.applier).run()),
             env.spawn(observer.run(self.signals.server_observation.clone())),
             env.spawn(replay_check::run(Arc::clone(context), status.server.clone())),
+            env.spawn(crate::cell::links::run(
+                env.clone(),
+                client.clone(),
+                context.holder,
+                status.leader.clone(),
+            )),
             env.spawn(reporter.run(responses, self.signals.hand_over.clone())),
         ];
         (tasks, status)

@@ -1,6 +1,6 @@
 //! Checks the cluster after its faults have ended. [`history`] checks the four guarantees, [`copies`] checks every copy of the data, and
 //! [`bounds`] checks disk use, memory and full syncs. [`durable`], [`expiry`], [`facts`], [`masters`], [`outage`],
-//! [`retention`] and [`verdict`] check while the faults go on. [`planned`] checks planned events, and [`kept`] the clients that outlast a master.
+//! [`progress`], [`retention`] and [`verdict`] check while the faults go on. [`planned`] checks planned events, and [`kept`] the clients that outlast a master.
 
 mod bounds;
 pub(crate) mod copies;
@@ -14,6 +14,7 @@ pub(crate) mod ledger;
 pub(crate) mod masters;
 pub(crate) mod outage;
 pub(crate) mod planned;
+pub(crate) mod progress;
 pub(crate) mod record;
 pub(crate) mod retention;
 pub(crate) mod shards;

@@ -261,6 +261,8 @@ pub(crate) struct Cluster {
     /// Whether an administrator has changed a server's role without its proxy.
     pub(crate) has_direct_role_changes: Shared<bool>,
     pub(crate) sharded: Shared<Option<&'static ShardedDataset>>,
+    /// The nodes and cells that lasting faults may hit.
+    pub(crate) outside: Shared<Option<crate::faults::Outside>>,
     pub(crate) regions: Regions,
     pub(crate) administrator: Administrator,
     pub(crate) repairs: Repairs,
@@ -292,6 +294,7 @@ impl Cluster {
             has_direct_role_changes: Shared::default(),
             repairs: Repairs::default(),
             sharded: Shared::default(),
+            outside: Shared::default(),
             regions: Regions::default(),
             administrator: Administrator::default(),
             monitor: Monitor::new(),

@@ -8,6 +8,7 @@ mod damage;
 mod declaration;
 mod disks;
 mod hosts;
+mod lasting;
 mod links;
 mod people;
 mod programs;
@@ -16,6 +17,7 @@ mod servers;
 mod standbys;
 
 pub(crate) use hosts::{power_off, run_ntp};
+pub(crate) use lasting::Outside;
 
 use crate::administrator::mirror::Command;
 use crate::check::facts;
@@ -61,6 +63,7 @@ impl Target {
                 Target::Node(*found.unwrap_or(&members[0]))
             }
             Place::Operator(number) => Target::Operator(journal.operator(number)),
+            Place::OutsideNode(_) | Place::OutsideCell(_) => Outside::of(journal).find(journal, place),
             Place::Standby(number) if cells.len() > 1 => {
                 cells.remove(serving);
                 Target::Cell(cells[number % cells.len()])
@@ -219,6 +222,12 @@ impl Injection {
             Kind::Switch => self.switch_regions().await,
             Kind::Promote => self.promote_region().await,
             Kind::Lag => self.lag().await,
+            Kind::CutSome => self.cut_some_links().await,
+            Kind::CutCells => self.cut_from_cells().await,
+            Kind::SmallPackets => self.drop_large_packets().await,
+            Kind::HungDisk => self.hang_disk().await,
+            Kind::SlowSyncs => self.slow_all_syncs().await,
+            Kind::RestartNodes => self.restart_nodes(),
             Kind::Strand => self.strand().await,
             Kind::PauseDuringMove => {
                 let _may_be_left_out = self.pause_during_move().await;

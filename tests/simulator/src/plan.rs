@@ -3,6 +3,7 @@
 mod administrator;
 mod extras;
 mod focus;
+mod lasting;
 mod one_fault;
 mod operator;
 mod regions;
@@ -13,6 +14,7 @@ mod standbys;
 mod verdict;
 
 pub(crate) use focus::Focus;
+pub(crate) use lasting::Lasting;
 pub(crate) use regions::RegionSetup;
 pub(crate) use shards::UNFOCUSED_SEED_MIN;
 
@@ -83,6 +85,8 @@ pub(crate) struct Setup {
     pub(crate) has_administrator: bool,
     /// The field is set if the seed has writes that the stream does not reproduce.
     pub(crate) repairs: Option<repairs::RepairSetup>,
+    /// The field is set if the seed's faults last, and the cluster must work meanwhile.
+    pub(crate) lasting: Option<Lasting>,
 }
 
 impl Setup {
@@ -138,6 +142,7 @@ impl Setup {
             regions: None,
             has_administrator: false,
             repairs: None,
+            lasting: None,
         }
     }
 }
@@ -153,6 +158,9 @@ pub(crate) enum Place {
     Standby(usize),
     /// Number 0 is the operator that took the lease last.
     Operator(usize),
+    /// A node or a cell outside the healthy core. Node 0 is the leader, if that is outside. A journal may have no such cell.
+    OutsideNode(usize),
+    OutsideCell(usize),
 }
 
 /// One of a cell's programs. A node's host runs only the node.
@@ -243,6 +251,12 @@ pub(crate) enum Kind {
     LoseRegion,
     UnreplicatedWrite,
     FailingWrite,
+    CutSome,
+    CutCells,
+    SmallPackets,
+    HungDisk,
+    SlowSyncs,
+    RestartNodes,
 }
 
 impl Kind {
@@ -425,7 +439,7 @@ fn is_tolerable(fault: &Fault, all: &[Fault], setup: &Setup) -> bool {
                 setup.nodes >= 3 && !all.iter().any(needs_nodes)
             }
             Place::ServingCell | Place::Standby(_) => setup.cells[fault.journal] >= 2,
-            Place::Operator(_) => false,
+            Place::Operator(_) | Place::OutsideNode(_) | Place::OutsideCell(_) => false,
         }
 }
 
@@ -437,6 +451,7 @@ pub(crate) fn of(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
 fn without_repairs(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
     let (mut setup, mut faults) = administrator::plan(seed, focus)
         .or_else(|| regions::plan(seed, focus))
+        .or_else(|| lasting::plan(seed, focus))
         .or_else(|| one_fault::plan(seed, focus))
         .unwrap_or_else(|| with_many_faults(seed, focus));
     extras::adapt(seed, focus, &mut setup, &mut faults);

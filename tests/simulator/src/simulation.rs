@@ -86,6 +86,12 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     if let Some((fault, allowed)) = faults.first().zip(cluster.setup.extras.outage_max) {
         cluster.spawn(check::outage::check(cluster, *fault, allowed));
     }
+    if let Some((fault, until)) = faults
+        .first()
+        .zip(cluster.setup.lasting.and_then(|it| it.calm_until))
+    {
+        cluster.spawn(check::progress::check_calm(cluster, fault.at, until));
+    }
     for fault in faults
         .iter()
         .filter(|fault| check::planned::is_checked(cluster, fault))
@@ -103,6 +109,10 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     };
     let (_lasting, injections) = (inject(lasting), inject(ending));
     env.sleep(cluster.setup.duration + Duration::from_secs(2)).await;
+    if let Some(lasting) = cluster.setup.lasting {
+        check::progress::check(cluster, lasting).await;
+        check::verdict::lose_node_or_cell(cluster, machine::random::Random(lasting.seed)).await;
+    }
     if cluster.setup.loses_cell {
         check::verdict::lose_serving_cells(cluster).await;
     }

@@ -47,6 +47,7 @@ fn survey(nodes: &[(u64, NodeReport)]) -> Survey {
     };
     let voters = nodes.iter().map(|&(node, report)| Voter {
         member: member(node, node),
+        placeholder: NodeId::new(100 + node).unwrap(),
         journals: match report {
             NoResponse => None,
             NoCopy => Some(BTreeMap::new()),
@@ -109,7 +110,7 @@ fn a_new_journal_needs_a_majority_and_counts_the_absent() {
     assert_eq!(first(NoCopy), None);
     assert_eq!(
         first(Empty(8)),
-        Some(vec![member(3, 3), member(2, 8), member(1, 9)])
+        Some(vec![member(2, 8), member(1, 9), member(3, 103)])
     );
 }
 
@@ -117,6 +118,8 @@ fn a_new_journal_needs_a_majority_and_counts_the_absent() {
 fn a_journal_with_a_placeholder_is_not_done() {
     let mut survey = survey(&[(1, Joined), (2, Joined), (3, NoResponse)]);
     survey.voters[2].member = member(3, 13);
+    assert_eq!(survey.plan(1), Plan::Wait("n3 does not answer".into()));
+    (survey.voters[2].member, survey.voters[2].placeholder) = (member(3, 3), NodeId::new(13).unwrap());
     assert_eq!(survey.plan(1), Plan::Wait("n3 does not answer".into()));
 }
 

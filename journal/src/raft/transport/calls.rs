@@ -1,12 +1,27 @@
 //! Makes the calls to peers that Redoubt needs in addition to openraft's own calls.
 
+use super::connections::channel;
 use super::envelope::{call_within, describe_status, envelope};
 use crate::raft::consensus::Consensus;
-use crate::raft::types::{Peer, Vote, vote_from_wire};
+use crate::raft::types::{Peer, Vote, has_joint_majority, vote_from_wire};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use openraft::async_runtime::WatchReceiver;
 use redoubt_proto::v1;
-use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_proto::v1::raft_progress_client::RaftProgressClient;
+use redoubt_types::limits::{LINK_PROBE_BYTES, RPC_DEADLINE};
 use redoubt_types::{Base, NodeId};
-use tonic::Response;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
+
+/// An echo must end well before the request that has asked for it.
+const ECHO_DEADLINE: Duration = Duration::from_secs(1);
+
+/// Whether a peer lacks the method. With TLS, it denies every unknown method.
+fn is_from_older_node(status: &Status) -> bool {
+    matches!(status.code(), Code::Unimplemented | Code::PermissionDenied)
+}
 
 /// These methods call the other members on behalf of this node's copy of the journal.
 impl Consensus {
@@ -37,6 +52,80 @@ impl Consensus {
             Ok(vote) => vote.map(drop),
             Err(elapsed) => Err(format!("({}: {elapsed})", peer.name)),
         }
+    }
+
+    fn progress_client(&self, id: u64) -> Option<RaftProgressClient<Channel>> {
+        let (_, peer) = self.other_members().find(|(member, _)| member.get() == id)?;
+        Some(RaftProgressClient::new(self.peers.channel(&peer.address)))
+    }
+
+    /// Sends large packets to the other members. Returns whether they reach a quorum, and the members that have not answered. Without
+    /// `tests_all`, it waits only for a quorum. Each test has its own connection, because a dropped packet blocks a connection.
+    pub(crate) async fn test_links(&self, tests_all: bool) -> (bool, Vec<u64>) {
+        let Ok(raft) = self.raft() else {
+            return (false, Vec::new());
+        };
+        let stored = raft.metrics().borrow_watched().membership_config.clone();
+        let echo = |(id, peer): (NodeId, Peer)| async move {
+            let mut request = v1::RaftEchoRequest::default();
+            request.padding = vec![0; LINK_PROBE_BYTES].into();
+            let mut client = RaftProgressClient::new(channel(&self.env, &peer.address));
+            let answer = self.env.timeout(ECHO_DEADLINE, client.echo(request)).await.ok()?;
+            answer
+                .err()
+                .is_none_or(|it| is_from_older_node(&it))
+                .then_some(id.get())
+        };
+        let mut echoes = FuturesUnordered::from_iter(self.other_members().map(echo));
+        let mut reached = BTreeSet::from([self.identity().node.get()]);
+        let configs = stored.membership().get_joint_config();
+        let is_quorum = |reached: &BTreeSet<u64>| has_joint_majority(configs, |id| reached.contains(&id));
+        while (tests_all || !is_quorum(&reached))
+            && let Some(answer) = echoes.next().await
+        {
+            reached.extend(answer);
+        }
+        let unreached = stored.voter_ids().filter(|id| tests_all && !reached.contains(id));
+        (is_quorum(&reached), unreached.collect())
+    }
+
+    /// Asks a follower whether it could work as the leader. An older node is taken to be able, and to reach every member.
+    pub(crate) async fn ask_can_lead(
+        &self,
+        id: u64,
+        tests_all_links: bool,
+    ) -> Option<v1::RaftCanLeadResponse> {
+        let (mut client, mut request) = (self.progress_client(id)?, v1::RaftCanLeadRequest::default());
+        (request.envelope, request.tests_all_links) = (self.envelope_to(id), tests_all_links);
+        match self
+            .env
+            .timeout(RPC_DEADLINE, client.can_lead(request))
+            .await
+            .ok()?
+        {
+            Ok(answer) => Some(answer.into_inner()),
+            Err(status) => is_from_older_node(&status).then(Default::default),
+        }
+    }
+
+    /// Tells the leader of a cell's appeal. The cell repeats its appeal, so a failure needs no retry.
+    pub(crate) async fn relay_appeal(&self, leader: u64, is_from_writer: bool) {
+        let Some(mut client) = self.progress_client(leader) else {
+            return;
+        };
+        let mut request = v1::RaftRelayAppealRequest::default();
+        (request.envelope, request.is_from_writer) = (self.envelope_to(leader), is_from_writer);
+        drop(call_within(&self.env, RPC_DEADLINE, client.relay_appeal(request)).await);
+    }
+
+    /// Tells a follower that its disk was reverted. Each heartbeat shows the revert again, so a failure needs no retry.
+    pub(crate) async fn mark_reverted(&self, id: u64) {
+        let Some(mut client) = self.progress_client(id) else {
+            return;
+        };
+        let mut request = v1::RaftMarkRevertedRequest::default();
+        request.envelope = self.envelope_to(id);
+        drop(call_within(&self.env, RPC_DEADLINE, client.mark_reverted(request)).await);
     }
 
     /// Asks a peer to confirm that it holds `base`, and that its log agrees with the base.

@@ -8,6 +8,8 @@ use super::split_stream::send_as_split_stream;
 use crate::raft::address_table::Addresses;
 use crate::raft::checkpoint::Checkpoint;
 use crate::raft::disk_state::{Condition, Conditions};
+use crate::raft::followers::Followers;
+use crate::raft::restraint::Restraint;
 use crate::raft::state_machine::{Progress, Snapshot};
 use crate::raft::types::{
     Peer, TypeConfig, Vote, entry_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
@@ -17,8 +19,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
 use redoubt_env::blocking::lock;
@@ -27,8 +29,8 @@ use redoubt_proto::v1;
 use redoubt_proto::v1::raft_append_response::Kind;
 use redoubt_proto::v1::raft_client::RaftClient;
 use redoubt_types::{ClusterId, NodeId};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use tonic::transport::Channel;
@@ -50,6 +52,8 @@ pub(crate) struct Network {
     /// (`transport/split_stream.rs`).
     pub(crate) is_named: bool,
     pub(crate) progress: watch::Receiver<Progress>,
+    pub(crate) followers: Arc<Mutex<Followers>>,
+    pub(crate) restraint: Restraint,
 }
 
 /// The connection to one peer.
@@ -61,6 +65,8 @@ pub(crate) struct Connection {
     /// The dedicated connection of the journal `default`, and its address.
     dedicated: Option<(String, RaftClient<Channel>)>,
     target: u64,
+    /// This node's term when openraft created this connection.
+    term: u64,
     /// How many consecutive attempts to open a stream got no response.
     failures: Arc<AtomicU32>,
     /// Whether this connection pauses after a failed attempt.
@@ -78,8 +84,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// share their heartbeats, and the backoff ends as soon as the peer responds to a heartbeat.
 const NAMED_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// How long a peer may take to install a snapshot.
-const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(10);
+/// How long a peer may take for a request that it must write to a slow disk: a vote or a snapshot.
+const SAVE_DEADLINE: Duration = Duration::from_secs(10);
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
@@ -91,15 +97,14 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             address: node.address.clone(),
             dedicated: None,
             target,
+            term: self.restraint.term(),
             failures: Arc::default(),
             pauses_after_failure: true,
         }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Connection {
-        // Heartbeats have their own interval and a short deadline. If this connection paused after a failure, the pause would use up the
-        // next heartbeat's deadline. That heartbeat would fail and cause another pause, so every later heartbeat of the term would fail
-        // too.
+        // Heartbeats have their own interval, so they need no pause.
         Connection {
             pauses_after_failure: false,
             ..self.new_client(target, node).await
@@ -144,26 +149,15 @@ fn higher_vote(r: &v1::RaftAppendResponse) -> PeerResult<Vote> {
     vote.ok_or_else(|| malformed("it reports a newer election, but omits the vote"))
 }
 
-fn append_from_wire(r: v1::RaftAppendResponse) -> PeerResult<AppendEntriesResponse<TypeConfig>> {
-    Ok(match r.kind() {
-        Kind::Success => AppendEntriesResponse::Success,
-        Kind::Partial => AppendEntriesResponse::PartialSuccess(r.matching.as_ref().map(log_id_from_wire)),
-        Kind::Conflict => AppendEntriesResponse::Conflict,
-        Kind::HigherVote => AppendEntriesResponse::HigherVote(higher_vote(&r)?),
-        Kind::Refused => return Err(refused(r.message)),
-        Kind::Unspecified => return Err(malformed("the response's kind is not set")),
-    })
-}
-
-fn stream_result(r: v1::RaftAppendResponse) -> PeerResult<StreamAppendResult<TypeConfig>> {
+fn stream_result(r: v1::RaftAppendResponse) -> PeerResult<AppendResult<TypeConfig>> {
     let matching = r.matching.as_ref().map(log_id_from_wire);
     Ok(match r.kind() {
         Kind::Success | Kind::Partial => Ok(matching),
         Kind::Conflict => match matching {
-            Some(id) => Err(StreamAppendError::Conflict(id)),
+            Some(log_id) => Err(AppendError::Conflict { log_id, hint: None }),
             None => return Err(malformed("it says that the logs differ, but not at which entry")),
         },
-        Kind::HigherVote => Err(StreamAppendError::HigherVote(higher_vote(&r)?)),
+        Kind::HigherVote => Err(AppendError::HigherVote(higher_vote(&r)?)),
         Kind::Refused => return Err(refused(r.message)),
         Kind::Unspecified => return Err(malformed("the response's kind is not set")),
     })
@@ -222,7 +216,7 @@ impl Connection {
             envelope: Some(self.envelope.clone()),
             vote: Some(vote_to_wire(&rpc.vote)),
             last: rpc.last_log_id.as_ref().map(log_id_to_wire),
-            leadership_transfer: rpc.leadership_transfer,
+            leadership_transfer: rpc.leadership_transfer_from.is_some(),
         }
     }
 }
@@ -240,43 +234,30 @@ fn vote_response(r: v1::RaftVoteResponse) -> PeerResult<VoteResponse<TypeConfig>
 impl RaftNetworkV2<TypeConfig> for Connection {
     type SnapshotData = Arc<Checkpoint>;
 
+    /// openraft calls this only from its own `stream_append`, which this type replaces.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> PeerResult<AppendEntriesResponse<TypeConfig>> {
-        let request =
-            futures_util::stream::iter([append_to_wire(&self.envelope, self.network.process_nonce, &rpc)]);
-        let mut client = self.client();
-        let call = async {
-            let mut responses = client.append_entries(request).await?.into_inner();
-            let response = responses.message().await?;
-            response.map(tonic::Response::new).ok_or_else(|| {
-                tonic::Status::unavailable("the other node closed the Raft stream without an answer")
-            })
-        };
-        let response = self.call_with_deadline(RPCTypes::AppendEntries, option.hard_ttl(), call);
-        let response = response.await?;
-        let condition = Condition::from_wire(response.condition);
-        let response = append_from_wire(response)?;
-        // Record the peer's disk condition only after a valid response. A refusal may come from a different node than the target.
-        self.network
-            .conditions
-            .disks()
-            .record_report(self.target, condition, self.network.env.now());
-        Ok(response)
+    ) -> PeerResult<AppendResult<TypeConfig>> {
+        let mut results = self
+            .stream_append(futures_util::stream::iter([rpc]), option)
+            .await?;
+        let result = results.next().await;
+        result.unwrap_or_else(|| Err(malformed("the stream has ended without a response")))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, PeerResult<StreamAppendResult<TypeConfig>>>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, PeerResult<AppendResult<TypeConfig>>>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
             self.prepare_retry().await;
+            self.network.restraint.end_of_silence().await;
             // This attempt counts as failed until the first response.
             let failures = Arc::clone(&self.failures);
             failures.fetch_add(1, Ordering::Relaxed);
@@ -298,7 +279,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                     .peers
                     .probe_then_replicate(self.client(), address(), requests)
             };
-            let (conditions, progress) = (network.conditions, network.progress);
+            let (conditions, progress, followers) = (network.conditions, network.progress, network.followers);
+            // Only an acknowledgement from before a request proves that the follower has lost the entry at which that request conflicts.
+            let mut acknowledged_end = lock(&followers).acknowledged_end(self.term, target);
             let results = responses.map(move |response| match response {
                 Ok(response) => {
                     let condition = Condition::from_wire(response.condition);
@@ -307,8 +290,19 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                         conditions.disks().record_report(target, condition, env.now());
                         failures.store(0, Ordering::Relaxed);
                     }
-                    if let Ok(Ok(Some(matched))) = result {
-                        batching.record_response(matched, progress.borrow().applied_end);
+                    match &result {
+                        Ok(Ok(Some(matched))) => {
+                            acknowledged_end = acknowledged_end.max(matched.index + 1);
+                            batching.record_response(*matched, progress.borrow().applied_end);
+                        }
+                        Ok(Err(AppendError::Conflict { log_id, .. })) if log_id.index < acknowledged_end => {
+                            lock(&followers).record_revert(target);
+                            failures.fetch_add(1, Ordering::Relaxed);
+                            return Err(refused(
+                                "the node lacks entries that it has acknowledged".to_owned(),
+                            ));
+                        }
+                        _ => {}
                     }
                     result
                 }
@@ -324,11 +318,11 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> PeerResult<VoteResponse<TypeConfig>> {
         let mut client = self.client();
         let call = client.vote(self.vote_request(&rpc));
-        let response = self.call_with_deadline(RPCTypes::Vote, option.hard_ttl(), call);
+        let response = self.call_with_deadline(RPCTypes::Vote, SAVE_DEADLINE, call);
         vote_response(response.await?)
     }
 
@@ -337,6 +331,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> PeerResult<VoteResponse<TypeConfig>> {
+        if !self.network.restraint.may_stand() {
+            return Err(refused("this node waits longer for a leader".to_owned()));
+        }
         let mut client = self.client();
         let call = client.pre_vote(self.vote_request(&rpc));
         let response = self.call_with_deadline(RPCTypes::Vote, option.hard_ttl(), call);
@@ -365,10 +362,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             vote: Some(vote_to_wire(&vote)),
             state: snapshot.snapshot.encode().into(),
         };
-        // The snapshot has only kilobytes, but the peer writes it to a disk that may be slow.
+        self.network.restraint.end_of_silence().await;
         let mut client = self.client();
         let call = client.install_snapshot(request);
-        let response = call_within(&self.network.env, SNAPSHOT_DEADLINE, call).await;
+        let response = call_within(&self.network.env, SAVE_DEADLINE, call).await;
         let failed = |why: String| StreamingError::Unreachable(Unreachable::new(&AnyError::error(why)));
         let response = response.map_err(failed)?.into_inner();
         match (response.refused, &response.vote) {
@@ -392,7 +389,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         };
         let mut client = self.client();
         let call = client.transfer_leader(request);
-        let response = self.call_with_deadline(RPCTypes::TransferLeader, option.hard_ttl(), call);
+        let deadline = option.hard_ttl() + self.network.restraint.patience();
+        let response = self.call_with_deadline(RPCTypes::TransferLeader, deadline, call);
         match response.await?.refused {
             None => Ok(Ok(())),
             Some(why) => Err(refused(why)),

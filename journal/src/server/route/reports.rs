@@ -35,6 +35,7 @@ impl Router {
         let expiring = host.config.ports.reloads.expiry_warnings(&host.env);
         let mut failing = warnings::of_copy(env);
         failing.extend(host.other_cluster.warning());
+        failing.extend(lock(&host.broken_link).clone());
         (vitals.certificate_warnings, vitals.warnings) = (texts(&expiring), texts(&failing));
         vitals.node_warnings = [expiring, failing].concat();
         vitals.replay_warnings = open.replica_reports.warnings(env);
@@ -44,6 +45,8 @@ impl Router {
         // The node may have become the leader while it answered.
         vitals.is_new_leader = open.is_new_leader() || was_new_leader;
         vitals.cells = open.cells.details();
+        vitals.sync_time = open.copy.storage.current_sync_time();
+        vitals.stalled_members = open.copy.member_changes.stalled_members();
         vitals.region = crate::mirror::status::if_paired(open);
         vitals.unpaired_region = crate::mirror::status::if_split(open);
         vitals.compaction_obstacle = status.fold.as_ref().and_then(|_| open.compaction_obstacle());
@@ -84,11 +87,16 @@ impl Reports for Router {
 
     async fn report(&self, request: Request<v1::ReportRequest>) -> RpcResult<v1::ReportResponse> {
         let open = self.copy_for(&request, |r| &r.journal).await?;
-        let mut response = v1::ReportResponse::default();
-        match open
-            .span
-            .in_scope(|| open.record_cell_report(request.into_inner()))
-        {
+        let (request, mut response) = (request.into_inner(), v1::ReportResponse::default());
+        if let Some(appeal) = &request.appeal {
+            match open.check(&request.cluster_id, &request.journal) {
+                Ok(()) => open.take_appeal(appeal).await,
+                Err(refused) => response.refused = Some(refused),
+            }
+            response.node_id = open.copy.identity().node.get();
+            return Ok(Response::new(response));
+        }
+        match open.span.in_scope(|| open.record_cell_report(request)) {
             Ok(hand_over) => response = open.service(hand_over),
             Err(refused) => response.refused = Some(refused),
         }

@@ -1,7 +1,9 @@
 //! Records the durations of syncs, and detects a slow disk from them.
 
+use crate::mutex::lock;
+use redoubt_env::Env;
 use redoubt_types::{BootTime, Histogram};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// A sync that takes longer than this is slow. The limit is a hundred times as long as a sync on a healthy disk, and shorter than the
@@ -21,7 +23,9 @@ pub(crate) struct SyncTimes {
     slow_since: Option<BootTime>,
     /// When the last sync ended.
     ended_at: BootTime,
-    /// The durations of all syncs.
+    /// The durations of the last syncs, newest first.
+    recent: [Option<Duration>; 3],
+    /// The durations of the editlogs' syncs.
     pub(crate) histogram: Arc<Histogram>,
 }
 
@@ -31,6 +35,7 @@ impl Default for SyncTimes {
             started_at: None,
             slow_since: None,
             ended_at: BootTime::default(),
+            recent: [None; 3],
             histogram: Arc::new(Histogram::of_latencies()),
         }
     }
@@ -45,18 +50,43 @@ impl SyncTimes {
         self.started_at = Some(now);
     }
 
-    /// Notes that the sync has ended.
+    /// Notes that an editlog's sync has ended.
     pub(crate) fn end(&mut self, now: BootTime) {
+        if let Some(started_at) = self.started_at {
+            self.histogram.record_duration(now.since(started_at));
+        }
+        self.end_several(1, now);
+    }
+
+    /// Notes that `count` syncs in a row have ended.
+    pub(crate) fn end_several(&mut self, count: u32, now: BootTime) {
         let Some(started_at) = self.started_at.take() else {
             return;
         };
+        let duration = now.since(started_at) / count;
         self.ended_at = now;
-        self.histogram.record_duration(now.since(started_at));
-        if now.since(started_at) < SLOW_SYNC {
+        self.recent.rotate_right(1);
+        self.recent[0] = Some(duration);
+        if duration < SLOW_SYNC {
             self.slow_since = None;
         } else {
             self.slow_since.get_or_insert(started_at);
         }
+    }
+
+    /// Returns the duration of the last sync.
+    pub(crate) fn last(&self) -> Duration {
+        self.recent[0].unwrap_or_default()
+    }
+
+    /// Returns the shortest duration of the last syncs, so that one long sync does not count.
+    pub(crate) fn usual(&self) -> Duration {
+        self.recent.into_iter().flatten().min().unwrap_or_default()
+    }
+
+    /// Returns how long the sync in progress has taken so far.
+    pub(crate) fn in_progress(&self, now: BootTime) -> Duration {
+        self.started_at.map_or(Duration::ZERO, |at| now.since(at))
     }
 
     /// Whether the disk is slow. A sync in progress counts with its duration so far.
@@ -71,6 +101,19 @@ impl SyncTimes {
 
     fn is_idle(&self, now: BootTime) -> bool {
         self.started_at.is_none() && now.since(self.ended_at) >= FORGOTTEN_AFTER
+    }
+}
+
+/// Times the save of a file with two slots, which takes two syncs.
+pub(crate) struct SlotTimer(pub(crate) Env, pub(crate) Arc<Mutex<SyncTimes>>);
+
+impl SlotTimer {
+    pub(crate) fn time<T>(self, save: impl FnOnce() -> T) -> T {
+        let SlotTimer(env, times) = self;
+        lock(&times).begin(env.now());
+        let saved = save();
+        lock(&times).end_several(2, env.now());
+        saved
     }
 }
 
@@ -109,6 +152,20 @@ mod tests {
         assert!(times.is_slow(at(3500)));
         sync(&mut times, 3600, 3700);
         assert!(!times.is_slow(at(9000)), "one fast sync, and it is sound");
+    }
+
+    #[test]
+    fn the_usual_time_grows_only_if_all_recent_syncs_are_long() {
+        let mut times = SyncTimes::default();
+        times.begin(at(0));
+        times.end_several(2, at(1200));
+        assert_eq!(times.usual(), Duration::from_millis(600));
+        sync(&mut times, 2000, 2001);
+        sync(&mut times, 3000, 3700);
+        sync(&mut times, 4000, 4800);
+        assert_eq!(times.usual(), Duration::from_millis(1));
+        sync(&mut times, 5000, 5900);
+        assert_eq!(times.usual(), Duration::from_millis(700));
     }
 
     #[test]

@@ -8,7 +8,7 @@ mod early_roll;
 
 pub(crate) use early_roll::RollRule;
 
-use super::sync_latency::SyncTimes;
+use super::sync_latency::{SlotTimer, SyncTimes};
 use crate::files::editlog;
 use crate::files::index::EditlogChanges;
 use crate::files::log_end::{EndFile, Witness};
@@ -35,6 +35,8 @@ use std::time::Duration;
 
 /// A batch counts as large if its size is at least `zero_ahead_bytes` divided by this number.
 const LARGE_BATCH_DIVISOR: u32 = 4;
+/// The file `end` is saved at most once in the time of this many syncs.
+const SYNCS_PER_END_FILE: u32 = 50;
 /// How many unused preallocated bytes a sealed editlog may keep. Freeing so few is not worth a system call.
 const UNUSED_BYTES_MAX: u64 = 256 * 1024;
 
@@ -339,14 +341,21 @@ impl Writer {
 
     /// Saves the log's durable position in the file `end`.
     pub(crate) fn save_end_file(&mut self) -> Result<(), Failure> {
-        self.end_file.save(self.witness())?;
+        let witness = self.witness();
+        self.slot_timer().time(|| self.end_file.save(witness))?;
         self.end_file_saved_at = self.env.now();
         Ok(())
     }
 
+    /// Returns the timer for the save of a file with two slots.
+    pub(crate) fn slot_timer(&self) -> SlotTimer {
+        SlotTimer(self.env.clone(), self.sync_times.clone())
+    }
+
     /// Returns the time until the next save of the file `end` is due. A save is due when the duration `every` has passed since the last
-    /// save.
+    /// save. Appends wait behind the save's two syncs, so a slow disk gets a longer interval.
     pub(crate) fn end_file_due_in(&self, every: Duration) -> Duration {
+        let every = every.max(lock(&self.sync_times).last() * SYNCS_PER_END_FILE);
         every.saturating_sub(self.env.now().since(self.end_file_saved_at))
     }
 

@@ -40,9 +40,7 @@ pub(crate) fn open(
     mut options: Options,
     metadata: Arc<dyn Metadata>,
 ) -> Result<(WriteQueue, Recovered), OpenError> {
-    options.segment_bytes = options
-        .segment_bytes
-        .clamp(2 * EDITLOG_HEADER_BYTES, EDITLOG_BYTES_MAX);
+    clamp_editlog_bytes(&mut options);
     let files = &**env.files();
     let dir_lock = DirLockOwner::new(lock_dir(files, dir)?);
     if let Ok(Some(name)) = files.volume(dir).map(|volume| volume.copies_on_write) {
@@ -54,7 +52,7 @@ pub(crate) fn open(
     }
     let names = files.list(dir).map_err(OpenError::io("list", dir))?;
     if !names.iter().any(|n| n == IDENTITY) {
-        format(env, dir, name, &options, &names)?;
+        format(env, dir, (name, None), &options, &names)?;
     }
     let space = Space::open(env, dir, &options).map_err(OpenError::io("open the spare editlogs in", dir))?;
     let space = Arc::new(space);
@@ -113,6 +111,25 @@ pub(crate) fn open(
     Ok((queue, recovered))
 }
 
+fn clamp_editlog_bytes(options: &mut Options) {
+    options.segment_bytes = options
+        .segment_bytes
+        .clamp(2 * EDITLOG_HEADER_BYTES, EDITLOG_BYTES_MAX);
+}
+
+pub(crate) fn format_as(
+    env: &Env,
+    dir: &Path,
+    name: &str,
+    node: NodeId,
+    mut options: Options,
+) -> Result<(), OpenError> {
+    clamp_editlog_bytes(&mut options);
+    let _lock = lock_dir(&**env.files(), dir)?;
+    let names = env.files().list(dir).map_err(OpenError::io("list", dir))?;
+    format(env, dir, (name, Some(node)), &options, &names)
+}
+
 pub(crate) fn lock_dir(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>, OpenError> {
     files.create_dir(dir).map_err(OpenError::io("create", dir))?;
     files.lock_dir(dir).map_err(|e| match e.kind() {
@@ -123,7 +140,13 @@ pub(crate) fn lock_dir(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>
 
 /// Formats an empty directory for a node. The identity is written last, and marks the directory as formatted. A directory without an
 /// identity was never used by a node, so it is safe to replace the files of an interrupted format.
-fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]) -> Result<(), OpenError> {
+fn format(
+    env: &Env,
+    dir: &Path,
+    (name, node): (&str, Option<NodeId>),
+    options: &Options,
+    names: &[String],
+) -> Result<(), OpenError> {
     let files = &**env.files();
     check_identity_not_lost(files, dir, names)?;
     for entry in names {
@@ -138,7 +161,7 @@ fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]
             });
         }
     }
-    let node = new_node_id(env, dir, name)?;
+    let node = node.map_or_else(|| new_node_id(env, dir, name), Ok)?;
     let identity = Identity {
         node,
         name: name.to_owned(),

@@ -5,6 +5,9 @@
 //! continue meanwhile, so a node that accepts no frames delays nothing.
 //!
 //! The stream changes the connection only while no request is unanswered. Requests on two connections could overtake each other.
+//!
+//! The shared connection also carries the renewals. If a link drops large packets, an entry that is sent again blocks that connection. So a
+//! writer whose entries reach no leader loses its lease, and a standby takes over.
 
 use crate::client::ClientShared;
 use crate::fault::NodeFault;

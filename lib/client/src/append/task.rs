@@ -2,6 +2,7 @@
 
 use super::stream::AppendStream;
 use super::window::{AppendResponse, AppendStart, Appended, OutgoingEntry, StreamEnd, Window};
+use crate::appeal::APPEAL_AFTER;
 use crate::client::Client;
 use crate::error::{AppendError, ClientError};
 use crate::fault::NodeFault;
@@ -17,6 +18,7 @@ use redoubt_types::{BootTime, Offset, WallTime};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
@@ -52,6 +54,12 @@ pub(super) struct AppendTask {
     window: Window,
     queues: Arc<Mutex<Queues>>,
     search: NodeSearch,
+}
+
+impl Drop for AppendTask {
+    fn drop(&mut self) {
+        self.set_stalled(false);
+    }
 }
 
 impl AppendTask {
@@ -201,15 +209,26 @@ impl AppendTask {
 
     fn check_silence(&self, last_response_at: BootTime) -> Result<(), StreamEnd> {
         let now = self.client.inner.env.now();
-        match self.window.waiting_since() {
-            Some(since) if now.since(since.max(last_response_at)) > APPEND_SILENCE_MAX => {
-                let waited = now.since(since);
-                Err(StreamEnd::fault(format!(
-                    "the node has not answered appends for {waited:?}"
-                )))
-            }
-            _ => Ok(()),
+        let Some(since) = self.window.waiting_since() else {
+            return Ok(());
+        };
+        let (waited, silence) = (now.since(since), now.since(since.max(last_response_at)));
+        if silence > APPEAL_AFTER {
+            self.set_stalled(true);
         }
+        match silence > APPEND_SILENCE_MAX {
+            true => Err(StreamEnd::fault(format!(
+                "the node has not answered appends for {waited:?}"
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    fn set_stalled(&self, is_stalled: bool) {
+        self.client
+            .inner
+            .are_appends_stalled
+            .store(is_stalled, Ordering::Relaxed);
     }
 
     /// Passes all entries that are ready to the stream.
@@ -254,6 +273,7 @@ impl AppendTask {
             None => return Err(StreamEnd::fault("the node's answer to an append is empty")),
         };
         let mut appended = self.window.on_response(response)?;
+        self.set_stalled(false);
         if planted::on("h14_sent_at_of_answer") {
             appended.sent_at = self.client.inner.env.now();
         }

@@ -1,7 +1,8 @@
 //! Checks the verdict against the truth, by four rules:
 //!
 //! 1. If a client's writes have failed for 5 s, the verdict is not `well`.
-//! 2. If the verdict has been `well` for 5 s, the journal survives the loss of its serving cell.
+//! 2. If the verdict has been `well` for 5 s, the journal survives the loss of its serving cell. After lasting faults, it also survives
+//!    the loss of any one node.
 //! 3. Thirty seconds after the last fault, the verdict is `well` again.
 //! 4. If a replay has been dead for 6 s, the verdict is not `well`.
 
@@ -9,6 +10,7 @@ use super::copies::archiver_waits_before_a_gap;
 use super::{eventually, facts};
 use crate::cluster::{Cell, Cluster, Journal, Stage};
 use crate::faults::{CLOCK_JUMPS, INJECTED};
+use crate::machine::random::Random;
 use crate::machine::{self, clock};
 use crate::monitor::{Survey, WRITE_EVERY, Writer, describe};
 use crate::simulation::fail;
@@ -93,6 +95,52 @@ pub(crate) async fn lose_serving_cells(cluster: &Cluster) {
     join_all(journals.map(lose_if_well)).await;
 }
 
+/// Checks the second rule after lasting faults. `choice` selects a journal, and its serving cell or one of the nodes.
+pub(crate) async fn lose_node_or_cell(cluster: &Cluster, mut choice: Random) {
+    let mut journals = cluster.journals.get();
+    journals.retain(|journal| !journal.cells.lock().is_empty());
+    let (journal, nodes) = (choice.pick(&journals), cluster.members().get());
+    if !stays_well(cluster, journal).await {
+        return;
+    }
+    if journal.standbys() > 0 && choice.one_in(4) {
+        return lose_serving_cell(cluster, journal).await;
+    }
+    let leader = nodes
+        .iter()
+        .find(|node| Some(node.address()) == journal.roles.get().0);
+    let lost = leader
+        .copied()
+        .filter(|_| choice.one_in(2))
+        .unwrap_or(choice.pick(&nodes));
+    tracing::info!("{} is well, and loses {}", journal.name, lost.name);
+    machine::count("a journal that is well loses a node");
+    cluster
+        .monitor
+        .writers
+        .get()
+        .iter()
+        .for_each(|writer| writer.restart_clock());
+    lost.retire();
+    let failure = format!(
+        "the verdict hides a missing majority: {} was well, and does not survive {}",
+        journal.name, lost.name
+    );
+    wait_for_write(cluster, journal, &failure).await;
+    lost.release();
+}
+
+/// Fails with `failure` unless a write that begins after this call is acknowledged in time.
+async fn wait_for_write(cluster: &Cluster, journal: &Journal, failure: &str) {
+    let lost_at = clock::now();
+    let is_served = |writer: &&Writer| writer.stays_in(journal) && writer.acknowledged_write.get() > lost_at;
+    eventually(&cluster.env, TAKEOVER_BOUND, || async {
+        let is_served = cluster.monitor.writers.lock().iter().any(is_served);
+        is_served.then_some(()).ok_or_else(|| failure.to_owned())
+    })
+    .await;
+}
+
 /// Returns true as soon as `journal` has been well for [`NOTICE_BOUND`], or false if it does not become and stay well.
 async fn stays_well(cluster: &Cluster, journal: &Journal) -> bool {
     let (until, mut well_since) = (clock::now() + WELL_WAIT, None);
@@ -118,24 +166,18 @@ async fn lose_serving_cell(cluster: &Cluster, journal: &Journal) {
         machine::count("a cell is lost while another fault lasts");
     }
     cluster.is_disturbed.set(true);
-    let (services, lost_at) = ([lost.proxy, lost.server, lost.replay], clock::now());
+    let services = [lost.proxy, lost.server, lost.replay];
     services.iter().for_each(|service| service.retire());
     for writer in cluster.monitor.writers.get() {
         if writer.journals.iter().any(|own| own.id == journal.id) {
             writer.restart_clock();
         }
     }
-    let is_served = |writer: &&Writer| writer.stays_in(journal) && writer.acknowledged_write.get() > lost_at;
-    eventually(&cluster.env, TAKEOVER_BOUND, || async {
-        match cluster.monitor.writers.lock().iter().any(is_served) {
-            true => Ok(()),
-            false => Err(format!(
-                "the verdict hides an unfit standby: {} was well, and no cell takes over from {name}",
-                journal.name
-            )),
-        }
-    })
-    .await;
+    let failure = format!(
+        "the verdict hides an unfit standby: {} was well, and no cell takes over from {name}",
+        journal.name
+    );
+    wait_for_write(cluster, journal, &failure).await;
     tracing::info!("{} has survived, and {name} starts again", journal.name);
     services.iter().for_each(|service| service.release());
 }

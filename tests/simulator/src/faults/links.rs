@@ -10,7 +10,12 @@ use crate::plan::{Direction, Place, Program};
 
 impl Injection {
     /// Applies `change` to the links between the target and `others`, and applies `undo` when the fault is over.
-    async fn change_links(&self, others: Vec<Host>, change: impl Fn(&mut Link), undo: impl Fn(&mut Link)) {
+    pub(super) async fn change_links(
+        &self,
+        others: Vec<Host>,
+        change: impl Fn(&mut Link),
+        undo: impl Fn(&mut Link),
+    ) {
         let mut links = Vec::new();
         for other in others {
             links.extend((self.fault.direction != Direction::In).then_some((self.host, other)));
@@ -34,7 +39,7 @@ impl Injection {
             .for_each(|(from, to)| network::change_link(*from, *to, &undo));
     }
 
-    async fn cut(&self, others: Vec<Host>, names: &str) {
+    pub(super) async fn cut(&self, others: Vec<Host>, names: &str) {
         let (name, direction) = (&self.service.name, self.fault.direction);
         self.begin(&format!("the host of {name} is cut from {names} ({direction:?})"));
         self.change_links(others, |link| link.cuts += 1, |link| link.cuts -= 1)

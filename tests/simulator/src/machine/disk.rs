@@ -41,6 +41,9 @@ pub(crate) struct Disk {
 struct Condition {
     /// The usual time of a sync.
     sync_time: Duration,
+    /// The exact time that a fault adds to each sync.
+    sync_delay: Duration,
+    is_hung: bool,
     read_time: Duration,
     /// The sum of the times of all syncs so far.
     time_in_syncs: Duration,
@@ -100,6 +103,15 @@ impl Disk {
         lock(&self.condition).sync_time = sync_time;
     }
 
+    pub(crate) fn set_sync_delay(&self, sync_delay: Duration) {
+        lock(&self.condition).sync_delay = sync_delay;
+    }
+
+    /// No sync ends while the disk hangs.
+    pub(crate) fn set_hung(&self, is_hung: bool) {
+        lock(&self.condition).is_hung = is_hung;
+    }
+
     pub(crate) fn set_read_time(&self, read_time: Duration) {
         lock(&self.condition).read_time = read_time;
     }
@@ -146,6 +158,11 @@ impl Disk {
             pause(time);
         };
         wait(usual / 2);
+        let delay = lock(&self.condition).sync_delay;
+        pause(delay);
+        while lock(&self.condition).is_hung && thread::is_running() {
+            pause(Duration::from_millis(250));
+        }
         let result = memory::charge_to(None, sync);
         wait(usual / 8);
         result

@@ -26,6 +26,8 @@ pub(crate) struct Link {
     pub(crate) extra_delay: Duration,
     /// The number of faults that corrupt values on this path.
     pub(crate) corruptions: u32,
+    /// The number of faults that let only small packets pass.
+    pub(crate) mtu_faults: u32,
 }
 
 /// The place at which a listener listens.

@@ -17,6 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The most bytes that a socket has sent and its peer has not read.
 const WINDOW_BYTES: usize = 256 * 1024;
 const PACKET_BYTES_MAX: usize = 64 * 1024;
+/// The largest packet that passes a link with a wrong MTU. TCP sends a larger one again for ever, and later bytes wait behind it.
+const SMALL_PACKET_BYTES: usize = 1400;
 /// The time that a link needs for one byte, at 1 Gbit/s.
 const BYTE_TIME: Duration = Duration::from_nanos(8);
 /// The first and the longest pause before a lost packet is sent again.
@@ -169,7 +171,9 @@ pub(super) fn on_arrival(id: Id) {
         let is_stalled = own
             .unacknowledged_since
             .is_some_and(|since| now > since + UNACKNOWLEDGED_MAX);
-        if !own.sent.is_empty() && (is_stalled || !is_open(own.host, peer.host)) {
+        let is_dropped = matches!(own.sent.front(), Some((_, Packet::Data(data))) if data.len() > SMALL_PACKET_BYTES)
+            && link(own.host, peer.host).mtu_faults > 0;
+        if !own.sent.is_empty() && (is_stalled || is_dropped || !is_open(own.host, peer.host)) {
             schedule(own.retransmission_pause, Event::Arrive(id));
             own.retransmission_pause = RETRANSMISSION_PAUSES.1.min(own.retransmission_pause * 2);
             return;

@@ -20,6 +20,7 @@ use std::time::Duration;
 pub(crate) const WRITE_EVERY: Duration = Duration::from_millis(500);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const REDIRECTS_MAX: usize = 2;
+const LARGE_VALUE_BYTES: usize = 1500;
 
 pub(crate) struct Writer {
     /// The journals that may own the key. Only a key that moves between shards has more than one.
@@ -30,6 +31,7 @@ pub(crate) struct Writer {
     pub(crate) clock_start: Shared<Duration>,
     /// When the newest acknowledged write began.
     pub(crate) acknowledged_write: Shared<Duration>,
+    pub(crate) acknowledged_at: Shared<Duration>,
     /// Whether a write has got `-BUSY` since the last acknowledgement.
     has_met_script: Shared<bool>,
     idle: Shared<BTreeMap<Host, Connection>>,
@@ -90,6 +92,7 @@ impl Writer {
             key,
             clock_start: Shared::new(clock::now()),
             acknowledged_write: Shared::default(),
+            acknowledged_at: Shared::default(),
             has_met_script: Shared::default(),
             idle: Shared::default(),
         })
@@ -125,6 +128,7 @@ impl Writer {
             let reply = self.send(env, cell).await?;
             let Some(error) = reply.as_error() else {
                 self.restart_clock();
+                self.acknowledged_at.set(clock::now());
                 self.has_met_script.set(false);
                 self.acknowledged_write
                     .set(began.max(self.acknowledged_write.get()));
@@ -145,13 +149,15 @@ impl Writer {
 
     /// Like a client library, it tries again if its idle connection was closed.
     async fn send(&self, env: &Env, cell: &Cell) -> Option<Value> {
+        // A link may pass only small packets.
+        let value = "1".repeat(facts::cluster().setup.lasting.map_or(1, |_| LARGE_VALUE_BYTES));
         for _ in 0..2 {
             let idle = self.idle.lock().remove(&cell.host);
             let mut connection = match idle {
                 Some(connection) => connection,
                 None => connect(env, cell).await?,
             };
-            if let Ok(reply) = connection.call(&["SET", self.key.as_str(), "1"]).await {
+            if let Ok(reply) = connection.call(&["SET", self.key.as_str(), &value]).await {
                 self.idle.lock().insert(cell.host, connection);
                 return Some(reply);
             }

@@ -51,6 +51,9 @@ pub(crate) enum Setting {
     Front,
     ThreeCells,
     Repairs,
+    Lasting,
+    FiveNodes,
+    Zones,
 }
 
 pub(super) fn name_of(value: &impl ValueEnum) -> String {
@@ -116,6 +119,8 @@ impl Focus {
             Focus::Kind(WrongJournal | CreateAgain) => setup.cells.resize(2, 2),
             Focus::Kind(Recover) => setup.cells.truncate(1),
             Focus::Setting(Setting::ThreeCells) => setup.cells.fill(3),
+            Focus::Setting(Setting::FiveNodes) => setup.nodes = 5,
+            Focus::Setting(Setting::Zones) => setup.has_zones = true,
             Focus::Scripted(fault) => Focus::Kind(fault.kind).adapt(setup),
             Focus::Setting(Setting::Archiver) | Focus::Kind(ObjectStore) => setup.has_archiver = true,
             Focus::Setting(Setting::QuorumReads) => setup.quorum_reads = true,

@@ -70,6 +70,43 @@ async fn node_id_of_copy(nodes: &NodeSet, node: usize, journal: &str) -> u64 {
 }
 
 #[tokio::test]
+async fn a_node_that_missed_a_journals_creation_votes_without_a_change_of_members() {
+    let mut nodes = NodeSet::start(SMALL_FILES).await;
+    nodes.kill(2).await;
+    nodes.create(&["fresh"]).await;
+    append(&mut new_writer(&nodes.client("fresh")).await, "fresh", 7)
+        .await
+        .unwrap();
+
+    nodes.kill(1).await;
+    nodes.start_node(2);
+    eventually("a quorum with the third node", SOON, || async {
+        nodes
+            .client_at(2, "fresh")
+            .describe(SOON)
+            .await
+            .map_err(|error| error.to_string())
+    })
+    .await;
+    assert_eq!(
+        read_journal_bytes(&nodes.client_at(2, "fresh")).await,
+        payload("fresh", 7, 0)
+    );
+
+    // A second copy with that id would have forgotten the votes of the first.
+    let (claimed, dir) = (
+        node_id_of_copy(&nodes, 2, "fresh").await,
+        nodes.copy_dir(2, "fresh").await,
+    );
+    nodes.kill(2).await;
+    std::fs::remove_dir_all(dir).unwrap();
+    nodes.start_node(1);
+    nodes.start_node(2);
+    eventually("all copies", SOON, || nodes.all_copies_vote()).await;
+    assert_ne!(node_id_of_copy(&nodes, 2, "fresh").await, claimed);
+}
+
+#[tokio::test]
 async fn journals_are_created_and_deleted_while_a_node_is_down() {
     let mut nodes = NodeSet::start(SMALL_FILES).await;
     nodes.create(&["gone", "again"]).await;

@@ -101,7 +101,8 @@ impl BatchRun<'_> {
             }
             Op::RemoveMetadataRange { from, to } => metadata::remove_between(&*io.metadata, &from, &to),
             Op::Vote(vote, done) => {
-                self.run_between_syncs(io, done, |io| io.vote.save(&encode_vote(Some(vote))))
+                let vote = encode_vote(Some(vote));
+                self.run_between_syncs(io, done, |io| io.writer.slot_timer().time(|| io.vote.save(&vote)));
             }
             Op::Identity(identity, done) => {
                 self.run_between_syncs(io, done, |io| io.identity.save(&encode_identity(&identity)));

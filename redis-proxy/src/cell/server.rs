@@ -20,6 +20,9 @@ use std::time::Duration;
 /// The time limit for one command. A server does not reply while it forks, so this limit is longer than the time that a large server needs
 /// to fork.
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
+/// How long a promoted server stays paused if no proxy ends the pause. Capture usually attaches within milliseconds. A shard first waits
+/// for a commit.
+const PROMOTION_PAUSE_MS: &[u8] = b"5000";
 
 /// Why a request to the server failed. A later attempt may succeed.
 #[derive(Debug, thiserror::Error)]
@@ -235,6 +238,9 @@ impl Server {
     }
 
     /// Checks the server once more, and promotes it. `Ok(Err(_))` says why nothing was done.
+    ///
+    /// The new master's writes are paused, so it evicts and expires no key. Those deletions could overrun its backlog before capture has
+    /// attached (H13). The caller ends the pause with [`Server::unpause`].
     pub(crate) async fn promote(
         &mut self,
         promotion: &Promotion,
@@ -253,16 +259,29 @@ impl Server {
                 "can't remove the server's cached scripts, so EVALSHA may run one that names set_repl: {error}"
             );
         }
-        self.close_clients_and_promote().await?;
-        // A direct client may have paused the replica, which an idle journal does not reveal. The proxy's user may lack this right.
-        let _ = self.call("CLIENT UNPAUSE", &[]).await;
+        // A direct client may have paused the replica, which an idle journal does not reveal. The reply also shows whether the proxy could
+        // end its own pause. If it can't, that pause would delay all clients.
+        let may_pause = self.unpause().await?;
+        if let Err(error) = self.close_clients_and_promote(may_pause).await {
+            // A paused replica does not apply the stream. If the reply is lost, the server may be a master. The connection is then gone
+            // too, so the pause stays for the next attempt.
+            let _ = self.unpause().await;
+            return Err(error);
+        }
         Ok(Ok(self.inspect().await?))
+    }
+
+    /// Ends any pause of the server. Returns false if the server refuses, as it does if the proxy's user lacks the right.
+    pub(crate) async fn unpause(&mut self) -> Result<bool, ServerError> {
+        Ok(self.ask("CLIENT UNPAUSE", &[]).await?.as_error().is_none())
     }
 
     /// Closes the connections of all clients that are connected directly to the replica, and then promotes the replica. Those clients
     /// bypass the proxy. After the promotion they could read uncommitted writes, and would get replies without waiting for a commit (H27).
-    /// All three commands are sent in one socket write, so no client can connect between them.
-    async fn close_clients_and_promote(&mut self) -> Result<(), ServerError> {
+    /// All commands are sent in one socket write, so no client can connect between them.
+    ///
+    /// The pause must precede the promotion, because a master evicts keys before it runs any command.
+    async fn close_clients_and_promote(&mut self, may_pause: bool) -> Result<(), ServerError> {
         let mut control = self.take_control()?;
         let asked = if self.is_in_cluster_mode {
             "CLUSTER FAILOVER TAKEOVER"
@@ -270,15 +289,25 @@ impl Server {
             "REPLICAOF NO ONE"
         };
         let promotion = Vec::from_iter(asked.split(' ').map(str::as_bytes));
-        let commands: [&[&[u8]]; 3] = [
+        let commands: [&[&[u8]]; 4] = [
+            &[b"CLIENT", b"PAUSE", PROMOTION_PAUSE_MS, b"WRITE"],
             &[b"CLIENT", b"KILL", b"TYPE", b"normal"],
             &[b"CLIENT", b"KILL", b"TYPE", b"pubsub"],
             &promotion,
         ];
-        let mut replies = control.call_all(&commands, CALL_DEADLINE).await?;
+        let commands = &commands[usize::from(!may_pause)..];
+        let mut replies = control.call_all(commands, CALL_DEADLINE).await?;
         self.control = Some(control);
         let promoted = replies.pop().unwrap_or(Value::Null);
-        if let Some(error) = replies.iter().find_map(Value::as_error) {
+        let mut errors = replies.iter().map(Value::as_error);
+        let is_paused = may_pause && errors.next() == Some(None);
+        if !is_paused {
+            tracing::info!(
+                "can't pause the server's writes for its promotion, so the takeover may fail if the server evicts or expires many keys \
+                 at once. Give the proxy's user `+client|pause +client|unpause`"
+            );
+        }
+        if let Some(error) = errors.flatten().next() {
             tracing::warn!(
                 "can't close the server's direct clients, which can now see writes that may be lost. Allow the proxy's \
                  user to run CLIENT KILL, and restart those clients: {error}{}",
@@ -297,9 +326,9 @@ impl Server {
         }
         self.call_expecting_ok("REPLICAOF", &[host.as_str(), port.as_str()])
             .await?;
-        // A handover may have paused the server's writes, and a paused replica does not apply the stream. If the proxy's Redis user lacks
-        // the permission for `CLIENT UNPAUSE`, the pause ends by itself within a second.
-        let _ = self.call("CLIENT UNPAUSE", &[]).await;
+        // A handover or a promotion may have paused the server's writes, and a paused replica does not apply the stream. If this call
+        // fails, the pause soon ends by itself.
+        let _ = self.unpause().await;
         Ok(())
     }
 

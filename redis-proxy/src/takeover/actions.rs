@@ -22,8 +22,9 @@ pub enum Action {
     /// Commit the session record.
     RecordSession(SessionRecord),
     /// Inspect the server again and, if [`ServerState::promotable`] still holds, send REPLICAOF NO ONE on the same connection.
+    /// The server's writes are paused from then on (H13).
     Promote(Promotion),
-    /// Attach to the master as its replica.
+    /// Attach to the master as its replica, and then end the pause of its promotion.
     Capture(CaptureStart),
     /// Commit the lineage record.
     RecordLineage(LineageStep),
@@ -92,6 +93,14 @@ pub struct CaptureStart {
     /// The size of the overlap, which is the last part of the stream before the tail. The proxy requests these bytes from the master too,
     /// and compares them with the journal's bytes.
     pub overlap: u64,
+}
+
+impl CaptureStart {
+    /// Whether a master that writes under `replid` may still be paused for its promotion, by this proxy or by one that has died. A proxy
+    /// ends that pause before it records the new replid. So the pause of any other master, such as an adopted one, is not a promotion's.
+    pub(super) fn ends_pause_of(&self, replid: ReplId) -> bool {
+        replid != self.under
+    }
 }
 
 /// The values that a session begins with.

@@ -6,9 +6,9 @@
 //! 1. Acquire the next epoch.
 //! 2. Wait until the replica is fed exactly to the journal's final tail.
 //! 3. Record the *session* in the journal: which server process serves in this epoch.
-//! 4. Send REPLICAOF NO ONE.
+//! 4. Pause the server's writes, so that it evicts and expires nothing (H13). Send REPLICAOF NO ONE.
 //! 5. Attach *capture*, the link on which the proxy reads the server's replication stream. Check that the server's last bytes equal the
-//!    journal's last bytes (the *overlap*).
+//!    journal's last bytes (the *overlap*). End the pause.
 //! 6. Record the server's new replid in the *lineage*, the journal's list of replids.
 //! 7. Serve.
 //!

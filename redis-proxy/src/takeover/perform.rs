@@ -18,7 +18,7 @@ use crate::takeover::shard::{START_AGAIN, ShardTakeover};
 use redoubt_client::{ClientError, Session as SessionRecord, WriterError};
 use redoubt_env::{planted, simulation};
 use redoubt_types::warning::with_remedy;
-use redoubt_types::{Offset, RunId};
+use redoubt_types::{Offset, ReplId, RunId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -149,7 +149,7 @@ impl Performer {
                 Ok(Err(why)) => Event::NotPromoted(why),
                 Err(e) => self.failed(&e),
             },
-            Action::Capture(attach) => self.capture(attach).await,
+            Action::Capture(attach) => self.capture(attach).await.unwrap_or_else(|event| event),
             Action::RecordLineage(step) => {
                 // A test can pause the takeover here, to kill the proxy after REPLICAOF NO ONE but before the lineage is recorded.
                 while planted::held("pause_before_lineage") {
@@ -326,14 +326,33 @@ impl Performer {
         Ok(())
     }
 
+    /// Attaches capture, and only then lets a promoted server evict and expire keys. The server keeps any amount of its stream for an
+    /// attached link, so those deletions can't overrun its backlog (H13).
+    async fn capture(&mut self, attach: CaptureStart) -> Result<Event, Event> {
+        // `Begin` may fail many times in a row. If it came later, each failure would close the link, and could cost a full sync.
+        let begun = match &mut self.shard {
+            Some(shard) => Some(shard.begin().await),
+            None => None,
+        };
+        let begun = begun.transpose().map_err(|e| self.shard_failed(e))?;
+        while planted::held("pause_before_capture") {
+            self.context.env.sleep(HELD_PAUSE).await;
+        }
+        let (link, replid) = self.attach(&attach).await?;
+        if attach.ends_pause_of(replid) {
+            self.server.unpause().await.map_err(|e| self.failed(&e))?;
+        }
+        if let (Some(shard), Some(begun)) = (&mut self.shard, begun) {
+            let prepared = shard.prepare(attach.run_id, begun).await;
+            prepared.map_err(|e| self.shard_failed(e))?;
+        }
+        self.link = Some(link);
+        Ok(Event::Captured(replid))
+    }
+
     /// Attaches to the master as a replica, starting at an offset that the journal already holds. The bytes that both the master and the
     /// journal have are the overlap. They are compared before any byte of the stream is used.
-    async fn capture(&mut self, attach: CaptureStart) -> Event {
-        if let Some(shard) = &mut self.shard
-            && let Err(failure) = shard.prepare(attach.run_id).await
-        {
-            return self.shard_failed(failure);
-        }
+    async fn attach(&mut self, attach: &CaptureStart) -> Result<(Link, ReplId), Event> {
         let (env, client) = (&self.context.env, &self.context.client);
         let from = Offset::new(attach.at.get().saturating_sub(attach.overlap));
         // A reader asks every endpoint for trimmed bytes, and may wait longer for silent endpoints than the comparison can.
@@ -349,18 +368,17 @@ impl Performer {
             Ok(attached) => attached,
             Err(AttachError::NotContinued(why)) => {
                 self.cause = Cause::of(&why);
-                return Event::CaptureRefused(why);
+                return Err(Event::CaptureRefused(why));
             }
-            Err(e) => return self.failed(&e),
+            Err(e) => return Err(self.failed(&e)),
         };
         match overlap::compare(env, client, &mut link, from, attach.at).await {
             Ok(()) => {
                 tracing::info!(%replid, at = %attach.at, overlap = attach.at.get() - from.get(), "the proxy now reads the server's replication stream");
-                self.link = Some(link);
-                Event::Captured(replid)
+                Ok((link, replid))
             }
-            Err(e @ OverlapError::Differs { .. }) => Event::CaptureDiffers(e.to_string()),
-            Err(e @ OverlapError::NotRead(_)) => Event::Failed(e.to_string()),
+            Err(e @ OverlapError::Differs { .. }) => Err(Event::CaptureDiffers(e.to_string())),
+            Err(e @ OverlapError::NotRead(_)) => Err(Event::Failed(e.to_string())),
         }
     }
 }

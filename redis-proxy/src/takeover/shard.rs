@@ -179,14 +179,22 @@ impl ShardTakeover {
         Ok(())
     }
 
-    /// Commits `Begin`, and gives the master the slots of the record (S4).
-    pub(crate) async fn prepare(&mut self, run_id: RunId) -> Result<(), Failure> {
+    /// Commits `Begin`. Returns its epoch and its secret.
+    pub(crate) async fn begin(&mut self) -> Result<(Epoch, String), Failure> {
         (self.prepared, self.adopted) = (None, None);
-        let cell = Arc::clone(&self.cell);
         let epoch = self
             .epoch
             .ok_or_else(|| Failure::Interrupted("this cell can't take over without the lease".to_owned()))?;
-        let secret = cell.begin(epoch).await?;
+        Ok((epoch, self.cell.begin(epoch).await?))
+    }
+
+    /// Gives the master the slots of the record (S4). The server must not be paused, because Valkey then delays `CLUSTER SETSLOT`.
+    pub(crate) async fn prepare(
+        &mut self,
+        run_id: RunId,
+        (epoch, secret): (Epoch, String),
+    ) -> Result<(), Failure> {
+        let cell = Arc::clone(&self.cell);
         let slots = cell.routes.borrow().server_slots();
         let (mut own, mut importing) = slots.clone();
         let (mut server, nodes) = self.inspect(run_id).await?;
@@ -339,7 +347,7 @@ impl ShardTakeover {
             .connect(&self.cell.env, bus_port(server).await?, nodes.epoch_max + 1)
             .await?;
         wait_until(server, "become a replica", |nodes| !nodes.is_master).await?;
-        // A handover may have paused the server. Without the right to end that pause, it ends within a second.
+        // A handover or a promotion may have paused the server. If this call fails, the pause soon ends by itself.
         drop(server.call("CLIENT UNPAUSE").await);
         Ok(())
     }

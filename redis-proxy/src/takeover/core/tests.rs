@@ -3,6 +3,7 @@
 mod adoption;
 mod diverged_bytes;
 mod hazards;
+mod promotion_pause;
 mod read_replica;
 
 use super::*;

@@ -1,5 +1,7 @@
 //! Tests that Redoubt leaves a server's `maxmemory` to its data, although the replication backlog counts towards that limit (H13).
 
+mod promotion;
+
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     DevCluster, Options, Server, config_set, ensure, eventually, exec, info_field, query, run_commands,

@@ -183,7 +183,8 @@ fn a_replica_agrees_on_a_broken_stream() {
         log.state("cut inside an RDB", &replica);
         log.run(
             &replica,
-            "DEBUG SET-ACTIVE-EXPIRE 0; REPLICAOF NO ONE; SELECT 2; DBSIZE; GET old",
+            "DEBUG SET-ACTIVE-EXPIRE 0; CLIENT UNPAUSE; CLIENT PAUSE 60000 WRITE; REPLICAOF NO ONE; SELECT 2; GET old; DBSIZE; \
+             CLIENT UNPAUSE; GET old",
         );
         log.state("promoted", &replica);
         log.lines

@@ -98,6 +98,8 @@ struct Checks {
     progress: Progress,
     settings: Vec<String>,
     lines: CellLines,
+    /// The last process that has got the journal's settings as a standby.
+    follower: Option<RunId>,
     /// Whether the last inspection has learned of a change.
     has_changed: bool,
     /// The time from which `settings` are reported.
@@ -246,13 +248,21 @@ impl Observer {
         } else {
             self.applier.stop_following();
         }
+        // An earlier summary describes another process, or lacks the journal's settings. The first settings of a process are no change that
+        // spreads. So the first report of a fit cell has settings that the verdict compares.
+        let is_new_process = !checks.lines.knows(run_id);
+        let begins_to_follow =
+            is_standby && unfit.is_none() && checks.follower.replace(run_id) != Some(run_id);
+        if is_new_process || begins_to_follow {
+            checks.settings.clear();
+            checks.settled_at = BootTime::default();
+        }
         // The summary costs time for each user. So it is made when the changes pause, and not after each.
         let has_changed = self.applier.take_changed();
         if has_changed && !checks.settings.is_empty() {
             checks.settled_at = self.context.env.now().plus(CHANGE_SPREADS_FOR);
         }
         let has_paused = std::mem::replace(&mut checks.has_changed, has_changed) && !has_changed;
-        let is_new_process = !checks.lines.knows(run_id);
         let at_takeover = is_writer.then(|| self.applier.take_lines_at_takeover()).flatten();
         if is_new_process || is_due || at_takeover.is_some() {
             if let Some((revision, recorded)) = at_takeover {
@@ -261,12 +271,13 @@ impl Observer {
             let epoch = writer.and_then(|writer| writer.epoch).filter(|_| is_writer);
             checks.lines.update(&self.context, run_id, epoch).await;
         }
-        let needs_summary =
-            has_paused || is_due || is_new_process || (has_changed && checks.settings.is_empty());
+        let needs_summary = has_paused || is_due || checks.settings.is_empty();
         // A summary without the lines would show a difference that does not exist.
         if needs_summary && checks.lines.knows(run_id) {
-            let mut settings = self.server.settings(state).await;
-            settings.extend(checks.lines.report());
+            let mut settings = Vec::new();
+            if let Some(read) = self.server.settings(state).await {
+                settings.extend(read.into_iter().chain(checks.lines.report()));
+            }
             let before = std::mem::replace(&mut checks.settings, settings);
             if !before.is_empty() && before != checks.settings && !has_paused {
                 checks.settled_at = self.context.env.now().plus(CHANGE_SPREADS_FOR);

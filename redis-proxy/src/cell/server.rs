@@ -145,23 +145,21 @@ impl Server {
         Ok(count.filter(|count| *count > 1).unwrap_or_default())
     }
 
-    /// Returns the server's settings that are not replicated through the stream, each as `name=value`. Omits the settings that the proxy's
-    /// Redis user has no permission to read.
-    pub(crate) async fn settings(&mut self, state: &ServerState) -> Vec<String> {
+    /// Returns the server's settings that are not replicated through the stream, each as `name=value`. Omits the users if the proxy's
+    /// Redis user has no permission to read them. Returns `None` if a request fails, because nobody would compare the missing setting.
+    pub(crate) async fn settings(&mut self, state: &ServerState) -> Option<Vec<String>> {
         let mut settings = Vec::new();
         for name in ["databases", "maxmemory", "maxmemory-policy"] {
             let has_effect = !(self.is_in_cluster_mode && name == "databases");
-            if has_effect && let Ok(value) = self.config_get(name).await {
+            if has_effect {
+                let value = self.config_get(name).await.ok()?;
                 settings.push(format!("{name}={value}"));
             }
         }
-        if let Ok(mut control) = self.take_control()
-            && let Ok(users) = summary::read(&mut control, state.server.version).await
-        {
-            self.control = Some(control);
-            settings.extend(users);
-        }
-        settings
+        let mut control = self.take_control().ok()?;
+        settings.extend(summary::read(&mut control, state.server.version).await.ok()?);
+        self.control = Some(control);
+        Some(settings)
     }
 
     /// Returns the value of a configuration parameter.

@@ -121,7 +121,10 @@ pub(crate) async fn prepare(
                      region's servers first, or use --accept-newer-server"
                 ));
             }
-            cells::check_switch(&own, &open.cells.for_regions(copy.env().now()), &reading)?;
+            // This call also forgets the reports of an earlier term, so it comes first.
+            let is_new_leader = open.is_new_leader();
+            let source = open.cells.for_regions(copy.env().now());
+            cells::check_switch(&own, &source, is_new_leader, &reading)?;
             if !only_check {
                 switch::request(open);
             }

@@ -14,9 +14,17 @@ use redoubt_types::{RegionCell, RegionCells, Session};
 
 const NO_MASTER: &str = "no cell of this region has reported its settings, so the mirror's can't be compared. Repeat this command in a \
                          few seconds. If no cell can run here, stop this region's nodes, and run `redoubt mirror promote` at the mirror";
+const NEW_MIRROR_LEADER: &str =
+    "the mirror's leader is new, and may not know all its cells yet. Repeat this command in a few seconds";
 
-/// Checks the cells before a switch from the source `own`, whose cells are `source`.
-pub(super) fn check_switch(own: &Admission, source: &RegionCells, mirror: &Reading) -> Result<(), String> {
+/// Checks the cells before a switch from the source `own`, whose cells are `source`. `is_new_leader` says that some of those cells may not
+/// have reported yet.
+pub(super) fn check_switch(
+    own: &Admission,
+    source: &RegionCells,
+    is_new_leader: bool,
+    mirror: &Reading,
+) -> Result<(), String> {
     // A journal that no cell has served needs none.
     let (Some(session), Some(writer)) = (own.session(), own.writer()) else {
         return Ok(());
@@ -40,8 +48,10 @@ pub(super) fn check_switch(own: &Admission, source: &RegionCells, mirror: &Readi
     if is_undo || planted::on("r14_switch_ignores_settings") {
         return Ok(());
     }
-    // If this leader has seen no master, a running cell shows the settings with which this region would serve.
-    let mut known = source.master.iter().chain(&source.running);
+    // If this leader has seen no master, a running cell shows the settings with which this region would serve. A new leader first
+    // waits for the master's report.
+    let running = source.running.iter().filter(|_| !is_new_leader);
+    let mut known = source.master.iter().chain(running);
     let master = known.find(|cell| !cell.settings.is_empty()).ok_or(NO_MASTER)?;
     if let Some(cell) = fit.iter().find(|cell| cell.settings.is_empty()) {
         return Err(format!(
@@ -50,9 +60,20 @@ pub(super) fn check_switch(own: &Admission, source: &RegionCells, mirror: &Readi
             cell.name
         ));
     }
-    match fit.iter().find_map(|cell| difference(master, cell)) {
-        Some(difference) => Err(format!("{difference}. `redoubt health` names the remedy")),
-        None => Ok(()),
+    if let Some(difference) = fit.iter().find_map(|cell| difference(master, cell)) {
+        return Err(format!("{difference}. `redoubt health` names the remedy"));
+    }
+    // A change that is still spreading may explain this difference, or may hide a lasting one.
+    if let Some(cell) = fit.iter().find(|cell| has_other_users(master, cell)) {
+        return Err(format!(
+            "cell {} of the mirror has not shown the master's users yet. Change no user or parameter for 3 s, and repeat this command. If \
+             no cell can serve here, stop this region's nodes, and run `redoubt mirror promote` at the mirror",
+            cell.name
+        ));
+    }
+    match mirror.state.is_new_leader {
+        true => Err(NEW_MIRROR_LEADER.to_owned()),
+        false => Ok(()),
     }
 }
 
@@ -79,11 +100,26 @@ pub(super) fn current_difference(source: &RegionCells, mirror: &RegionCells) -> 
     cells.find_map(|cell| difference(master, cell))
 }
 
+/// Whether the two cells have last reported different users. A proxy that may not list the users reports none.
+fn has_other_users(master: &RegionCell, cell: &RegionCell) -> bool {
+    fn names(summary: &str) -> &str {
+        summary
+            .rsplit_once(' ')
+            .map_or(summary, |(names, _checksum)| names)
+    }
+    // Each version of a server prints the rules in its own way. A server that does not answer has no known version.
+    let compares_rules = master.server == cell.server || master.server.is_empty();
+    let values = Difference::values(&master.settings, &cell.settings);
+    values.into_iter().any(|(name, found, wanted)| {
+        name == "users" && wanted.is_some_and(|wanted| compares_rules || names(wanted) != names(found))
+    })
+}
+
 fn difference(master: &RegionCell, cell: &RegionCell) -> Option<String> {
-    // Users change often, and each version of a server prints their rules in its own way.
-    let has_comparable_users = master.is_current && cell.is_current && master.server == cell.server;
+    // Users change often, so only current reports prove a lasting difference.
+    let users_differ = master.is_current && cell.is_current && has_other_users(master, cell);
     let describe = |(name, value, wanted): (&str, &str, Option<&str>)| match (name, wanted?) {
-        ("users", _) => has_comparable_users.then(|| "other users or passwords".to_owned()),
+        ("users", _) => users_differ.then(|| "other users or passwords".to_owned()),
         (_, wanted) => Some(format!("`{name} {value}` instead of `{name} {wanted}`")),
     };
     let values = Difference::values(&master.settings, &cell.settings);

@@ -2,7 +2,7 @@
 //! servers' settings after a rejoin, and the note on the age of a mirror's data.
 
 use super::{SOON, assert_refused, pair, rejoin, wait_for_copy};
-use redoubt_client::RegionAction;
+use redoubt_client::{Cell, RegionAction};
 use redoubt_tests::regions::{CLIENTS, Region, SERVER, connect_to};
 use redoubt_tests::{
     assert_contains, ensure, eventually, exec, query, succeeded, take_over_and_write, try_exec,
@@ -275,6 +275,15 @@ async fn each_command_that_reads_a_mirror_says_how_old_its_data_is() {
     }
 }
 
+async fn keep_changing_users(source: &Region) {
+    for number in 0_u64.. {
+        if let Ok(mut master) = connect_to(&source.address(CLIENTS)).await {
+            let _may_fail = try_exec(&mut master, ("ACL", "SETUSER", format!("user-{number}"))).await;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+}
+
 #[tokio::test]
 async fn r14_a_new_leader_compares_the_settings_while_users_keep_changing() {
     let Some((_link, [mut a, mut b])) = pair(1, [""; 2]).await else {
@@ -284,15 +293,6 @@ async fn r14_a_new_leader_compares_the_settings_while_users_keep_changing() {
     b.start_cell(0, "");
     b.restart_with("server-0", "--maxmemory", "8mb").await;
     a.connect(CLIENTS).await;
-    let address = a.address(CLIENTS);
-    let change_users = async {
-        for number in 0_u64.. {
-            if let Ok(mut master) = connect_to(&address).await {
-                let _may_fail = try_exec(&mut master, ("ACL", "SETUSER", format!("user-{number}"))).await;
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
-    };
     let check = async {
         let client = b.client();
         eventually("a cell without settled settings", SOON, || async {
@@ -312,6 +312,54 @@ async fn r14_a_new_leader_compares_the_settings_while_users_keep_changing() {
     tokio::select! {
         biased;
         () = check => {}
-        () = change_users => {}
+        () = keep_changing_users(&a) => {}
     }
+}
+
+#[tokio::test]
+async fn r14_unsettled_users_prevent_a_switch_until_they_are_equal() {
+    let Some((_link, [mut a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    a.start_cell(0, "");
+    start_cell_with_user(&mut b, 0).await;
+    let mut master = a.connect(CLIENTS).await;
+    // The changes keep the settings of both cells unsettled.
+    tokio::select! {
+        biased;
+        () = wait_for_check(&a, "has not shown the master") => {}
+        () = keep_changing_users(&a) => {}
+    }
+    wait_for_check(&a, "other users or passwords").await;
+    exec(&mut master, ("ACL", "SETUSER", "app", "on", ">old")).await;
+    succeeded(a.run("mirror switch").await);
+}
+
+/// Waits for a report of the cell `cell-1` that is `wanted`.
+async fn wait_for_report(region: &Region, wanted: impl Fn(&Cell) -> bool) -> Cell {
+    let client = region.client();
+    eventually("the cell's report", SOON, || async {
+        let statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
+        let mut cells = statuses.flat_map(|status| status.cells).map(|(cell, _)| cell);
+        cells
+            .find(|cell| cell.name == "cell-1" && wanted(cell))
+            .ok_or("none yet")
+    })
+    .await
+}
+
+#[tokio::test]
+async fn r14_a_cell_reports_its_settings_as_soon_as_it_is_fit() {
+    let Some((_link, [mut a, _b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    a.start_cell(0, "");
+    exec(&mut a.connect(CLIENTS).await, ("ACL", "SETUSER", "app")).await;
+    // Without its replay, the cell sums up its users before it gets those of the journal.
+    a.start_cell(1, "");
+    a.kill("replay-1").await;
+    wait_for_report(&a, |cell| !cell.settings.is_empty()).await;
+    a.start_ended();
+    let fit = wait_for_report(&a, |cell| cell.unfit.is_empty()).await;
+    assert_contains(&fit.settings.join(" "), &["users=app,"]);
 }

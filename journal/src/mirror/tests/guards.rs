@@ -163,12 +163,12 @@ fn r14_a_switch_needs_a_fit_cell_even_while_the_source_has_no_writer() {
     a.release();
     for running in [&[][..], &[unfit.clone()]] {
         assert_refused(
-            cells::check_switch(&a.0, &source, &b.with_cells(running)),
+            cells::check_switch(&a.0, &source, false, &b.with_cells(running)),
             "no cell of the mirror",
         );
     }
     assert_eq!(
-        cells::check_switch(&a.0, &source, &b.with_cells(&[cell("maxmemory=0")])),
+        cells::check_switch(&a.0, &source, false, &b.with_cells(&[cell("maxmemory=0")])),
         Ok(())
     );
 
@@ -176,8 +176,9 @@ fn r14_a_switch_needs_a_fit_cell_even_while_the_source_has_no_writer() {
     assert!(a.yields());
     b.read(&a);
     a.read(&b);
-    let back =
-        |running: &[RegionCell]| cells::check_switch(&b.0, &RegionCells::default(), &a.with_cells(running));
+    let back = |running: &[RegionCell]| {
+        cells::check_switch(&b.0, &RegionCells::default(), false, &a.with_cells(running))
+    };
     assert_eq!(back(&[unfit]), Ok(()));
     assert_eq!(back(&[cell("maxmemory=1")]), Ok(()));
     assert_refused(back(&[]), "no cell of the mirror");
@@ -201,7 +202,7 @@ fn r14_failed_takeovers_let_no_source_that_has_served_switch_to_an_unfit_cell() 
         }));
         assert!(!a.0.writer().unwrap().released);
         a.release();
-        let checked = cells::check_switch(&a.0, &source, &b.with_cells(&[unfit.clone()]));
+        let checked = cells::check_switch(&a.0, &source, false, &b.with_cells(&[unfit.clone()]));
         assert_refused(checked, "no cell of the mirror");
     }
 }
@@ -212,7 +213,7 @@ fn r14_a_switch_needs_the_masters_settings_at_each_fit_cell() {
     a.record_session();
     let usual = "databases=16 maxmemory=0 users=a";
     let check = |source: &RegionCells, other: RegionCell| {
-        cells::check_switch(&a.0, source, &b.with_cells(&[cell(usual), other]))
+        cells::check_switch(&a.0, source, false, &b.with_cells(&[cell(usual), other]))
     };
     let source = with_master(cell(usual));
     assert_eq!(check(&source, cell(usual)), Ok(()));
@@ -241,6 +242,62 @@ fn r14_a_switch_needs_the_masters_settings_at_each_fit_cell() {
     let mirror = b.with_cells(&outdated).cells.unwrap();
     assert_eq!(cells::current_difference(&source, &mirror), None);
     let [users, memory] = outdated;
-    assert_eq!(check(&source, users), Ok(()));
+    assert_refused(check(&source, users), "has not shown the master's users");
     assert_refused(check(&source, memory), "`maxmemory 8`");
+}
+
+#[test]
+fn r14_a_switch_waits_until_unsettled_users_are_equal() {
+    let (mut a, b) = pair();
+    a.record_session();
+    for currents in [(true, false), (false, true), (false, false)] {
+        let check = |settings: &str| {
+            let (mut master, mut standby) = (cell("users=a"), cell(settings));
+            (master.is_current, standby.is_current) = currents;
+            cells::check_switch(&a.0, &with_master(master), false, &b.with_cells(&[standby]))
+        };
+        assert_refused(check("users=b"), "has not shown the master's users");
+        assert_eq!(check("users=a"), Ok(()));
+        // This proxy may not list the users, so no wait would help.
+        assert_eq!(check("maxmemory=0"), Ok(()));
+    }
+}
+
+#[test]
+fn r14_a_switch_between_versions_compares_the_names_of_the_users() {
+    let (mut a, b) = pair();
+    a.record_session();
+    let check = |server: &str, users: &str| {
+        let (mut master, mut standby) = (cell(""), cell(""));
+        master.server = server.to_owned();
+        master.settings.push("users=app,default (00000001)".to_owned());
+        standby.settings.push(format!("users={users}"));
+        cells::check_switch(&a.0, &with_master(master), false, &b.with_cells(&[standby]))
+    };
+    assert_eq!(check("redis 7.4.1", "app,default (00000002)"), Ok(()));
+    assert_refused(check("redis 7.4.1", "default (00000002)"), "other users");
+    for server in ["redis 8.0.0", ""] {
+        assert_refused(check(server, "app,default (00000002)"), "other users");
+    }
+}
+
+#[test]
+fn r14_a_switch_waits_for_the_reports_that_a_new_leader_lacks() {
+    let (mut a, b) = pair();
+    a.record_session();
+    let (mut source, mut mirror) = (RegionCells::default(), b.with_cells(&[cell("users=a")]));
+    // Only a standby has reported, and the master may have other users.
+    source.running.push(cell("users=a"));
+    assert_refused(
+        cells::check_switch(&a.0, &source, true, &mirror),
+        "Repeat this command",
+    );
+    source.master = Some(cell("users=a"));
+    assert_eq!(cells::check_switch(&a.0, &source, true, &mirror), Ok(()));
+    // A cell that has not reported yet may win the takeover.
+    mirror.state.is_new_leader = true;
+    assert_refused(
+        cells::check_switch(&a.0, &source, false, &mirror),
+        "leader is new",
+    );
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The list travels in gRPC metadata, whose size is limited.
 const SENTINELS_MAX: usize = 3;
 
-/// The settings that the cells have reported last. They may be unsettled, because a switch can't wait until users stop changing.
+/// The settings that the cells have reported last. They may be unsettled, because a switch accepts equal settings at once.
 #[derive(Default)]
 pub(super) struct KnownSettings {
     by_holder: BTreeMap<u64, Vec<String>>,
@@ -41,11 +41,8 @@ impl CellReports {
     /// Records the `settings` that came with the report `cell`.
     pub(super) fn remember_settings(&mut self, cell: &v1::Cell, settings: &[String], at: BootTime) {
         let known = &mut self.known_settings;
-        // A server that does not answer may return with another configuration.
-        let is_kept = |holder: &u64| match *holder == cell.holder {
-            true => !cell.server.is_empty(),
-            false => self.cells.contains_key(holder),
-        };
+        // A cell that reports no settings may have a new server process, with another configuration.
+        let is_kept = |holder: &u64| *holder != cell.holder && self.cells.contains_key(holder);
         known.by_holder.retain(|holder, _| is_kept(holder));
         if !settings.is_empty() {
             known.by_holder.insert(cell.holder, settings.to_vec());

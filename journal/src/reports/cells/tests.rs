@@ -319,6 +319,17 @@ fn a_new_leader_learns_the_settings_while_users_keep_changing() {
 }
 
 #[test]
+fn the_other_region_gets_no_earlier_settings_of_a_standby_that_reports_none() {
+    let (cells, mut standby) = (Cells::default(), cell(2, 50, ""));
+    standby.server = "redis 8.0.0".to_owned();
+    for settings in [vec!["maxmemory=1".to_owned()], Vec::new()] {
+        standby.settings.clone_from(&settings);
+        cells.put(standby.clone(), at(0));
+        assert_eq!(cells.for_regions(at(0)).running[0].settings, settings);
+    }
+}
+
+#[test]
 fn no_cell_is_fit_for_a_switch_beside_a_cell_without_mirrors() {
     let (cells, mut details) = (Cells::default(), CellDetails::default());
     let is_fit = || cells.for_regions(at(0)).running.iter().any(|it| it.is_fit);

@@ -20,8 +20,6 @@ pub enum Unavailable {
     CopyMissing,
     /// The node's copy has failed, and stays closed until the node restarts.
     CopyFailed,
-    /// STUB
-    CopyReverted,
     /// The TLS handshake fails, or only one side uses TLS.
     Tls,
     /// The caller's certificate does not permit the request. Every other node would refuse it too.

@@ -86,8 +86,6 @@ pub const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The maximum Raft election timeout. See [`ELECTION_TIMEOUT_MIN`].
 pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(800);
 
-/// STUB
-pub const SYNC_TIME_MAX: Duration = Duration::from_secs(1);
 /// The deadline of a single unary RPC. Every RPC has a deadline.
 pub const RPC_DEADLINE: Duration = Duration::from_secs(2);
 /// How long a tail may be silent before its reader tries another node. The node sends a mark at least every [`TAIL_MARK_EVERY`].

@@ -37,8 +37,4 @@ pub struct Vitals {
     pub compaction_obstacle: Option<Warning>,
     /// The state of the journal's archive, if a replay reports one.
     pub archive: Option<ArchiveStatus>,
-    /// STUB
-    pub sync_time: Duration,
-    /// STUB
-    pub stalled_members: std::collections::BTreeSet<crate::NodeId>,
 }

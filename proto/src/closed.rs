@@ -10,11 +10,12 @@ const KEY: &str = "redoubt-closed-bin";
 const CODES_MAX: usize = 4096;
 
 /// A code's index is its number in the schema's enum `ClosedCopy`. Add new codes at the end.
-const CODES: [Unavailable; 4] = [
+const CODES: [Unavailable; 5] = [
     Unavailable::CopyFailed,
     Unavailable::CopyOpening,
     Unavailable::CopyWaitsForSpace,
     Unavailable::CopyRepairing,
+    Unavailable::CopyReverted,
 ];
 
 /// Returns the refusal of a node whose copy is closed. Its status is that of a node that is down, so the caller tries another node.
@@ -67,17 +68,18 @@ fn code_of(number: i32) -> Unavailable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Unavailable::{CopyFailed, CopyOpening, CopyRepairing, CopyWaitsForSpace};
+    use Unavailable::{CopyFailed, CopyOpening, CopyRepairing, CopyReverted, CopyWaitsForSpace};
 
     #[test]
     fn codes_keep_their_encoding() {
         let mut metadata = MetadataMap::new();
         assert_eq!(read(&metadata), []);
-        metadata.insert_bin(KEY, MetadataValue::from_bytes(&[1, 2, 3, 0, 99]));
+        metadata.insert_bin(KEY, MetadataValue::from_bytes(&[1, 2, 3, 4, 0, 99]));
         let expected = [
             CopyOpening,
             CopyWaitsForSpace,
             CopyRepairing,
+            CopyReverted,
             CopyFailed,
             CopyFailed,
         ];
@@ -96,6 +98,7 @@ mod tests {
             (CopyOpening, ClosedCopy::Opening),
             (CopyWaitsForSpace, ClosedCopy::WaitsForSpace),
             (CopyRepairing, ClosedCopy::Repairing),
+            (CopyReverted, ClosedCopy::Reverted),
         ] {
             let response = to_response(refusal(code, "any words")).unwrap();
             assert_eq!(response.closed, Some(in_schema.into()));

@@ -3,7 +3,7 @@
 use crate::{InvalidField, region, v1};
 use redoubt_types::warning::{Topic, Warning, fill_for_older_peer, fit};
 use redoubt_types::{
-    ArchiveCheck, ArchiveStatus, CellDetails, HolderId, Offset, ServerCondition, Vitals, WallTime,
+    ArchiveCheck, ArchiveStatus, CellDetails, HolderId, NodeId, Offset, ServerCondition, Vitals, WallTime,
 };
 use std::time::Duration;
 
@@ -163,6 +163,8 @@ pub fn vitals_to(vitals: Vitals) -> v1::Vitals {
         unpaired_region: vitals.unpaired_region.as_ref().map(region::to_wire),
         compaction_obstacle: vitals.compaction_obstacle.as_ref().map(warning_to),
         archive: vitals.archive.as_ref().map(archive_to),
+        sync_microseconds: vitals.sync_time.as_micros() as u64,
+        stalled_members: vitals.stalled_members.iter().map(|node| node.get()).collect(),
     }
 }
 
@@ -190,5 +192,7 @@ pub fn vitals_from(m: v1::Vitals) -> Result<Vitals, InvalidField> {
     vitals.unpaired_region = m.unpaired_region.map(region::from_wire).transpose()?;
     vitals.compaction_obstacle = m.compaction_obstacle.map(warning_from);
     vitals.archive = m.archive.map(archive_from);
+    vitals.sync_time = Duration::from_micros(m.sync_microseconds);
+    vitals.stalled_members = m.stalled_members.into_iter().filter_map(NodeId::new).collect();
     Ok(vitals)
 }

@@ -20,19 +20,38 @@ pub enum Unavailable {
     CopyMissing,
     /// The node's copy has failed, and stays closed until the node restarts.
     CopyFailed,
-    /// The TLS handshake fails, or only one side uses TLS.
+    /// The TLS handshake fails for another reason than a certificate's dates, or only one side uses TLS.
     Tls,
     /// The caller's certificate does not permit the request. Every other node would refuse it too.
     Forbidden,
     /// Any other reason, such as a node that is down.
     Other,
+    /// The node's disk was reverted to an earlier state, so the node has lost acknowledged entries. Its copies never open again.
+    CopyReverted,
+    /// By the caller's clock, the node's certificate has expired or is not valid yet.
+    PeerCertificateExpired,
+    /// By the node's clock, the caller's certificate has expired or is not valid yet.
+    OwnCertificateExpired,
+    /// The caller's host finds no address for the node's host name. Only a survey has this code.
+    NoAddress,
+    /// The caller's host has no free local port for the connection.
+    OutOfPorts,
+    /// The caller has reached its limit of open files.
+    OutOfFiles,
 }
 
 impl Unavailable {
     /// Whether the node runs, but its copy of the journal is closed.
     #[must_use]
     pub fn is_closed_copy(self) -> bool {
-        self.is_opening_by_itself() || self == Unavailable::CopyFailed
+        self.is_opening_by_itself() || matches!(self, Unavailable::CopyFailed | Unavailable::CopyReverted)
+    }
+
+    /// Whether TLS fails, for any reason.
+    #[must_use]
+    pub fn is_tls(self) -> bool {
+        use Unavailable::{OwnCertificateExpired, PeerCertificateExpired, Tls};
+        matches!(self, Tls | PeerCertificateExpired | OwnCertificateExpired)
     }
 
     /// Whether the node's copy is closed, and will open without a restart.

@@ -86,6 +86,8 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 pub const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The maximum Raft election timeout. See [`ELECTION_TIMEOUT_MIN`].
 pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(800);
+/// A disk whose syncs take this long is too slow for Redoubt.
+pub const SYNC_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The deadline of a single unary RPC. Every RPC has a deadline.
 pub const RPC_DEADLINE: Duration = Duration::from_secs(2);

@@ -1,8 +1,8 @@
 //! Defines the measurements that a node reports beside its status.
 
 use crate::warning::Warning;
-use crate::{ArchiveStatus, CellDetails, HolderId, RegionStatus};
-use std::collections::BTreeMap;
+use crate::{ArchiveStatus, CellDetails, HolderId, NodeId, RegionStatus};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A node's measurements, for the verdict and the web page.
@@ -37,4 +37,8 @@ pub struct Vitals {
     pub compaction_obstacle: Option<Warning>,
     /// The state of the journal's archive, if a replay reports one.
     pub archive: Option<ArchiveStatus>,
+    /// How long the node's recent syncs take. A sync in progress counts with its duration so far. An older node reports zero.
+    pub sync_time: Duration,
+    /// The members that answer heartbeats, but have taken none of the entries that they lack for at least 3 s. Only the leader sets them.
+    pub stalled_members: BTreeSet<NodeId>,
 }

@@ -17,6 +17,9 @@ pub const LATE_ARCHIVE: &str = "the archive is late: ";
 /// The remedy for a certificate that expires.
 pub const RENEW_CERTIFICATE: &str =
     "Renew it, for example with `redoubt certs`, and replace the file. No restart is needed.";
+/// The remedy for a host that has no free local port for a connection.
+pub const FREE_PORTS: &str = "Stop the programs that open many connections from that host, which `ss -tanp` shows. Or give the host more \
+    ports with `sysctl -w net.ipv4.ip_local_port_range=\"FIRST LAST\"`. If the peer's address is IPv6, check that the host has IPv6.";
 
 const BEFORE_REMEDY: &str = ". To mend it: ";
 /// Nodes refuse a report with a longer text.

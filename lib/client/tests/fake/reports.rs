@@ -6,8 +6,9 @@ use redoubt_proto::v1::journal_server::Journal;
 use redoubt_proto::v1::reports_server::Reports;
 use redoubt_proto::{reports, v1};
 use redoubt_test_server::unimplemented_calls;
-use redoubt_types::Vitals;
 use redoubt_types::warning::{Topic, Warning};
+use redoubt_types::{NodeId, Vitals};
+use std::time::Duration;
 use tonic::{Request, Response, Status};
 
 /// The vitals of every fake node.
@@ -16,6 +17,8 @@ pub(crate) fn vitals() -> Vitals {
     let mut vitals = Vitals::default();
     (vitals.commits, vitals.warnings) = (7, vec![warning.to_string()]);
     vitals.node_warnings = vec![warning];
+    vitals.sync_time = Duration::from_millis(600);
+    vitals.stalled_members.extend(NodeId::new(99));
     vitals
 }
 

@@ -130,14 +130,21 @@ fn check_confirmed(
     let why = if view.confirmed {
         return Ok(());
     } else if answered == 0 {
-        let is_about_tls = |at| {
-            matches!(
-                survey.unavailable.get(at),
-                Some(Unavailable::Tls | Unavailable::Forbidden)
-            )
+        let lacks_address = survey
+            .unavailable
+            .values()
+            .any(|code| *code == Unavailable::NoAddress);
+        let has_cause = |at: &String| {
+            survey
+                .unavailable
+                .get(at)
+                .is_some_and(|code| *code != Unavailable::Other)
         };
-        let mut failed = responses.iter().filter(|(at, _)| is_about_tls(at));
+        let mut failed = responses.iter().filter(|(at, _)| has_cause(at));
         match failed.find_map(|(_, status)| status.as_ref().err()) {
+            _ if lacks_address => {
+                "no journal node answers, and a host name can't be looked up: check --endpoints and the name servers".to_owned()
+            }
             Some(error) => format!("no journal node answers: {}", failure::cause_of(error)),
             None => "no journal node answers: check --endpoints, and that the nodes run".to_owned(),
         }

@@ -14,7 +14,7 @@ use crate::health::Survey;
 use redoubt_client::{Client, Follows, NodeStatus, leader_among};
 use redoubt_env::Env;
 use redoubt_resp::compatibility::is_older;
-use redoubt_types::{BootTime, ClusterId, JournalName, Unavailable};
+use redoubt_types::{BootTime, ClusterId, JournalName};
 use redoubt_verdict::{Kind, Level, Problem, product_and_version};
 use std::time::Duration;
 
@@ -84,7 +84,10 @@ impl<'a> Watch<'a> {
         let survey = self.nodes.survey(&JournalName::default()).await;
         let line = |(at, status): &NodeResponse| {
             let error = status.as_ref().err()?;
-            (survey.unavailable.get(at) == Some(&Unavailable::Tls))
+            survey
+                .unavailable
+                .get(at)?
+                .is_tls()
                 .then(|| format!("\n  {at}: {}", cause_of(error)))
         };
         let causes = String::from_iter(survey.responses.iter().filter_map(line));

@@ -1,10 +1,12 @@
 //! Describes why a node gave no usable response.
 
 use crate::printable::printable;
+use redoubt_env::net::failure_code;
 use redoubt_env::net::tls::is_tls_error;
 use redoubt_proto::{InvalidField, closed};
 use redoubt_types::Unavailable;
 use std::error::Error;
+use std::io;
 use tonic::{Code, Status};
 
 const TLS_REQUIRED: &str = "the node requires TLS: set REDOUBT_CLUSTER_CA, REDOUBT_CLUSTER_CERT and REDOUBT_CLUSTER_KEY, or \
@@ -62,8 +64,9 @@ impl From<Status> for NodeFault {
             text = format!("{text}: {cause}");
         }
         let advice = TLS_ADVICE.iter().find(|(words, _)| text.contains(words));
-        let code = match closed::read(status.metadata()).first() {
-            Some(code) => *code,
+        let of_connection = causes().find_map(|cause| failure_code(cause.downcast_ref::<io::Error>()?));
+        let code = match closed::read(status.metadata()).first().copied().or(of_connection) {
+            Some(code) => code,
             None if status.code() == Code::PermissionDenied => Unavailable::Forbidden,
             None if advice.is_some() || causes().any(is_tls_error) => Unavailable::Tls,
             // A node of version 0.1.0 sends no code.

@@ -106,7 +106,13 @@ impl Client {
                     Ok(status)
                 }
                 Err(fault) => {
-                    survey.unavailable.insert(endpoint.clone(), fault.code);
+                    let code = match fault.code {
+                        Unavailable::Other if self.inner.env.net().lacks_address(&endpoint) => {
+                            Unavailable::NoAddress
+                        }
+                        code => code,
+                    };
+                    survey.unavailable.insert(endpoint.clone(), code);
                     Err(fault.into())
                 }
             };

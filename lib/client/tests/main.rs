@@ -9,6 +9,7 @@
 mod append;
 mod bootstrap;
 mod client;
+mod codes;
 mod fake;
 mod older_nodes;
 mod send_bounds;

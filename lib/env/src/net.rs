@@ -12,8 +12,9 @@ pub(crate) use names::NameCache;
 pub use prepared::{Prepare, Prepared};
 
 use accepted::AcceptedSocket;
-use redoubt_types::HostPort;
 use redoubt_types::limits::{TCP_KEEPALIVE_EVERY, TCP_KEEPALIVE_IDLE, TCP_KEEPALIVE_PROBES};
+use redoubt_types::{HostPort, Unavailable};
+use rustix::io::Errno;
 use rustix::net::sockopt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -36,6 +37,15 @@ pub fn host_of(address: &str) -> &str {
 /// Whether `host` is `localhost` or a loopback address.
 pub fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+/// Returns the code of a failed connection, if the cause is TLS or a limit of this host.
+pub fn failure_code(error: &io::Error) -> Option<Unavailable> {
+    match Errno::from_io_error(error) {
+        Some(Errno::MFILE | Errno::NFILE) => Some(Unavailable::OutOfFiles),
+        _ if error.kind() == io::ErrorKind::AddrNotAvailable => Some(Unavailable::OutOfPorts),
+        _ => tls::failure_code(error),
+    }
 }
 
 /// A boxed future. The async methods of a trait object return this type.
@@ -72,6 +82,13 @@ pub trait Net: Send + Sync {
     fn finish_look_ups(&self) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(false))
     }
+
+    /// Whether a `connect` has needed the host name in `addr`, and its look-up has failed or still runs without a known address.
+    ///
+    /// The error of `connect` can't show this, because a look-up at a dead name server outlasts the caller's deadline.
+    fn lacks_address(&self, _addr: &str) -> bool {
+        false
+    }
 }
 
 /// The machine's network.
@@ -100,7 +117,7 @@ impl Net for NameCache {
         if addr.starts_with(UNIX) || addr.parse::<SocketAddr>().is_ok() {
             return RealNet.connect(addr);
         }
-        Box::pin(async move { connect_tcp(&self.resolve(addr).await?[..]).await })
+        Box::pin(async move { connect_to_any(self.resolve(addr).await?).await })
     }
 
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
@@ -110,6 +127,25 @@ impl Net for NameCache {
     fn finish_look_ups(&self) -> BoxFuture<'_, bool> {
         Box::pin(self.finish_first_look_ups())
     }
+
+    fn lacks_address(&self, addr: &str) -> bool {
+        self.is_unresolved(addr)
+    }
+}
+
+/// Connects to the first of a name's `addresses` that accepts.
+async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Conn>> {
+    let mut failure = None;
+    for address in addresses {
+        match connect_tcp(address).await {
+            Ok(conn) => return Ok(conn),
+            // On a host without IPv6, an IPv6 address fails as if no local port were free. So another address's error says more.
+            Err(error) if failure.is_some() && error.kind() == io::ErrorKind::AddrNotAvailable => {}
+            Err(error) => failure = Some(error),
+        }
+    }
+    Err(failure
+        .unwrap_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the host name has no address")))
 }
 
 async fn connect_tcp(addresses: impl ToSocketAddrs) -> io::Result<Box<dyn Conn>> {

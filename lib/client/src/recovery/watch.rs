@@ -232,7 +232,9 @@ async fn choose_by_other_journals(client: &Client, recovery: Recovery) -> Choice
         for (name, survey) in names.iter().zip(&surveys) {
             // A lasting failure must not keep this program waiting, and the verdict names it.
             let is_late = |(at, why): (&String, &Unavailable)| {
-                recovery.is_old(at) && (why.is_opening_by_itself() || *why == Unavailable::Other)
+                use Unavailable::{NoAddress, Other, OutOfFiles, OutOfPorts};
+                let is_silent = matches!(why, Other | NoAddress | OutOfPorts | OutOfFiles);
+                recovery.is_old(at) && (why.is_opening_by_itself() || is_silent)
             };
             if survey.unavailable.iter().any(is_late) {
                 return Choice::LookAgain;

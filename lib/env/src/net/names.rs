@@ -95,6 +95,14 @@ impl NameCache {
         has_found
     }
 
+    /// See [`Net::lacks_address`](super::Net::lacks_address).
+    pub(super) fn is_unresolved(&self, address: &str) -> bool {
+        let known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        known
+            .get(address)
+            .is_some_and(|entry| entry.borrow().addresses.is_empty())
+    }
+
     fn entry(&self, address: &str) -> watch::Sender<NameEntry> {
         let mut known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= NAMES_MAX && !known.contains_key(address) {

@@ -63,3 +63,21 @@ async fn a_name_keeps_its_last_address_until_a_name_server_says_otherwise() {
     let error = names.resolve(NAME).await.unwrap_err();
     assert!(error.to_string().contains("not known"), "{error}");
 }
+
+#[tokio::test]
+async fn a_name_is_unresolved_from_its_first_look_up_until_it_has_an_address() {
+    let (names, results) = names();
+    assert!(!names.is_unresolved(NAME));
+    assert!(
+        tokio::time::timeout(Duration::ZERO, names.resolve(NAME))
+            .await
+            .is_err()
+    );
+    assert!(names.is_unresolved(NAME), "the name server is silent");
+    results.send(Err(io::ErrorKind::TimedOut.into())).unwrap();
+    assert!(!names.finish_first_look_ups().await);
+    assert!(names.is_unresolved(NAME), "the look-up has failed");
+    look_up(&names, &results, Ok(host(1))).await;
+    look_up(&names, &results, Err(io::ErrorKind::TimedOut.into())).await;
+    assert!(!names.is_unresolved(NAME), "the last address is used");
+}

@@ -1,6 +1,7 @@
 //! Extends each error of the TLS library with its cause, and with advice on what the user should do.
 
 use super::pem::parse;
+use redoubt_types::Unavailable;
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
@@ -34,11 +35,28 @@ pub(super) fn explain(error: io::Error) -> io::Error {
 
 /// An error of the TLS library, in the words of [`describe`].
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct TlsFailure(String);
+#[error("{text}")]
+struct TlsFailure {
+    text: String,
+    code: Unavailable,
+}
 
 pub(super) fn failure(kind: io::ErrorKind, error: &Error) -> io::Error {
-    io::Error::new(kind, TlsFailure(describe(error)))
+    use CertificateError::{ExpiredContext, NotValidYetContext};
+    let code = match error {
+        Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }) => {
+            Unavailable::PeerCertificateExpired
+        }
+        Error::AlertReceived(AlertDescription::CertificateExpired) => Unavailable::OwnCertificateExpired,
+        _ => Unavailable::Tls,
+    };
+    let text = describe(error);
+    io::Error::new(kind, TlsFailure { text, code })
+}
+
+/// Returns the code of an error from [`failure`].
+pub(crate) fn failure_code(error: &io::Error) -> Option<Unavailable> {
+    Some(error.get_ref()?.downcast_ref::<TlsFailure>()?.code)
 }
 
 /// Whether `error` is an I/O error that the TLS library has caused.

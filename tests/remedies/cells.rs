@@ -3,7 +3,7 @@
 use crate::acts::{send, start_with, wait_for_status};
 use crate::deployment::{Deployment, Mode};
 use redoubt_tests::sharded::CellOptions;
-use redoubt_tests::{NodeSet, RawClient, free_port, stock_server};
+use redoubt_tests::{NodeSet, RawClient, free_port, isolated, stock_server};
 
 #[tokio::test]
 async fn a_stopped_or_killed_replay_is_named_on_an_idle_journal() {
@@ -290,4 +290,29 @@ async fn a_proxy_that_takes_or_passes_on_no_client_is_named() {
     }
     deployment.wait_until_well().await;
     send(deployment.cells[deployment.standby().await].port, "SET k v").await;
+}
+
+/// The test changes the range of local ports in its own network.
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_standby_without_a_free_local_port_does_not_blame_the_advertised_address() {
+    let Some(_scratch) = isolated() else { return };
+    let deployment = Deployment::start(Mode::Plain, CellOptions::default()).await;
+    let serving = deployment.serving().await;
+    let standby_port = deployment.cells[1 - serving].port;
+    let set_ports = |range: &str| std::fs::write("/proc/sys/net/ipv4/ip_local_port_range", range).unwrap();
+    set_ports("60000 60199");
+    // These connections take all ports towards the serving cell. Connections to other addresses can still use the same ports.
+    let connect = || std::net::TcpStream::connect(("127.0.0.1", deployment.cells[serving].port)).ok();
+    let _connections = Vec::from_iter(std::iter::from_fn(connect));
+    let mut client = RawClient::connect(standby_port).await;
+    client.send(&[b"PING"]).await;
+    let problem = deployment
+        .wait_for("commands_refused", "can't forward its clients")
+        .await;
+    problem.advises("ip_local_port_range");
+    assert!(!problem.remedy.contains("--advertise"), "{problem:?}");
+    set_ports("32768 60999");
+    deployment.wait_until_well().await;
+    send(standby_port, "SET k v").await;
 }

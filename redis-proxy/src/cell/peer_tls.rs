@@ -6,9 +6,9 @@
 
 use redoubt_env::Env;
 use redoubt_env::net::tls::{TlsNet, TlsServer};
-use redoubt_env::net::{Conn, Net};
+use redoubt_env::net::{Conn, Net, failure_code};
 use redoubt_security::{Caller, ClusterTls, Role};
-use redoubt_types::{HostPort, JournalName};
+use redoubt_types::{HostPort, JournalName, Unavailable};
 use std::sync::Arc;
 use std::{fmt, io};
 
@@ -48,7 +48,11 @@ impl PeerPort {
     pub(crate) async fn connect(&self, advertised: &str) -> io::Result<Box<dyn Conn>> {
         let address = self.address_of(advertised);
         let connected = self.net.connect(&address).await;
-        connected.map_err(|e| io::Error::new(e.kind(), format!("its peer port {address}: {e}")))
+        connected.map_err(|e| match failure_code(&e) {
+            // Only the error's number shows this cause, and a new error would lack it.
+            Some(Unavailable::OutOfFiles) => e,
+            _ => io::Error::new(e.kind(), format!("its peer port {address}: {e}")),
+        })
     }
 
     /// Runs the TLS handshake with a cell or a front that has connected, and checks its role. The PROXY header comes next.

@@ -12,12 +12,14 @@ use crate::serve::accept::closing::{ClosingClient, discard_input};
 use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
 use crate::serve::accept::thread_state::{Options, ThreadContext, drain_requested};
 use crate::serve::keep::ending::Ending;
+use crate::session::upstream::remedy::MORE_OPEN_FILES;
 use crate::session::watched::wait_until;
 use futures_util::future::{FusedFuture, FutureExt};
-use redoubt_env::net::Conn;
+use redoubt_env::net::{Conn, failure_code};
 use redoubt_env::{Env, Retry, backoff, planted};
+use redoubt_types::Unavailable;
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
-use redoubt_types::warning::{Topic, Warning};
+use redoubt_types::warning::{FREE_PORTS, Topic, Warning};
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -31,6 +33,10 @@ const RELAY_BYTES: usize = 8 * 1024;
 const LAST_REPLIES_WAIT: Duration = Duration::from_secs(1);
 /// The first and the longest pause before a client tries an unreachable cell again. Each waiting client opens its own connections.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+const CHECK_THE_PATH: &str =
+    "This is normal during a takeover. If it repeats, check the firewall, --advertise and --peer-listen";
+const CORRECT_THE_ADDRESS: &str = "Restart the serving `redoubt-proxy` with an `--advertise HOST:PORT` that this host reaches, and give both \
+                                   proxies a `--peer-listen` or neither.";
 
 /// Forwards a client to the cell `to`, for as long as that cell serves. If no serving cell was reached, returns the client, with the bytes
 /// that were read from it. `failures` counts the client's earlier attempts.
@@ -57,9 +63,10 @@ pub(crate) async fn relay_client(
         Err(error) => {
             if error.kind() != io::ErrorKind::Interrupted {
                 common.log.warn(format!(
-                    "can't forward clients to {} at {}: {error}. This is normal during a takeover. If it repeats, check the firewall, \
-                     --advertise and --peer-listen",
-                    to.cell, to.address
+                    "can't forward clients to {} at {}: {error}. {}",
+                    to.cell,
+                    to.address,
+                    remedy_for_own_limit(&error).unwrap_or(CHECK_THE_PATH)
                 ));
             }
             pause_after(env, location, Some(to), failures).await;
@@ -186,12 +193,20 @@ pub(super) async fn reach(
                 "this cell can't forward its clients to {} at {}: {error}",
                 to.cell, to.address
             );
-            let remedy = "Restart the serving `redoubt-proxy` with an `--advertise HOST:PORT` that this host reaches, and give both \
-                          proxies a `--peer-listen` or neither.";
+            let remedy = remedy_for_own_limit(error).unwrap_or(CORRECT_THE_ADDRESS);
             retry.failed(env.now(), Warning::new(Topic::Refusals, cause, remedy));
         }
     }
     reached
+}
+
+/// Returns the remedy for a connection that has failed at a limit of this host. The other cell is not at fault then.
+fn remedy_for_own_limit(error: &io::Error) -> Option<&'static str> {
+    match failure_code(error)? {
+        Unavailable::OutOfPorts => Some(FREE_PORTS),
+        Unavailable::OutOfFiles => Some(MORE_OPEN_FILES),
+        _ => None,
+    }
 }
 
 /// Waits before a client's next attempt, but only while `tried` is the serving cell. `failures` counts the client's earlier attempts.

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod commands;
+mod connections;
 mod disks;
 
 use crate::deployment::{Deployment, Mode, SOON, problems};

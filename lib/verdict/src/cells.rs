@@ -159,6 +159,27 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
     problems
 }
 
+/// If no cell reports, names the path to the leader before the other remedies. One fault there is likelier than the end of every proxy.
+pub(crate) fn put_path_first(leader: &NodeStatus, writer: &Writer, problems: &mut [Problem]) {
+    // The leader forgets a silent cell after a minute, and a new leader may never have heard it.
+    let expects_cells = !leader.cells.is_empty() || writer.serves();
+    if !expects_cells || leader.cells.iter().any(|(_, age)| !is_silent(*age)) {
+        return;
+    }
+    let (name, address) = (&leader.identity.name, &leader.identity.address);
+    for problem in problems
+        .iter_mut()
+        .filter(|it| matches!(it.kind, Kind::NoWriter | Kind::CellSilent))
+    {
+        problem.remedy = format!(
+            "No cell reports to the leader, node {name}. If the proxies run, check their path to it first. In the firewall, allow \
+             connections from the cells to {address}. With TLS, check that the cells' certificates are valid by the clock of {name}. If the \
+             path works, take the next steps. {}",
+            problem.remedy
+        );
+    }
+}
+
 fn few_standbys(facts: &Facts<'_>, fit: usize, unfit: usize) -> Problem {
     let message = match fit {
         0 => "No standby can take over.".to_owned(),

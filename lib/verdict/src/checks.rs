@@ -1,6 +1,9 @@
 //! Runs all checks of a journal in order, and combines their problems into the verdict.
 
-use crate::{Facts, Kind, Level, Problem, Verdict, cells, data, nodes, recovery, regions, repairs, shards};
+use crate::{
+    Facts, Kind, Level, Problem, Verdict, cells, data, nodes, quorum, recovery, regions, repairs, shards,
+    slow_disks,
+};
 use std::cmp::Reverse;
 
 impl Verdict {
@@ -19,10 +22,12 @@ impl Verdict {
                     facts.region_of(leader),
                     journal.writer.renewed_wall,
                 ));
+                cells::put_path_first(leader, &journal.writer, &mut problems);
             }
-            None => problems.extend(regions::without_quorum(facts, nodes::why_no_quorum(facts))),
+            None => problems.extend(without_leader(facts)),
         }
         problems.extend(nodes::own_problems(facts));
+        slow_disks::put_first(facts, &mut problems);
         recovery::add_problem(facts, &mut problems);
         repairs::put_first(facts, &mut problems);
         // The probe only sees the effect of these problems.
@@ -34,6 +39,21 @@ impl Verdict {
         }
         Verdict::from(problems)
     }
+}
+
+/// Returns the problems if no leader with a quorum answers.
+fn without_leader(facts: &Facts<'_>) -> Vec<Problem> {
+    let Some((follower, silent_leader)) = quorum::silent_leader(facts) else {
+        return quorum::without_quorum(facts);
+    };
+    // A follower has no reports of the cells. But it knows the journal's role and its writer, and those can prove an outage.
+    let mut problems = regions::problems(facts, follower);
+    if let Some(journal) = follower.confirmed() {
+        problems.extend(cells::problems(facts, follower, &journal.writer));
+    }
+    problems.retain(|problem| problem.level == Level::Down);
+    problems.push(silent_leader);
+    problems
 }
 
 impl From<Vec<Problem>> for Verdict {

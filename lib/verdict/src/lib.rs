@@ -3,13 +3,16 @@
 mod cells;
 mod checks;
 mod data;
+mod failures;
 mod lines;
 mod metrics;
 mod nodes;
+mod quorum;
 mod recovery;
 mod regions;
 mod repairs;
 mod shards;
+mod slow_disks;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -78,7 +81,7 @@ pub enum Kind {
     NoSpace,
     /// A member is silent or has lost its data.
     MemberMissing,
-    /// A member lacks many entries.
+    /// A member lacks many entries, or takes none.
     MemberLags,
     /// The journal has too few voters to survive the loss of a node.
     FewMembers,
@@ -148,6 +151,8 @@ pub enum Kind {
     FailedCommand,
     /// The master's data differs from the journal.
     MasterDiffers,
+    /// A follower proves that the leader has a quorum, but the leader does not answer the caller.
+    LeaderSilent,
 }
 
 impl Kind {
@@ -165,6 +170,7 @@ impl Kind {
         matches!(
             self,
             Kind::NoQuorum
+                | Kind::LeaderSilent
                 | Kind::MemberMissing
                 | Kind::MemberLags
                 | Kind::FewMembers

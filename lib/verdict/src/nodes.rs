@@ -1,15 +1,15 @@
-//! Checks the quorum, the members, their disks and their certificates.
+//! Checks the members, their disks and their certificates.
 
-use crate::{Facts, Kind, Problem};
-use redoubt_client::{ClientError, Description, Follows, Member, MemberStanding, NodeStatus, leader_among};
+use crate::failures::{
+    Explanation, Failure, IF_IT_RUNS, NEW_NODE, RECIPES, closed_copy_of, failure_at, renew, replace,
+};
+use crate::{Facts, Kind, Problem, slow_disks};
+use redoubt_client::{Description, Follows, Member, MemberStanding, NodeStatus, leader_among};
 use redoubt_types::warning::{Topic, rough_duration, split_remedy};
 use redoubt_types::{HostPort, Unavailable, Vitals};
 
 /// The fewest voters that survive the loss of a node.
 const VOTERS_MIN: usize = 3;
-/// The command that starts a node for `redoubt member`.
-const NEW_NODE: &str = "`redoubt-journal --name NAME --dir EMPTY-DIRECTORY --listen HOST:PORT`";
-const RECIPES: &str = "For hosts of `redoubt setup`, see docs/run/disasters.md.";
 
 /// Returns the leader and its description of the journal, if a quorum confirms that description.
 pub(crate) fn confirmed_leader<'a>(facts: &Facts<'a>) -> Option<(&'a NodeStatus, &'a Description)> {
@@ -17,129 +17,13 @@ pub(crate) fn confirmed_leader<'a>(facts: &Facts<'a>) -> Option<(&'a NodeStatus,
     Some((leader, leader.confirmed()?))
 }
 
-pub(crate) fn why_no_quorum(facts: &Facts<'_>) -> Problem {
-    let failed = facts.responses.iter().filter(|(_, status)| status.is_err());
-    let failed = Vec::from_iter(failed.map(|(endpoint, _)| endpoint.as_str()));
-    let has_copy = facts.statuses().any(|status| status.identity.cluster.is_some());
-    let (message, remedy) = if let Some((name, why, code)) = troubles(facts).next() {
-        (
-            format!(
-                "No leader has a quorum. Node {name} runs, but its copy of the journal is closed: {why}."
-            ),
-            format!(
-                "Start redoubt-journal on each node that is down. {}",
-                reopen(name, code)
-            ),
-        )
-    } else if let Some((endpoint, why)) =
-        failures(facts).find_map(|(at, why, code)| (code == Unavailable::Tls).then_some((at, why)))
-    {
-        (
-            format!("No leader with a quorum answers. TLS fails with {endpoint}: {why}."),
-            format!(
-                "Give this command and the node at {endpoint} certificates from the same CA, in `--cluster-ca`, `--cluster-cert` and \
-                 `--cluster-key`. \
-                 `redoubt certs DIRECTORY --node HOST` issues the node's files, and HOST must be the host in its `--listen`."
-            ),
-        )
-    } else if failed.len() == facts.responses.len() {
-        (
-            "No journal node answers.".to_owned(),
-            format!(
-                "Start redoubt-journal at {}. If the nodes run, give this command their `--listen` addresses in `--endpoints`. \
-                 If they use TLS, give it `--cluster-ca`, `--cluster-cert` and `--cluster-key` too.",
-                failed.join(", ")
-            ),
-        )
-    } else if !has_copy && facts.journal.is_default() {
-        (
-            "No node that answers belongs to a cluster.".to_owned(),
-            "If all nodes are new, run `redoubt bootstrap`. Never bootstrap a member that has lost its data: \
-             mount its volume, or add the other nodes to `--endpoints`.".to_owned(),
-        )
-    } else if !has_copy {
-        (
-            "No node that answers has a copy of the journal.".to_owned(),
-            format!(
-                "Start redoubt-journal on each node that is down. If `redoubt journal list` lacks the journal, correct its name, \
-                 or run `redoubt journal create {}`.",
-                facts.journal
-            ),
-        )
-    } else if failed.is_empty() {
-        (
-            "No leader has a quorum.".to_owned(),
-            "Start redoubt-journal on each member that `redoubt member list` shows and that is down. \
-             Open each member's port to all other members."
-                .to_owned(),
-        )
-    } else {
-        let failed = failed.join(", ");
-        (
-            format!("No leader has a quorum. There is no answer from {failed}."),
-            format!(
-                "Start redoubt-journal at {failed}. If most nodes have lost their disks, follow `redoubt recover --help`. {RECIPES}"
-            ),
-        )
-    };
-    Problem::new(Kind::NoQuorum, message, remedy)
-}
-
-/// Returns each endpoint that gave no status, with the reason and its code.
-fn failures<'a>(facts: &Facts<'a>) -> impl Iterator<Item = (&'a String, &'a str, Unavailable)> + use<'a> {
-    let codes = facts.unavailable;
-    facts
-        .responses
-        .iter()
-        .filter_map(move |(at, status)| match status {
-            Err(ClientError::Unavailable(why)) => Some((at, why.as_str(), *codes.get(at)?)),
-            _ => None,
-        })
-}
-
-/// Returns the name of each running node whose copy of the journal is closed, with the node's reason and its code.
-fn troubles<'a>(facts: &Facts<'a>) -> impl Iterator<Item = (&'a str, &'a str, Unavailable)> + use<'a> {
-    let (journal, closed) = (facts.journal, facts.closed);
-    let own = facts.listed.iter().filter(move |listed| listed.name == *journal);
-    own.flat_map(|listed| &listed.troubles).map(move |(name, why)| {
-        // A caller that was written for version 0.1.0 passes no codes.
-        let code = closed.get(&(journal.clone(), name.clone())).copied();
-        let code = code.unwrap_or_else(|| Unavailable::of_older_node(why));
-        (name.as_str(), why.as_str(), code)
-    })
-}
-
-/// Returns why a running member's copy is closed. A node whose copy of `default` is closed lists nothing, but its refusal has the reason.
-fn trouble_of<'a>(facts: &Facts<'a>, member: &Member) -> Option<(&'a str, Unavailable)> {
-    let listed = troubles(facts).find(|(name, ..)| *name == member.name);
-    let refusal = || {
-        let (_, why, code) = failures(facts).find(|(at, ..)| **at == member.address)?;
-        code.is_closed_copy().then_some((why, code))
-    };
-    listed.map(|(_, why, code)| (why, code)).or_else(refusal)
-}
-
-/// Returns the remedy for the closed copy of node `name`.
-fn reopen(name: &str, code: Unavailable) -> String {
-    let replace = format!("start {NEW_NODE}, and run `redoubt member replace {name} HOST:PORT`");
-    match code {
-        Unavailable::CopyWaitsForSpace => format!(
-            "Free space on the disk of node {name}, or enlarge it. The node then reopens its journal by itself."
-        ),
-        Unavailable::CopyRepairing => format!(
-            "Keep all other nodes running, because {name} fetches the damaged part from them. If its disk keeps failing, {replace}."
-        ),
-        Unavailable::CopyOpening => format!(
-            "Wait until {name} has read its editlogs. If that never ends, make its `--dir` writable for the user of redoubt-journal, or {replace}."
-        ),
-        _ => format!(
-            "Make the `--dir` of {name} and all files in it writable for the user of redoubt-journal, and then restart that node. If its disk is broken, {replace}."
-        ),
-    }
-}
-
 /// Returns how well a member follows. A new leader has not heard from its members yet, so their answers to the caller count instead.
 fn follows(facts: &Facts<'_>, leader: &NodeStatus, standing: &MemberStanding) -> Follows {
+    let is_reverted =
+        failure_at(facts, &standing.member.address).is_some_and(|it| it.code == Unavailable::CopyReverted);
+    if is_reverted || is_stalled(facts, leader, &standing.member) {
+        return Follows::Missing;
+    }
     let is_new = facts.vitals_of(leader).is_some_and(|it| it.is_new_leader);
     let may_run =
         status_of(facts, &standing.member).is_some() || facts.statuses().count() == facts.responses.len();
@@ -147,6 +31,13 @@ fn follows(facts: &Facts<'_>, leader: &NodeStatus, standing: &MemberStanding) ->
         true => Follows::Level,
         false => standing.follows(),
     }
+}
+
+/// Whether a member answers the leader's heartbeats, but takes no entries.
+fn is_stalled(facts: &Facts<'_>, leader: &NodeStatus, member: &Member) -> bool {
+    facts
+        .vitals_of(leader)
+        .is_some_and(|it| it.stalled_members.contains(&member.node))
 }
 
 fn status_of<'a>(facts: &Facts<'a>, member: &Member) -> Option<&'a NodeStatus> {
@@ -218,48 +109,97 @@ fn member_problem(
             ),
         ));
     }
-    let (address, status) = (&member.address, status_of(facts, member));
-    let replace = format!("start {NEW_NODE}, and run `redoubt member replace {name} HOST:PORT`");
-    let (kind, fault, remedy) = match (follows(facts, leader, standing), trouble_of(facts, member)) {
-        (Follows::Level, _) => return None,
-        (Follows::Lags, _) if status.is_some_and(lacks_space) => (
-            Kind::MemberLags,
-            "lags behind the leader".to_owned(),
-            free_space(name),
+    let (kind, Explanation { cause, remedy }) = match follows(facts, leader, standing) {
+        // The leader's connection outlasts the member's certificate, but no new connection works.
+        Follows::Level => {
+            let expired = failure_at(facts, &member.address)
+                .filter(|it| it.code == Unavailable::PeerCertificateExpired);
+            let Explanation { cause, remedy } = expired?.explain()?;
+            return Some(Problem::new(Kind::NodeCertificate, cause, remedy));
+        }
+        Follows::Lags => (Kind::MemberLags, why_lagging(facts, member)),
+        Follows::Missing => match closed_copy_of(facts, member) {
+            Some(copy) => (Kind::MemberMissing, copy.explain()),
+            None if is_stalled(facts, leader, member) => {
+                (Kind::MemberLags, why_stalled(facts, leader, member))
+            }
+            None => (Kind::MemberMissing, why_missing(facts, leader, member)),
+        },
+    };
+    Some(Problem::new(kind, format!("{cause}{margin}"), remedy))
+}
+
+fn why_lagging(facts: &Facts<'_>, member: &Member) -> Explanation {
+    let name = &member.name;
+    let remedy = match status_of(facts, member).is_some_and(lacks_space) {
+        true => free_space(name),
+        false => format!(
+            "Wait while `redoubt member list` shows that the node is catching up. If it is not, its disk or network is too \
+             slow: on a faster host, {}.",
+            replace(name)
         ),
-        (Follows::Lags, _) => (
-            Kind::MemberLags,
-            "lags behind the leader".to_owned(),
+    };
+    let cause = format!("Node {name} lags behind the leader.");
+    Explanation { cause, remedy }
+}
+
+fn why_stalled(facts: &Facts<'_>, leader: &NodeStatus, member: &Member) -> Explanation {
+    let (name, host) = (&member.name, HostPort::host_of(&member.address));
+    let (reason, remedy) = match status_of(facts, member) {
+        Some(status) if lacks_space(status) => {
+            (", because its disk has no space".to_owned(), free_space(name))
+        }
+        Some(status) if slow_disks::is_slow(facts, status) => (
             format!(
-                "Wait while `redoubt member list` shows that the node is catching up. If it is not, its disk or network is too \
-                 slow: on a faster host, {replace}."
+                ", because its disk is slow or hangs{}",
+                slow_disks::sync_note(facts, status)
             ),
+            slow_disks::remedy(name),
         ),
-        (Follows::Missing, Some((why, code))) => (
-            Kind::MemberMissing,
-            format!("runs, but its copy of the journal is closed: {why}"),
-            reopen(name, code),
-        ),
-        (Follows::Missing, None) if status.is_some() => (
-            Kind::MemberMissing,
-            format!("runs, but at {address} it does not answer the leader"),
+        _ => (
+            String::new(),
             format!(
-                "In the firewall, allow connections to {address} from node {}. If {name} has another address now, \
-                 run `redoubt member move {name} HOST:PORT`.",
+                "The link to it probably drops large packets. On the host of node {}, run `ping -M do -s 1472 {host}`, which tests an MTU of \
+                 1500. If that fails, give both hosts an MTU that the link passes. Otherwise read the log of {name}, and check its disk.",
                 leader.identity.name
             ),
         ),
-        (Follows::Missing, None) => (
-            Kind::MemberMissing,
-            format!("at {address} does not answer the leader"),
-            format!("Start redoubt-journal at {address}. If its disk is gone, {replace}. {RECIPES}"),
+    };
+    let cause = format!("Node {name} answers the leader, but takes no entries{reason}.");
+    Explanation { cause, remedy }
+}
+
+fn why_missing(facts: &Facts<'_>, leader: &NodeStatus, member: &Member) -> Explanation {
+    let (name, address) = (&member.name, &member.address);
+    let silence = format!("Node {name} at {address} does not answer the leader.");
+    let unreached = failure_at(facts, address).and_then(Failure::explain);
+    let (cause, remedy) = match (status_of(facts, member), unreached) {
+        // A node of an earlier release answers a heartbeat only after its sync.
+        (Some(status), _) if slow_disks::is_slow(facts, status) => (
+            format!(
+                "{silence} Its disk is slow or hangs{}.",
+                slow_disks::sync_note(facts, status)
+            ),
+            slow_disks::remedy(name),
+        ),
+        (Some(_), _) => (
+            format!("Node {name} runs, but at {address} it does not answer the leader."),
+            format!(
+                "In the firewall, allow connections to {address} from node {}. Check that the leader's host can look up that address, and \
+                 that neither node's certificate has expired. If {name} has another address now, run `redoubt member move {name} HOST:PORT`.",
+                leader.identity.name
+            ),
+        ),
+        (None, Some(Explanation { cause, remedy })) => (format!("{silence} {cause}"), remedy),
+        (None, None) => (
+            silence,
+            format!(
+                "Start redoubt-journal at {address}. {IF_IT_RUNS} If its disk is gone, {}. {RECIPES}",
+                replace(name)
+            ),
         ),
     };
-    Some(Problem::new(
-        kind,
-        format!("Node {name} {fault}.{margin}"),
-        remedy,
-    ))
+    Explanation { cause, remedy }
 }
 
 fn free_space(nodes: &str) -> String {
@@ -297,17 +237,12 @@ fn space_problem(facts: &Facts<'_>, status: &NodeStatus, vitals: &Vitals) -> Opt
     Some(Problem::new(Kind::DiskFilling, message, remedy))
 }
 
-fn renew(status: &NodeStatus) -> String {
+fn own_host(status: &NodeStatus) -> &str {
     let own = status
         .members
         .iter()
         .find(|member| member.node == status.identity.node);
-    let host = own.map_or("HOST", |member| HostPort::host_of(&member.address));
-    format!(
-        "Run `redoubt certs DIRECTORY --node {host}`, where DIRECTORY holds the CA. Add any other names of that host after commas. If the \
-         CA's own certificate expires, name a new DIRECTORY, and append its ca.pem to every `--cluster-ca`. Then copy the new files over \
-         those of the node's `--cluster-cert` and `--cluster-key`. No restart is needed."
-    )
+    own.map_or("HOST", |member| HostPort::host_of(&member.address))
 }
 
 /// Returns the problems that the nodes report about themselves.
@@ -317,16 +252,14 @@ pub(crate) fn own_problems(facts: &Facts<'_>) -> Vec<Problem> {
         let vitals = facts.vitals_of(status).cloned().unwrap_or_default();
         let name = &status.identity.name;
         problems.extend(space_problem(facts, status, &vitals));
-        if status.disk.condition == "slow" {
-            problems.push(Problem::new(
-                Kind::Disk,
-                format!("The disk of node {name} is slow."),
-                format!("Stop the other programs that `pidstat -d 1` shows writing on its host. Or stop {name}, move its `--dir` to a faster disk, and start it."),
-            ));
-        }
+        problems.extend(slow_disks::problem(status));
         for warning in &vitals.certificate_warnings {
             let message = format!("Node {name}: {}.", split_remedy(warning).0);
-            problems.push(Problem::new(Kind::NodeCertificate, message, renew(status)));
+            problems.push(Problem::new(
+                Kind::NodeCertificate,
+                message,
+                renew(own_host(status)),
+            ));
         }
         let subject = format!("Node {name}: ");
         let others = vitals

@@ -1,3 +1,4 @@
+mod causes;
 mod read_replicas;
 mod regions;
 
@@ -15,6 +16,8 @@ use std::time::Duration;
 struct Cluster {
     nodes: Vec<NodeStatus>,
     silent: Vec<usize>,
+    /// The codes of the silent nodes, by endpoint.
+    unavailable: BTreeMap<String, Unavailable>,
     listed: Vec<ListedJournal>,
     closed: ClosedCopies,
     standbys_min: usize,
@@ -128,6 +131,7 @@ impl Cluster {
         Cluster {
             nodes,
             silent: Vec::new(),
+            unavailable: BTreeMap::new(),
             listed: Vec::new(),
             closed: ClosedCopies::new(),
             standbys_min: 1,
@@ -175,6 +179,7 @@ fn after(change: impl FnOnce(&mut Cluster)) -> Verdict {
         needs_archive: cluster.needs_archive,
         vitals: &cluster.vitals,
         closed: &cluster.closed,
+        unavailable: &cluster.unavailable,
         ..Facts::new(&JournalName::default(), &responses, &cluster.listed)
     })
 }

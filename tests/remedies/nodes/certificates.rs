@@ -4,7 +4,7 @@ use super::wait_until_all_are_well;
 use crate::deployment::{Problem, SOON, problems};
 use redoubt_security::{Authority, Pem, Role, Subject};
 use redoubt_tests::sharded::Process;
-use redoubt_tests::{eventually, isolated, redoubt, succeeded, words_of};
+use redoubt_tests::{eventually, free_address, isolated, redoubt, succeeded, words_of};
 use std::fs;
 use std::process::Command;
 use time::{Duration, OffsetDateTime};
@@ -20,6 +20,61 @@ async fn wait_for(flags: &[&str], kind: &str, words: &str) -> Problem {
         found.cloned().ok_or(format!("{problems:#?}"))
     })
     .await
+}
+
+/// Gives `owner` a certificate for 100 days, which the CA in `tls` has signed `days_ago`.
+fn sign_earlier(tls: &str, owner: &str, role: Role, days_ago: i64) {
+    let [cert, key] =
+        ["ca.pem", "ca-key.pem"].map(|name| fs::read_to_string(format!("{tls}/{name}")).unwrap());
+    let subject = Subject {
+        name: owner.to_owned(),
+        role,
+        hosts: Vec::from_iter(owner.strip_prefix("node-").map(str::to_owned)),
+        days: 100,
+    };
+    let signed_at = OffsetDateTime::now_utc() - Duration::days(days_ago);
+    let old = Authority::open(&Pem { cert, key })
+        .unwrap()
+        .sign(&subject, signed_at)
+        .unwrap();
+    fs::write(format!("{tls}/{owner}/cert.pem"), old.cert).unwrap();
+    fs::write(format!("{tls}/{owner}/key.pem"), old.key).unwrap();
+}
+
+#[tokio::test]
+async fn an_expired_certificate_of_the_node_or_of_the_command_is_renewed() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (dir, address) = (scratch.path().display(), free_address());
+    let tls = format!("{dir}/tls");
+    succeeded(redoubt(&["certs", &tls, "--node", "127.0.0.1"]).await);
+    sign_earlier(&tls, "node-127.0.0.1", Role::Node, 200);
+    sign_earlier(&tls, "admin", Role::Admin, 200);
+    let files = |owner: &str| {
+        ["ca", "cert", "key"]
+            .map(|file| format!("--cluster-{file}={tls}/{owner}/{file}.pem"))
+            .join(" ")
+    };
+    let line = format!(
+        "--name n1 --dir {dir}/n1 --listen {address} {}",
+        files("node-127.0.0.1")
+    );
+    let mut node = Process::new("redoubt-journal", &line, scratch.path().join("n1.log"));
+    node.start();
+    let flags = format!("--endpoints={address} {}", files("admin"));
+    let flags = words_of(&flags);
+    for words in [
+        "The certificate of the node",
+        "this command's certificate has expired",
+    ] {
+        let problem = wait_for(&flags, "no_quorum", words).await;
+        assert!(!problem.remedy.contains("Start"), "{problem:?}");
+        let command = problem
+            .quoted("redoubt certs")
+            .replace("NAME", "admin")
+            .replace("DIRECTORY", &tls);
+        succeeded(redoubt(&words_of(&command)[1..]).await);
+    }
+    wait_for(&flags, "no_quorum", "belongs to a cluster").await;
 }
 
 /// The test has its own network with only a loopback interface, and gives that interface an address that counts as exposed.
@@ -67,21 +122,7 @@ async fn open_nodes_get_certificates_and_old_certificates_are_renewed() {
     let flags = [&flags[..], &admin.each_ref().map(String::as_str)].concat();
     wait_until_all_are_well(&flags).await;
 
-    let [cert, key] =
-        ["ca.pem", "ca-key.pem"].map(|name| fs::read_to_string(format!("{dir}/tls/{name}")).unwrap());
-    let subject = Subject {
-        name: "node-10.77.0.1".to_owned(),
-        role: Role::Node,
-        hosts: vec!["10.77.0.1".to_owned()],
-        days: 100,
-    };
-    let signed_at = OffsetDateTime::now_utc() - Duration::days(95);
-    let old = Authority::open(&Pem { cert, key })
-        .unwrap()
-        .sign(&subject, signed_at)
-        .unwrap();
-    fs::write(format!("{dir}/tls/node-10.77.0.1/cert.pem"), old.cert).unwrap();
-    fs::write(format!("{dir}/tls/node-10.77.0.1/key.pem"), old.key).unwrap();
+    sign_earlier(&format!("{dir}/tls"), "node-10.77.0.1", Role::Node, 95);
     run_certs(&wait_for(&flags, "node_certificate", "expires").await).await;
     wait_until_all_are_well(&flags).await;
 }

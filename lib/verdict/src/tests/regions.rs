@@ -92,6 +92,16 @@ fn a_source_without_a_quorum_names_its_mirror_and_then_the_promotion() {
 }
 
 #[test]
+fn one_silent_node_is_no_reason_for_a_promotion() {
+    let verdict = after(|c| {
+        c.pair((Source, 0), (Mirror, 0));
+        (c.leader().role, c.silent) = ("candidate".to_owned(), vec![2]);
+    });
+    assert_eq!(verdict.level, Level::Down);
+    assert!(!format!("{verdict:?}").contains("mirror promote"), "{verdict:?}");
+}
+
+#[test]
 fn a_mirror_needs_a_cell_for_the_master_with_the_sources_server() {
     assert_finds(&[Kind::FewStandbys], "0 of the 1 cells", |c| {
         c.pair((Mirror, 0), (Source, 0));

@@ -57,11 +57,11 @@ impl Alarms {
                 notices.push(tracked.raised.insert(notice(target, &problems)).clone());
             }
         }
-        // Without a quorum, a verdict lacks most other problems, although they may last.
-        let is_blind = self
-            .problems
-            .get(&(NODES.to_owned(), Kind::NoQuorum))
-            .is_some_and(|tracked| tracked.seen_at == now);
+        // Without the leader's answer, a verdict lacks most other problems, although they may last.
+        let is_blind = [Kind::NoQuorum, Kind::LeaderSilent].into_iter().any(|kind| {
+            let tracked = self.problems.get(&(NODES.to_owned(), kind));
+            tracked.is_some_and(|tracked| tracked.seen_at == now)
+        });
         self.problems.retain(|_, tracked| {
             if is_blind && tracked.raised.is_some() {
                 tracked.seen_at = now;
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     /// Runs one round a second. In `history`, `s` is a silent cell, `m` a missing member, `q` a lost quorum, `o` a lost quorum
-    /// of the operators' journal alone, `c` an old cluster, and a dot is no problem.
+    /// of the operators' journal alone, `c` an old cluster, `l` a silent leader, and a dot is no problem.
     fn alarms_of(history: &str, is_acting: bool) -> String {
         let (mut alarms, mut lines) = (Alarms::default(), Vec::new());
         for (second, letter) in (0..).zip(history.chars()) {
@@ -129,6 +129,7 @@ mod tests {
                 ('s', Kind::CellSilent),
                 ('m', Kind::MemberMissing),
                 ('c', Kind::OldCluster),
+                ('l', Kind::LeaderSilent),
                 ('q', Kind::NoQuorum),
                 ('o', Kind::NoQuorum),
             ];
@@ -191,6 +192,12 @@ mod tests {
             alarms_of(&"o".repeat(20), false),
             "10 operator no_quorum Critical Firing"
         );
+    }
+
+    #[test]
+    fn no_alarm_ends_while_the_leader_is_silent() {
+        let alarms = alarms_of(&("s".repeat(12) + &"l".repeat(30)), true);
+        assert!(!alarms.contains("Ended"), "{alarms}");
     }
 
     #[test]

@@ -1,0 +1,65 @@
+//! Names slow disks, and puts them before the problems that they cause.
+
+use crate::{Facts, Kind, Problem};
+use redoubt_client::NodeStatus;
+use redoubt_types::limits::SYNC_TIME_MAX;
+use std::time::Duration;
+
+/// Returns the problem of a disk that has been slow for some seconds. One long sync alone is no problem.
+pub(crate) fn problem(status: &NodeStatus) -> Option<Problem> {
+    let name = &status.identity.name;
+    let message = format!("The disk of node {name} is slow.");
+    (status.disk.condition == "slow").then(|| Problem::new(Kind::Disk, message, remedy(name)))
+}
+
+pub(crate) fn remedy(name: &str) -> String {
+    format!(
+        "Stop the other programs that `pidstat -d 1` shows writing on its host. Or stop {name}, move its `--dir` to a faster disk, and start it."
+    )
+}
+
+/// Whether the node's disk is slow or hangs, so that it can explain another problem.
+pub(crate) fn is_slow(facts: &Facts<'_>, status: &NodeStatus) -> bool {
+    status.disk.condition == "slow" || sync_time(facts, status) >= SYNC_TIME_MAX
+}
+
+/// Whether most nodes that answer have a slow disk.
+pub(crate) fn are_most_slow(facts: &Facts<'_>) -> bool {
+    2 * facts.statuses().filter(|status| is_slow(facts, status)).count() > facts.statuses().count()
+}
+
+fn sync_time(facts: &Facts<'_>, status: &NodeStatus) -> Duration {
+    facts
+        .vitals_of(status)
+        .map_or(Duration::ZERO, |vitals| vitals.sync_time)
+}
+
+/// Returns a text such as ` (a sync takes 1.4 s)`. It is empty for an older node, which reports no time.
+pub(crate) fn sync_note(facts: &Facts<'_>, status: &NodeStatus) -> String {
+    match sync_time(facts, status) {
+        Duration::ZERO => String::new(),
+        time => format!(" (a sync takes {:.1} s)", time.as_secs_f64()),
+    }
+}
+
+/// If most disks are slow, makes them the first cause of a missing quorum or writer, and the first of the other problems.
+pub(crate) fn put_first(facts: &Facts<'_>, problems: &mut [Problem]) {
+    if !are_most_slow(facts) {
+        return;
+    }
+    problems.sort_by_key(|problem| problem.kind != Kind::Disk);
+    let slow = facts.statuses().filter(|status| is_slow(facts, status));
+    let slow = slow.map(|status| format!("{}{}", status.identity.name, sync_note(facts, status)));
+    let slow = Vec::from_iter(slow).join(", ");
+    for problem in problems
+        .iter_mut()
+        .filter(|it| matches!(it.kind, Kind::NoQuorum | Kind::NoWriter))
+    {
+        problem.message = format!("The disks of these nodes are slow: {slow}. {}", problem.message);
+        problem.remedy = format!(
+            "Mend the disks first, because a sync must take less than {SYNC_TIME_MAX:?}. Stop the other programs that `pidstat -d 1` shows \
+             writing on those hosts, or move each node's `--dir` to a faster disk. If the problem lasts, take the next steps. {}",
+            problem.remedy
+        );
+    }
+}

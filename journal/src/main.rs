@@ -146,7 +146,7 @@ fn main() -> ExitCode {
         Ok(given) => given,
         Err(exit) => return exit,
     };
-    let service = Service::start(source);
+    let (service, _log) = (Service::start(source), redoubt_config::LogGuard);
     // The node needs a socket for each peer, tail and append stream, and a file for each editlog that is read.
     let files = raise_open_files().unwrap_or_else(|error| {
         tracing::warn!(%error, "can't raise the limit of open files: the node may accept fewer connections");

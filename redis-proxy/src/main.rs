@@ -13,7 +13,7 @@ fn main() -> ExitCode {
         Ok(parsed) => parsed,
         Err(exit) => return exit,
     };
-    let service = Service::start(source);
+    let (service, _log) = (Service::start(source), redoubt_config::LogGuard);
     match raise_open_files() {
         Ok(files) => fit_to_open_files(&mut arguments.config, files),
         Err(error) => {

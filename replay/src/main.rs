@@ -82,7 +82,7 @@ fn main() -> ExitCode {
         Ok(parsed) => parsed,
         Err(exit) => return exit,
     };
-    let service = Service::start(source);
+    let (service, _log) = (Service::start(source), redoubt_config::LogGuard);
     // The replay needs two sockets for each replica, and more for peers that are not admitted yet.
     if let Err(error) = raise_open_files() {
         tracing::warn!(%error, "can't raise the limit of open files: the replay may accept fewer replicas");

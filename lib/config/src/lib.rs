@@ -28,6 +28,7 @@ mod units;
 mod tests;
 
 pub use keys::Program;
+pub use log::{LogGuard, write_to_log};
 pub use service::{Service, StopSignals, block_on};
 pub use source::Source;
 pub use units::{bytes, duration, duration_shown, milliseconds, seconds, size_shown};

@@ -20,7 +20,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Starts the log. Call it once per process.
+    /// Starts the log. Call it once per process, and hold a [`LogGuard`](crate::LogGuard) until the process ends.
     pub fn start(source: Source) -> Service {
         let directives = source.fixed_filter.clone();
         let filter = log::start(&directives.unwrap_or_else(|| source.level(&source.file).directives()));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The environment variable that names the service manager's socket. It is unset when a person starts the program.
 const SOCKET: &str = "NOTIFY_SOCKET";
-/// How long a send may block if the service manager does not read its socket.
+/// How long a send may block if the service manager does not read its socket. A report of the activity never blocks.
 const SEND_DEADLINE: Duration = Duration::from_secs(1);
 
 /// A state that a program reports to its service manager.
@@ -40,20 +40,23 @@ pub(crate) fn notify(state: ServiceState<'_>) {
     let Some(socket) = std::env::var_os(SOCKET) else {
         return;
     };
-    if let Err(error) = send(&socket, &state.message()) {
+    if let Err(error) = send(&socket, state) {
         tracing::warn!(%error, ?socket, "can't report the state {state:?} to systemd; the program runs on");
     }
 }
 
-/// Sends `message` to `socket`: a path, or `@` and the name of an abstract socket.
-fn send(socket: &OsStr, message: &str) -> io::Result<()> {
+/// Sends `state` to `socket`: a path, or `@` and the name of an abstract socket.
+fn send(socket: &OsStr, state: ServiceState<'_>) -> io::Result<()> {
     let address = match socket.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(socket)?,
     };
     let sender = UnixDatagram::unbound()?;
     sender.set_write_timeout(Some(SEND_DEADLINE))?;
-    sender.send_to_addr(message.as_bytes(), &address).map(drop)
+    sender.set_nonblocking(matches!(state, ServiceState::Doing(_)))?;
+    sender
+        .send_to_addr(state.message().as_bytes(), &address)
+        .map(drop)
 }
 
 #[cfg(test)]
@@ -71,19 +74,31 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let manager = UnixDatagram::bind(&path).unwrap();
-        send(path.as_os_str(), &ServiceState::Ready.message()).unwrap();
+        send(path.as_os_str(), ServiceState::Ready).unwrap();
         assert_eq!(received(&manager), "READY=1");
 
         let name = format!("redoubt-test-{}", std::process::id());
         let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
         let doing = ServiceState::Doing("opens\nits log");
-        send(OsStr::new(&format!("@{name}")), &doing.message()).unwrap();
+        send(OsStr::new(&format!("@{name}")), doing).unwrap();
         assert_eq!(received(&manager), "STATUS=opens its log");
     }
 
     #[test]
     fn a_missing_manager_causes_only_an_error() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(send(dir.path().join("gone").as_os_str(), "READY=1").is_err());
+        assert!(send(dir.path().join("gone").as_os_str(), ServiceState::Ready).is_err());
+    }
+
+    #[test]
+    fn a_manager_that_reads_nothing_does_not_delay_a_report_of_the_activity() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
+        let _manager = UnixDatagram::bind(&path).unwrap();
+        let report = || send(path.as_os_str(), ServiceState::Doing("serves"));
+        while report().is_ok() {}
+        let began = std::time::Instant::now();
+        assert!((0..5).all(|_| report().is_err()));
+        assert!(began.elapsed() < 4 * SEND_DEADLINE);
     }
 }

@@ -25,7 +25,7 @@ pub fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(exit) => return exit,
     };
-    let service = Service::start(source);
+    let (service, _log) = (Service::start(source), redoubt_config::LogGuard);
     if flags.command == Some(Command::ReleaseAddresses) {
         let release = async { Ok(Addresses::release(&Env::real(), &flags.dir).await?) };
         return exit_code(block_on(release));

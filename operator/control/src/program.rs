@@ -21,12 +21,12 @@ pub fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(exit) => return exit,
     };
+    let _log = redoubt_config::LogGuard;
     match redoubt_config::block_on(run_on_this_machine(flags, source)) {
         Ok(code) => code,
         Err(error) => {
             let text = error.to_string();
-            // If stderr is a closed pipe, the error can't be reported anywhere.
-            let _ = writeln!(std::io::stderr(), "error: {}", printable_lines(&text));
+            redoubt_config::write_to_log(format!("error: {}\n", printable_lines(&text)).as_bytes());
             ExitCode::FAILURE
         }
     }

@@ -195,6 +195,9 @@ mod tests {
         let blocked = lock(&output.text);
         for number in 0..1000 {
             queue.push(format!("{number:1023}\n").as_bytes());
+            while lock(&queue.state).writing_since.is_none() {
+                std::thread::yield_now();
+            }
         }
         queue.flush();
         assert!(lock(&queue.state).bytes <= QUEUED_BYTES_MAX);

@@ -11,6 +11,7 @@
 pub mod blocking;
 mod child;
 mod clock;
+mod file_calls;
 pub mod files;
 mod large_files;
 mod movable;
@@ -67,6 +68,9 @@ pub struct Env {
     /// See [`Env::confined_to`].
     own_thread: Option<usize>,
     retries: Arc<retries::Retries>,
+    file_calls: Arc<file_calls::FileCalls>,
+    /// See [`Env::with_limited_cleanups`].
+    limits_cleanups: bool,
     /// If set, [`Env::now`] counts from this moment on tokio's clock.
     tokio_start: Option<tokio::time::Instant>,
 }
@@ -81,6 +85,8 @@ impl Env {
             threads: Arc::default(),
             own_thread: None,
             retries: Arc::default(),
+            file_calls: Arc::default(),
+            limits_cleanups: false,
             tokio_start: None,
         }
     }

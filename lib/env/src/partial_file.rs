@@ -2,10 +2,9 @@
 
 use crate::Env;
 use crate::files::{File, Mode};
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::sync::oneshot;
 
 /// A new file under a temporary name. Dropping it removes the file, unless [`PartialFile::publish`] has renamed it.
 pub struct PartialFile {
@@ -15,7 +14,7 @@ pub struct PartialFile {
 }
 
 impl PartialFile {
-    /// Creates an empty file at the temporary `path`.
+    /// Creates an empty file at the temporary `path`. Blocks.
     ///
     /// # Errors
     /// When the file exists, or can't be created.
@@ -29,27 +28,41 @@ impl PartialFile {
         &*self.file
     }
 
+    /// Writes `bytes` at `pos`. Another thread does that, so the caller's other tasks go on.
+    ///
+    /// # Errors
+    /// When the write fails.
+    pub async fn write_at(&self, bytes: Vec<u8>, pos: u64) -> io::Result<()> {
+        let file = Arc::clone(&self.file);
+        let written = self.env.on_file_thread(&self.path, move |_, _| {
+            file.write_at(&[IoSlice::new(&bytes)], pos)
+        });
+        written.await
+    }
+
     /// Syncs the file, and durably renames it to `path` in the same directory. Another thread does that, so the caller's other tasks go on.
     ///
     /// # Errors
     /// When a step fails. The file may then have its new name, although that name is not durable.
     pub async fn publish(&self, path: &Path) -> io::Result<()> {
-        let (files, file) = (Arc::clone(self.env.files()), Arc::clone(&self.file));
-        let (from, to) = (self.path.clone(), path.to_owned());
-        let sync = move || {
+        let (file, to) = (Arc::clone(&self.file), path.to_owned());
+        let published = self.env.on_file_thread(&self.path, move |env, from| {
             file.sync_data()?;
-            files.rename(&from, &to)?;
-            files.sync_dir(to.parent().unwrap_or(&to))
-        };
-        let (done, synced) = oneshot::channel();
-        self.env.spawn_thread("aside", move || drop(done.send(sync())))?;
-        synced.await.map_err(io::Error::other)?
+            env.files().rename(from, &to)?;
+            env.files().sync_dir(to.parent().unwrap_or(&to))
+        });
+        published.await
     }
 }
 
 impl Drop for PartialFile {
     fn drop(&mut self) {
-        let _absent = self.env.files().remove_large(&self.path);
+        let (path, file) = (self.path.clone(), Arc::clone(&self.file));
+        self.env.clean_up(move |env| {
+            let _absent = env.files().remove_large(&path);
+            // Closing a file can hang too.
+            drop(file);
+        });
     }
 }
 
@@ -67,7 +80,7 @@ mod tests {
 
         let part = create().unwrap();
         assert!(create().is_err(), "two writers never share a file");
-        part.file().write_at(&[io::IoSlice::new(b"data")], 0).unwrap();
+        part.write_at(b"data".to_vec(), 0).await.unwrap();
         part.publish(&dir.path().join("a.rdb")).await.unwrap();
         drop(part);
         assert_eq!(names(), ["a.rdb"]);

@@ -31,7 +31,7 @@ fn main() -> ExitCode {
 }
 
 async fn run(mut arguments: Arguments, service: Service) -> Result<(), Box<dyn std::error::Error>> {
-    let env = Env::real();
+    let env = Env::real().with_limited_cleanups();
     let (reloads, _reloading) = service.reload_at_hangup(&env)?;
     let tls = &arguments.config.cluster_tls;
     let env = tls.reloadable_towards_nodes(&env, &reloads);

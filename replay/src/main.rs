@@ -99,7 +99,7 @@ fn main() -> ExitCode {
 /// Runs until SIGTERM or SIGINT. The connections to the replicas are then closed. Each replica can later resume from its own offset.
 async fn run_until_signal(flags: Flags, service: Service) -> Result<(), Box<dyn std::error::Error>> {
     let signals = StopSignals::listen()?;
-    let env = Env::real();
+    let env = Env::real().with_limited_cleanups();
     let (reloads, _reloading) = service.reload_at_hangup(&env)?;
     tokio::select! {
         biased;

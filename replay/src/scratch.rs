@@ -14,7 +14,7 @@ pub(crate) mod memory;
 
 pub(crate) use content::{RdbContent, difference, uncompared_warning};
 pub(crate) use digests::difference_by_server;
-pub(crate) use directory::{WorkDir, remove_orphans};
+pub(crate) use directory::WorkDir;
 pub(crate) use files::{differing_keys, set_stream_db};
 pub(crate) use fingerprint::Fingerprint;
 pub(crate) use loaded::LoadedRdb;
@@ -29,7 +29,7 @@ use crate::source::{HistoryError, StreamPosition};
 use configuration::MasterConfiguration;
 use content::ContentError;
 use redoubt_client::{Client, Description};
-use redoubt_env::files::write_private;
+use redoubt_env::files::{read_small, write_private};
 use redoubt_env::net::UNIX;
 use redoubt_env::{Child, Env, planted};
 use redoubt_rdb::Summary;
@@ -176,21 +176,52 @@ impl ServerProgram {
     }
 }
 
+/// Runs `work` on another thread, so that a directory that hangs does not stop the replicas' links. The wait has a limit, so that the
+/// compaction fails and another replay gets the turn.
+async fn in_directory<T: Send + 'static>(
+    env: &Env,
+    config: &ScratchConfig,
+    work: impl FnOnce(&Env, &Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, ScratchError> {
+    let done = env
+        .timeout(SCRATCH_START_DEADLINE, env.on_file_thread(&config.dir, work))
+        .await;
+    let dir = config.dir.clone();
+    done.map_err(io::Error::other)
+        .flatten()
+        .map_err(|source| ScratchError::Directory { dir, source })
+}
+
 /// Checks that the disk of the scratch servers is not full. The size of the next RDB is unknown.
-pub(crate) fn check_space(env: &Env, config: &ScratchConfig) -> Result<(), ScratchError> {
-    match env.files().volume(&config.dir) {
+pub(crate) async fn check_space(env: &Env, config: &ScratchConfig) -> Result<(), ScratchError> {
+    match in_directory(env, config, |env, dir| Ok(env.files().volume(dir).ok())).await? {
         // Some file systems report no size at all.
-        Ok(volume) if volume.total > 0 && volume.free < SCRATCH_FREE_BYTES_MIN => {
+        Some(volume) if volume.total > 0 && volume.free < SCRATCH_FREE_BYTES_MIN => {
             Err(ScratchError::Full(config.dir.clone()))
         }
         _ => Ok(()),
     }
 }
 
+/// Returns the state of the scratch servers' files.
+pub(crate) async fn read_fingerprint(env: &Env, config: &ScratchConfig) -> Result<Fingerprint, ScratchError> {
+    let owned = config.clone();
+    in_directory(env, config, move |_, _| Ok(Fingerprint::of(&owned))).await
+}
+
+/// Removes the servers and directories that a killed process has left.
+pub(crate) async fn clear_directory(env: &Env, config: &ScratchConfig) {
+    let cleared = in_directory(env, config, |env, dir| {
+        directory::remove_orphans(env, dir);
+        Ok(())
+    });
+    // The next use of the directory reports a failure.
+    drop(cleared.await);
+}
+
 /// Creates a new directory for a scratch server, or for a live server's RDB.
-pub(crate) fn work_dir(env: &Env, config: &ScratchConfig) -> Result<WorkDir, ScratchError> {
-    let dir = config.dir.clone();
-    WorkDir::create(env, &dir).map_err(|source| ScratchError::Directory { dir, source })
+pub(crate) async fn work_dir(env: &Env, config: &ScratchConfig) -> Result<WorkDir, ScratchError> {
+    in_directory(env, config, WorkDir::create).await
 }
 
 /// A scratch server's process. Dropping it kills the server and removes the directory.
@@ -202,19 +233,24 @@ struct Process {
 }
 
 impl Process {
-    fn spawn(
+    async fn spawn(
         env: &Env,
         config: &ScratchConfig,
         databases: u64,
         renames: &Lines,
         (rdb, arguments): (Option<&Path>, &[&str]),
     ) -> Result<Self, ScratchError> {
-        let dir = work_dir(env, config)?;
-        let linked = rdb.map_or(Ok(()), |rdb| std::fs::hard_link(rdb, dir.path.join(RDB)));
         // Every user of the host could read a new name among the arguments.
         let file = (!renames.is_empty()).then_some(LINES);
-        let write = |file| write_private(&dir.path.join(file), renames.to_string().as_bytes());
-        let written = linked.and_then(|()| file.map_or(Ok(()), write));
+        let (rdb, lines) = (rdb.map(Path::to_owned), renames.to_string());
+        let prepared = in_directory(env, config, move |env, parent| {
+            let dir = WorkDir::create(env, parent)?;
+            let linked = rdb.map_or(Ok(()), |rdb| std::fs::hard_link(rdb, dir.path.join(RDB)));
+            let write = |file: &str| write_private(&dir.path.join(file), lines.as_bytes());
+            let written = linked.and_then(|()| file.map_or(Ok(()), write));
+            Ok((dir, written))
+        });
+        let (dir, written) = prepared.await?;
         let mut command = command(config, &dir.path, file, databases);
         command.args(arguments);
         let started = written.and_then(|()| Child::start(command));
@@ -238,7 +274,7 @@ impl Process {
         let address = format!("{UNIX}/proc/{pid}/cwd/{SOCKET}");
         loop {
             if self.child.has_ended() {
-                let log = last_line(&env, &self.dir.path.join(LOG));
+                let log = last_line(&env, &self.dir.path.join(LOG)).await;
                 let program = config.server.clone();
                 return Err(ScratchError::Ended { program, log });
             }
@@ -318,7 +354,7 @@ impl Scratch {
         databases: u64,
         renames: &Lines,
     ) -> Result<(Self, ServerProgram), ScratchError> {
-        let mut process = Process::spawn(env, config, databases, renames, (None, &[]))?;
+        let mut process = Process::spawn(env, config, databases, renames, (None, &[])).await?;
         let mut server = process.wait_for_connection(config).await?;
         let (identity, modules) = server.identity().await?;
         let program = ServerProgram {
@@ -347,7 +383,7 @@ impl Scratch {
         rdb: Option<&Path>,
         arguments: &[&str],
     ) -> Result<Self, ScratchError> {
-        let mut process = Process::spawn(env, config, DATABASES, &Lines::default(), (rdb, arguments))?;
+        let mut process = Process::spawn(env, config, DATABASES, &Lines::default(), (rdb, arguments)).await?;
         let until = env.now().plus(SCRATCH_SAVE_DEADLINE);
         loop {
             let mut server = process.wait_for_connection(config).await?;
@@ -494,9 +530,10 @@ fn absolute_path(path: &Path) -> PathBuf {
 }
 
 /// Returns the line of the server's log that refuses an RDB, or else the last line.
-fn last_line(env: &Env, log: &Path) -> String {
+async fn last_line(env: &Env, log: &Path) -> String {
     const LOG_BYTES_MAX: usize = 1024 * 1024;
-    let log = redoubt_env::files::read_small(env.files().as_ref(), log, LOG_BYTES_MAX).unwrap_or_default();
+    let read = env.on_optional_file(log, |env, log| read_small(&**env.files(), log, LOG_BYTES_MAX));
+    let log = read.await.unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
     let refusal = log.lines().find(|line| line.contains("error in RDB"));
     refusal

@@ -75,7 +75,10 @@ where
     M: Fn(String, String) -> A + Send + Sync + 'static,
     A: Future<Output = Option<JsonResponse>> + Send + 'static,
 {
-    let token = port.token_file.map(|file| Arc::new(Token::new(env, file)));
+    let token = match port.token_file {
+        Some(file) => Some(Arc::new(Token::new(env, file).await)),
+        None => None,
+    };
     if let Some(token) = token.clone() {
         port.ports
             .reloads
@@ -168,7 +171,6 @@ where
     async fn respond(&self, request: &Request<Incoming>) -> Response<String> {
         let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
         let is_get_or_head = matches!(*request.method(), Method::GET | Method::HEAD);
-        let is_refused = |token: &Token| !token.admits(request.headers());
         if path != "/metrics" {
             if is_get_or_head
                 && let Some(extra) = (self.extra_routes)(path.to_owned(), query.to_owned()).await
@@ -181,7 +183,9 @@ where
         } else if !is_get_or_head {
             let header = (ALLOW, "GET, HEAD");
             response(StatusCode::METHOD_NOT_ALLOWED, header, String::new())
-        } else if self.token.as_deref().is_some_and(is_refused) {
+        } else if let Some(token) = &self.token
+            && !token.admits(request.headers()).await
+        {
             let header = (WWW_AUTHENTICATE, "Bearer");
             response(StatusCode::UNAUTHORIZED, header, String::new())
         } else {

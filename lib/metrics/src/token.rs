@@ -19,27 +19,31 @@ pub(crate) struct Token {
 }
 
 impl Token {
-    pub(crate) fn new(env: &Env, file: PathBuf) -> Self {
+    pub(crate) async fn new(env: &Env, file: PathBuf) -> Self {
         let token = Token {
             env: env.clone(),
             file,
             current: Mutex::default(),
             log: PacedLog::new(env),
         };
-        token.refresh();
+        token.refresh().await;
         token
     }
 
+    /// Blocks on the disk.
     pub(crate) fn read_again(&self) -> io::Result<()> {
-        let token = read_password(self.env.files().as_ref(), &self.file)
-            .map_err(|e| io::Error::other(format!("{}: {e}", self.file.display())))?;
+        self.accept(read_password(self.env.files().as_ref(), &self.file))
+    }
+
+    fn accept(&self, read: io::Result<String>) -> io::Result<()> {
+        let token = read.map_err(|e| io::Error::other(format!("{}: {e}", self.file.display())))?;
         *lock(&self.current) = Some(token);
         Ok(())
     }
 
     /// Whether a request carries the token. Reads the token file again first, so a new token takes effect without a signal to reload.
-    pub(crate) fn admits(&self, headers: &HeaderMap) -> bool {
-        self.refresh();
+    pub(crate) async fn admits(&self, headers: &HeaderMap) -> bool {
+        self.refresh().await;
         let presented = headers
             .get(AUTHORIZATION)
             .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
@@ -51,8 +55,9 @@ impl Token {
         })
     }
 
-    fn refresh(&self) {
-        if let Err(error) = self.read_again() {
+    async fn refresh(&self) {
+        let read = self.env.read_password_again(&self.file).await;
+        if let Err(error) = self.accept(read) {
             self.log.warn(match *lock(&self.current) {
                 Some(_) => format!(
                     "the metrics token file can't be read again, so the previous token stays valid: {error}"

@@ -5,12 +5,16 @@
 //! that process ends. So if a new process can lock the file, the recorded proxy has ended, and no client is served under its epoch any
 //! more. This reasoning does not hold for a copy of the file, or for a record from before the machine's last boot. The new process ignores
 //! both.
+//!
+//! The proxy can do without the file, so other threads make all calls, and no takeover waits for a write. An outdated record is harmless. The
+//! journal refuses the release of an earlier epoch, and a record that lacks `served` only makes the next writer wait longer for its clock.
 
-use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Mode, read_small};
+use redoubt_env::{Env, Task};
 use redoubt_types::{Epoch, HolderId, JournalName};
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
 const FILE: &str = ".redoubt-proxy-lease";
 /// The largest size of the file.
@@ -27,8 +31,65 @@ pub(super) struct PreviousEpoch {
     pub(super) served: bool,
 }
 
-/// The locked file.
-pub(super) struct EpochFile {
+/// Records this process's epochs, if it can lock the file.
+pub(super) struct EpochRecorder {
+    env: Env,
+    path: PathBuf,
+    file: Arc<OnceLock<EpochFile>>,
+    _writing: Option<Task<()>>,
+}
+
+impl EpochRecorder {
+    pub(super) fn new(env: &Env, dir: &Path, journal: &JournalName) -> Self {
+        EpochRecorder {
+            env: env.clone(),
+            path: path_in(dir, journal),
+            file: Arc::default(),
+            _writing: None,
+        }
+    }
+
+    /// Locks the file, and returns the epoch of a previous process that has certainly died. It waits for a second at most. A later lock
+    /// still serves [`EpochRecorder::write`].
+    pub(super) async fn open(&self) -> Option<PreviousEpoch> {
+        let slot = Arc::clone(&self.file);
+        let opened = self.env.on_optional_file(&self.path, move |env, path| {
+            let Some((file, previous)) = EpochFile::open(env, path) else {
+                return Ok(None);
+            };
+            slot.get_or_init(|| file);
+            Ok(previous)
+        });
+        opened.await.unwrap_or_else(|error| {
+            tracing::warn!(
+                "can't open {}, so the lease of a previous proxy process must expire: {error}",
+                self.path.display()
+            );
+            None
+        })
+    }
+
+    /// Begins to write `record`.
+    pub(super) fn write(&mut self, record: PreviousEpoch) {
+        let slot = Arc::clone(&self.file);
+        self._writing = Some(self.env.write_in_background(&self.path, move |_, _| {
+            if let Some(file) = slot.get() {
+                file.write(record);
+            }
+        }));
+    }
+}
+
+/// Cells of different journals may share the directory.
+fn path_in(dir: &Path, journal: &JournalName) -> PathBuf {
+    match journal.is_default() {
+        true => dir.join(FILE),
+        false => dir.join(format!("{FILE}.{journal}")),
+    }
+}
+
+/// The locked file. Its calls block.
+struct EpochFile {
     env: Env,
     path: PathBuf,
     /// Identifies the file and the machine's boot.
@@ -42,21 +103,12 @@ fn read(env: &Env, path: &Path) -> Option<String> {
 }
 
 impl EpochFile {
-    /// Locks the file in `dir`. Also returns the epoch of the previous process, if that process has certainly died. Returns `None` when the
-    /// file can't be locked, because another proxy uses it or this proxy may not write to `dir`.
-    pub(super) fn open(
-        env: &Env,
-        dir: &Path,
-        journal: &JournalName,
-    ) -> Option<(EpochFile, Option<PreviousEpoch>)> {
-        // Cells of different journals may share the directory.
-        let path = match journal.is_default() {
-            true => dir.join(FILE),
-            false => dir.join(format!("{FILE}.{journal}")),
-        };
-        let (lock, [device, number]) = env.files().lock_file(&path).ok()?;
+    /// Locks the file. Also returns the epoch of the previous process, if that process has certainly died. Returns `None` when the
+    /// file can't be locked, because another proxy uses it or this proxy may not write to its directory.
+    fn open(env: &Env, path: &Path) -> Option<(EpochFile, Option<PreviousEpoch>)> {
+        let (lock, [device, number]) = env.files().lock_file(path).ok()?;
         let file_identity = format!("{} {device}:{number}", read(env, Path::new(BOOT_ID))?.trim());
-        let previous = read(env, &path).and_then(|text| {
+        let previous = read(env, path).and_then(|text| {
             let mut words = text.strip_prefix(&file_identity)?.split_whitespace();
             Some(PreviousEpoch {
                 epoch: Epoch::new(words.next()?.parse().ok()?)?,
@@ -66,7 +118,7 @@ impl EpochFile {
         });
         let epoch_file = EpochFile {
             env: env.clone(),
-            path,
+            path: path.to_owned(),
             file_identity,
             _lock: lock,
         };
@@ -75,7 +127,7 @@ impl EpochFile {
 
     /// Records this process's epoch. The record is not synced to disk. Only a crash of the machine could lose it, and a record from before
     /// the last boot is ignored anyway.
-    pub(super) fn write(&self, record: PreviousEpoch) {
+    fn write(&self, record: PreviousEpoch) {
         let state = if record.served { "served" } else { "granted" };
         let text = format!(
             "{} {} {} {state}\n",
@@ -101,17 +153,18 @@ mod tests {
     fn h18_only_a_dead_process_leaves_an_epoch_to_release() {
         let (env, dir) = (Env::real(), tempfile::tempdir().unwrap());
         let journal = JournalName::default();
+        let open = |dir: &Path, journal: &JournalName| EpochFile::open(&env, &path_in(dir, journal));
         let record = PreviousEpoch {
             epoch: Epoch::new(7).unwrap(),
             holder: HolderId::new(9).unwrap(),
             served: true,
         };
-        let (epoch_file, previous) = EpochFile::open(&env, dir.path(), &journal).unwrap();
+        let (epoch_file, previous) = open(dir.path(), &journal).unwrap();
         assert_eq!(previous, None);
         epoch_file.write(record);
-        assert!(EpochFile::open(&env, dir.path(), &journal).is_none(), "it lives");
+        assert!(open(dir.path(), &journal).is_none(), "it lives");
         let other = JournalName::parse("orders").unwrap();
-        assert_eq!(EpochFile::open(&env, dir.path(), &other).unwrap().1, None);
+        assert_eq!(open(dir.path(), &other).unwrap().1, None);
         // A copy of the file is not locked, but that does not prove that the process has died.
         let copy = tempfile::tempdir().unwrap();
         let copied_file = env
@@ -120,15 +173,15 @@ mod tests {
             .unwrap();
         let text = read(&env, &dir.path().join(FILE)).unwrap();
         copied_file.write_at(&[IoSlice::new(text.as_bytes())], 0).unwrap();
-        assert_eq!(EpochFile::open(&env, copy.path(), &journal).unwrap().1, None);
+        assert_eq!(open(copy.path(), &journal).unwrap().1, None);
         drop(epoch_file);
-        let (mut epoch_file, previous) = EpochFile::open(&env, dir.path(), &journal).unwrap();
+        let (mut epoch_file, previous) = open(dir.path(), &journal).unwrap();
         assert_eq!(previous, Some(record));
         epoch_file.file_identity = epoch_file.file_identity.replacen('-', "0", 1);
         epoch_file.write(record);
         drop(epoch_file);
         assert_eq!(
-            EpochFile::open(&env, dir.path(), &journal).unwrap().1,
+            open(dir.path(), &journal).unwrap().1,
             None,
             "the machine was started since"
         );

@@ -1,6 +1,6 @@
 //! Keeps the lease of the epoch that this cell was granted: starts its renewals, records it for the next process, and releases it.
 
-use super::epoch_file::{EpochFile, PreviousEpoch};
+use super::epoch_file::{EpochRecorder, PreviousEpoch};
 use crate::session::append::lease::LeaseTerms;
 use crate::session::append::renewal::LeaseKeeper;
 use crate::session::context::CellContext;
@@ -17,7 +17,7 @@ pub(super) struct CellLease {
     /// Renews the lease from the grant of an epoch until the session begins.
     pub(super) keeper: Option<LeaseKeeper>,
     /// The file that records the epoch for the next process.
-    epoch_file: Option<EpochFile>,
+    epoch_file: EpochRecorder,
     /// Whether clients were served under the last epoch.
     served: bool,
     /// The last epoch that was granted.
@@ -28,10 +28,11 @@ pub(super) struct CellLease {
 
 impl CellLease {
     pub(super) fn new(context: Arc<CellContext>) -> Self {
+        let epoch_file = EpochRecorder::new(&context.env, &context.config.aside_dir, &context.config.journal);
         CellLease {
             context,
             keeper: None,
-            epoch_file: None,
+            epoch_file,
             served: false,
             epoch: None,
             predecessor: None,
@@ -59,11 +60,7 @@ impl CellLease {
 
     /// Releases the lease of the previous proxy process on this machine, if that process died while it held a lease.
     pub(super) async fn release_predecessors(&mut self) {
-        let (env, config) = (&self.context.env, &self.context.config);
-        let Some((epoch_file, previous)) = EpochFile::open(env, &config.aside_dir, &config.journal) else {
-            return;
-        };
-        self.epoch_file = Some(epoch_file);
+        let (env, previous) = (&self.context.env, self.epoch_file.open().await);
         self.predecessor = previous.map(|previous| (previous, previous.served.then(|| env.wall())));
         self.release_pending_predecessor().await;
     }
@@ -105,9 +102,9 @@ impl CellLease {
     /// Records the epoch for the next process on this machine. `served` says whether clients were served under that epoch.
     pub(super) fn write_epoch_file(&mut self, served: bool) {
         self.served = served;
-        if let (Some(epoch_file), Some(epoch)) = (&self.epoch_file, self.epoch) {
+        if let Some(epoch) = self.epoch {
             let holder = self.context.holder;
-            epoch_file.write(PreviousEpoch {
+            self.epoch_file.write(PreviousEpoch {
                 epoch,
                 holder,
                 served,

@@ -6,6 +6,8 @@
 //!
 //! The dataset is not saved if the journal lacks only commands that every master writes by itself, such as PING. That is the case after
 //! each handover. It is always saved while a replay reports a write that the stream does not reproduce (H36).
+//!
+//! Other threads make the file calls. While they hang, the server stays a master, so the cell is unfit and renews no lease.
 
 use crate::cell::server_state::{LastWriter, ServerState};
 use crate::session::capture::link::{Link, Target};
@@ -45,7 +47,7 @@ pub(super) async fn save_if_diverged(
     context: &CellContext,
     state: &ServerState,
 ) -> Result<Option<(PathBuf, u64)>, NotSaved> {
-    let (files, dir) = (context.env.files(), &context.config.aside_dir);
+    let dir = &context.config.aside_dir;
     let (run_id, offset) = (state.server.run_id, state.replication.offset);
     let (replication, mut is_known) = (&state.replication, false);
     let (journal, findings) = tokio::join!(
@@ -82,9 +84,15 @@ pub(super) async fn save_if_diverged(
     let ancestor = ancestor.map_or(String::new(), |(replid, end)| replid.as_ancestor_in_name(end));
     let name = format!("aside-{offset}-{}{ancestor}.rdb", &run_id.to_string()[..8]);
     let path = dir.join(name);
-    if files.open(&path, Mode::Read).is_ok() {
-        // An earlier attempt has saved the file. It may have stopped right after the rename, so sync the directory.
-        files.sync_dir(dir).map_err(|e| not_saved(e.to_string()))?;
+    let saved_path = path.clone();
+    let is_saved = context.env.on_file_thread(dir, move |env, dir| {
+        match env.files().open(&saved_path, Mode::Read) {
+            // An earlier attempt has saved the file. It may have stopped right after the rename, so sync the directory.
+            Ok(_) => env.files().sync_dir(dir).map(|()| true),
+            Err(_) => Ok(false),
+        }
+    });
+    if is_saved.await.map_err(|e| not_saved(e.to_string()))? {
         return Ok(Some((path, extra_bytes)));
     }
     redoubt_env::simulation::reached("a former master is saved");
@@ -96,11 +104,14 @@ pub(super) async fn save_if_diverged(
 /// Writes the dataset to a temporary file, and durably renames that file to `path`.
 async fn save(context: &CellContext, run_id: RunId, path: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
     let (env, part) = (&context.env, path.with_extension("part"));
-    let _absent = env.files().remove(&part);
     // Create the file first, so that the server does not fork for nothing.
-    let part = PartialFile::create(env, part)?;
+    let created = env.on_file_thread(&part, |env, part| {
+        let _absent = env.files().remove(part);
+        PartialFile::create(env, part.to_owned())
+    });
+    let part = created.await?;
     let snapshot = Snapshot::request(env, &context.upstream, run_id).await?;
-    snapshot.write_to(part.file(), |_| {}).await?;
+    snapshot.save_to(&part).await?;
     Ok(part.publish(path).await?)
 }
 

@@ -12,8 +12,8 @@ use super::pair::{AskedWitness, NoPair, Pair};
 use crate::config::{COMMIT_DEADLINE, COMPACTION_CONFIRM_DEADLINE, CompactionConfig};
 use crate::master::Shared;
 use crate::scratch::{
-    OnFailure, RdbContent, Scratch, ServerProgram, check_position, difference, difference_by_server,
-    remove_orphans, uncompared_warning, work_dir,
+    OnFailure, RdbContent, Scratch, ServerProgram, check_position, clear_directory, difference,
+    difference_by_server, uncompared_warning, work_dir,
 };
 use crate::source::position_after_tail;
 use redoubt_client::Description;
@@ -70,7 +70,7 @@ impl<'a> Compaction<'a> {
     /// Builds a new base, uploads it and commits it. Also returns the cost.
     pub(super) async fn run(self) -> Result<(Base, Cost), CompactionError> {
         let compactor = self.compactor;
-        remove_orphans(&self.shared.env, &self.config.scratch.dir);
+        clear_directory(&self.shared.env, &self.config.scratch).await;
         let journal = compactor.describe().await?;
         compactor.change_findings(|findings| findings.forget_outdated(&journal));
         // Another attempt would only make the master fork, which has the only copy of a write.
@@ -218,9 +218,10 @@ impl<'a> Compaction<'a> {
                 (read, Some(pair.dir), Some(pair.witness))
             }
             None => {
-                let dir =
-                    (stores_live_rdb || had_unknown_type).then(|| work_dir(&shared.env, &config.scratch));
-                let dir = dir.transpose()?;
+                let dir = match stores_live_rdb || had_unknown_type {
+                    true => Some(work_dir(&shared.env, &config.scratch).await?),
+                    false => None,
+                };
                 let path = dir.as_ref().map(|dir| dir.path.join(LIVE_RDB));
                 let read = self.read_live_server(&journal, &program, path.as_deref()).await?;
                 (read, dir, None)

@@ -10,6 +10,7 @@ use super::servers::servers;
 use crate::config::{COMPARE_MASTER_EVERY, CompactionConfig, Options};
 use crate::master::Shared;
 use crate::scratch::{RdbContent, ScratchError};
+use redoubt_env::Task;
 use redoubt_env::blocking::lock;
 use redoubt_env::files::{Mode, read_small, remove_if_present};
 use redoubt_types::warning::with_remedy;
@@ -45,6 +46,8 @@ pub(super) struct Compactor {
     aside_dir: Option<PathBuf>,
     /// The content of that file, if it exists.
     stored_fault: Mutex<Option<String>>,
+    /// The last write of that file.
+    storing: Mutex<Option<Task<()>>>,
     standby: Mutex<Standby>,
     findings: Mutex<Findings>,
 }
@@ -64,6 +67,7 @@ impl Compactor {
             turn: tokio::sync::Mutex::default(),
             aside_dir: options.aside_dir.clone(),
             stored_fault: Mutex::default(),
+            storing: Mutex::default(),
             standby: Mutex::default(),
             findings: Mutex::default(),
         }
@@ -168,11 +172,13 @@ impl Compactor {
     }
 
     /// Continues with the finding that an earlier process had when it ended. The master is then compared at once.
-    pub(super) fn load_fault(&self) {
-        let read = |path: PathBuf| read_small(&**self.shared.env.files(), &path, ADDRESS_BYTES_MAX).ok();
-        let Some(address) = self.fault_file().and_then(read) else {
-            return;
-        };
+    pub(super) async fn load_fault(&self) {
+        let Some(path) = self.fault_file() else { return };
+        let env = &self.shared.env;
+        let read = env.on_optional_file(&path, |env, path| {
+            read_small(&**env.files(), path, ADDRESS_BYTES_MAX)
+        });
+        let Ok(address) = read.await else { return };
         let address = String::from_utf8_lossy(&address).into_owned();
         *lock(&self.stored_fault) = Some(address.clone());
         if !address.is_empty() {
@@ -183,28 +189,30 @@ impl Compactor {
         self.change_findings(|findings| findings.needs_comparison = true);
     }
 
-    /// Brings the file up to date.
+    /// Begins to bring the file up to date.
     pub(super) fn store_fault(&self) {
-        let (Some(path), files) = (self.fault_file(), self.shared.env.files()) else {
-            return;
-        };
+        let Some(path) = self.fault_file() else { return };
         let (findings, master) = (self.findings(), self.shared.registry().differing_master.clone());
         let fault = master.or((findings.has_fault() || findings.needs_comparison).then(String::new));
         if std::mem::replace(&mut *lock(&self.stored_fault), fault.clone()) == fault {
             return;
         }
-        let stored = remove_if_present(&**files, &path).and_then(|()| match fault {
-            Some(address) => files
-                .open(&path, Mode::CreateNew)?
-                .write_at(&[IoSlice::new(address.as_bytes())], 0)
-                .map(drop),
-            None => Ok(()),
+        let storing = self.shared.env.write_in_background(&path, move |env, path| {
+            let files = env.files();
+            let stored = remove_if_present(&**files, path).and_then(|()| match fault {
+                Some(address) => files
+                    .open(path, Mode::CreateNew)?
+                    .write_at(&[IoSlice::new(address.as_bytes())], 0)
+                    .map(drop),
+                None => Ok(()),
+            });
+            if let Err(error) = stored {
+                tracing::warn!(
+                    "can't update {}, so a restart may hide a finding until the next comparison: {error}",
+                    path.display()
+                );
+            }
         });
-        if let Err(error) = stored {
-            tracing::warn!(
-                "can't update {}, so a restart may hide a finding until the next comparison: {error}",
-                path.display()
-            );
-        }
+        *lock(&self.storing) = Some(storing);
     }
 }

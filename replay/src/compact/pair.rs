@@ -225,7 +225,9 @@ impl Compactor {
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<Pair<'_>, NoPair> {
         let (shared, env) = (&self.shared, &self.shared.env);
-        let dir = work_dir(env, &self.config.scratch).map_err(CompactionError::from)?;
+        let dir = work_dir(env, &self.config.scratch)
+            .await
+            .map_err(CompactionError::from)?;
         let (id, step) = (env.random_nonzero(), Step::Prepare);
         let mut request = OpenRequest {
             notes: &self.notes,

@@ -14,7 +14,7 @@ use super::servers::servers;
 use super::{trial, witness};
 use crate::config::{CompactionConfig, Options};
 use crate::master::Shared;
-use crate::scratch::remove_orphans;
+use crate::scratch::clear_directory;
 use redoubt_client::CompactionReport;
 use redoubt_env::Task;
 use redoubt_types::HolderId;
@@ -57,7 +57,7 @@ pub(crate) async fn run_compactions(
     options: Options,
 ) {
     let env = &shared.env;
-    remove_orphans(env, &config.scratch.dir);
+    clear_directory(env, &config.scratch).await;
     let Some(holder) = HolderId::new(env.random_nonzero()) else {
         return;
     };

@@ -15,7 +15,7 @@ use crate::config::{
     TRIAL_SETTLE, TRIAL_TICK, TRIAL_UNREACHABLE_FOR,
 };
 use crate::master::Shared;
-use crate::scratch::{Fingerprint, ServerProgram, check_space};
+use crate::scratch::{Fingerprint, ServerProgram, check_space, read_fingerprint};
 use redoubt_client::{Description, Upstream};
 use redoubt_types::BootTime;
 use redoubt_types::limits::RPC_DEADLINE;
@@ -148,16 +148,16 @@ impl Trial {
 
     async fn try_scratch_server(&mut self) -> Result<(), CompactionError> {
         let (env, config) = (&self.shared.env, &self.config.scratch);
-        self.program
-            .take_if(|(files, _)| *files != Fingerprint::of(config));
+        let current = read_fingerprint(env, config).await?;
+        self.program.take_if(|(files, _)| *files != current);
         let (_, program) = match &mut self.program {
             Some(known) => known,
             none => {
                 let program = ServerProgram::probe(env, config).await?;
-                none.insert((Fingerprint::of(config), program))
+                none.insert((read_fingerprint(env, config).await?, program))
             }
         };
-        check_space(env, config)?;
+        check_space(env, config).await?;
         match &self.journal {
             Some((_, journal)) => Ok(program.check_fits(journal)?),
             None => Ok(()),
@@ -227,7 +227,7 @@ impl Trial {
         let env = env_towards(shared, &self.config, server)?;
         let mut tried = try_login(&env, &server.address, auth_for(shared, server), !is_proven).await;
         if matches!(&tried, Err(LiveError::Refused(why)) if why.starts_with("WRONGPASS"))
-            && shared.read_login_again()
+            && shared.read_login_again().await
         {
             tried = try_login(&env, &server.address, auth_for(shared, server), !is_proven).await;
         }

@@ -177,7 +177,7 @@ async fn link(
         }
     };
     if let Some(password) = &shared.password
-        && !password.admits(&shared.env, &handshake)
+        && !password.admits(&shared.env, &handshake).await
     {
         let why = "the replay's password is missing or wrong: set masterauth to the password in the replay's --listen-password-file";
         let remedy = "Run `CONFIG SET masterauth PASSWORD` on that replica, with the password in the `listen-password-file` of \

@@ -40,9 +40,14 @@ impl PortPassword {
     }
 
     /// Whether the replica has sent the password.
-    pub(super) fn admits(&self, env: &Env, handshake: &MasterHandshake) -> bool {
-        let read_current = || read_password(&**env.files(), self.file.as_ref()?).ok();
-        handshake.has_shown(&self.loaded.borrow())
-            || read_current().is_some_and(|new| handshake.has_shown(&new))
+    pub(super) async fn admits(&self, env: &Env, handshake: &MasterHandshake) -> bool {
+        let is_loaded = handshake.has_shown(&self.loaded.borrow());
+        match &self.file {
+            Some(file) if !is_loaded => {
+                let current = env.read_password_again(file).await;
+                current.is_ok_and(|new| handshake.has_shown(&new))
+            }
+            _ => is_loaded,
+        }
     }
 }

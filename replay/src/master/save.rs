@@ -7,6 +7,8 @@
 //! full sync may begin.
 //!
 //! The file's name ends with the replica's position. So no position is saved twice, even after a restart of the replay.
+//!
+//! Other threads make the file calls. While they hang, only the replicas that may need a save wait.
 
 use crate::config::{
     HANDSHAKE_DEADLINE, LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, Options, SAVE_PAUSE, SERVER_DEADLINE,
@@ -14,7 +16,6 @@ use crate::config::{
 };
 use crate::server::{TlsEnv, command_count};
 use bytes::BytesMut;
-use redoubt_env::files::read_password;
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, PartialFile};
 use redoubt_resp::info::parse_info;
@@ -23,13 +24,14 @@ use redoubt_resp::reply::Value;
 use redoubt_resp_client::{Connection, Server, ServerError};
 use redoubt_types::{BootTime, HostPort, Offset, ReplId};
 use std::fmt::Display;
-use std::future::ready;
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Mutex, MutexGuard};
 
+/// The size of one write.
+const WRITE_BYTES: usize = 1024 * 1024;
 const DIRECTORY: &str = "Make the `aside-dir` of redoubt-replay a directory that it can write, with space for the dataset's RDB file. \
                          Don't restart that replica, which would lose the writes.";
 const LOGIN: &str = "Set `replica-password-file` of redoubt-replay to a file with the servers' password, and restart the replay. Run \
@@ -103,12 +105,20 @@ impl Saver {
         handshake: &MasterHandshake,
     ) -> Result<Option<Download<'_>>, NotSaved> {
         let turn = self.turn.lock().await;
-        let (files, dir) = (env.files(), &self.dir);
+        let dir = &self.dir;
         let ending = format!("-{}-{}.rdb", held.get(), &replid.as_str()[..8]);
-        let names = files.list(dir).unwrap_or_default();
-        if names.iter().any(|name| name.ends_with(&ending)) {
-            // The attempt that saved the file may have stopped right after the rename.
-            files.sync_dir(dir).map_err(|e| unwritable(dir, &e))?;
+        // Compaction may use the same directory, and these calls must not wait for its calls.
+        let (saves, saved_ending) = (dir.join("aside-*.rdb"), ending.clone());
+        let is_saved = env.on_file_thread(&saves, move |env, saves| {
+            let dir = saves.parent().unwrap_or(saves);
+            let names = env.files().list(dir).unwrap_or_default();
+            match names.iter().any(|name| name.ends_with(&saved_ending)) {
+                // The attempt that saved the file may have stopped right after the rename.
+                true => env.files().sync_dir(dir).map(|()| true),
+                false => Ok(false),
+            }
+        });
+        if is_saved.await.map_err(|e| unwritable(dir, &e))? {
             return Ok(None);
         }
         let inspecting = env.timeout(SERVER_DEADLINE, self.inspect(env, address, handshake));
@@ -134,7 +144,10 @@ impl Saver {
         }
         // Create the file first, so that the replica does not fork for nothing.
         let path = dir.join(format!("aside-{}{ending}", env.wall().ms() / 1000));
-        let part = PartialFile::create(env, path.with_extension("part"));
+        let part = path.with_extension("part");
+        let part = env
+            .on_file_thread(&saves, move |env, _| PartialFile::create(env, part))
+            .await;
         Ok(Some(Download {
             env: env.clone(),
             turn,
@@ -164,8 +177,10 @@ impl Saver {
         let server =
             server.map_err(|e| unreadable(format!("can't connect to {address}: {}", io::Error::from(e))))?;
         let mut server = server.with_reply_limit(SERVER_REPLY_BYTES_MAX);
-        let file = self.options.replica_password_file.as_deref();
-        let password = file.and_then(|file| read_password(&**env.files(), file).ok());
+        let password = match &self.options.replica_password_file {
+            Some(file) => env.read_password_again(file).await.ok(),
+            None => None,
+        };
         // A replica announces its own address, and may lie. So it gets only a password that it has sent itself (H28).
         if let Some(password) = password.filter(|password| handshake.has_shown(password)) {
             let login = server
@@ -246,12 +261,13 @@ impl Download<'_> {
         let _closed = env.timeout(HANDSHAKE_DEADLINE, link.shutdown()).await;
         requested.map_err(unreadable)??;
 
-        let (file, dir) = (self.part.file(), self.dir);
-        let write = move |chunk: Vec<u8>, at: u64| {
-            let written = file.write_at(&[IoSlice::new(&chunk)], at);
-            ready(written.map_err(|e| unwritable(dir, &e)))
+        let (part, dir) = (&self.part, self.dir);
+        let write = move |chunk: Vec<u8>, at: u64| async move {
+            part.write_at(chunk, at).await.map_err(|e| unwritable(dir, &e))
         };
-        let download = self.server.download(&env, LIVE_SILENCE_MAX, 0, unreadable, write);
+        let download = self
+            .server
+            .download(&env, LIVE_SILENCE_MAX, WRITE_BYTES, unreadable, write);
         download.await?;
         let published = self.part.publish(&self.path).await;
         published.map_err(|e| unwritable(self.dir, &e))

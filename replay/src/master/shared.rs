@@ -13,7 +13,6 @@ use crate::source::{HistoryError, Moment, PositionSearch, StreamPosition};
 use redoubt_client::{Client, Description, TailedEntry, Upstream, own_network};
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
-use redoubt_env::files::read_password;
 use redoubt_resp::psync::Auth;
 use redoubt_security::Reloads;
 use redoubt_types::warning::Warning;
@@ -192,9 +191,11 @@ impl Shared {
     }
 
     /// Reads the password of the login from its file, and returns whether it has changed.
-    pub(crate) fn read_login_again(&self) -> bool {
-        let read = |file: &PathBuf| read_password(&**self.env.files(), file).ok();
-        let Some(password) = self.login_file.as_ref().and_then(read) else {
+    pub(crate) async fn read_login_again(&self) -> bool {
+        let Some(file) = &self.login_file else {
+            return false;
+        };
+        let Ok(password) = self.env.read_password_again(file).await else {
             return false;
         };
         let mut login = lock(&self.login);

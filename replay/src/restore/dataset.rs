@@ -4,7 +4,7 @@ use super::into_live::error::GiveError;
 use super::point::{MomentError, RestorePoint};
 use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
 use crate::feed::skip_with_consent;
-use crate::scratch::{OnFailure, RdbContent, Scratch, ScratchError, remove_orphans};
+use crate::scratch::{OnFailure, RdbContent, Scratch, ScratchError, clear_directory};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_types::{Offset, WallTime};
@@ -116,7 +116,7 @@ async fn make_from_base(
     let journal = client.describe(REBUILD_CONFIRM_DEADLINE).await;
     let journal = journal.map_err(MomentError::from)?;
     // A restore that was killed may have left its files.
-    remove_orphans(env, &scratch.dir);
+    clear_directory(env, scratch).await;
     let (mut server, _) = Scratch::start(env, scratch, client, &journal).await?;
     let saved = server
         .save_at(client, (point.base, position.at), OnFailure::Skip, progress)

@@ -92,11 +92,10 @@ async fn restore(
         return Err(DrillError::Memory);
     }
     // A node on the same disk would drop its history if the RDB took the space for its next base.
-    if env
-        .files()
-        .volume(&scratch.dir)
-        .is_ok_and(|volume| volume.total > 0 && volume.free / RDBS_OF_SPACE < bytes)
-    {
+    let volume = env
+        .on_optional_file(&scratch.dir, |env, dir| env.files().volume(dir))
+        .await;
+    if volume.is_ok_and(|volume| volume.total > 0 && volume.free / RDBS_OF_SPACE < bytes) {
         let dir = scratch.dir.display();
         return Err(DrillError::Scratch(format!(
             "the disk of {dir} has less free space than {RDBS_OF_SPACE} RDB files of {bytes} bytes"

@@ -41,12 +41,15 @@ impl WorkDir {
 
 impl Drop for WorkDir {
     fn drop(&mut self) {
-        // An orphan is not removed in this way, because another user of the host may have made it, and may replace it with a link.
-        let names = self.env.files().list(&self.path).unwrap_or_default();
-        for rdb in names.iter().filter(|name| name.ends_with(".rdb")) {
-            let _removed_with_the_directory = self.env.files().remove_large(&self.path.join(rdb));
-        }
-        remove(&self.env, &self.path);
+        let path = self.path.clone();
+        self.env.clean_up(move |env| {
+            // An orphan is not removed in this way, because another user of the host may have made it, and may replace it with a link.
+            let names = env.files().list(&path).unwrap_or_default();
+            for rdb in names.iter().filter(|name| name.ends_with(".rdb")) {
+                let _removed_with_the_directory = env.files().remove_large(&path.join(rdb));
+            }
+            remove(env, &path);
+        });
     }
 }
 
@@ -65,7 +68,7 @@ fn remove(env: &Env, dir: &Path) {
 }
 
 /// Kills the scratch servers below `dir` whose replay is gone, and removes their directories.
-pub(crate) fn remove_orphans(env: &Env, dir: &Path) {
+pub(super) fn remove_orphans(env: &Env, dir: &Path) {
     let names = env.files().list(dir).unwrap_or_default();
     let dirs = names
         .iter()

@@ -14,7 +14,8 @@ pub(crate) struct Fingerprint {
 }
 
 impl Fingerprint {
-    pub(crate) fn of(config: &ScratchConfig) -> Self {
+    /// Blocks on the disk.
+    pub(super) fn of(config: &ScratchConfig) -> Self {
         let state = |path: PathBuf| {
             path.metadata()
                 .ok()

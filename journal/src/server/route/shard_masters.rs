@@ -80,9 +80,12 @@ impl shard_masters_server::ShardMasters for Router {
 
     async fn get_space(&self, request: Request<v1::GetShardRequest>) -> RpcResult<v1::GetSpaceResponse> {
         let (open, r) = (self.copy_for(&request, |r| &r.journal).await?, request.get_ref());
+        let (env, dir) = (&self.host.env, &self.host.config.dir);
+        let volume = env
+            .on_optional_file(dir, |env, dir| env.files().volume(dir))
+            .await;
         let (copy, usage) = (&open.copy, *open.copy.usage());
         let base_bytes = copy.state().admission.base().map_or(0, |base| base.bytes);
-        let volume = self.host.env.files().volume(&self.host.config.dir);
         let mut response = v1::GetSpaceResponse::default();
         response.refused = check_leader(copy, &r.cluster_id, &r.journal).err();
         response.quota_bytes = usage.quota.disk_bytes;

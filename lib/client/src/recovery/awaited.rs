@@ -4,7 +4,7 @@ use redoubt_env::files::{read_small, remove_if_present};
 use redoubt_env::{Env, PartialFile, planted};
 use redoubt_types::JournalName;
 use std::collections::BTreeSet;
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::{Path, PathBuf};
 
 const FILE_BYTES_MAX: usize = 64 * 1024;
@@ -19,8 +19,9 @@ pub(super) struct Awaited {
 }
 
 impl Awaited {
-    /// Reads the file of `journal` in `dir`. Only the program's present `endpoints` count.
-    pub(super) fn read(
+    /// Reads the file of `journal` in `dir`. Only the program's present `endpoints` count. It waits for a file system that hangs, because
+    /// the file may forbid a choice.
+    pub(super) async fn read(
         env: &Env,
         dir: Option<&Path>,
         journal: &JournalName,
@@ -28,9 +29,14 @@ impl Awaited {
     ) -> Awaited {
         let dir = dir.filter(|_| !planted::on("h26_wait_is_forgotten"));
         let file = dir.map(|dir| dir.join(format!("awaited-nodes-{journal}")));
-        let bytes = file
-            .as_ref()
-            .and_then(|file| read_small(&**env.files(), file, FILE_BYTES_MAX).ok());
+        let bytes = match &file {
+            Some(file) => {
+                let read =
+                    env.on_file_thread(file, |env, file| read_small(&**env.files(), file, FILE_BYTES_MAX));
+                read.await.ok()
+            }
+            None => None,
+        };
         let had_file = bytes.is_some();
         let text = String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default();
         let listed = endpoints.iter().filter(|at| text.lines().any(|line| line == *at));
@@ -76,16 +82,24 @@ impl Awaited {
         let text = String::from_iter(self.endpoints.iter().map(|at| format!("{at}\n")));
         // A proxy and a replay may share the directory.
         let part = file.with_extension(format!("{:x}", self.env.random_nonzero()));
-        let part = PartialFile::create(&self.env, part)?;
-        part.file().write_at(&[IoSlice::new(text.as_bytes())], 0)?;
+        let created = self
+            .env
+            .on_file_thread(&part, |env, part| PartialFile::create(env, part.to_owned()));
+        let part = created.await?;
+        part.write_at(text.into_bytes(), 0).await?;
         part.publish(file).await
     }
 
     /// Removes the file, because the administrator has chosen.
-    pub(super) fn forget(self) {
-        if let Some(file) = self.file.filter(|_| self.had_file || !self.endpoints.is_empty())
-            && let Err(error) = remove_if_present(&**self.env.files(), &file)
-        {
+    pub(super) async fn forget(self) {
+        let exists = self.had_file || !self.endpoints.is_empty();
+        let Some(file) = self.file.as_deref().filter(|_| exists) else {
+            return;
+        };
+        let removed = self
+            .env
+            .on_optional_file(file, |env, file| remove_if_present(&**env.files(), file));
+        if let Err(error) = removed.await {
             tracing::warn!(
                 "can't remove {}: {error}. Delete it, or the next start waits for its nodes",
                 file.display()

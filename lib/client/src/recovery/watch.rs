@@ -46,14 +46,14 @@ impl RecoveryWatch {
 
     /// Like [`RecoveryWatch::begin`], but returns at once if `config` names a cluster. A file in `dir` makes the wait outlast a restart.
     pub async fn begin_with(env: &Env, mut config: ClientConfig, dir: Option<&Path>) -> RecoveryWatch {
-        let mut awaited = Awaited::read(env, dir, &config.journal, &config.endpoints);
+        let mut awaited = Awaited::read(env, dir, &config.journal, &config.endpoints).await;
         let named = config.cluster.take();
         let client = Client::new(env.clone(), config);
         let cluster = match named {
             Some(_) => named,
             None => wait_for_choice(&client, &mut awaited).await,
         };
-        awaited.forget();
+        awaited.forget().await;
         lock(bound_clusters()).extend(cluster);
         RecoveryWatch {
             client,

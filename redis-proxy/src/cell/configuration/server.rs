@@ -68,10 +68,11 @@ pub async fn read_server(env: &Env, control: &mut Control, sources: &[Lines]) ->
         }
     }
     if !lines.renames.unknown().is_empty() {
-        let own_file = info
-            .get("config_file")
-            .map(|path| read_file(env, Path::new(path)));
-        for source in sources.iter().chain(&own_file.and_then(Result::ok)) {
+        let own_file = match info.get("config_file") {
+            Some(path) => env.on_optional_file(Path::new(path), read_file).await.ok(),
+            None => None,
+        };
+        for source in sources.iter().chain(&own_file) {
             try_names(control, &mut lines, source).await?;
         }
     }

@@ -4,14 +4,14 @@
 //! for `app`. After the rejoin, neither has this journal, and only the earlier value can replace that password.
 //!
 //! The values are in a file in `--aside-dir`, because a rejoin ends every proxy. They belong to one server process. So the file needs no
-//! sync: a crash of the machine also ends that process.
+//! sync: a crash of the machine also ends that process. The proxy can do without the file, so other threads make all calls.
 
 use super::server::{self, CallError};
 use crate::session::upstream::{Control, DEFAULT_USER};
 use redoubt_client::{Client, SETTINGS_FILE_BYTES_MAX, WriterError, settings_from_file, settings_to_file};
 use redoubt_env::blocking::lock;
 use redoubt_env::files::{read_small, remove_if_present};
-use redoubt_env::{Env, planted};
+use redoubt_env::{Env, Task, planted};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{
     ClusterId, RegionRole, RunId, Setting, SettingName, Settings, SettingsTable, WallTime, payload_crc,
@@ -20,11 +20,15 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// The most users whose rules are remembered, besides `default`. Each new one rewrites the file.
 const USERS_MAX: usize = 256;
 /// A mirror copies the settings beside the stream. This bounds their delay, and the difference of two hosts' clocks.
 const MIRRORED_WITHIN_MS: u64 = 60_000;
+/// The longest time by which a write of the file delays a takeover, or a client's change.
+const SAVE_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// The earlier values of one cell's server.
 pub(super) struct Originals {
@@ -32,6 +36,9 @@ pub(super) struct Originals {
     client: Client,
     path: PathBuf,
     record: Mutex<Option<Record>>,
+    /// The last write of the file, and a channel that closes at its end.
+    saving: Mutex<Option<Task<()>>>,
+    saved: Mutex<Option<oneshot::Receiver<()>>>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -44,6 +51,14 @@ struct Record {
 }
 
 impl Record {
+    fn empty(run_id: RunId) -> Record {
+        Record {
+            run_id,
+            cluster: None,
+            values: BTreeMap::new(),
+        }
+    }
+
     fn entries(&self) -> impl Iterator<Item = Setting> {
         self.values.iter().map(|(name, (value, _))| Setting {
             name: name.clone(),
@@ -115,38 +130,64 @@ impl Originals {
             client,
             path: dir.join(name),
             record: Mutex::default(),
+            saving: Mutex::default(),
+            saved: Mutex::default(),
         }
     }
 
-    /// Calls `task` with the record of the process `run_id`.
+    /// Reads the record of the process `run_id` from the file, unless that was done. A file that does not answer counts as lost.
+    pub(super) async fn load(&self, run_id: RunId) {
+        let loaded = lock(&self.record).as_ref().map(|record| record.run_id);
+        if loaded == Some(run_id) {
+            return;
+        }
+        let read = self.env.on_optional_file(&self.path, |env, path| {
+            read_small(&**env.files(), path, SETTINGS_FILE_BYTES_MAX)
+        });
+        let stored = read.await.ok().and_then(|file| Record::decode(&file, run_id));
+        let mut record = lock(&self.record);
+        // Another task may have loaded and changed the record meanwhile.
+        record.take_if(|record| record.run_id != run_id);
+        record.get_or_insert_with(|| stored.unwrap_or_else(|| Record::empty(run_id)));
+    }
+
+    /// Calls `task` with the record of the process `run_id`, which must be loaded.
     fn with_record<T>(&self, run_id: RunId, task: impl FnOnce(&mut Record) -> T) -> T {
         let mut record = lock(&self.record);
         record.take_if(|record| record.run_id != run_id);
-        task(record.get_or_insert_with(|| {
-            let file = read_small(&**self.env.files(), &self.path, SETTINGS_FILE_BYTES_MAX);
-            let stored = file.ok().and_then(|file| Record::decode(&file, run_id));
-            stored.unwrap_or(Record {
-                run_id,
-                cluster: None,
-                values: BTreeMap::new(),
-            })
-        }))
+        task(record.get_or_insert_with(|| Record::empty(run_id)))
     }
 
+    /// Begins to write the file.
     fn save(&self, record: &Record) {
-        let (files, part) = (self.env.files(), self.path.with_extension("new"));
-        let write = || -> io::Result<()> {
-            remove_if_present(&**files, &part)?;
-            let file = files.create_private(&part)?;
-            file.write_at(&[IoSlice::new(&record.encode())], 0)?;
-            files.rename(&part, &self.path)
-        };
-        if let Err(error) = write() {
-            tracing::info!(%error, "can't write to --aside-dir, so this cell's server must restart after a `redoubt mirror rejoin`");
+        let (bytes, (done, saved)) = (record.encode(), oneshot::channel::<()>());
+        let saving = self.env.write_in_background(&self.path, move |env, path| {
+            let (files, part) = (env.files(), path.with_extension("new"));
+            let write = || -> io::Result<()> {
+                remove_if_present(&**files, &part)?;
+                let file = files.create_private(&part)?;
+                file.write_at(&[IoSlice::new(&bytes)], 0)?;
+                files.rename(&part, path)
+            };
+            if let Err(error) = write() {
+                tracing::info!(%error, "can't write to --aside-dir, so this cell's server must restart after a `redoubt mirror rejoin`");
+            }
+            drop(done);
+        });
+        *lock(&self.saving) = Some(saving);
+        *lock(&self.saved) = Some(saved);
+    }
+
+    /// Waits briefly for the last write, so that a working disk has a value before the server or the journal loses it.
+    pub(super) async fn wait_until_saved(&self) {
+        let saved = lock(&self.saved).take();
+        if let Some(saved) = saved {
+            let _saved_or_late = self.env.timeout(SAVE_WAIT_MAX, saved).await;
         }
     }
 
-    /// Remembers the values that the process `run_id` had before it got `entries`. `earlier` returns `None` for an unknown value.
+    /// Remembers the values that the process `run_id` had before it got `entries`. `earlier` returns `None` for an unknown value. Call
+    /// [`Originals::load`] first.
     pub(super) fn remember<'a>(
         &self,
         run_id: RunId,
@@ -172,6 +213,7 @@ impl Originals {
         run_id: RunId,
         entries: &[&Setting],
     ) -> Result<(), CallError> {
+        self.load(run_id).await;
         let names = self.with_record(run_id, |record| record.lacking(entries.iter().copied()));
         let (users, parameters): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| name.is_user());
         let patterns = Vec::from_iter(parameters.into_iter().map(SettingName::as_bytes));
@@ -184,6 +226,7 @@ impl Originals {
             true => Some(users.as_ref()?.get(name).cloned()),
             false => parameters.as_ref()?.get(name).cloned().map(Some),
         });
+        self.wait_until_saved().await;
         Ok(())
     }
 
@@ -197,6 +240,7 @@ impl Originals {
         run_id: RunId,
         kept: &SettingsTable,
     ) -> Result<Vec<Setting>, WriterError> {
+        self.load(run_id).await;
         let (missing, cluster) = self.with_record(run_id, |record| {
             let is_missing = |name: &SettingName| kept.get(name).is_none();
             let any = record.values.keys().any(is_missing);

@@ -201,9 +201,11 @@ impl Recorder {
                     }),
             };
             // The proxy may die right after the commit.
+            self.originals.load(self.run_id).await;
             self.originals.remember(self.run_id, &edit.entries, |name| {
                 self.changes().committed_value(name).map(Some)
             });
+            self.originals.wait_until_saved().await;
             self.commit(epoch, &edit, obstacle)
                 .await
                 .map_err(CommitError::Unkeepable)?;

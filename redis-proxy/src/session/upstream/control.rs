@@ -203,7 +203,7 @@ impl Control {
         if let Some(login) = login.filter(|_| !replies.is_empty())
             && let Some(error) = replies.remove(0).as_error()
         {
-            return Err(login.on_refused(&self.env, error));
+            return Err(login.on_refused(&self.env, error).await);
         }
         match result {
             Err(ServerError::Broken { .. }) if replies.last().and_then(Value::as_error).is_some() => {

@@ -150,23 +150,29 @@ impl Login {
         lock(&self.state).password.clone()
     }
 
-    /// Reads the password's file again, if it has one. A failure keeps the password.
+    /// Reads the password's file again, if it has one. A failure keeps the password. Blocks on the disk.
     pub(crate) fn read_again(&self, env: &Env) -> io::Result<()> {
-        let mut state = lock(&self.state);
-        if let Some(file) = &state.file {
-            state.password = read_password(env.files().as_ref(), file)?;
+        // Every new connection takes the lock, so it must be free during the read.
+        let file = lock(&self.state).file.clone();
+        if let Some(file) = file {
+            let password = read_password(env.files().as_ref(), &file)?;
+            lock(&self.state).password = password;
         }
         Ok(())
     }
 
     /// Handles the server's `error` for AUTH. Reads the password again, and logs the refusal at a limited rate.
-    pub(super) fn on_refused(&self, env: &Env, error: &str) -> io::Error {
-        let user = self.user();
-        let read = self.read_again(env);
-        let mut state = lock(&self.state);
-        if let Some((error, file)) = read.err().zip(state.file.as_ref()) {
-            tracing::error!(%error, file = %file.display(), "can't read the server's password file again: the previous password stays in use");
+    pub(super) async fn on_refused(&self, env: &Env, error: &str) -> io::Error {
+        let file = lock(&self.state).file.clone();
+        if let Some(file) = file {
+            match env.read_password_again(&file).await {
+                Ok(password) => lock(&self.state).password = password,
+                Err(error) => {
+                    tracing::error!(%error, file = %file.display(), "can't read the server's password file again: the previous password stays in use");
+                }
+            }
         }
+        let (user, mut state) = (self.user(), lock(&self.state));
         let (now, logged_at) = (env.now(), state.logged_at);
         if logged_at.is_none_or(|at| now.since(at) >= REFUSED_LOGIN_LOG_EVERY) {
             state.logged_at = Some(now);
@@ -191,6 +197,7 @@ impl fmt::Debug for Login {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use redoubt_env::files::remove_if_present;
     use redoubt_types::limits::PASSWORD_BYTES_MAX;
 
     fn login_of(text: &str) -> io::Result<(Login, tempfile::NamedTempFile)> {
@@ -221,10 +228,25 @@ mod tests {
         let (login, file) = login_of("old-secret").unwrap();
         write(file.path(), "new-secret\n");
         assert_eq!(login.password(), "old-secret");
-        let error = login.on_refused(&Env::real(), "WRONGPASS …");
+        let error = login.on_refused(&Env::real(), "WRONGPASS …").await;
         assert_eq!(login.password(), "new-secret");
         let upstream = Upstream::new("h:1".to_owned(), Some(login), None);
         let shown = format!("{error} {error:?} {upstream:?} {upstream}");
         assert!(!shown.contains("secret"), "{shown}");
+    }
+
+    #[tokio::test]
+    async fn a_password_file_that_hangs_keeps_the_password_in_use() {
+        let (env, (login, file)) = (Env::real(), login_of("secret").unwrap());
+        remove_if_present(&**env.files(), file.path()).unwrap();
+        // Opening a FIFO waits for a writer.
+        let made = std::process::Command::new("mkfifo").arg(file.path()).status();
+        assert!(made.unwrap().success());
+        let (reloaded, reloading_env) = (login.clone(), env.clone());
+        env.spawn_thread("reload", move || drop(reloaded.read_again(&reloading_env)))
+            .unwrap();
+        let error = login.on_refused(&env, "WRONGPASS …").await;
+        assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
+        assert_eq!(login.password(), "secret");
     }
 }

@@ -5,8 +5,8 @@
 
 use super::AdoptError;
 use crate::session::upstream::{Control, OWN, Upstream};
-use redoubt_env::Env;
 use redoubt_env::files::File;
+use redoubt_env::{Env, PartialFile};
 use redoubt_rdb::{CheckedRdb, Summary};
 use redoubt_resp::info::{parse_info, parse_server};
 use redoubt_resp::psync::{HandshakeOutcome, ReplicaIdentity};
@@ -23,6 +23,8 @@ const REPLY_DEADLINE: Duration = Duration::from_secs(120);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// The size of one read.
 const READ_BYTES: usize = 256 * 1024;
+/// The size of a write that another thread makes.
+const WRITE_BYTES: usize = 1024 * 1024;
 
 /// A connection on which the server has announced an RDB.
 pub(crate) struct Snapshot {
@@ -104,9 +106,10 @@ impl Snapshot {
         }
     }
 
-    /// Writes the RDB to the empty `file`, and reports the byte count to `progress`. Returns the RDB's summary and checksum.
+    /// Writes the RDB to the empty `file`, and reports the byte count to `progress`. Returns the RDB's summary and checksum. The writes
+    /// block, so only a command may use this function.
     pub(crate) async fn write_to(
-        mut self,
+        self,
         file: &dyn File,
         mut progress: impl FnMut(u64),
     ) -> Result<(Summary, u64), AdoptError> {
@@ -115,7 +118,25 @@ impl Snapshot {
             let reported = written.map(|()| progress(at + chunk.len() as u64));
             ready(reported.map_err(AdoptError::Spool))
         };
-        let download = self.conn.download(&self.env, SILENCE_MAX, 0, failed, write);
+        self.download(0, write).await
+    }
+
+    /// Writes the RDB to the empty `part`, without blocking the caller's thread.
+    pub(crate) async fn save_to(self, part: &PartialFile) -> Result<(), AdoptError> {
+        let write = move |chunk: Vec<u8>, at: u64| async move {
+            part.write_at(chunk, at).await.map_err(AdoptError::Spool)
+        };
+        self.download(WRITE_BYTES, write).await.map(drop)
+    }
+
+    async fn download<F: Future<Output = Result<(), AdoptError>>>(
+        mut self,
+        chunk_bytes_min: usize,
+        write: impl FnMut(Vec<u8>, u64) -> F,
+    ) -> Result<(Summary, u64), AdoptError> {
+        let download = self
+            .conn
+            .download(&self.env, SILENCE_MAX, chunk_bytes_min, failed, write);
         let CheckedRdb {
             mut summary,
             checksum,

@@ -271,7 +271,7 @@ impl Compaction<'_> {
     async fn read_master(&self, program: &ServerProgram) -> Result<(LiveServer, WorkDir), CompactionError> {
         let (shared, config) = (self.shared, self.config);
         let server = servers(shared).master().ok_or(CompactionError::MasterChanged)?;
-        let dir = work_dir(&shared.env, &config.scratch)?;
+        let dir = work_dir(&shared.env, &config.scratch).await?;
         self.report_progress(&format!("reading the dataset of {server}"));
         let forked = fork(shared, config, &server, program.identity.announced_version()).await?;
         let live = forked.read(Some(&dir.path.join(MASTER_RDB))).await;

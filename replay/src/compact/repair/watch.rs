@@ -63,7 +63,7 @@ pub(in crate::compact) async fn run(compactor: &Compactor) {
     while compactor.shared.client.cluster().is_none() {
         env.sleep(TICK).await;
     }
-    compactor.load_fault();
+    compactor.load_fault().await;
     watch.compare_at = watch.next_comparison(compactor.compare_every.min(COMPARISON_DELAY_MAX));
     loop {
         env.sleep(TICK).await;

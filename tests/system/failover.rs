@@ -3,6 +3,7 @@
 //!
 //! The modules below this file test further failovers: two cells, Sentinel, HAProxy, reads from standbys and the length of outages.
 
+pub(crate) mod blocked_io;
 mod current_reads;
 mod haproxy;
 pub(crate) mod kept;

@@ -82,7 +82,7 @@ fn main() -> ExitCode {
         Ok(parsed) => parsed,
         Err(exit) => return exit,
     };
-    let service = Service::start(source);
+    let (service, _log) = (Service::start(source), redoubt_config::LogGuard);
     // The replay needs two sockets for each replica, and more for peers that are not admitted yet.
     if let Err(error) = raise_open_files() {
         tracing::warn!(%error, "can't raise the limit of open files: the replay may accept fewer replicas");
@@ -99,7 +99,7 @@ fn main() -> ExitCode {
 /// Runs until SIGTERM or SIGINT. The connections to the replicas are then closed. Each replica can later resume from its own offset.
 async fn run_until_signal(flags: Flags, service: Service) -> Result<(), Box<dyn std::error::Error>> {
     let signals = StopSignals::listen()?;
-    let env = Env::real();
+    let env = Env::real().with_limited_cleanups();
     let (reloads, _reloading) = service.reload_at_hangup(&env)?;
     tokio::select! {
         biased;

@@ -2,7 +2,9 @@
 
 mod deploy;
 mod hosts;
+mod lasting_faults;
 mod low_memory;
+mod net;
 pub(crate) mod packages;
 mod small_disks;
 mod three_hosts;

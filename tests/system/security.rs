@@ -12,6 +12,7 @@ mod replay_guards;
 mod secrets;
 mod server_password;
 mod tls;
+mod tls_burst;
 
 use redoubt_client::Client;
 use redoubt_env::Env;

@@ -4,11 +4,10 @@
 //! A *register* is a key that all clients read and write. The test checks each register's history for linearizability. `make hosts` runs
 //! many rounds.
 
-mod net;
 mod page;
 mod programs;
 
-use net::{CELLS, Host, NODES, all};
+use super::net::{self, CELLS, Host, NODES, all};
 use programs::{ProgramId, Programs, SERVER_PORT, endpoints, wait_until_healthy};
 use redoubt_tests::{
     Operation, Random, RegisterAction, Server, env_number, env_seed, eventually, in_private_network,

@@ -1,7 +1,7 @@
 //! Runs the commands of docs/setup/high-availability.md as written, on five hosts. Then it kills the host that serves the clients.
 
-use super::net::{self, CELLS, Host, IP, NODES, all};
 use super::programs::wait_until_healthy;
+use crate::privileged::net::{self, CELLS, Host, IP, NODES, all};
 use redoubt_tests::{Program, binary, eventually, in_private_network, redoubt_with_env};
 use std::path::Path;
 use std::process::Command;

@@ -1,6 +1,6 @@
 //! Starts the programs on the hosts, as an administrator would.
 
-use super::net::{CELLS, Host, IP, NODES};
+use crate::privileged::net::{CELLS, Host, IP, NODES};
 use redoubt_tests::{CellPlan, Launcher, Process, REDIS_SERVER, eventually, redoubt, succeeded};
 use rustix::process::{Pid, Signal};
 use std::collections::BTreeMap;

@@ -3,7 +3,9 @@
 mod deploy;
 mod frozen_disk;
 mod hosts;
+mod lasting_faults;
 mod low_memory;
+mod net;
 pub(crate) mod packages;
 mod small_disks;
 mod three_hosts;

@@ -11078,6 +11078,13 @@ pub struct Vitals {
     /// The latest facts that replays reported about the journal's archive within the last 10 s.
     #[prost(message, optional, tag = "14")]
     pub archive: ::core::option::Option<ArchiveStatus>,
+    /// How long the node's recent syncs take. A sync in progress counts with its duration so far.
+    #[prost(uint64, tag = "15")]
+    pub sync_microseconds: u64,
+    /// The node ids of the members that answer heartbeats, but have taken none of the entries that they lack for at least 3 s. Only the leader
+    /// sets them.
+    #[prost(uint64, repeated, tag = "16")]
+    pub stalled_members: ::prost::alloc::vec::Vec<u64>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11360,12 +11367,14 @@ pub struct ExchangeNotesResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ClosedCopy {
-    /// The copy stays closed until the node restarts. In every other state, the copy opens without a restart.
+    /// The copy stays closed until the node restarts. In the next three states, the copy opens without a restart.
     Failed = 0,
     Opening = 1,
     /// The copy waits for space on the disk.
     WaitsForSpace = 2,
     Repairing = 3,
+    /// The node's disk was reverted to an earlier state, so the node has lost acknowledged entries. The copy never opens again.
+    Reverted = 4,
 }
 impl ClosedCopy {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -11378,6 +11387,7 @@ impl ClosedCopy {
             Self::Opening => "CLOSED_COPY_OPENING",
             Self::WaitsForSpace => "CLOSED_COPY_WAITS_FOR_SPACE",
             Self::Repairing => "CLOSED_COPY_REPAIRING",
+            Self::Reverted => "CLOSED_COPY_REVERTED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -11387,6 +11397,7 @@ impl ClosedCopy {
             "CLOSED_COPY_OPENING" => Some(Self::Opening),
             "CLOSED_COPY_WAITS_FOR_SPACE" => Some(Self::WaitsForSpace),
             "CLOSED_COPY_REPAIRING" => Some(Self::Repairing),
+            "CLOSED_COPY_REVERTED" => Some(Self::Reverted),
             _ => None,
         }
     }

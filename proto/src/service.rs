@@ -169,6 +169,7 @@ mod tests {
             writer_wall_ms: Some(9),
             region_role: v1::RegionRole::Mirror.into(),
             is_paired: true,
+            ..Default::default()
         };
         for response in [response, v1::ReportResponse::default()] {
             assert_eq!(

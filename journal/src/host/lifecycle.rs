@@ -53,7 +53,7 @@ pub(crate) async fn run(host: &Host, handle: &CopyHandle, config: CopyConfig) ->
         host,
         handle,
         may_block: config.named.is_none(),
-        may_claim: !redoubt_env::planted::on("placeholder_is_not_claimed"),
+        may_claim: true,
         config,
         disk_counters: DiskTally::default(),
     };

@@ -247,7 +247,7 @@ impl Consensus {
             |id| id == metrics.id || disks.last_report(id, now).is_some_and(|ago| ago < silence_max);
         let has_quorum =
             has_joint_majority(metrics.membership_config.membership().get_joint_config(), answers);
-        match has_quorum || redoubt_env::planted::on("former_leader_takes_reports") {
+        match has_quorum {
             true => Ok(term),
             false => Err(ProposeError::NotReady("no quorum answers this leader".into())),
         }

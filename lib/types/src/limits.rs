@@ -130,7 +130,7 @@ pub const ROUND_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The longest pause between two rounds of trying every node.
 pub const ROUND_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// How long an append stream with unanswered entries may be silent before the client tries another node. An election is over by then. With
-/// a shorter time, the client would resend the same bytes at every slow fsync.
+/// a shorter time, the client would resend the same bytes at every slow fsync. A node whose answers were slow gets more time.
 pub const APPEND_SILENCE_MAX: Duration = Duration::from_millis(2000);
 /// How long a tail may make no progress before the reader checks whether the tail's node is cut off from the other nodes. The check asks a
 /// quorum. With this delay, the check is rare enough to cost almost nothing on an idle journal.

@@ -97,7 +97,7 @@ enum WakeReason {
     Stopped(EndReason),
     Appended(Result<Offset, EndReason>),
     Bytes(io::Result<usize>),
-    Attached(Result<Link, EndReason>),
+    Attached(Result<Box<Link>, EndReason>),
     AckTimer,
     AppendIsDue,
 }
@@ -186,7 +186,7 @@ impl Capture {
                 }
                 WakeReason::AppendIsDue => Ok(()),
                 WakeReason::Bytes(read) => self.handle_read(read),
-                WakeReason::Attached(link) => link.map(|link| self.use_new_link(link)),
+                WakeReason::Attached(link) => link.map(|link| self.use_new_link(*link)),
             };
             if let Err(reason) = done {
                 return reason;
@@ -357,7 +357,7 @@ async fn next_link_event(source: &mut Source, buffer: &mut DoubleBuffer) -> Wake
     match source {
         Source::Link(link) if buffer.may_read() => WakeReason::Bytes(link.read(buffer.space()).await),
         Source::Link(_) => pending().await,
-        Source::Cut(attaching) => WakeReason::Attached(attaching.await),
+        Source::Cut(attaching) => WakeReason::Attached(attaching.await.map(Box::new)),
     }
 }
 

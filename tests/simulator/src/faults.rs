@@ -225,6 +225,7 @@ impl Injection {
             Kind::CutSome => self.cut_some_links().await,
             Kind::CutCells => self.cut_from_cells().await,
             Kind::SmallPackets => self.drop_large_packets().await,
+            Kind::BlockedLog => self.block_log().await,
             Kind::HungDisk => self.hang_disk().await,
             Kind::SlowSyncs => self.slow_all_syncs().await,
             Kind::RestartNodes => self.restart_nodes(),

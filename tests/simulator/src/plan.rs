@@ -255,6 +255,7 @@ pub(crate) enum Kind {
     CutCells,
     SmallPackets,
     HungDisk,
+    BlockedLog,
     SlowSyncs,
     RestartNodes,
 }

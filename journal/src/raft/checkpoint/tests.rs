@@ -112,7 +112,10 @@ impl TestNode {
         node
     }
 
-    fn entry(&mut self, payload: EntryPayload<EncodedCommand, u64, crate::raft::Peer>) -> AdmissionOutcome {
+    fn entry(
+        &mut self,
+        payload: EntryPayload<EncodedCommand, crate::raft::types::Membership>,
+    ) -> AdmissionOutcome {
         let entry = Entry {
             log_id: log_id(self.term, self.reference.next_index()),
             payload,

@@ -21,6 +21,10 @@ use std::future::poll_fn;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
+use std::time::Duration;
+
+/// The longest silence that a slow node gets.
+const SLOW_SILENCE_MAX: Duration = APPEND_SILENCE_MAX.saturating_mul(4);
 
 /// An entry that the writer has pushed.
 #[derive(Debug)]
@@ -54,6 +58,8 @@ pub(super) struct AppendTask {
     window: Window,
     queues: Arc<Mutex<Queues>>,
     search: NodeSearch,
+    /// The node of the last stream, and how long it may be silent. Entries that are sent again would only slow a slow disk further.
+    patience: (usize, Duration),
 }
 
 impl Drop for AppendTask {
@@ -79,6 +85,7 @@ impl AppendTask {
             window: Window::new(start.start, start.chain),
             queues,
             search: NodeSearch::new(SearchTarget::Leader),
+            patience: (usize::MAX, APPEND_SILENCE_MAX),
         }
     }
 
@@ -190,13 +197,21 @@ impl AppendTask {
                 // Check for silence only after all responses that have arrived are handled.
                 let Poll::Ready(response) = stream.poll_response(cx) else {
                     while tick.as_mut().poll(cx).is_ready() {
-                        self.check_silence(last_response_at)?;
+                        self.check_silence(node, last_response_at)?;
                         tick = inner.env.timer(APPEND_SILENCE_MAX / 4);
                     }
                     return Poll::Pending;
                 };
+                let waiting_since = self
+                    .window
+                    .waiting_since()
+                    .map(|since| since.max(last_response_at));
                 last_response_at = inner.env.now();
                 self.handle_response(response?)?;
+                self.set_patience(
+                    node,
+                    3 * waiting_since.map_or(Duration::ZERO, |since| last_response_at.since(since)),
+                );
                 if !is_leader_recorded {
                     is_leader_recorded = true;
                     inner.nodes.record_leader(node);
@@ -207,7 +222,11 @@ impl AppendTask {
         .await
     }
 
-    fn check_silence(&self, last_response_at: BootTime) -> Result<(), StreamEnd> {
+    fn set_patience(&mut self, node: usize, time: Duration) {
+        self.patience = (node, time.clamp(APPEND_SILENCE_MAX, SLOW_SILENCE_MAX));
+    }
+
+    fn check_silence(&mut self, node: usize, last_response_at: BootTime) -> Result<(), StreamEnd> {
         let now = self.client.inner.env.now();
         let Some(since) = self.window.waiting_since() else {
             return Ok(());
@@ -216,12 +235,18 @@ impl AppendTask {
         if silence > APPEAL_AFTER {
             self.set_stalled(true);
         }
-        match silence > APPEND_SILENCE_MAX {
-            true => Err(StreamEnd::fault(format!(
-                "the node has not answered appends for {waited:?}"
-            ))),
-            false => Ok(()),
+        let patience = if self.patience.0 == node {
+            self.patience.1
+        } else {
+            APPEND_SILENCE_MAX
+        };
+        if silence <= patience {
+            return Ok(());
         }
+        self.set_patience(node, 2 * patience);
+        Err(StreamEnd::fault(format!(
+            "the node has not answered appends for {waited:?}"
+        )))
     }
 
     fn set_stalled(&self, is_stalled: bool) {

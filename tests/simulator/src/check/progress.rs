@@ -16,8 +16,8 @@ const SLOW_RESUME_BOUND: Duration = Duration::from_secs(40);
 const SETTLE_BOUND: Duration = Duration::from_secs(90);
 /// A journal has settled after this long without a change. The placement of leaders waits 30 s before it asks a node again.
 const SETTLED_AFTER: Duration = Duration::from_secs(35);
-/// The longest time without an acknowledged write while nothing changes.
-const CALM_BOUND: Duration = Duration::from_secs(6);
+/// The longest time without an acknowledged write while nothing changes. With slow syncs, a new editlog and a trim may come together.
+const CALM_BOUND: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Returns the highest term of `journal`, and its newest grant.

@@ -67,7 +67,7 @@ impl Injection {
         self.service.release();
     }
 
-    async fn pause_all(&self, pids: Vec<Pid>) {
+    pub(super) async fn pause_all(&self, pids: Vec<Pid>) {
         pids.iter().copied().for_each(process::pause);
         self.last().await;
         pids.into_iter().for_each(process::resume);

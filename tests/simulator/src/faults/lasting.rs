@@ -3,7 +3,7 @@
 
 use super::{Injection, Target};
 use crate::check::facts;
-use crate::cluster::{Cell, Journal, Node};
+use crate::cluster::{Cell, Journal, Node, Stage};
 use crate::machine::host::Host;
 use crate::machine::random::Random;
 use crate::plan::Place;
@@ -110,6 +110,30 @@ impl Injection {
         disk.set_hung(true);
         self.last().await;
         disk.set_hung(false);
+    }
+
+    /// Blocks the logs of a standby, and hands over to it. Redoubt's programs drop their lines, but a stock server hangs at its next
+    /// line, which is that of its promotion.
+    pub(super) async fn block_log(&self) {
+        let (env, serving) = (&self.cluster.env, || {
+            facts::newest_grant(self.journal.id).map(|(_, name)| name)
+        });
+        let Target::Cell(cell) = self.target else { return };
+        if serving().is_none_or(|name| name == cell.name) {
+            return;
+        }
+        self.begin(&format!("the logs of {} are blocked", cell.name));
+        let _may_be_refused = self
+            .journal
+            .client(env)
+            .hand_over(Some(&cell.name), Duration::from_secs(2))
+            .await;
+        while serving().as_ref() != Some(&cell.name) && *self.cluster.stage.borrow() == Stage::Faults {
+            env.sleep(self.cluster.setup.commit_time().max(Duration::from_millis(5)))
+                .await;
+        }
+        self.restart_outages(Duration::ZERO);
+        self.pause_all(Vec::from_iter(cell.server.pid())).await;
     }
 
     pub(super) async fn slow_all_syncs(&self) {

@@ -12,7 +12,7 @@ const SETTLED_AT: Duration = Duration::from_secs(12);
 /// The time between the steps of a seed with slow syncs.
 const SLOW_STEP: Duration = Duration::from_secs(25);
 
-const KINDS: [Kind; 10] = [
+const KINDS: [Kind; 11] = [
     Kind::CutSome,
     Kind::CutSome,
     Kind::CutSome,
@@ -23,6 +23,7 @@ const KINDS: [Kind; 10] = [
     Kind::SlowDisk,
     Kind::HungDisk,
     Kind::Kill,
+    Kind::BlockedLog,
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +71,7 @@ fn outside_the_core(random: &mut Random, setup: &mut Setup, kinds: &[Kind]) -> V
             random.pick(&[0, 0, 1]),
             matches!(fault.kind, Kind::CutSome | Kind::SmallPackets),
         );
-        fault.place = match is_of_links && random.one_in(4) {
+        fault.place = match (is_of_links && random.one_in(4)) || fault.kind == Kind::BlockedLog {
             true => Place::OutsideCell(number),
             false => Place::OutsideNode(number),
         };
@@ -81,8 +82,9 @@ fn outside_the_core(random: &mut Random, setup: &mut Setup, kinds: &[Kind]) -> V
 
 /// All nodes get slow syncs. Then the leader is killed, and then all nodes restart.
 fn with_slow_syncs(random: &mut Random, setup: &mut Setup) -> Vec<Fault> {
-    // A new editlog costs several syncs. Real editlogs are far larger than those of the other seeds.
+    // A new editlog costs several syncs. Real editlogs are far larger than those of the other seeds, and end less often.
     (setup.editlog_bytes, setup.merge_bytes) = (256 * KIB, 0);
+    setup.retention.age = setup.retention.age.max(Duration::from_secs(3600));
     setup.duration = SETTLED_AT + 2 * SLOW_STEP;
     let steps = [
         (Kind::SlowSyncs, FOR_GOOD),

@@ -228,10 +228,13 @@ impl Client {
                 let token = slot.history.lock().begin_write(&lists[..1], began);
                 let (text, millis) = (token.to_string(), self.random.scaled(1..=2000).to_string());
                 // A write that comes after its slot has moved ends the session, so it needs an earlier fault.
-                let push: &[&str] = match choice < 320 && self.dataset.cluster.is_disturbed.get() {
-                    true => &["SLOW.RPUSH", &one, &text, &millis],
-                    false => &["RPUSH", &one, &text],
-                };
+                // A late write may end the session, which a seed with lasting faults would take for a flapping writer.
+                let cluster = self.dataset.cluster;
+                let push: &[&str] =
+                    match choice < 320 && cluster.is_disturbed.get() && cluster.setup.lasting.is_none() {
+                        true => &["SLOW.RPUSH", &one, &text, &millis],
+                        false => &["RPUSH", &one, &text],
+                    };
                 let position = self.call(Some(token), &[push]).await?;
                 self.acknowledge(token, &[position]);
             }

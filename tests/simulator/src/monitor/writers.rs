@@ -20,6 +20,7 @@ use std::time::Duration;
 pub(crate) const WRITE_EVERY: Duration = Duration::from_millis(500);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const REDIRECTS_MAX: usize = 2;
+/// A link that passes only small packets drops a write of this size.
 const LARGE_VALUE_BYTES: usize = 1500;
 
 pub(crate) struct Writer {
@@ -149,8 +150,11 @@ impl Writer {
 
     /// Like a client library, it tries again if its idle connection was closed.
     async fn send(&self, env: &Env, cell: &Cell) -> Option<Value> {
-        // A link may pass only small packets.
-        let value = "1".repeat(facts::cluster().setup.lasting.map_or(1, |_| LARGE_VALUE_BYTES));
+        let has_link_faults = facts::cluster()
+            .setup
+            .lasting
+            .is_some_and(|it| it.calm_until.is_none());
+        let value = "1".repeat(if has_link_faults { LARGE_VALUE_BYTES } else { 1 });
         for _ in 0..2 {
             let idle = self.idle.lock().remove(&cell.host);
             let mut connection = match idle {

@@ -83,7 +83,7 @@ fn outside_the_core(random: &mut Random, setup: &mut Setup, kinds: &[Kind]) -> V
 /// All nodes get slow syncs. Then the leader is killed, and then all nodes restart.
 fn with_slow_syncs(random: &mut Random, setup: &mut Setup) -> Vec<Fault> {
     // A new editlog costs several syncs. Real editlogs are far larger than those of the other seeds, and end less often.
-    (setup.editlog_bytes, setup.merge_bytes) = (256 * KIB, 0);
+    (setup.editlog_bytes, setup.merge_bytes, setup.value_bytes_max) = (256 * KIB, 0, KIB);
     setup.retention.age = setup.retention.age.max(Duration::from_secs(3600));
     setup.duration = SETTLED_AT + 2 * SLOW_STEP;
     let steps = [

@@ -13,6 +13,7 @@
 //! host's own loops run on thread 0, as `default` does.
 
 mod allowance;
+pub(crate) mod appeals;
 pub(crate) mod copies;
 mod copy_dirs;
 mod copy_handle;
@@ -85,6 +86,7 @@ pub(super) struct Host {
     pub(super) broken_link: Mutex<Option<Warning>>,
     /// The id that a new journal gives this node while it is away. It is known before the catalog lists a journal.
     placeholder: Mutex<Option<redoubt_types::NodeId>>,
+    appeals: Mutex<appeals::ReceivedAppeals>,
     is_stopping: AtomicBool,
     is_reverted: watch::Sender<bool>,
     stalls: Mutex<Stalls>,
@@ -121,6 +123,7 @@ impl Host {
             budget: Budget::new(config.limits.reader_memory_bytes),
             broken_link: Mutex::default(),
             placeholder: Mutex::default(),
+            appeals: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             is_reverted: watch::Sender::new(reverted::has_mark(&env, &config.dir)),
             stalls: Mutex::default(),

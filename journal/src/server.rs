@@ -34,7 +34,8 @@ pub use crate::limits::ConnectionLimits;
 use crate::config::{CopyConfig, NodeConfig, NodeError};
 use crate::host::copies::CopyTasks;
 use crate::host::{
-    CopyState, Host, heartbeats, lifecycle, other_cluster, place_leaders, poll_copies, sync_members,
+    CopyState, Host, appeals, heartbeats, lifecycle, links, other_cluster, place_leaders, poll_copies,
+    sync_members,
 };
 use crate::mirror::remote::Remote;
 use crate::storage::Options;
@@ -241,7 +242,7 @@ async fn serve(router: &Router, listen: String, copies: &mut CopyTasks) -> Resul
     let own_host = host.clone();
     let _other_cluster = env.spawn(async move { other_cluster::run(&own_host).await });
     let own_host = host.clone();
-    let _links = env.spawn(async move { crate::host::links::run(&own_host).await });
+    let _links = env.spawn(async move { tokio::join!(appeals::run(&own_host), links::run(&own_host)) });
     let never: Infallible = tokio::select! {
         biased; // only one of them ends
         never = reporting => never,

@@ -213,7 +213,6 @@ async fn a_lineage_step_must_start_at_the_tail_and_reaches_readers() {
 #[tokio::test]
 async fn h08_a_leader_confirms_no_read_after_votes_in_a_later_term() {
     use redoubt_proto::v1::raft_client::RaftClient;
-    const LATER: u64 = 1_000_000;
     let mut trio = Trio::start().await;
     let (leader, _) = trio.acquire(7).await;
     let members = trio.bootstrap_request().await.members;
@@ -232,7 +231,9 @@ async fn h08_a_leader_confirms_no_read_after_votes_in_a_later_term() {
         whole_log: false,
     };
     let before = leader_client.read_index(read.clone()).await.unwrap().into_inner();
-    let index = before.read.expect("a leader in peace vouches").index;
+    let v1::RaftLogId { term, index } = before.read.expect("a leader in peace vouches");
+    // Only the candidate of a transfer gets votes while the leader lives, and its term is the next one.
+    let later = term + 1;
     let whole = v1::RaftReadIndexRequest {
         whole_log: true,
         ..read.clone()
@@ -244,30 +245,30 @@ async fn h08_a_leader_confirms_no_read_after_votes_in_a_later_term() {
         let vote = v1::RaftVoteRequest {
             envelope: Some(envelope(voters[0], *voter)),
             vote: Some(v1::RaftVoteState {
-                term: LATER,
+                term: later,
                 node: ids[voters[0]],
                 committed: false,
             }),
             last: Some(v1::RaftLogId {
-                term: LATER - 1,
-                index: LATER,
+                term,
+                index: 1_000_000,
             }),
             leadership_transfer: true,
         };
         let response = message(client(*voter).await.unwrap().vote(vote)).await;
         assert_eq!(
             response.vote.unwrap().term,
-            LATER,
+            later,
             "it did not vote: {response:?}"
         );
         let current = v1::RaftCurrentVoteRequest {
             envelope: Some(envelope(leader, *voter)),
         };
         let response = client(*voter).await.unwrap().current_vote(current).await.unwrap();
-        assert_eq!(response.into_inner().vote.unwrap().term, LATER);
+        assert_eq!(response.into_inner().vote.unwrap().term, later);
     }
     let response = leader_client.read_index(read).await.unwrap().into_inner();
-    let elected_anew = response.read.is_some_and(|read| read.term > LATER);
+    let elected_anew = response.read.is_some_and(|read| read.term > later);
     assert!(response.read.is_none() || elected_anew, "{response:?}");
     // A node refuses a request that is meant for another cluster or another node id (H6).
     let mut other = envelope(leader, voters[0]);

@@ -4228,17 +4228,25 @@ pub struct RaftCanLeadResponse {
     pub unreached: ::prost::alloc::vec::Vec<u64>,
 }
 #[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaftListAppealsRequest {}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RaftListAppealsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub appeals: ::prost::alloc::vec::Vec<RaftAppeal>,
+}
+/// A cell reaches the responding node, and says that it does not get through to the leader.
+#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RaftRelayAppealRequest {
+pub struct RaftAppeal {
+    /// From the responding node's copy to the leader that it follows.
     #[prost(message, optional, tag = "1")]
     pub envelope: ::core::option::Option<RaftEnvelope>,
     /// The cell is the writer, and not a standby.
     #[prost(bool, tag = "2")]
     pub is_from_writer: bool,
 }
-#[non_exhaustive]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RaftRelayAppealResponse {}
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftMarkRevertedRequest {
@@ -5412,12 +5420,12 @@ pub mod raft_progress_client {
                 .insert(GrpcMethod::new("redoubt.v1.RaftProgress", "CanLead"));
             self.inner.unary(req, path, codec).await
         }
-        /// Tells the leader that a cell reaches the caller, and does not get through to the leader.
-        pub async fn relay_appeal(
+        /// Returns the appeals that this node has just received, for all journals. A leader asks twice a second.
+        pub async fn list_appeals(
             &mut self,
-            request: impl tonic::IntoRequest<super::RaftRelayAppealRequest>,
+            request: impl tonic::IntoRequest<super::RaftListAppealsRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::RaftRelayAppealResponse>,
+            tonic::Response<super::RaftListAppealsResponse>,
             tonic::Status,
         > {
             self.inner
@@ -5430,11 +5438,11 @@ pub mod raft_progress_client {
                 })?;
             let codec = crate::checksum::ChecksumCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/redoubt.v1.RaftProgress/RelayAppeal",
+                "/redoubt.v1.RaftProgress/ListAppeals",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("redoubt.v1.RaftProgress", "RelayAppeal"));
+                .insert(GrpcMethod::new("redoubt.v1.RaftProgress", "ListAppeals"));
             self.inner.unary(req, path, codec).await
         }
         /// Tells a follower that it lacks entries that it has acknowledged. That node then closes all its journals for good.
@@ -5493,12 +5501,12 @@ pub mod raft_progress_server {
             tonic::Response<super::RaftCanLeadResponse>,
             tonic::Status,
         >;
-        /// Tells the leader that a cell reaches the caller, and does not get through to the leader.
-        async fn relay_appeal(
+        /// Returns the appeals that this node has just received, for all journals. A leader asks twice a second.
+        async fn list_appeals(
             &self,
-            request: tonic::Request<super::RaftRelayAppealRequest>,
+            request: tonic::Request<super::RaftListAppealsRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::RaftRelayAppealResponse>,
+            tonic::Response<super::RaftListAppealsResponse>,
             tonic::Status,
         >;
         /// Tells a follower that it lacks entries that it has acknowledged. That node then closes all its journals for good.
@@ -5677,25 +5685,25 @@ pub mod raft_progress_server {
                     };
                     Box::pin(fut)
                 }
-                "/redoubt.v1.RaftProgress/RelayAppeal" => {
+                "/redoubt.v1.RaftProgress/ListAppeals" => {
                     #[allow(non_camel_case_types)]
-                    struct RelayAppealSvc<T: RaftProgress>(pub Arc<T>);
+                    struct ListAppealsSvc<T: RaftProgress>(pub Arc<T>);
                     impl<
                         T: RaftProgress,
-                    > tonic::server::UnaryService<super::RaftRelayAppealRequest>
-                    for RelayAppealSvc<T> {
-                        type Response = super::RaftRelayAppealResponse;
+                    > tonic::server::UnaryService<super::RaftListAppealsRequest>
+                    for ListAppealsSvc<T> {
+                        type Response = super::RaftListAppealsResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::RaftRelayAppealRequest>,
+                            request: tonic::Request<super::RaftListAppealsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as RaftProgress>::relay_appeal(&inner, request).await
+                                <T as RaftProgress>::list_appeals(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -5706,7 +5714,7 @@ pub mod raft_progress_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = RelayAppealSvc(inner);
+                        let method = ListAppealsSvc(inner);
                         let codec = crate::checksum::ChecksumCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

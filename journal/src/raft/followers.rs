@@ -15,6 +15,8 @@ pub(crate) const STALLED_AFTER: Duration = Duration::from_millis(3500);
 pub(crate) struct Followers {
     term: u64,
     members: BTreeMap<u64, Member>,
+    /// Each member's highest acknowledgement: the leader's term, and the end of the entries. It is never behind openraft's.
+    acknowledged: BTreeMap<u64, (u64, u64)>,
     reverted: BTreeSet<u64>,
 }
 
@@ -36,12 +38,10 @@ impl Followers {
         patience: Duration,
         now: BootTime,
     ) {
-        if self.term != term {
-            *self = Followers {
-                term,
-                ..Followers::default()
-            };
+        if std::mem::replace(&mut self.term, term) != term {
+            self.members.clear();
         }
+        self.acknowledged.retain(|_, (of_term, _)| *of_term >= term);
         let observed = ends.map(|(id, end)| {
             let waiting = self.members.get(&id).filter(|it| it.end == end && end < log_end);
             let advanced_at = waiting.map_or(now, |it| it.advanced_at);
@@ -53,7 +53,6 @@ impl Followers {
             (id, member)
         });
         self.members = observed.collect();
-        self.reverted.retain(|id| self.members.contains_key(id));
     }
 
     /// Returns how long the member has made no progress, if it is stalled.
@@ -61,10 +60,15 @@ impl Followers {
         self.members.get(&id)?.stalled_for
     }
 
+    pub(crate) fn record_acknowledgement(&mut self, term: u64, id: u64, end: u64) {
+        let known = self.acknowledged.entry(id).or_default();
+        *known = (term, end).max(*known);
+    }
+
     /// Returns the end of the entries that the member has acknowledged in `term`.
     pub(crate) fn acknowledged_end(&self, term: u64, id: u64) -> u64 {
-        let member = self.members.get(&id).filter(|_| self.term == term);
-        member.map_or(0, |member| member.end)
+        let known = self.acknowledged.get(&id).filter(|(of_term, _)| *of_term == term);
+        known.map_or(0, |(_, end)| *end)
     }
 
     pub(crate) fn record_revert(&mut self, id: u64) {
@@ -103,7 +107,8 @@ mod tests {
     #[test]
     fn an_acknowledgement_counts_only_in_its_term() {
         let mut followers = Followers::default();
-        followers.observe((1, 9), [(2, 7)].into_iter(), Duration::ZERO, BootTime::default());
+        followers.record_acknowledgement(1, 2, 7);
+        followers.record_acknowledgement(1, 2, 5);
         assert_eq!(followers.acknowledged_end(1, 2), 7);
         assert_eq!(followers.acknowledged_end(3, 2), 0);
     }

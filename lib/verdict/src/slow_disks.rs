@@ -42,7 +42,7 @@ pub(crate) fn sync_note(facts: &Facts<'_>, status: &NodeStatus) -> String {
     }
 }
 
-/// If most disks are slow, makes them the first cause of a missing quorum or writer, and the first of the other problems.
+/// If most disks are slow, makes them the first cause of an outage, and the first of the other problems.
 pub(crate) fn put_first(facts: &Facts<'_>, problems: &mut [Problem]) {
     if !are_most_slow(facts) {
         return;
@@ -51,10 +51,12 @@ pub(crate) fn put_first(facts: &Facts<'_>, problems: &mut [Problem]) {
     let slow = facts.statuses().filter(|status| is_slow(facts, status));
     let slow = slow.map(|status| format!("{}{}", status.identity.name, sync_note(facts, status)));
     let slow = Vec::from_iter(slow).join(", ");
-    for problem in problems
-        .iter_mut()
-        .filter(|it| matches!(it.kind, Kind::NoQuorum | Kind::NoWriter))
-    {
+    for problem in problems.iter_mut().filter(|it| {
+        matches!(
+            it.kind,
+            Kind::NoQuorum | Kind::NoWriter | Kind::NotServed | Kind::WritesFail
+        )
+    }) {
         problem.message = format!("The disks of these nodes are slow: {slow}. {}", problem.message);
         problem.remedy = format!(
             "Mend the disks first, because a sync must take less than {SYNC_TIME_MAX:?}. Stop the other programs that `pidstat -d 1` shows \

@@ -19,7 +19,7 @@ use tonic::{Code, Response, Status};
 const ECHO_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Whether a peer lacks the method. With TLS, it denies every unknown method.
-fn is_from_older_node(status: &Status) -> bool {
+pub(crate) fn is_from_older_node(status: &Status) -> bool {
     matches!(status.code(), Code::Unimplemented | Code::PermissionDenied)
 }
 
@@ -106,16 +106,6 @@ impl Consensus {
             Ok(answer) => Some(answer.into_inner()),
             Err(status) => is_from_older_node(&status).then(Default::default),
         }
-    }
-
-    /// Tells the leader of a cell's appeal. The cell repeats its appeal, so a failure needs no retry.
-    pub(crate) async fn relay_appeal(&self, leader: u64, is_from_writer: bool) {
-        let Some(mut client) = self.progress_client(leader) else {
-            return;
-        };
-        let mut request = v1::RaftRelayAppealRequest::default();
-        (request.envelope, request.is_from_writer) = (self.envelope_to(leader), is_from_writer);
-        drop(call_within(&self.env, RPC_DEADLINE, client.relay_appeal(request)).await);
     }
 
     /// Tells a follower that its disk was reverted. Each heartbeat shows the revert again, so a failure needs no retry.

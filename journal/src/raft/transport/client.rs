@@ -281,7 +281,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             };
             let (conditions, progress, followers) = (network.conditions, network.progress, network.followers);
             // Only an acknowledgement from before a request proves that the follower has lost the entry at which that request conflicts.
-            let mut acknowledged_end = lock(&followers).acknowledged_end(self.term, target);
+            let term = self.term;
+            let mut acknowledged_end = lock(&followers).acknowledged_end(term, target);
             let results = responses.map(move |response| match response {
                 Ok(response) => {
                     let condition = Condition::from_wire(response.condition);
@@ -293,6 +294,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                     match &result {
                         Ok(Ok(Some(matched))) => {
                             acknowledged_end = acknowledged_end.max(matched.index + 1);
+                            lock(&followers).record_acknowledgement(term, target, acknowledged_end);
                             batching.record_response(*matched, progress.borrow().applied_end);
                         }
                         Ok(Err(AppendError::Conflict { log_id, .. })) if log_id.index < acknowledged_end => {

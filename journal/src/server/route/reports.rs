@@ -90,7 +90,7 @@ impl Reports for Router {
         let (request, mut response) = (request.into_inner(), v1::ReportResponse::default());
         if let Some(appeal) = &request.appeal {
             match open.check(&request.cluster_id, &request.journal) {
-                Ok(()) => open.take_appeal(appeal).await,
+                Ok(()) => self.host.take_appeal(&open, appeal),
                 Err(refused) => response.refused = Some(refused),
             }
             response.node_id = open.copy.identity().node.get();

@@ -35,8 +35,6 @@ use std::time::Duration;
 
 /// A batch counts as large if its size is at least `zero_ahead_bytes` divided by this number.
 const LARGE_BATCH_DIVISOR: u32 = 4;
-/// The file `end` is saved at most once in the time of this many syncs.
-const SYNCS_PER_END_FILE: u32 = 50;
 /// How many unused preallocated bytes a sealed editlog may keep. Freeing so few is not worth a system call.
 const UNUSED_BYTES_MAX: u64 = 256 * 1024;
 
@@ -353,9 +351,8 @@ impl Writer {
     }
 
     /// Returns the time until the next save of the file `end` is due. A save is due when the duration `every` has passed since the last
-    /// save. Appends wait behind the save's two syncs, so a slow disk gets a longer interval.
+    /// save.
     pub(crate) fn end_file_due_in(&self, every: Duration) -> Duration {
-        let every = every.max(lock(&self.sync_times).last() * SYNCS_PER_END_FILE);
         every.saturating_sub(self.env.now().since(self.end_file_saved_at))
     }
 

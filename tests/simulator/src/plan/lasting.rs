@@ -45,6 +45,8 @@ pub(super) fn plan(seed: u64, focus: &[Focus]) -> Option<(Setup, Vec<Fault>)> {
     // These seeds run for long. Scripts and rate quotas would cause pauses that no fault explains.
     (setup.clients, setup.think_millis, setup.value_bytes_max) = (2, 2047, 4 * KIB);
     (setup.has_scripts, setup.bytes_per_second, setup.has_archiver) = (false, None, false);
+    // A new editlog costs six syncs. With smaller ones, a slow disk could not keep up with the clients, unlike with a real editlog.
+    (setup.editlog_bytes, setup.merge_bytes) = (256 * KIB, 0);
     focus.iter().for_each(|focus| focus.adapt(&mut setup));
     let is_slow = kinds.contains(&Kind::SlowSyncs) || (random.one_in(8) && kinds.is_empty());
     if kinds.is_empty() {
@@ -82,8 +84,8 @@ fn outside_the_core(random: &mut Random, setup: &mut Setup, kinds: &[Kind]) -> V
 
 /// All nodes get slow syncs. Then the leader is killed, and then all nodes restart.
 fn with_slow_syncs(random: &mut Random, setup: &mut Setup) -> Vec<Fault> {
-    // A new editlog costs several syncs. Real editlogs are far larger than those of the other seeds, and end less often.
-    (setup.editlog_bytes, setup.merge_bytes, setup.value_bytes_max) = (256 * KIB, 0, KIB);
+    // Each new editlog stops the writes for seconds, so fewer end.
+    setup.value_bytes_max = KIB;
     setup.retention.age = setup.retention.age.max(Duration::from_secs(3600));
     setup.duration = SETTLED_AT + 2 * SLOW_STEP;
     let steps = [

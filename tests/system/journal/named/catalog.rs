@@ -72,6 +72,8 @@ async fn node_id_of_copy(nodes: &NodeSet, node: usize, journal: &str) -> u64 {
 #[tokio::test]
 async fn a_node_that_missed_a_journals_creation_votes_without_a_change_of_members() {
     let mut nodes = NodeSet::start(SMALL_FILES).await;
+    // Only the first named journal needs every node.
+    nodes.create(&["first"]).await;
     nodes.kill(2).await;
     nodes.create(&["fresh"]).await;
     append(&mut new_writer(&nodes.client("fresh")).await, "fresh", 7)

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// The interval between updates of the file `end`. Each update costs two syncs.
 const UPDATE_END_FILE_EVERY: Duration = Duration::from_secs(1);
+/// Appends wait behind an update, so a slow disk gets an interval of this many syncs.
+const UPDATE_END_FILE_EVERY_SYNCS: u32 = 50;
 /// The interval between sweeps, which evict old records from the cache. A record stays in the cache for between one and two intervals.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 
@@ -98,7 +100,9 @@ impl QueueWorker {
                 // A commit that arrived meanwhile must not cause a second mark at once.
                 self.last_operation = self.env.now();
             }
-            core.update_end_file(UPDATE_END_FILE_EVERY);
+            let end_file_every =
+                UPDATE_END_FILE_EVERY.max(lock(&core.sync_times).last() * UPDATE_END_FILE_EVERY_SYNCS);
+            core.update_end_file(end_file_every);
             let next_sweep = self.sweep_if_due();
             if !lock(&core.queue).ops.is_empty() {
                 continue;
@@ -106,9 +110,7 @@ impl QueueWorker {
             let (due_in, is_busy) = match &lock(&core.io).as_ref()?.writer {
                 _ if core.failed.borrow().is_some() => return None,
                 writer if writer.wants_mark() => (self.time_until_idle(), writer.is_busy()),
-                writer if writer.is_end_file_behind() => {
-                    (writer.end_file_due_in(UPDATE_END_FILE_EVERY), false)
-                }
+                writer if writer.is_end_file_behind() => (writer.end_file_due_in(end_file_every), false),
                 _ => return next_sweep,
             };
             if !is_busy {

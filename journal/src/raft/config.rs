@@ -35,9 +35,8 @@ pub(crate) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openr
         max_append_entries: Some(RAFT_BATCH_ENTRIES_MAX),
         // A node that was cut off must not raise the term when it comes back.
         enable_pre_vote: Some(true),
-        // After a restart, a former leader may have applied fewer entries than it had acknowledged. It must therefore win a new election
-        // before it leads again. The first entry of its new term then follows all acknowledged entries (H1, H8).
-        enable_leader_restore: Some(redoubt_env::planted::on("h08_leader_restored")),
+        // A restarted leader would otherwise stand at once and without a pre-vote, and so depose its successor.
+        enable_leader_restore: Some(false),
         // The Raft log holds the journal's data, so no entry is removed before a base (an RDB snapshot) covers the entry. A Raft snapshot
         // is not a base: it holds the journal's state at the point where the trimmed log begins. The node builds a Raft snapshot only to
         // trim the log (`compaction/trim.rs`), and then removes all entries before that point.

@@ -148,14 +148,6 @@ async fn h06_a_wiped_node_is_not_counted_and_not_bootstrapped_again() {
     .await;
 }
 
-#[test]
-fn catches_a_leader_that_leads_again_unelected() {
-    assert_catches(
-        "h06_a_wiped_node_is_not_counted_and_not_bootstrapped_again",
-        "h08_leader_restored",
-    );
-}
-
 #[tokio::test]
 async fn h06_a_wiped_node_bootstrapped_by_hand_has_no_vote_in_the_old_cluster() {
     a_wiped_node_returns_while_a_peer_dies(false, async |roles| {

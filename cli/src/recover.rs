@@ -192,11 +192,12 @@ async fn force_new_cluster(
         .journals
         .iter_mut()
         .try_for_each(|journal| journal.make_new_cluster(address))
-        .and_then(|()| match survivor.is_alone() {
-            true => Ok(old_id),
-            false => survivor
-                .make_new_cluster(env, dir, address)
-                .map_err(|e| directory_failure(dir, &e)),
+        .and_then(|()| {
+            let cluster = match survivor.is_alone() {
+                true => Survivor::forget_revert(env, dir).map(|()| old_id),
+                false => survivor.make_new_cluster(env, dir, address),
+            };
+            cluster.map_err(|e| directory_failure(dir, &e))
         });
     // A failed conversion may have created files too.
     let returned = owner::return_to_owner(env, dir);

@@ -253,6 +253,8 @@ impl JournalCopy {
             tracing::warn!("Raft did not shut down cleanly");
             is_clean = false;
         }
+        // openraft does not cancel a task that waits for the end of a silence.
+        self.consensus.restraint.set_silent(false);
         let (tx, closed) = oneshot::channel();
         self.storage.close(Box::new(move |result| drop(tx.send(result))));
         match closed.await {

@@ -216,10 +216,17 @@ impl Survivor {
         let options = volume.map_or_else(|_| Options::default(), |v| Options::fitting(v.total));
         let metadata = metadata_at(&dir.join("metadata"));
         let cluster = self.rewrite_as_new_cluster(env, dir, address, options, metadata)?;
-        // The new cluster has acknowledged nothing that this node lacks.
-        remove_if_present(&**env.files(), &dir.join(REVERTED_MARK))?;
-        env.files().sync_dir(dir)?;
+        Survivor::forget_revert(env, dir)?;
         Ok(cluster)
+    }
+
+    /// Lets a node start again whose disk was reverted, once it is the only member of a new cluster. Blocks.
+    ///
+    /// # Errors
+    /// When the directory can't be written.
+    pub fn forget_revert(env: &Env, dir: &Path) -> Result<(), SurvivorError> {
+        remove_if_present(&**env.files(), &dir.join(REVERTED_MARK))?;
+        Ok(env.files().sync_dir(dir)?)
     }
 
     /// Like [`Survivor::make_new_cluster`], but for a named journal's copy.

@@ -6,7 +6,7 @@
 //! | the appeals come from | the leader stays if it gets |
 //! |---|---|
 //! | the writer | the writer's own appeal, an append or a new writer |
-//! | a fit standby | a report or an appeal of any fit cell |
+//! | a standby | a report of any fit cell, or any cell's own appeal |
 //!
 //! So a standby that is cut off beside a working writer moves no leader. Neither do slow disks, because the leader gets those appeals too.
 
@@ -44,7 +44,7 @@ pub(crate) struct Appeals {
 }
 
 impl Appeals {
-    /// Records that a cell of this kind has got through to this node. The writer counts as a fit cell too.
+    /// Records that a cell of this kind has got through to this node. The writer's arrival also ends the standbys' series.
     pub(crate) fn record_arrival(&mut self, from: Appellant) {
         self.relays.retain(|kind, _| *kind < from);
     }

@@ -153,7 +153,10 @@ impl Heartbeats {
             is_stalled: followers.stalled_for(id).is_some() && !planted::on("heartbeats_count_as_progress"),
             has_bad_disk: disks.is_slow_or_full(id, now),
         };
-        if metrics.replication.is_none() || planted::on("leader_without_quorum_sends") {
+        if metrics.replication.is_none()
+            || metrics.running_state.is_err()
+            || planted::on("leader_without_quorum_sends")
+        {
             *silence = Silence::Unneeded;
             restraint.set_silent(false);
             return;

@@ -10,6 +10,7 @@
 //! The same happens if the leader's links pass heartbeats, but drop the large packets of its entries. The leader can't hand over in either
 //! case, because no follower has its whole log and a quorum. So it falls silent for the time of an election, and then tries again.
 
+use crate::raft::restraint::PATIENCE_MAX;
 use crate::raft::types::has_joint_majority;
 use redoubt_types::BootTime;
 use redoubt_types::limits::ELECTION_TIMEOUT_MAX;
@@ -38,6 +39,8 @@ pub(super) enum Silence {
     Unneeded,
     /// Some follower has heard this leader since that time, and no majority has worked.
     TriesSince(BootTime),
+    /// The same after a silence. A follower with slow syncs may have waited for this leader all that time, so the next one is longer.
+    TriesAgainSince(BootTime),
     Until(BootTime),
 }
 
@@ -60,17 +63,20 @@ impl Silence {
         };
         // A voter whose own disk stalls it would stall any leader. A voter that this leader does not hear may be well.
         let may_work = |id| id != me && !(voter(id).is_stalled && voter(id).has_bad_disk);
+        let has_tried = |since| now.since(since) >= TRIES_FOR + patience && is_heard(ELECTION_TIMEOUT_MAX);
         *self = match *self {
             _ if has_joint_majority(configs, works) => Silence::Unneeded,
             Silence::Until(end) if now < end => Silence::Until(end),
+            // No follower has been asked meanwhile.
+            Silence::Until(_) => Silence::TriesAgainSince(now),
+            Silence::TriesAgainSince(at) if now.since(at) < TRIES_FOR => Silence::TriesAgainSince(at),
             _ if !is_heard(ANSWERS_PAUSE_MAX) || !has_joint_majority(configs, may_work) => Silence::Unneeded,
-            Silence::TriesSince(at)
-                if now.since(at) >= TRIES_FOR + patience && is_heard(ELECTION_TIMEOUT_MAX) =>
-            {
-                Silence::Until(now.plus(SILENT_FOR + patience))
+            Silence::TriesSince(at) if has_tried(at) => Silence::Until(now.plus(SILENT_FOR + patience)),
+            Silence::TriesAgainSince(at) if has_tried(at) => {
+                Silence::Until(now.plus(SILENT_FOR + PATIENCE_MAX))
             }
-            Silence::TriesSince(at) => Silence::TriesSince(at),
-            Silence::Unneeded | Silence::Until(_) => Silence::TriesSince(now),
+            Silence::Unneeded => Silence::TriesSince(now),
+            trying => trying,
         };
         matches!(self, Silence::Until(_))
     }
@@ -106,11 +112,11 @@ mod tests {
             let now = BootTime::new(Duration::from_millis(500 * tick));
             silence.update((0, &configs), |id| voters[id as usize], Duration::ZERO, now)
         };
-        (0..12).filter(is_silent).collect()
+        (0..35).filter(is_silent).collect()
     }
 
     #[test]
-    fn a_leader_that_is_heard_but_cannot_commit_is_silent_and_then_tries_again() {
+    fn a_leader_that_is_heard_but_cannot_commit_is_silent_and_then_for_longer() {
         for followers in [
             &[WELL, GONE, GONE, GONE][..],
             &[STALLED, STALLED],
@@ -118,7 +124,7 @@ mod tests {
         ] {
             assert_eq!(
                 silent_ticks(followers),
-                [2, 3, 4, 5, 6, 7, 8, 11],
+                Vec::from_iter((2..9).chain(11..34)),
                 "{followers:?}"
             );
         }

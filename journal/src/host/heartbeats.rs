@@ -102,14 +102,13 @@ fn tick(
         open.copy.heartbeats.heartbeat(&mut 0, queue);
     }
     let (own, span) = (host.clone(), open.span.clone());
+    let successor = elections.take_if(|| open.copy.heartbeats.heartbeat_state().appeals.successor.take());
     let reverted = lock(&open.copy.consensus.followers).take_reverted();
-    let task = if !reverted.is_empty() {
-        Some(host.env.spawn(mark_reverted(open, reverted).instrument(span)))
-    } else if let Some(to) =
-        elections.take_if(|| open.copy.heartbeats.heartbeat_state().appeals.successor.take())
-    {
+    let task = if let Some(to) = successor {
         let yielding = async move { yield_for_cells(&own, &open, to).await };
         Some(host.env.spawn(yielding.instrument(span)))
+    } else if !reverted.is_empty() {
+        Some(host.env.spawn(mark_reverted(open, reverted).instrument(span)))
     } else if let Some(to) = moves.take_if(|| open.copy.heartbeats.better_leader()) {
         let moving = async move { hand_over_if_level(&own, &open, to, || ()).await };
         Some(host.env.spawn(moving.instrument(span)))

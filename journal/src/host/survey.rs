@@ -198,15 +198,8 @@ impl Survey {
         };
         let wanted = |voter: &Voter| voter.wanted_member(number, &membership.nodes);
         let mut voters: Vec<_> = self.voters.iter().filter_map(wanted).collect();
-        // A placeholder of version 0.1.2 has the id that the node has in `default`.
-        let is_placeholder = |voter: &Voter, id| {
-            [voter.placeholder, voter.member.node]
-                .map(NodeId::get)
-                .contains(&id)
-        };
-        let is_missing = |voter: &&Voter| {
-            voter.copy(number).is_none() && wanted(voter).is_none_or(|m| is_placeholder(voter, m.node_id))
-        };
+        // A placeholder of version 0.1.2 has the node's id in `default`, and no copy can claim it.
+        let is_missing = |voter: &&Voter| wanted(voter).is_none_or(|m| m.node_id == voter.member.node.get());
         let missing = self.voters.iter().find(is_missing).map(|v| v.why_no_copy(number));
         // Other members can be repaired while a node is missing, but the journal must not lose voters because of that node.
         let would_shrink = membership.configs.iter().any(|c| c.voters.len() > voters.len());

@@ -15,7 +15,7 @@ pub(crate) const STALLED_AFTER: Duration = Duration::from_millis(3500);
 pub(crate) struct Followers {
     term: u64,
     members: BTreeMap<u64, Member>,
-    /// Each member's highest acknowledgement: the leader's term, and the end of the entries. It is never behind openraft's.
+    /// Each member's highest acknowledgement: the leader's term, and the end of the entries.
     acknowledged: BTreeMap<u64, (u64, u64)>,
     reverted: BTreeSet<u64>,
 }

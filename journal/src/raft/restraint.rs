@@ -21,6 +21,7 @@ use tokio::sync::watch;
 
 /// A leader may be silent for this many syncs: it saves its vote, ends an editlog or trims its log, and waits for earlier writes.
 const PATIENCE_SYNCS: u32 = 8;
+pub(crate) const PATIENCE_MAX: Duration = SYNC_TIME_MAX.saturating_mul(PATIENCE_SYNCS);
 /// A leader that fell silent stands after the others for this long.
 const PENALTY_LASTS: Duration = Duration::from_secs(60);
 /// Such a node waits this long for another leader. The other nodes have all stood by then.
@@ -60,7 +61,7 @@ impl Restraint {
     pub(crate) fn patience(&self) -> Duration {
         match planted::on("timeouts_ignore_slow_syncs") {
             true => Duration::ZERO,
-            false => self.storage.usual_sync_time().min(SYNC_TIME_MAX) * PATIENCE_SYNCS,
+            false => PATIENCE_MAX.min(self.storage.usual_sync_time() * PATIENCE_SYNCS),
         }
     }
 

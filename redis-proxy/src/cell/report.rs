@@ -145,12 +145,12 @@ impl Reporter {
         reported
     }
 
-    /// Returns this cell's role, if it could serve with another leader.
-    fn role_in_appeal(&mut self) -> Option<CutOff> {
-        let is_fit = !self.status.is_read_replica && self.describe().unfit.is_empty();
+    /// Returns this cell's role, if it may serve with another leader. An unfit standby may, because a cell that starts needs a leader to
+    /// become fit.
+    fn role_in_appeal(&self) -> Option<CutOff> {
         match self.is_writer() {
             true => Some(CutOff::Writer),
-            false => is_fit.then_some(CutOff::Standby),
+            false => (!self.status.is_read_replica).then_some(CutOff::Standby),
         }
     }
 

@@ -115,11 +115,9 @@ fn a_new_journal_needs_a_majority_and_counts_the_absent() {
 }
 
 #[test]
-fn a_journal_with_a_placeholder_is_not_done() {
+fn a_journal_with_a_placeholder_that_no_copy_can_claim_is_not_done() {
     let mut survey = survey(&[(1, Joined), (2, Joined), (3, NoResponse)]);
     survey.voters[2].member = member(3, 13);
-    assert_eq!(survey.plan(1), Plan::Wait("n3 does not answer".into()));
-    (survey.voters[2].member, survey.voters[2].placeholder) = (member(3, 3), NodeId::new(13).unwrap());
     assert_eq!(survey.plan(1), Plan::Wait("n3 does not answer".into()));
 }
 

@@ -23,7 +23,7 @@ pub(crate) const APPEAL_AFTER: Duration = Duration::from_secs(1);
 pub enum CutOff {
     /// The cell is the writer.
     Writer,
-    /// The cell is a fit standby.
+    /// The cell is a standby.
     Standby,
 }
 

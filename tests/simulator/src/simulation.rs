@@ -111,7 +111,7 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     env.sleep(cluster.setup.duration + Duration::from_secs(2)).await;
     if let Some(lasting) = cluster.setup.lasting {
         check::progress::check(cluster, lasting).await;
-        check::verdict::lose_node_or_cell(cluster, machine::random::Random(lasting.seed)).await;
+        check::verdict::lose_nodes_and_cell(cluster, machine::random::Random(lasting.seed)).await;
     }
     if cluster.setup.loses_cell {
         check::verdict::lose_serving_cells(cluster).await;

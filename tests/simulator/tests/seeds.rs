@@ -54,6 +54,15 @@ fn a_seed_gives_the_same_run_in_two_processes_and_at_two_log_levels() {
 }
 
 #[test]
+fn a_leader_that_no_cell_reaches_yields_and_the_cluster_settles() {
+    let paths = [
+        "a leader yields to a node that hears a cell",
+        "a cluster works while its faults last",
+    ];
+    assert_reaches(&["0", "--focus", "lasting,cut-cells"], &paths);
+}
+
+#[test]
 fn h36_the_remedies_keep_a_write_that_fails_on_replicas() {
     let paths = [
         "the verdict names a failed command",

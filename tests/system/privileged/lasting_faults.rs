@@ -10,7 +10,8 @@ mod slow_syncs;
 
 use super::net::{FIVE_NODES, NODES};
 use cluster::{Cluster, SOON, within};
-use redoubt_tests::{ensure, in_private_network, succeeded};
+use redoubt_tests::{CellProcesses, ensure, in_private_network, succeeded};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The longest outage after a link is cut.
@@ -64,6 +65,53 @@ async fn writes_resume_if_the_cells_reach_only_the_followers() {
     let successor = cluster.leader().await;
     tokio::time::sleep(CALM).await;
     assert_eq!(cluster.leader().await, successor, "the leader has changed again");
+    cluster.assert_nothing_lost().await;
+}
+
+/// No cell can become fit without a leader that answers it.
+#[tokio::test]
+async fn cells_that_start_replace_a_leader_that_takes_no_connection() {
+    let mut cluster = Cluster::on_loopback(&[]).await;
+    let leader = cluster.leader().await.node;
+    let flags = [
+        format!("--pid={}", cluster.nodes[leader].program().pid()),
+        "--nofile=3:".to_owned(),
+    ];
+    assert!(Command::new("prlimit").args(flags).status().unwrap().success());
+    for cell in &mut cluster.cells {
+        cell.kill().await;
+    }
+    cluster.cells.iter_mut().for_each(CellProcesses::start_processes);
+    cluster.wait_for_writes(Duration::from_secs(20)).await;
+    cluster.assert_nothing_lost().await;
+}
+
+/// The nodes and the cells test their links only every 20 s.
+#[tokio::test]
+async fn links_that_only_the_next_failure_needs_are_named() {
+    if !in_private_network() {
+        return;
+    }
+    let cluster = Cluster::on_hosts(&NODES, "default").await;
+    let leader = cluster.leader().await;
+    let followers = cluster.others(leader.node);
+    NODES[followers[0]].cut_from(NODES[followers[1]]);
+    NODES[followers[0]].cut_from_own_host();
+    within(Duration::from_secs(35), "a verdict on both links", || async {
+        let problems = cluster.problems().await;
+        let names = |sender: &str| {
+            problems
+                .iter()
+                .any(|it| it.message.contains(&format!("{sender} does not reach node")))
+        };
+        let by_a_follower = followers.iter().any(|node| names(&Cluster::name(*node)));
+        ensure(
+            by_a_follower && names("this cell"),
+            format!("the problems are {problems:#?}"),
+        )
+    })
+    .await;
+    assert_eq!(cluster.leader().await, leader, "the leader has changed");
     cluster.assert_nothing_lost().await;
 }
 

@@ -8,13 +8,14 @@
 
 use super::copies::archiver_waits_before_a_gap;
 use super::{eventually, facts};
-use crate::cluster::{Cell, Cluster, Journal, Stage};
+use crate::cluster::{Cell, Cluster, Journal, Node, Stage};
 use crate::faults::{CLOCK_JUMPS, INJECTED};
 use crate::machine::random::Random;
 use crate::machine::{self, clock};
 use crate::monitor::{Survey, WRITE_EVERY, Writer, describe};
 use crate::simulation::fail;
 use futures_util::future::join_all;
+use redoubt_types::limits::LINK_CHECK_EVERY;
 use redoubt_verdict::Kind;
 use std::time::Duration;
 
@@ -95,39 +96,39 @@ pub(crate) async fn lose_serving_cells(cluster: &Cluster) {
     join_all(journals.map(lose_if_well)).await;
 }
 
-/// Checks the second rule after lasting faults. `choice` selects a journal, and its serving cell or one of the nodes.
-pub(crate) async fn lose_node_or_cell(cluster: &Cluster, mut choice: Random) {
+/// Checks the second rule after lasting faults. `choice` selects a journal. While that journal is well, it loses each node in turn, and then
+/// its serving cell.
+pub(crate) async fn lose_nodes_and_cell(cluster: &Cluster, mut choice: Random) {
     let mut journals = cluster.journals.get();
     journals.retain(|journal| !journal.cells.lock().is_empty());
-    let (journal, nodes) = (choice.pick(&journals), cluster.members().get());
-    if !stays_well(cluster, journal).await {
-        return;
+    let (journal, mut nodes) = (choice.pick(&journals), cluster.members().get());
+    let is_leader = |node: &Node| Some(node.address()) == journal.roles.get().0;
+    nodes.sort_by_cached_key(|node| (!is_leader(node), choice.next()));
+    for lost in nodes {
+        if !stays_well(cluster, journal).await {
+            return;
+        }
+        tracing::info!("{} is well, and loses {}", journal.name, lost.name);
+        machine::count("a journal that is well loses a node");
+        cluster
+            .monitor
+            .writers
+            .get()
+            .iter()
+            .for_each(|writer| writer.restart_clock());
+        lost.retire();
+        let failure = format!(
+            "the verdict hides a missing majority: {} was well, and does not survive {}",
+            journal.name, lost.name
+        );
+        wait_for_write(cluster, journal, &failure).await;
+        lost.release();
+        // The verdict may name a link of the returned node only after the next test of the links.
+        cluster.env.sleep(LINK_CHECK_EVERY + NOTICE_BOUND).await;
     }
-    if journal.standbys() > 0 && choice.one_in(4) {
-        return lose_serving_cell(cluster, journal).await;
+    if journal.standbys() > 0 && stays_well(cluster, journal).await {
+        lose_serving_cell(cluster, journal).await;
     }
-    let leader = nodes
-        .iter()
-        .find(|node| Some(node.address()) == journal.roles.get().0);
-    let lost = leader
-        .copied()
-        .filter(|_| choice.one_in(2))
-        .unwrap_or(choice.pick(&nodes));
-    tracing::info!("{} is well, and loses {}", journal.name, lost.name);
-    machine::count("a journal that is well loses a node");
-    cluster
-        .monitor
-        .writers
-        .get()
-        .iter()
-        .for_each(|writer| writer.restart_clock());
-    lost.retire();
-    let failure = format!(
-        "the verdict hides a missing majority: {} was well, and does not survive {}",
-        journal.name, lost.name
-    );
-    wait_for_write(cluster, journal, &failure).await;
-    lost.release();
 }
 
 /// Fails with `failure` unless a write that begins after this call is acknowledged in time.

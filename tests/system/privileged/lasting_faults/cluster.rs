@@ -70,7 +70,7 @@ pub(super) struct Cluster {
     /// The port of the cell that served first. That cell forwards its clients once the other cell serves.
     port: u16,
     has_large_values: bool,
-    _cells: Vec<CellProcesses>,
+    pub(super) cells: Vec<CellProcesses>,
     // This field is dropped last, because the nodes of a failed test print their logs from this directory.
     dir: TempDir,
 }
@@ -130,7 +130,7 @@ impl Cluster {
             journal,
             port,
             has_large_values: false,
-            _cells: cells,
+            cells,
             dir,
         };
         cluster.wait_for_writes(SOON).await;

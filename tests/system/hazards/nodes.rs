@@ -5,8 +5,8 @@ use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_resp::stream::encode_command;
 use redoubt_tests::{
-    Component, DevCluster, Options, Program, Server, TokenWriters, append_start, assert_catches, eventually,
-    free_address, journal_client, read_journal_bytes, redoubt, succeeded, wait_equal,
+    Component, DevCluster, Options, Program, Server, TokenWriters, append_start, eventually, free_address,
+    journal_client, read_journal_bytes, redoubt, succeeded, wait_equal,
 };
 use redoubt_types::{HolderId, WallTime};
 use std::time::{Duration, Instant};

@@ -35,7 +35,7 @@ pub fn from_older_request(request: Request<v1::ReportCellRequest>) -> Request<v1
         cell: older.cell,
         details: details.as_ref().map(details_to),
         zone: zone.as_ref().map_or("", Zone::as_str).to_owned(),
-        appeal: None,
+        ..v1::ReportRequest::default()
     })
 }
 
@@ -155,7 +155,7 @@ mod tests {
                 ..Default::default()
             }),
             zone: "east".to_owned(),
-            appeal: None,
+            ..Default::default()
         };
         assert_eq!(
             from_older_request(to_older_request(report.clone())).into_inner(),

@@ -14,5 +14,6 @@ pub(crate) mod reply;
 pub(crate) mod resp_version;
 pub(crate) mod rights;
 pub(crate) mod set_repl;
+pub(crate) mod subscriptions;
 pub(crate) mod transaction;
 pub(crate) mod writes;

@@ -19,6 +19,7 @@ pub mod hold;
 pub(crate) mod limits;
 pub(crate) mod pause;
 pub(crate) mod services;
+pub(crate) mod subscribers;
 pub(crate) mod unblocker;
 pub mod upstream;
 pub(crate) mod watched;

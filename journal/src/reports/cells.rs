@@ -85,6 +85,8 @@ struct CellReports {
     ended: Option<((Epoch, HolderId), WallTime)>,
     /// The description of the last master's server.
     last_server: String,
+    /// The last epoch that has released subscribers, and their number.
+    released_subscribers: (u64, u32),
 }
 
 impl CellReports {
@@ -207,6 +209,15 @@ impl Cells {
         let successor = (!hands_over).then(|| self.plan(writer, None, now).ok())??;
         lock(&self.0).begin_hand_over(&successor, now);
         Some(successor)
+    }
+
+    /// Records that `epoch` has released `count` subscribers, unless that is 0. Returns the known number for `epoch`.
+    pub(crate) fn exchange_subscribers(&self, epoch: u64, count: u32) -> u32 {
+        let known = &mut lock(&self.0).released_subscribers;
+        if count > 0 {
+            *known = (epoch, count);
+        }
+        known.1 * u32::from(known.0 == epoch)
     }
 
     /// Records the description of the last master's server.

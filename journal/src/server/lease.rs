@@ -216,6 +216,16 @@ impl OpenCopy {
         Ok(must_hand_over.then_some(writer.epoch.get()))
     }
 
+    /// Records the subscribers that an epoch has released, and returns their known number.
+    pub(crate) fn exchange_subscribers(
+        &self,
+        r: &v1::ReportRequest,
+        released: &v1::ReleasedSubscribers,
+    ) -> Result<u32, v1::Refusal> {
+        check_leader(&self.copy, &r.cluster_id, &r.journal)?;
+        Ok(self.cells.exchange_subscribers(released.epoch, released.count))
+    }
+
     /// Whether this node has begun to lead so recently that the cells of a served journal may not have reported to it yet.
     pub(crate) fn is_new_leader(&self) -> bool {
         let is_new = match self.copy.consensus.leading() {

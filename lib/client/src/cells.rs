@@ -99,6 +99,26 @@ impl Client {
         self.call_leader(deadline, send_request).await
     }
 
+    /// Tells the leader that `epoch` has released `count` subscribers to the next writer. With a `count` of 0, only asks. Returns the number
+    /// that the leader knows.
+    ///
+    /// # Errors
+    /// When the leader refuses, as one of version 0.1.2 does, or does not respond within `deadline`.
+    pub async fn released_subscribers(&self, epoch: Epoch, count: u32, deadline: Duration) -> Result<u32, WriterError> {
+        let nodes = &self.inner.nodes;
+        let send_request = |node, cluster_id, timeout| async move {
+            let (mut service, mut request) = (nodes.reports(node)?, v1::ReportRequest::default());
+            (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
+            let released = request.released_subscribers.get_or_insert_default();
+            (released.epoch, released.count) = (epoch.get(), count);
+            let response = nodes.call_if_known(timeout, service.report(request)).await?;
+            let response = response.unwrap_or_default();
+            Refusal::check(&response.refused)?;
+            Ok(response.released_subscribers)
+        };
+        self.call_leader(deadline, send_request).await
+    }
+
     /// Requests a handover to the cell named `to`. Without a name, the leader chooses the cell that is least behind the journal's end.
     /// Returns the chosen cell, and does not wait until that cell has taken over.
     ///

@@ -19,6 +19,7 @@ use rustix::net::sockopt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, UnixStream, lookup_host};
 
@@ -70,6 +71,17 @@ pub trait Net: Send + Sync {
     /// deadline.
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>>;
 
+    /// Works like [`Net::connect`]. The connection fails with `TimedOut` once the peer's host has taken no bytes and answered no probe for
+    /// the time `patience`, even if that peer has only paused reading.
+    fn connect_watched<'a>(&'a self, addr: &'a str, _patience: Duration) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
+        self.connect(addr)
+    }
+
+    /// Looks up the host name in `addr` now, so that a later `connect` works without a name server.
+    fn look_up<'a>(&'a self, _addr: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Listens on `host:port`. If the host is a name, listens on each address of that name that belongs to this machine. Port 0 picks a
     /// free port.
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
@@ -102,7 +114,7 @@ impl Net for RealNet {
             if let Some(path) = addr.strip_prefix(UNIX) {
                 return Ok(Box::new(UnixStream::connect(path).await?) as Box<dyn Conn>);
             }
-            connect_tcp(addr).await
+            connect_tcp(addr, None).await
         })
     }
 
@@ -114,10 +126,20 @@ impl Net for RealNet {
 /// The machine's network, which also remembers the addresses of host names.
 impl Net for NameCache {
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
-        if addr.starts_with(UNIX) || addr.parse::<SocketAddr>().is_ok() {
-            return RealNet.connect(addr);
-        }
-        Box::pin(async move { connect_to_any(self.resolve(addr).await?).await })
+        self.connect_within(addr, None)
+    }
+
+    fn connect_watched<'a>(&'a self, addr: &'a str, patience: Duration) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
+        self.connect_within(addr, Some(patience))
+    }
+
+    fn look_up<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if !addr.starts_with(UNIX) && addr.parse::<SocketAddr>().is_err() {
+                // The `connect` that needs the address reports the error.
+                drop(self.resolve(addr).await);
+            }
+        })
     }
 
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
@@ -133,11 +155,21 @@ impl Net for NameCache {
     }
 }
 
+impl NameCache {
+    fn connect_within<'a>(&'a self, addr: &'a str, patience: Option<Duration>) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
+        match addr.parse::<SocketAddr>() {
+            _ if addr.starts_with(UNIX) => RealNet.connect(addr),
+            Ok(address) => Box::pin(connect_tcp(address, patience)),
+            Err(_) => Box::pin(async move { connect_to_any(self.resolve(addr).await?, patience).await }),
+        }
+    }
+}
+
 /// Connects to the first of a name's `addresses` that accepts.
-async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Conn>> {
+async fn connect_to_any(addresses: Vec<SocketAddr>, patience: Option<Duration>) -> io::Result<Box<dyn Conn>> {
     let mut failure = None;
     for address in addresses {
-        match connect_tcp(address).await {
+        match connect_tcp(address, patience).await {
             Ok(conn) => return Ok(conn),
             // On a host without IPv6, an IPv6 address fails as if no local port were free. So another address's error says more.
             Err(error) if failure.is_some() && error.kind() == io::ErrorKind::AddrNotAvailable => {}
@@ -148,10 +180,16 @@ async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Conn>>
         .unwrap_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the host name has no address")))
 }
 
-async fn connect_tcp(addresses: impl ToSocketAddrs) -> io::Result<Box<dyn Conn>> {
+async fn connect_tcp(addresses: impl ToSocketAddrs, patience: Option<Duration>) -> io::Result<Box<dyn Conn>> {
     let stream = TcpStream::connect(addresses).await?;
     stream.set_nodelay(true)?;
     keep_alive(&stream)?;
+    if let Some(patience) = patience {
+        let every = (patience / 3).clamp(Duration::from_secs(1), TCP_KEEPALIVE_IDLE);
+        sockopt::set_tcp_keepidle(&stream, every)?;
+        sockopt::set_tcp_keepintvl(&stream, Duration::from_secs(1))?;
+        sockopt::set_tcp_user_timeout(&stream, patience.as_millis().min(i32::MAX as u128) as u32)?;
+    }
     Ok(Box::new(stream))
 }
 
@@ -217,7 +255,6 @@ impl Listener for RealListener {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     #[tokio::test]
     async fn a_burst_of_clients_connects_before_any_is_accepted() {

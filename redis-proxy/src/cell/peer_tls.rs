@@ -10,6 +10,7 @@ use redoubt_env::net::{Conn, Net, failure_code};
 use redoubt_security::{Caller, ClusterTls, Role};
 use redoubt_types::{HostPort, JournalName, Unavailable};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 /// Both ends of TLS between cells. Cheap to clone.
@@ -45,9 +46,10 @@ impl PeerPort {
     }
 
     /// Connects to another cell's peer port. `advertised` is the address at which that cell accepts clients. The caller sets the deadline.
-    pub(crate) async fn connect(&self, advertised: &str) -> io::Result<Box<dyn Conn>> {
+    /// [`Net::connect_watched`] explains `patience`.
+    pub(crate) async fn connect(&self, advertised: &str, patience: Duration) -> io::Result<Box<dyn Conn>> {
         let address = self.address_of(advertised);
-        let connected = self.net.connect(&address).await;
+        let connected = self.net.connect_watched(&address, patience).await;
         connected.map_err(|e| match failure_code(&e) {
             // Only the error's number shows this cause, and a new error would lack it.
             Some(Unavailable::OutOfFiles) => e,

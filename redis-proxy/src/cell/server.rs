@@ -13,7 +13,7 @@ use crate::session::upstream::{Control, Upstream};
 use redoubt_env::{Env, planted};
 use redoubt_resp::info::{InfoError, parse_info, parse_replication, parse_server};
 use redoubt_resp::reply::Value;
-use redoubt_types::{HostPort, RunId, ServerCondition};
+use redoubt_types::{BootTime, HostPort, RunId, ServerCondition};
 use std::io;
 use std::time::Duration;
 
@@ -74,6 +74,8 @@ pub(crate) struct Server {
     pub(crate) backlog: Backlog,
     /// Whether the last inspection found scripts in the server's cache.
     has_cached_scripts: bool,
+    /// When the server was paused for its promotion, until this proxy ends that pause.
+    pub(crate) paused_at: Option<BootTime>,
 }
 
 impl Server {
@@ -89,6 +91,7 @@ impl Server {
             has_failed_snapshot: false,
             backlog: Backlog::default(),
             has_cached_scripts: false,
+            paused_at: None,
         }
     }
 
@@ -271,6 +274,7 @@ impl Server {
 
     /// Ends any pause of the server. Returns false if the server refuses, as it does if the proxy's user lacks the right.
     pub(crate) async fn unpause(&mut self) -> Result<bool, ServerError> {
+        self.paused_at = None;
         Ok(self.ask("CLIENT UNPAUSE", &[]).await?.as_error().is_none())
     }
 
@@ -294,11 +298,13 @@ impl Server {
             &promotion,
         ];
         let commands = &commands[usize::from(!may_pause)..];
+        let sent_at = self.env.now();
         let mut replies = control.call_all(commands, CALL_DEADLINE).await?;
         self.control = Some(control);
         let promoted = replies.pop().unwrap_or(Value::Null);
         let mut errors = replies.iter().map(Value::as_error);
         let is_paused = may_pause && errors.next() == Some(None);
+        self.paused_at = is_paused.then_some(sent_at);
         if !is_paused {
             tracing::info!(
                 "can't pause the server's writes for its promotion, so the takeover may fail if the server evicts or expires many keys \

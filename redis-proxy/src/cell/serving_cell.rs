@@ -31,6 +31,19 @@ pub struct ServingCell {
     pub epoch: Epoch,
 }
 
+/// The results of this proxy's connections to the serving cell.
+#[derive(Debug, Default)]
+pub(crate) struct Forwarding {
+    /// The process that has given no sign of life for a long time.
+    pub(crate) silent: Option<HolderId>,
+    /// Whether a client's connection has failed since the last probe.
+    pub(crate) has_failed: bool,
+    /// The process that the last probe has not reached, and the reason.
+    pub(crate) unreached: Option<(HolderId, String)>,
+    /// Whether the cells demand a header of the PROXY protocol. Only a front has to find that out.
+    pub(crate) needs_header: Option<bool>,
+}
+
 /// This cell's knowledge of the journal's writer.
 #[derive(Clone, Debug)]
 pub struct WriterLocation {
@@ -50,6 +63,7 @@ pub struct WriterLocation {
     pub(crate) is_paired: bool,
     /// When the leader last said that the journal is the source.
     pub(crate) source_at: Option<BootTime>,
+    pub(crate) forwarding: watch::Sender<Forwarding>,
 }
 
 impl WriterLocation {
@@ -65,6 +79,7 @@ impl WriterLocation {
             role: RegionRole::Source,
             is_paired: false,
             source_at: None,
+            forwarding: watch::Sender::default(),
         }
     }
 
@@ -114,6 +129,21 @@ impl WriterLocation {
             address,
             epoch: writer.epoch?,
         })
+    }
+
+    /// Changes the results of forwarding, and wakes no task.
+    pub(crate) fn record_forwarding(&self, change: impl FnOnce(&mut Forwarding)) {
+        self.forwarding.send_if_modified(|forwarding| {
+            change(forwarding);
+            false
+        });
+    }
+
+    /// Returns why this proxy can't forward clients to the serving cell.
+    pub(crate) fn why_unreached(&self) -> Option<String> {
+        let (cell, forwarding) = (self.other_serving_cell()?, self.forwarding.borrow());
+        let (_, why) = forwarding.unreached.as_ref().filter(|(holder, _)| *holder == cell.holder)?;
+        Some(why.clone())
     }
 
     /// Forgets the writer after its journal was deleted, because a cell of another journal may take the writer's address. Returns whether that

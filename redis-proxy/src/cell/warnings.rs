@@ -65,22 +65,25 @@ pub(crate) struct Audit {
     warnings: Warnings,
 }
 
+/// Returns a port that other hosts can reach, and such a port that requires no client certificate.
+pub(crate) fn remote_ports(config: &Config) -> (Option<String>, Option<String>) {
+    let is_remote = |at: &&String| !at.starts_with(UNIX) && !is_loopback(host_of(at));
+    let plain = config.listens_plainly().then_some(&config.listen);
+    let plain = plain.into_iter().chain(&config.stale_reads).find(is_remote);
+    let tls = config.tls_listen.iter().chain(&config.stale_reads_tls_listen).find(is_remote);
+    let peers = config.peer_listen.as_ref().filter(is_remote);
+    let open = plain.or(tls.filter(|_| config.tls_client_ca.is_none()));
+    (plain.or(tls).or(peers).cloned(), open.cloned())
+}
+
 impl Audit {
     pub(crate) fn new(env: Env, upstream: Upstream, config: &Config) -> Self {
-        let is_remote = |at: &&String| !at.starts_with(UNIX) && !is_loopback(host_of(at));
-        let plain = config.listens_plainly().then_some(&config.listen);
-        let plain = plain.into_iter().chain(&config.stale_reads).find(is_remote);
-        let tls = config
-            .tls_listen
-            .iter()
-            .chain(&config.stale_reads_tls_listen)
-            .find(is_remote);
-        let peers = config.peer_listen.as_ref().filter(is_remote);
+        let (remote_port, open_port) = remote_ports(config);
         Audit {
             env,
             upstream,
-            remote_port: plain.or(tls).or(peers).cloned(),
-            open_port: plain.or(tls.filter(|_| config.tls_client_ca.is_none())).cloned(),
+            remote_port,
+            open_port,
             checked: None,
             warnings: Warnings::default(),
         }

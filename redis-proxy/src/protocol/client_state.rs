@@ -7,11 +7,13 @@ use super::client_names::{ClientNames, Name};
 use super::identity::{Credentials, Identity};
 use super::login::{Step, steps};
 use super::resp_version::Protocol;
+use super::subscriptions::Subscriptions;
 use super::transaction::{Phase, TransactionState};
 use bytes::Bytes;
 use redoubt_env::planted;
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
 use redoubt_resp::stream::encoded;
+use redoubt_types::Epoch;
 use redoubt_types::limits::IDENTITY_CHANGES_MAX;
 use std::collections::VecDeque;
 use std::fmt;
@@ -20,6 +22,8 @@ use std::fmt;
 const PENDING_MAX: usize = 4096;
 /// A command that no server knows. It aborts a transaction.
 const ABORT: &[u8] = b"*1\r\n$14\r\nREDOUBT-ABORTS\r\n";
+/// The name of the command that precedes the subscriptions in a [`FormerLogin`]. Its argument is the former master's epoch.
+const SUBSCRIBER: &str = "REDOUBT-SUBSCRIBER";
 
 /// A command that repeats a part of a client's state. This type has no `Debug`, because it may hold a password.
 #[derive(Clone)]
@@ -62,23 +66,49 @@ pub(crate) fn greeting(identity: &Identity, names: &ClientNames) -> Vec<Repeated
 pub(crate) struct FormerLogin {
     pub(crate) identity: Identity,
     pub(crate) names: ClientNames,
+    pub(crate) subscriber: Option<Subscriber>,
+}
+
+/// A client that has got every message up to the end of `epoch`.
+#[derive(Clone)]
+pub(crate) struct Subscriber {
+    pub(crate) epoch: Epoch,
+    pub(crate) subscriptions: Subscriptions,
 }
 
 impl FormerLogin {
     pub(crate) fn encode(&self) -> Bytes {
-        Repeated::pipeline(&greeting(&self.identity, &self.names))
+        let mut commands = greeting(&self.identity, &self.names);
+        if let Some(subscriber) = &self.subscriber {
+            let epoch = subscriber.epoch.get().to_string();
+            commands.push(Repeated::new(&[SUBSCRIBER.as_bytes(), epoch.as_bytes()], true));
+            commands.extend(subscriber.subscriptions.commands());
+        }
+        Repeated::pipeline(&commands)
     }
 
     /// Returns `None` unless `bytes` is a result of [`FormerLogin::encode`].
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (mut state, mut scanner, mut input) =
             (ClientState::default(), RequestScanner::new(), bytes.into());
+        let mut subscriber: Option<Subscriber> = None;
         while let Some(event) = scanner.next(&mut input).ok()? {
-            if let RequestEvent::Body { bytes, .. } = event {
+            let RequestEvent::Body { bytes, .. } = event else {
+                continue;
+            };
+            let head = RequestHead::whole(&bytes)?;
+            if let Some(subscriber) = &mut subscriber {
+                subscriber.subscriptions.restore(&head).then_some(())?;
+            } else if head.is(0, SUBSCRIBER) {
+                let epoch = Epoch::new(str::from_utf8(head.arg(1)).ok()?.parse().ok()?)?;
+                let mut subscriptions = Subscriptions::default();
+                subscriptions.uses_arrays = state.protocol() == Protocol::Resp2;
+                subscriber = Some(Subscriber { epoch, subscriptions });
+            } else {
                 state.record(&bytes, false);
             }
         }
-        state.login().filter(|login| login.encode() == bytes)
+        state.login(subscriber).filter(|login| login.encode() == bytes)
     }
 
     pub(crate) fn into_state(self) -> ClientState {
@@ -274,15 +304,20 @@ impl ClientState {
         self.transaction.is_settled() && self.pending.is_empty()
     }
 
-    /// Returns the state, if the client has logged in or has left database 0, and has no open transaction.
-    pub(crate) fn login(&self) -> Option<FormerLogin> {
+    /// Returns the state, if the client has no open transaction, and is a `subscriber`, has logged in or has left database 0.
+    pub(crate) fn login(&self, subscriber: Option<Subscriber>) -> Option<FormerLogin> {
         let identity = self
             .identity()
-            .filter(|it| self.is_settled() && !it.is_anonymous())?;
+            .filter(|it| self.is_settled() && (subscriber.is_some() || !it.is_anonymous()))?;
         Some(FormerLogin {
             identity: identity.clone(),
             names: self.names.clone(),
+            subscriber,
         })
+    }
+
+    pub(crate) fn has_logged_in(&self) -> bool {
+        self.identity.credentials.is_some()
     }
 
     /// Returns the state without the database, for a connection that carries no data. A busy server would refuse `SELECT`.

@@ -7,10 +7,11 @@
 //! A client connects at one of the [`listeners`], where `proxy_protocol` reads a load balancer's header. `thread_choice` assigns the client
 //! to a thread, and [`client_limit`] gives the client a slot. The module `incoming` represents such a new client. `route` then passes the
 //! client to [`crate::serve::forward`], or to the cell that currently serves clients. `parking` repeats that for each master of a kept
-//! client. `thread_state` holds what the clients of one thread share.
+//! client. `abandoned` drops a client that gives up while it waits. `thread_state` holds the state that the clients of one thread share.
 //! `closing` gives a client its last replies. `port` accepts the connections of the Sentinel and stale-reads ports. `own_port` leads
 //! the latter's reads to the session.
 
+pub(crate) mod abandoned;
 pub mod client_limit;
 pub(crate) mod closing;
 pub(crate) mod incoming;

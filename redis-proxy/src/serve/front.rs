@@ -2,29 +2,28 @@
 //!
 //! A front never asks for an epoch, and no guarantee depends on it. It [keeps](super::keep) its clients, so they outlive every cell.
 
-use super::accept::client_limit::ClientLimit;
+mod status;
+
 use super::accept::{CellParts, Options, serve_cell};
-use super::health::json_response;
 use super::keep::Keeper;
 use super::ports::{Ports, serve_metrics};
+use super::relay::connect_to_cell;
+use super::relay::watch::CellWatch;
 use crate::cell::holder;
 use crate::cell::serving_cell::{WriterLocation, follow_renewals, follow_writer};
+use crate::cell::warnings::remote_ports;
 use crate::error::Error;
 use crate::session::config::{Arguments, Config};
+use crate::session::upstream::Control;
+use crate::session::watched::wait_until;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, ServiceState};
-use redoubt_metrics::{JsonResponse, Page};
 use redoubt_security::Reloads;
-use redoubt_types::JournalName;
-use redoubt_types::limits::DRAIN_CLIENTS_MAX;
-use serde_json::json;
+use redoubt_types::limits::{DRAIN_CLIENTS_MAX, PROVE_DEADLINE};
+use status::Status;
 use std::future::ready;
-use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
-
-const WARN_AFTER: Duration = Duration::from_secs(3);
 
 /// Runs a front until `stop` is ready. Its clients then get the replies to the commands that they have sent.
 pub(crate) async fn run(
@@ -52,28 +51,29 @@ pub(crate) async fn run(
     let journal = Client::new(env.clone(), nodes);
     let location =
         watch::Sender::new(WriterLocation::new(holder::new(&env), None).with_journal(journal.clone()));
+    // A front's own `--proxy-protocol` is about its clients, so it is only the first guess about the cells.
+    location.borrow().record_forwarding(|it| it.needs_header = Some(config.proxy_protocol));
+    let options = Options {
+        peer_port: ports.peer,
+        shared: false,
+        ..Options::from(&config)
+    };
+    let status = Status::new(&env, &config, location.subscribe(), keeper.clone());
+    let cell_watch = CellWatch::new(env.clone(), journal.clone(), options.clone(), location.subscribe());
     let _watches = [
         env.spawn(follow_writer(journal.clone(), location.clone())),
         env.spawn(follow_renewals(env.clone(), journal, location.clone())),
+        env.spawn(status.clone().follow(cell_watch, location.clone())),
     ];
-    let status = Status {
-        env: env.clone(),
-        journal: config.journal.clone(),
-        location: location.subscribe(),
-        client_limit: ClientLimit::new(config.clients_max),
-        keeper: keeper.clone(),
-    };
+    let _audit = remote_ports(&config).1.map(|port| {
+        env.spawn(warn_of_open_port(env.clone(), options.clone(), location.subscribe(), port))
+    });
     let _warnings = env.spawn(status.clone().warn_while_unready());
     let (metrics, health) = (status.clone(), status.clone());
     let routes = move |path: String, _| ready(health.respond(&path));
     let _metrics = serve_metrics(&env, &config, ports.options, move || metrics.page(), routes).await?;
 
     let (no_session, draining) = (watch::Sender::new(None), watch::Sender::new(false));
-    let options = Options {
-        peer_port: ports.peer,
-        shared: false,
-        ..Options::from(&config)
-    };
     let clients = env.spawn(serve_cell(
         ports.clients,
         (no_session.subscribe(), location.subscribe()),
@@ -102,6 +102,28 @@ pub(crate) async fn run(
     Ok(())
 }
 
+/// Logs a warning if the server needs no password, because other hosts reach the front's `port`.
+async fn warn_of_open_port(env: Env, options: Options, mut location: watch::Receiver<WriterLocation>, port: String) {
+    let reply = loop {
+        wait_until(&mut location, |known| known.other_serving_cell().is_some()).await;
+        let ping = async {
+            let cell = location.borrow().other_serving_cell()?;
+            let link = connect_to_cell(&env, &options, &location, ("", false), &cell).await.ok()?;
+            Control::over(&env, link.conn).call(&[b"PING"], PROVE_DEADLINE).await.ok()
+        };
+        match env.timeout(options.release_deadline, ping).await {
+            Ok(Some(reply)) => break reply,
+            _ => env.sleep(PROVE_DEADLINE).await,
+        }
+    };
+    if reply.as_error().is_none() {
+        tracing::warn!(
+            "anybody who reaches {port} may use the server: it has no password, and its protected mode does not apply to the front's \
+             clients. Give the front a `--listen` on loopback, or give the server a password (docs/setup/security.md)"
+        );
+    }
+}
+
 /// Refuses the settings that promise a port which a front can't serve.
 fn refuse_settings_of_cells(arguments: &Arguments) -> Result<(), Error> {
     let config: &Config = &arguments.config;
@@ -123,81 +145,5 @@ fn refuse_settings_of_cells(arguments: &Arguments) -> Result<(), Error> {
             "{flag} is a setting of a cell, and a front has no server: remove it, or give the front a configuration file of its own"
         ))),
         None => Ok(()),
-    }
-}
-
-/// The state that the health routes and the metrics read.
-#[derive(Clone)]
-struct Status {
-    env: Env,
-    journal: JournalName,
-    location: watch::Receiver<WriterLocation>,
-    client_limit: ClientLimit,
-    keeper: Option<Arc<Keeper>>,
-}
-
-impl Status {
-    /// Says where the clients go, or why they wait.
-    fn readiness(&self) -> Result<String, String> {
-        let location = self.location.borrow();
-        let Some(cell) = location.other_serving_cell() else {
-            return Err(match location.writer() {
-                Some(_) => "no cell serves: run `redoubt health`, and restart the front if the cluster was recovered or replaced".to_owned(),
-                None => "no journal node has named the serving cell: check --endpoints, --journal and the front's certificate".to_owned(),
-            });
-        };
-        match self.env.failing_loops().first() {
-            Some(warning) => Err(warning.to_string()),
-            None => Ok(format!("passes clients on to {} at {}", cell.cell, cell.address)),
-        }
-    }
-
-    /// Logs each reason that lasts longer than a takeover does.
-    async fn warn_while_unready(self) {
-        let (mut last, mut logged) = (None, None);
-        loop {
-            let reason = self.readiness().err();
-            if reason == last && reason != logged {
-                match &reason {
-                    Some(reason) => tracing::warn!("the front's clients wait, because {reason}"),
-                    None => tracing::info!("the front forwards its clients again"),
-                }
-                logged.clone_from(&reason);
-            }
-            last = reason;
-            self.env.sleep(WARN_AFTER).await;
-        }
-    }
-
-    fn respond(&self, path: &str) -> Option<JsonResponse> {
-        let outcome = match path {
-            "/live" => Ok("the front runs".to_owned()),
-            "/ready" => self.readiness(),
-            _ => return None,
-        };
-        let status = if outcome.is_ok() { 200 } else { 503 };
-        let reason = outcome.unwrap_or_else(|reason| reason);
-        Some(json_response(
-            status,
-            &json!({ "role": "front", "reason": reason }),
-        ))
-    }
-
-    fn page(&self) -> Page {
-        let mut page = Page::of("redoubt_front");
-        page.gauge(
-            "ready",
-            "Whether the front knows a serving cell, and has not failed to reach it",
-            self.readiness().is_ok(),
-        );
-        page.gauge(
-            "clients",
-            "Connected clients, including the parked ones",
-            self.client_limit.taken(),
-        );
-        if let Some(keeper) = &self.keeper {
-            keeper.add_metrics(&mut page);
-        }
-        page.of_journal(&self.journal)
     }
 }

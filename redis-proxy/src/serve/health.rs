@@ -150,6 +150,9 @@ impl Health {
         if self.has_lease_expired().await {
             return Err(format!("the lease of {} has expired", other.cell));
         }
+        if let Some(why) = self.cell_status.writer_location.borrow().why_unreached() {
+            return Err(why);
+        }
         Ok(format!(
             "passes clients on to {} at {}",
             other.cell, other.address

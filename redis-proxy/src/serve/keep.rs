@@ -12,6 +12,7 @@
 //! | `conversation` | Matches replies to commands, and decides which bytes the next master gets |
 //! | `commands` | Knows which commands may be sent twice, and which leave state that can't be repeated |
 //! | `scripts` | Remembers the scripts that clients rely on |
+//! | `stream_ends` | Replaces the id `$` of a read that waits |
 //! | `budget` | Limits the memory for unanswered commands |
 //! | `ending` | Says what a master proves when it lets a client go |
 //! | `lend` | Gets a connection back from its borrower |
@@ -25,8 +26,10 @@ mod conversation;
 pub(crate) mod ending;
 pub(crate) mod lend;
 mod scripts;
+mod stream_ends;
 
 pub(crate) use client::KeptClient;
+pub(crate) use budget::Share;
 
 use crate::session::config::{Arguments, KeepClients};
 use budget::KeptBytes;
@@ -57,6 +60,8 @@ pub(crate) fn login_delay(env: &Env) -> Duration {
 pub(crate) struct Keeper {
     /// Whether a client that connects while this cell may be the master is kept too.
     pub(crate) keeps_own_clients: bool,
+    /// At a shard, a question of the proxy's own would use up the client's `ASKING`.
+    asks_for_stream_ends: bool,
     scripts: Arc<ScriptStore>,
     bytes: Arc<KeptBytes>,
     pub(crate) script_turns: Arc<Semaphore>,
@@ -75,6 +80,7 @@ impl Keeper {
             arguments.has_virtual_ip || config.sentinel.is_some() || config.sentinel_tls_listen.is_some();
         let keeper = Keeper {
             keeps_own_clients: arguments.keep_clients == KeepClients::All || !is_followed,
+            asks_for_stream_ends: arguments.shard_bus.is_none(),
             scripts: Arc::default(),
             bytes: KeptBytes::new(arguments.kept_bytes_max as usize),
             script_turns: Arc::new(Semaphore::new(SCRIPT_TURNS)),
@@ -87,8 +93,14 @@ impl Keeper {
 
     /// Begins to keep a client. `input` has the bytes that were read from it already.
     pub(crate) fn keep(&self, env: &Env, conn: Box<dyn Conn>, input: BytesMut) -> KeptClient {
-        let conversation = Conversation::new(input, Arc::clone(&self.scripts), self.bytes.share());
+        let mut conversation = Conversation::new(input, Arc::clone(&self.scripts), self.share());
+        conversation.asks_for_stream_ends = self.asks_for_stream_ends;
         KeptClient::new(env.clone(), conn, conversation)
+    }
+
+    /// Returns a new share of the memory for unanswered commands.
+    pub(crate) fn share(&self) -> Share {
+        self.bytes.share()
     }
 
     /// Counts a client as parked, until the result is dropped.

@@ -1,6 +1,8 @@
 //! Forwards the clients of a standby or a front to the serving cell. [`introduction`] opens each connection, and this module copies the bytes.
+//! [`watch`] notices a cell that is frozen or can't be reached.
 
 mod introduction;
+pub(crate) mod watch;
 
 pub(crate) use introduction::{
     CellLink, answer_keeper, begins_with, confirm_introduction, connect_to_cell, is_forwarded,
@@ -8,6 +10,7 @@ pub(crate) use introduction::{
 };
 
 use crate::cell::serving_cell::{ServingCell, WriterLocation};
+use crate::serve::accept::abandoned::{SLOW_AFTER, unless_abandoned};
 use crate::serve::accept::closing::{ClosingClient, discard_input};
 use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
 use crate::serve::accept::thread_state::{Options, ThreadContext, drain_requested};
@@ -17,20 +20,23 @@ use crate::session::watched::wait_until;
 use futures_util::future::{FusedFuture, FutureExt};
 use redoubt_env::net::{Conn, failure_code};
 use redoubt_env::{Env, Retry, backoff, planted};
-use redoubt_types::Unavailable;
+use redoubt_types::{BootTime, Unavailable};
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
 use redoubt_types::warning::{FREE_PORTS, Topic, Warning};
+use std::future::ready;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::watch;
+use tokio::sync::watch::Receiver;
 
 /// The size of a read from the serving cell.
 const RELAY_BYTES: usize = 8 * 1024;
 /// How long to keep a silent connection to a cell that no longer serves. Replies may still arrive on it.
 const LAST_REPLIES_WAIT: Duration = Duration::from_secs(1);
+/// How long a connection to the serving cell may take. That cell can serve behind a link whose round trip takes a second.
+const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// The first and the longest pause before a client tries an unreachable cell again. Each waiting client opens its own connections.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 const CHECK_THE_PATH: &str =
@@ -38,12 +44,17 @@ const CHECK_THE_PATH: &str =
 const CORRECT_THE_ADDRESS: &str = "Restart the serving `redoubt-proxy` with an `--advertise HOST:PORT` that this host reaches, and give both \
                                    proxies a `--peer-listen` or neither.";
 
-/// Forwards a client to the cell `to`, for as long as that cell serves. If no serving cell was reached, returns the client, with the bytes
-/// that were read from it. `failures` counts the client's earlier attempts.
+/// Returns how long a connection to the serving cell may deliver nothing. The rest of the deadline is left for a second attempt.
+fn link_patience(options: &Options) -> Duration {
+    options.release_deadline * 2 / 3
+}
+
+/// Forwards a client to the cell `to`, for as long as that cell serves. If no serving cell was reached by `until`, returns the client,
+/// with the bytes that were read from it. `failures` counts the client's earlier attempts.
 pub(crate) async fn relay_client(
     common: &ThreadContext,
     mut arrival: IncomingClient,
-    to: &ServingCell,
+    (to, until): (&ServingCell, BootTime),
     failures: &mut u32,
     retry: &mut Retry,
 ) -> Option<IncomingClient> {
@@ -53,15 +64,30 @@ pub(crate) async fn relay_client(
         return None;
     };
     let (env, location) = (&common.env, &common.writer_location);
-    let reached = tokio::select! {
-        biased;
-        reached = reach(env, &common.options, location, (&arrival.peer, arrival.is_kept), to, retry) => reached,
-        () = drain_requested(common) => return None,
+    let peer = arrival.peer.clone();
+    let reaching = reach(env, &common.options, location, (&peer, arrival.is_kept), to, retry);
+    let mut reaching = pin!(async {
+        tokio::select! {
+            biased;
+            reached = reaching => Some(reached),
+            () = drain_requested(common) => None,
+            () = env.sleep_until(until) => Some(Err(io::Error::other("it does not answer"))),
+        }
+    });
+    let quick = match arrival.has_waited {
+        true => None,
+        false => env.timeout(SLOW_AFTER, reaching.as_mut()).await.ok(),
+    };
+    let reached = match quick {
+        Some(Some(Ok(link))) if !link.has_waited => Ok(link),
+        Some(reached) => unless_abandoned(common, &mut arrival, ready(reached)).await??,
+        None => unless_abandoned(common, &mut arrival, reaching).await??,
     };
     let link = match reached {
         Ok(reached) => reached,
         Err(error) => {
             if error.kind() != io::ErrorKind::Interrupted {
+                location.borrow().record_forwarding(|it| it.has_failed = true);
                 common.log.warn(format!(
                     "can't forward clients to {} at {}: {error}. {}",
                     to.cell,
@@ -69,7 +95,8 @@ pub(crate) async fn relay_client(
                     remedy_for_own_limit(&error).unwrap_or(CHECK_THE_PATH)
                 ));
             }
-            pause_after(env, location, Some(to), failures).await;
+            let pause = env.timeout(until.since(env.now()), pause_after(env, location, Some(to), failures));
+            let _is_late = unless_abandoned(common, &mut arrival, pause).await?;
             return Some(arrival);
         }
     };
@@ -82,6 +109,8 @@ pub(crate) async fn relay_client(
         false => Ending::Closed,
     };
     arrival.permit.visit().cell = Some(to.clone());
+    // That cell now judges the subscriptions.
+    arrival.permit.visit().lacks_subscriptions = false;
     let mut changes = location.clone();
     let is_overdue = async {
         wait_until_replaced(&mut changes, to).await;
@@ -97,7 +126,7 @@ pub(crate) async fn relay_client(
     None
 }
 
-/// Copies bytes both ways, until the cell `to` has closed the connection, or is replaced and silent, or the client is gone.
+/// Copies bytes both ways, until the cell `to` has closed the connection, or is replaced or frozen and sends no more, or the client is gone.
 ///
 /// A stopping proxy forwards no further command, and closes its sending side. The serving cell then answers every command that has run.
 /// `input` has the bytes that were read from the client already. Returns the ending, if it is known.
@@ -128,7 +157,15 @@ async fn copy_until_closed(
     };
     let delivering = async {
         let (mut location, mut buffer) = (common.writer_location.clone(), vec![0; RELAY_BYTES]);
-        let mut replaced = pin!(wait_until_replaced(&mut location, to).fuse());
+        let mut forwarding = location.borrow().forwarding.subscribe();
+        let replaced = async {
+            tokio::select! {
+                biased;
+                () = wait_until_replaced(&mut location, to) => {}
+                () = wait_until(&mut forwarding, |it| it.silent == Some(to.holder)) => {}
+            }
+        };
+        let mut replaced = pin!(replaced.fuse());
         // The number of bytes at the start of `buffer` that wait, because only the end of the input shows whether they are the last byte.
         let mut held = 0;
         loop {
@@ -141,7 +178,7 @@ async fn copy_until_closed(
             };
             let count = tokio::select! {
                 biased;
-                read = replies.read(&mut buffer[held..]) => read.unwrap_or(0),
+                read = replies.read(&mut buffer[held..]) => read.inspect_err(|error| on_link_error(common, to, error)).unwrap_or(0),
                 () = falls_silent => 0,
             };
             if count == 0 {
@@ -163,11 +200,23 @@ async fn copy_until_closed(
     }
 }
 
+/// Reports a connection that the kernel has given up.
+fn on_link_error(common: &ThreadContext, to: &ServingCell, error: &io::Error) {
+    if error.kind() == io::ErrorKind::TimedOut {
+        common.writer_location.borrow().record_forwarding(|it| it.has_failed = true);
+        common.log.warn(format!(
+            "a client's connection to {} at {} has stopped delivering, so the proxy gives it up: check the network, and whether a firewall \
+             drops established connections",
+            to.cell, to.address
+        ));
+    }
+}
+
 /// Works like [`connect_to_cell`] while `to` serves, and tells `retry` the result. The error is `Interrupted` if `to` may no longer serve.
 pub(super) async fn reach(
     env: &Env,
     options: &Options,
-    location: &watch::Receiver<WriterLocation>,
+    location: &Receiver<WriterLocation>,
     client: (&str, bool),
     to: &ServingCell,
     retry: &mut Retry,
@@ -184,7 +233,10 @@ pub(super) async fn reach(
         }
     };
     match &reached {
-        Ok(_) => retry.succeeded(),
+        Ok(_) => {
+            retry.succeeded();
+            location.borrow().record_forwarding(|it| it.silent = None);
+        }
         Err(error) => {
             if error.kind() == io::ErrorKind::TimedOut {
                 retry.waits(began);
@@ -212,7 +264,7 @@ fn remedy_for_own_limit(error: &io::Error) -> Option<&'static str> {
 /// Waits before a client's next attempt, but only while `tried` is the serving cell. `failures` counts the client's earlier attempts.
 pub(crate) async fn pause_after(
     env: &Env,
-    location: &watch::Receiver<WriterLocation>,
+    location: &Receiver<WriterLocation>,
     tried: Option<&ServingCell>,
     failures: &mut u32,
 ) {
@@ -232,14 +284,14 @@ pub(crate) async fn pause_after(
 }
 
 /// Waits until the process `to` no longer serves, and its last replies have had time to arrive.
-pub(super) async fn last_replies(env: Env, mut location: watch::Receiver<WriterLocation>, to: ServingCell) {
+pub(super) async fn last_replies(env: Env, mut location: Receiver<WriterLocation>, to: ServingCell) {
     wait_until_replaced(&mut location, &to).await;
     env.sleep(LAST_REPLIES_WAIT).await;
 }
 
 /// Waits until the process `to` no longer serves. If the same process begins a new epoch, this function keeps waiting, because that process
 /// closes its old connections itself.
-async fn wait_until_replaced(location: &mut watch::Receiver<WriterLocation>, to: &ServingCell) {
+async fn wait_until_replaced(location: &mut Receiver<WriterLocation>, to: &ServingCell) {
     let is_replaced = |now: ServingCell| (now.holder, &now.address) != (to.holder, &to.address);
     wait_until(location, |known| {
         known.other_serving_cell().is_none_or(is_replaced)

@@ -7,6 +7,7 @@ use super::health::Health;
 use super::keep::Keeper;
 use super::metrics::MetricSources;
 use super::ports::{Ports, serve_metrics};
+use super::relay::watch::CellWatch;
 use super::replica::{Replica, ReplicaCell};
 use super::sentinel;
 use crate::cell::shard::ShardCell;
@@ -49,6 +50,8 @@ impl Serving {
         let reached_limit = Box::new(move || (limit.is_reached() && !*stops.borrow()).then(|| limit.taken()));
         let (tasks, status) = cell.start_reporting(ports.options.reloads.clone(), reached_limit);
         let mut tasks = Vec::from(tasks);
+        let (client, location) = (cell.context.client.clone(), status.writer_location.clone());
+        tasks.push(env.spawn(CellWatch::new(env.clone(), client, options.clone(), location).run()));
         if !ports.sentinel.is_empty() {
             let location = status.writer_location.clone();
             tasks.push(env.spawn(sentinel::run(

@@ -10,3 +10,5 @@ pub(crate) const RELEASE_LEASE_DEADLINE: Duration = Duration::from_secs(1);
 /// The longest wait for this cell's wall clock to catch up with the previous writer's clock (H10). Without a limit, a previous writer whose
 /// clock was years ahead would keep this cell from serving.
 pub(crate) const WALL_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How long a handover waits for the leader to take or give the number of released subscribers. Without that number, they are closed.
+pub(crate) const SUBSCRIBER_COUNT_DEADLINE: Duration = Duration::from_millis(500);

@@ -3,6 +3,7 @@
 use super::EndReason;
 use super::backlog::Backlog;
 use super::hold::ServerCommands;
+use super::subscribers::{Arrivals, Departures};
 use super::unblocker::Unblocker;
 use super::upstream::Control;
 use super::upstream::barrier::BarrierResult;
@@ -38,4 +39,6 @@ pub(crate) struct Services {
     pub(crate) backlog: Arc<Mutex<Backlog>>,
     pub(crate) unblocker: Unblocker,
     pub(crate) conditions: ConditionReader,
+    pub(crate) arrivals: Arrivals,
+    pub(crate) departures: Departures,
 }

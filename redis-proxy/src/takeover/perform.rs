@@ -11,14 +11,15 @@ use crate::cell::shard;
 use crate::session::capture::link::{AttachError, Link, Target};
 use crate::session::capture::overlap::{self, OverlapError};
 use crate::session::context::CellContext;
-use crate::session::limits::{JOURNAL_DEADLINE, RELEASE_LEASE_DEADLINE};
+use crate::session::limits::{JOURNAL_DEADLINE, RELEASE_LEASE_DEADLINE, SUBSCRIBER_COUNT_DEADLINE};
+use crate::session::subscribers::{ARRIVALS_MAX, Awaited};
 use crate::session::upstream::cause::{Cause, HasCause};
 use crate::session::upstream::remedy::START_EMPTY;
 use crate::takeover::shard::{START_AGAIN, ShardTakeover};
 use redoubt_client::{ClientError, Session as SessionRecord, WriterError};
 use redoubt_env::{planted, simulation};
 use redoubt_types::warning::with_remedy;
-use redoubt_types::{Offset, ReplId, RunId};
+use redoubt_types::{Epoch, Offset, ReplId, RunId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,6 +53,10 @@ pub(super) struct Performer {
     /// Set once the server has the journal's users and parameters, until the session begins or the epoch is given up.
     pub(super) settings: Option<(ServingGuard, Recorder)>,
     pub(super) shard: Option<ShardTakeover>,
+    /// The epoch before the recorded session, and the number of subscribers that it has released, if there are any.
+    released: Option<(Epoch, u32)>,
+    /// Set if the promotion's pause goes on, until a session ends it.
+    pub(super) awaited: Option<Awaited>,
 }
 
 impl Performer {
@@ -73,6 +78,8 @@ impl Performer {
             )),
             settings: None,
             shard: None,
+            released: None,
+            awaited: None,
             context,
         }
     }
@@ -239,7 +246,15 @@ impl Performer {
         // Both parts share one deadline, because an adopted server's capture link must still be there after the record (H22).
         let until = env.now().plus(JOURNAL_DEADLINE);
         let preparing = self.applier.prepare_to_serve(session.epoch, session.run_id);
-        let (prepared, findings) = tokio::join!(preparing, client.findings(JOURNAL_DEADLINE));
+        let released = async {
+            let former = Epoch::new(session.epoch.get() - 1).filter(|_| self.shard.is_none())?;
+            let count = client.released_subscribers(former, 0, SUBSCRIBER_COUNT_DEADLINE).await;
+            count.ok().filter(|count| *count > 0).map(|count| (former, count))
+        };
+        let (prepared, findings, released) = tokio::join!(preparing, client.findings(JOURNAL_DEADLINE), released);
+        // The pause of an earlier promotion proves nothing about this epoch.
+        (self.released, self.server.paused_at) = (released, None);
+        self.awaited.iter_mut().for_each(|awaited| awaited.until = env.now());
         match prepared {
             Ok(prepared) => self.settings = Some(prepared),
             Err(ApplyError::Journal(error)) => return journal_error_event(error),
@@ -327,7 +342,7 @@ impl Performer {
     }
 
     /// Attaches capture, and only then lets a promoted server evict and expire keys. The server keeps any amount of its stream for an
-    /// attached link, so those deletions can't overrun its backlog (H13).
+    /// attached link, so those deletions can't overrun its backlog (H13). If subscribers are on their way, the session ends the pause.
     async fn capture(&mut self, attach: CaptureStart) -> Result<Event, Event> {
         // `Begin` may fail many times in a row. If it came later, each failure would close the link, and could cost a full sync.
         let begun = match &mut self.shard {
@@ -339,7 +354,10 @@ impl Performer {
             self.context.env.sleep(HELD_PAUSE).await;
         }
         let (link, replid) = self.attach(&attach).await?;
-        if attach.ends_pause_of(replid) {
+        if let Some(((from, count), paused_at)) = self.released.zip(self.server.paused_at) {
+            let until = paused_at.plus(ARRIVALS_MAX);
+            self.awaited = Some(Awaited { from, count, until });
+        } else if attach.ends_pause_of(replid) {
             self.server.unpause().await.map_err(|e| self.failed(&e))?;
         }
         if let (Some(shard), Some(begun)) = (&mut self.shard, begun) {

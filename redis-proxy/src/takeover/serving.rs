@@ -15,10 +15,12 @@ use crate::session::capture::link::Link;
 use crate::session::capture::{Capture, CaptureTerms};
 use crate::session::config::Reads;
 use crate::session::hold::{Hold, ReleasePoint};
-use crate::session::limits::RELEASE_LEASE_DEADLINE;
+use crate::session::limits::{RELEASE_LEASE_DEADLINE, SUBSCRIBER_COUNT_DEADLINE};
+use crate::session::subscribers::{LAST_MESSAGES_MAX, Silence};
 use crate::session::upstream::{DEFAULT_USER, barrier, kill_scripts, pause_writes, unblock};
 use crate::session::watched::wait_until;
 use crate::session::{EndReason, Session};
+use futures_util::future::OptionFuture;
 use redoubt_client::AppendStart;
 use redoubt_env::{Env, planted};
 use redoubt_types::limits::{DRAIN_CLIENTS_MAX, ENTRY_PAYLOAD_BYTES_MAX, PROVE_DEADLINE};
@@ -143,35 +145,47 @@ impl Cell {
         self.sessions.fetch_add(1, Ordering::Relaxed);
         let takeover = env.now_for_monitoring().since(grant.sent_at);
         self.durations.takeovers.record_duration(takeover);
+        let awaited = self.performer.awaited.take();
+        if let Some(awaited) = awaited {
+            session.services.arrivals.expect(awaited);
+        }
         self.serving.send_replace(Some(Arc::clone(&session)));
         tracing::info!(epoch = %grant.epoch, %replid, %run_id, tail = %position.tail, "serving");
         self.signals.hand_over.send_replace(None);
-        if self.has_paused_writes.swap(false, Ordering::Relaxed) {
+        if self.has_paused_writes.swap(false, Ordering::Relaxed) && awaited.is_none() {
             // The pause may still last. The server times it by its wall clock, which may have been set back.
-            let resumed = pause_writes::resume_writes(&session, env);
-            drop(env.timeout(PROVE_DEADLINE, resumed).await);
+            resume_writes(&session, env).await;
         }
         let refusals = self.durations.refusals.clone();
         let probe = Probe::new(Arc::clone(context), Arc::clone(&session), refusals);
-        let _probe = env.spawn(probe.run(self.give_way_limit.clone(), self.signals.service.clone()));
+        let probe = probe.run(self.give_way_limit.clone(), self.signals.service.clone());
+        let opening = awaited.map(|_| admit_subscribers(Arc::clone(&session), env.clone()));
+        let _probe = env.spawn(async move {
+            OptionFuture::from(opening).await;
+            probe.await;
+        });
         let mut hand_over = self.signals.hand_over.subscribe();
         let shard_takeover = self.performer.shard.as_mut();
         let mut adopted = shard_takeover.and_then(|shard| shard.adopted.take());
-        let handed_over = async {
-            if let Some(adopted) = &mut adopted {
-                adopted
-                    .wait_for_handover(hand_over, &self.signals.hand_over_refusal)
-                    .await;
-            } else {
-                wait_until(&mut hand_over, |epoch| *epoch == Some(grant.epoch)).await;
+        let is_asked = async {
+            match &mut adopted {
+                Some(adopted) => adopted.wait_for_handover(hand_over, &self.signals.hand_over_refusal).await,
+                None => wait_until(&mut hand_over, |epoch| *epoch == Some(grant.epoch)).await,
             }
-            prepare_handover(
-                &session,
-                env,
-                self.signals.service.subscribe(),
-                &self.has_paused_writes,
-            )
-            .await;
+        };
+        let handed_over = async {
+            // When the proxy stops, a kept subscriber asks for the same steps. The stop then ends the session.
+            let mut leaving = session.leaving();
+            let stops = tokio::select! {
+                biased;
+                () = is_asked => false,
+                () = wait_until(&mut leaving, |is_leaving| *is_leaving) => true,
+            };
+            let service = self.signals.service.subscribe();
+            prepare_handover(&session, env, service, &self.has_paused_writes).await;
+            if stops {
+                std::future::pending::<()>().await;
+            }
         };
         let stop = async {
             tokio::select! {
@@ -182,6 +196,12 @@ impl Cell {
         };
         let reason = capture.run(append, stop).await;
         self.serving.send_replace(None);
+        let released = session.services.departures.released(env.now());
+        if released > 0 && reason == EndReason::Shutdown {
+            // If the leader misses the number, the next master closes these subscribers.
+            let client = &context.client;
+            drop(client.released_subscribers(grant.epoch, released, SUBSCRIBER_COUNT_DEADLINE).await);
+        }
         serving_guard.end(&session);
         tracing::info!(epoch = %grant.epoch, %reason, "the session ended, so this cell no longer serves");
         if let Some(adopted) = adopted {
@@ -192,7 +212,23 @@ impl Cell {
     }
 }
 
+async fn resume_writes(session: &Session, env: &Env) {
+    // If this fails, the pause soon ends by itself.
+    drop(env.timeout(PROVE_DEADLINE, pause_writes::resume_writes(session, env)).await);
+}
+
+/// Waits for the former master's subscribers, and then ends the promotion's pause.
+async fn admit_subscribers(session: Arc<Session>, env: Env) {
+    let missing = session.services.arrivals.wait_for_all(&env).await;
+    if missing > 0 {
+        tracing::info!(missing, "some subscribers of the former master have not come in time, so they will be closed");
+    }
+    resume_writes(&session, &env).await;
+    session.services.arrivals.open();
+}
+
 /// Answers every command that has run. Then pauses the server's writes, so that the server can follow its successor without a full sync.
+/// The kept subscribers leave last, when no further message can come.
 async fn prepare_handover(
     session: &Session,
     env: &Env,
@@ -214,8 +250,19 @@ async fn prepare_handover(
             "some clients still wait for replies after {DRAIN_CLIENTS_MAX:?}: the proxy closes them, and hands over"
         ),
     }
+    // A later end of the promotion's pause would also end this one.
+    session.services.arrivals.opened().await;
     has_paused_writes.store(true, Ordering::Relaxed);
-    if let Err(error) = pause_writes::pause_writes(session, env).await {
-        tracing::info!(%error, "can't pause the server's writes: it may need a full sync after the handover");
-    }
+    let silence = &session.services.departures.silence;
+    let length = pause_writes::PAUSE + LAST_MESSAGES_MAX * u32::from(!silence.is_closed());
+    let until = env.now().plus(length);
+    let paused = pause_writes::pause_writes(session, env, length).await;
+    silence.send_replace(match paused {
+        Ok(()) => Silence::Until(until),
+        Err(error) => {
+            tracing::info!(%error, "can't pause the server's writes: it may need a full sync after the handover");
+            Silence::Failed
+        }
+    });
+    drop(env.timeout(LAST_MESSAGES_MAX, silence.closed()).await);
 }

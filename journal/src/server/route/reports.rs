@@ -96,6 +96,13 @@ impl Reports for Router {
             response.node_id = open.copy.identity().node.get();
             return Ok(Response::new(response));
         }
+        if let Some(released) = &request.released_subscribers {
+            match open.exchange_subscribers(&request, released) {
+                Ok(count) => response.released_subscribers = count,
+                Err(refused) => response.refused = Some(refused),
+            }
+            return Ok(Response::new(response));
+        }
         match open.span.in_scope(|| open.record_cell_report(request)) {
             Ok(hand_over) => response = open.service(hand_over),
             Err(refused) => response.refused = Some(refused),

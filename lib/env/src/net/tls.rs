@@ -29,6 +29,7 @@ use reload::Credentials;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use stream::Stream;
 use tokio::io::AsyncBufReadExt;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -182,25 +183,37 @@ impl TlsNet {
     }
 }
 
+impl TlsNet {
+    async fn shake_hands(
+        &self,
+        addr: &str,
+        connecting: BoxFuture<'_, io::Result<Box<dyn Conn>>>,
+    ) -> io::Result<Box<dyn Conn>> {
+        let host = self.name.as_deref().unwrap_or_else(|| host_of(addr));
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let conn = connecting.await?;
+        let loaded = self.credentials.loaded();
+        let connector = TlsConnector::from(Arc::clone(&loaded.config));
+        let mut stream = connector.connect(name.clone(), conn).await.map_err(explain)?;
+        let session = stream.get_ref().1;
+        let peer = self.credentials.admit(&loaded, session, Some(name))?;
+        if let (Some(extra_check), Some(certificate)) = (&self.extra_check, leaf_certificate(session)) {
+            extra_check(&certificate)?;
+        }
+        if self.awaits_greeting {
+            stream.fill_buf().await.map_err(explain)?;
+        }
+        Ok(Box::new(Stream::new(stream, peer)))
+    }
+}
+
 impl Net for TlsNet {
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
-        Box::pin(async move {
-            let host = self.name.as_deref().unwrap_or_else(|| host_of(addr));
-            let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-            let conn = self.inner.connect(addr).await?;
-            let loaded = self.credentials.loaded();
-            let connector = TlsConnector::from(Arc::clone(&loaded.config));
-            let mut stream = connector.connect(name.clone(), conn).await.map_err(explain)?;
-            let session = stream.get_ref().1;
-            let peer = self.credentials.admit(&loaded, session, Some(name))?;
-            if let (Some(extra_check), Some(certificate)) = (&self.extra_check, leaf_certificate(session)) {
-                extra_check(&certificate)?;
-            }
-            if self.awaits_greeting {
-                stream.fill_buf().await.map_err(explain)?;
-            }
-            Ok(Box::new(Stream::new(stream, peer)) as Box<dyn Conn>)
-        })
+        Box::pin(self.shake_hands(addr, self.inner.connect(addr)))
+    }
+
+    fn connect_watched<'a>(&'a self, addr: &'a str, patience: Duration) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
+        Box::pin(self.shake_hands(addr, self.inner.connect_watched(addr, patience)))
     }
 
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {

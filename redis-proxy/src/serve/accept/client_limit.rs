@@ -64,8 +64,8 @@ impl ClientPermit {
         self.session_guard.is_some()
     }
 
-    /// Records that the client needs nothing more from its session.
-    pub(super) fn leave_session(&mut self) {
+    /// Lets a handover go on without waiting for this client.
+    pub(crate) fn leave_session(&mut self) {
         self.session_guard = None;
     }
 }

@@ -2,7 +2,7 @@
 
 use super::client_limit::ClientPermit;
 use crate::protocol::client_names::ClientNames;
-use crate::protocol::client_state::{ClientState, FormerLogin};
+use crate::protocol::client_state::{ClientState, FormerLogin, Subscriber};
 use crate::protocol::identity::Identity;
 use crate::protocol::port_kind::PortKind;
 use crate::protocol::resp_version::Protocol;
@@ -10,6 +10,7 @@ use crate::serve::forward::shared::Anchor;
 use bytes::BytesMut;
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
+use redoubt_types::BootTime;
 use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -28,6 +29,10 @@ pub(crate) struct IncomingClient {
     pub(crate) wants_ending: bool,
     /// Whether this proxy keeps the client.
     pub(crate) is_kept: bool,
+    /// Whether the client's commands have had to wait for a master.
+    pub(crate) has_waited: bool,
+    /// When the client's first command went to a master that has failed. Its deadline counts from then.
+    pub(crate) waiting_since: Option<BootTime>,
     /// How often the client has come back from a dedicated connection.
     pub(crate) returns: u8,
     /// The bytes that were read from the client and not forwarded.
@@ -50,6 +55,8 @@ impl IncomingClient {
             is_forwarded: false,
             wants_ending: false,
             is_kept: false,
+            has_waited: false,
+            waiting_since: None,
             returns: 0,
             input: BytesMut::new(),
             names: ClientNames::default(),
@@ -72,6 +79,11 @@ impl IncomingClient {
                 self.names.clone(),
             ),
         }
+    }
+
+    /// Returns the subscriptions that the client brings along.
+    pub(crate) fn subscriber(&self) -> Option<&Subscriber> {
+        self.login.as_ref()?.subscriber.as_ref()
     }
 
     /// Reads more bytes into `input`. Returns `None` if the connection has ended.

@@ -41,9 +41,10 @@ async fn report_ending(common: &ThreadContext, mut arrival: IncomingClient) -> O
     Box::pin(admit_kept_client(common, &mut arrival)).await?;
     let (permit, (lent, returned)) = (arrival.permit.twin(), lend(Box::new(arrival.conn)));
     arrival.conn = lent;
+    permit.visit().lacks_subscriptions = arrival.subscriber().is_some();
     Box::pin(route_client(common, &None, arrival)).await;
     let (returned, visit) = (returned.await.ok()?, permit.take_visit());
-    let ending = match visit.session.is_none() && !returned.has_written {
+    let ending = match visit.session.is_none() && !returned.has_written && !visit.lacks_subscriptions {
         // No session has seen the client, so none of its commands has run.
         true => Ending::Drained,
         false => Box::pin(visit.ending(&common.env, returned.is_complete)).await,
@@ -70,16 +71,24 @@ async fn keep(
     } = arrival;
     let mut client = Box::new(keeper.keep(&common.env, conn, input));
     let wait_max = common.options.release_deadline;
+    // The epoch of the client's last master, and since when a command has waited if that master has failed.
+    let (mut former_epoch, mut waiting_since) = (None, None);
+    let mut has_waited = false;
     let ending = loop {
-        let login = match common.shard {
-            // A shard's standby serves the client itself, and so needs the login as commands.
-            Some(_) => None,
-            None => client.take_login().map(Box::new),
-        };
+        // A shard's standby serves the client itself, and so needs the login as commands.
+        let epoch = former_epoch.filter(|_| common.shard.is_none());
+        let login = epoch.and_then(|epoch| client.take_login(epoch)).map(Box::new);
+        let is_subscribed = client.is_subscribed();
+        if is_subscribed && login.is_none() {
+            break Ending::Interrupted;
+        }
+        permit.visit().lacks_subscriptions = is_subscribed;
         let (lent, returned) = lend(client);
         let arrival = IncomingClient {
             port,
             is_kept: true,
+            has_waited,
+            waiting_since,
             login,
             ..IncomingClient::new(lent, peer.clone(), permit.twin())
         };
@@ -106,6 +115,8 @@ async fn keep(
             // A forwarded client may not expect the close, even if the serving cell has meant it.
             break is_complete.then_some(visit.cell.map_or(ending, |_| Ending::Interrupted))?;
         }
+        waiting_since = client.waiting_since().filter(|_| ending == Ending::Interrupted);
+        (former_epoch, has_waited) = (visit.epoch().or(former_epoch), true);
         client.park(ending);
         let former = visit.into_cell();
         if Box::pin(wait_parked(common, keeper, &mut client, former))
@@ -145,8 +156,11 @@ async fn wait_parked(
         env.sleep(login_delay(env)).await;
     };
     let is_due = async {
+        let is_subscribed = client.is_subscribed();
         tokio::select! {
             biased;
+            // The next master waits for its subscribers.
+            () = std::future::ready(()), if is_subscribed => {}
             has_command = poll_fn(|cx| client.poll_command(cx)) => has_command.then_some(())?,
             () = idle_delay => {}
         }

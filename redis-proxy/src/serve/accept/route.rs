@@ -1,5 +1,6 @@
 //! Routes an accepted client to this thread's worker, to a dedicated connection, to this cell's replica, or to the cell that serves.
 
+use super::abandoned::unless_abandoned;
 use super::incoming::{IncomingClient, log_no_serving_cell};
 use super::thread_state::{ThreadContext, drain_requested, other_serving_cell, wait_for_session};
 use super::{read_only, virtual_ip};
@@ -10,6 +11,7 @@ use crate::serve::incoming_link::serve_if_link;
 use crate::serve::keep::ending::Ending;
 use crate::serve::relay;
 use crate::serve::replica::{Replica, ReplicaClient};
+use crate::session::Session;
 use crate::session::watched::wait_until;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -43,6 +45,7 @@ pub(super) async fn identify_client(
 /// client elsewhere if this cell fails during its takeover. Returns `None` if this cell does not serve the client.
 pub(super) async fn admit_kept_client(common: &ThreadContext, arrival: &mut IncomingClient) -> Option<()> {
     let (env, deadline) = (&common.env, common.options.release_deadline);
+    arrival.has_waited = !is_location_known(common);
     let is_served = match env.timeout(deadline, serving_location(common)).await.ok()? {
         Location::Here | Location::OtherRegion(_) => true,
         Location::Cell(_) => false,
@@ -70,7 +73,9 @@ pub(super) async fn route_client(
             return;
         }
     }
-    let mut until = common.env.now().plus(common.options.release_deadline);
+    let since = arrival.waiting_since;
+    let deadline = || since.unwrap_or(common.env.now()).plus(common.options.release_deadline);
+    let mut until = deadline();
     // A client with a login has sent its first bytes to a former master.
     let (mut has_first_bytes, mut failures, mut retry) = (arrival.login.is_some(), 0, common.env.retry());
     loop {
@@ -78,7 +83,13 @@ pub(super) async fn route_client(
             retry.waits(common.env.now());
         }
         let left = until.since(common.env.now());
-        let serving_location = match common.env.timeout(left, serving_location(common)).await {
+        let locating = common.env.timeout(left, serving_location(common));
+        let located = match arrival.has_waited || !is_location_known(common) {
+            true => unless_abandoned(common, &mut arrival, locating).await,
+            false => Some(locating.await),
+        };
+        let Some(located) = located else { return };
+        let serving_location = match located {
             // The deadline also applies when the serving cell is known but unreachable.
             Ok(_) if left.is_zero() => break,
             Ok(Location::Here) => None,
@@ -100,7 +111,7 @@ pub(super) async fn route_client(
                 return common.env.sleep(virtual_ip::CLOSE_AFTER).await;
             }
             Some(cell) if has_first_bytes => {
-                relay::relay_client(common, arrival, &cell, &mut failures, &mut retry).await
+                relay::relay_client(common, arrival, (&cell, until), &mut failures, &mut retry).await
             }
             Some(_) => {
                 let mut serving = common.serving.clone();
@@ -114,7 +125,7 @@ pub(super) async fn route_client(
                     _ = wait_for_session(&mut serving) => false,
                     () = drain_requested(common) => return,
                 };
-                until = common.env.now().plus(common.options.release_deadline);
+                until = deadline();
                 continue;
             }
         };
@@ -175,6 +186,13 @@ enum Location {
     Stopping,
 }
 
+/// Whether [`serving_location`] needs no wait for a master.
+fn is_location_known(common: &ThreadContext) -> bool {
+    let known = common.writer_location.borrow();
+    let is_elsewhere = known.other_serving_cell().is_some() || known.why_read_only().is_some();
+    is_elsewhere || common.serving.borrow().as_ref().is_some_and(|session| session.is_open())
+}
+
 async fn serving_location(common: &ThreadContext) -> Location {
     let mut serving = common.serving.clone();
     tokio::select! {
@@ -197,7 +215,11 @@ pub(super) async fn other_region_serves(common: &ThreadContext) -> &'static str 
 }
 
 /// Serves a client under this cell's session. If another cell has started to serve meanwhile, returns the client to the caller.
-async fn serve_here(common: &ThreadContext, arrival: IncomingClient) -> Option<IncomingClient> {
+async fn serve_here(common: &ThreadContext, mut arrival: IncomingClient) -> Option<IncomingClient> {
+    let session = common.serving.borrow().clone();
+    if let Some(session) = session {
+        Box::pin(let_subscribers_in_first(common, &session, &mut arrival)).await?;
+    }
     if !common.options.shared {
         return Box::pin(serve_dedicated_only(common, arrival)).await;
     }
@@ -205,6 +227,25 @@ async fn serve_here(common: &ThreadContext, arrival: IncomingClient) -> Option<I
     let sending = send_to_worker(common, arrival);
     let sent = common.env.timeout(common.options.release_deadline, sending).await;
     sent.inspect_err(|_| log_no_serving_cell(&peer)).ok()?
+}
+
+/// Makes a client wait while the session waits for subscribers. Returns `None` if the client is gone, or is a subscriber that comes too late.
+async fn let_subscribers_in_first(common: &ThreadContext, session: &Session, arrival: &mut IncomingClient) -> Option<()> {
+    let arrivals = &session.services.arrivals;
+    if let Some(subscriber) = arrival.subscriber() {
+        return arrivals.expects(subscriber.epoch, common.env.now()).then_some(());
+    }
+    let opened = async {
+        tokio::select! {
+            biased;
+            () = arrivals.opened() => {}
+            _ = session.wait_end() => {}
+        }
+    };
+    match arrivals.is_waiting() {
+        true => unless_abandoned(common, arrival, opened).await,
+        false => Some(()),
+    }
 }
 
 /// Passes a client to the current session's worker. If that session ends first, the worker of a later session may take the client. That is

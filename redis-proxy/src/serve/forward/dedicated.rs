@@ -20,7 +20,7 @@ mod while_busy;
 use super::moving_client::{MovingClient, RequestPosition};
 use super::reply_budget::warn_of_eviction;
 use super::shared::{AnchorConnection, GroupSearch, Groups};
-use crate::protocol::client_state::ClientState;
+use crate::protocol::client_state::{ClientState, Subscriber};
 use crate::protocol::resp_version::{Protocol, version_of};
 use crate::serve::accept::closing::ClosingClient;
 use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, log_no_serving_cell, reject_client};
@@ -32,6 +32,7 @@ use crate::session::Session;
 use crate::session::upstream::{Control, Proven};
 use connection::{Connection, Drain, Outcome};
 use redoubt_env::net::Conn;
+use redoubt_env::simulation;
 use replies::Replies;
 use requests::Requests;
 use sharing_rules::SharingRules;
@@ -51,6 +52,7 @@ pub(crate) async fn serve_dedicated(
     moving.moved.state = moving.arrival.state();
     let permit = Arc::clone(&common.dedicated_permits).try_acquire_owned();
     if moving.arrival.login.is_some()
+        && moving.arrival.subscriber().is_none()
         && moving.spare.is_none()
         && permit.is_ok()
         && let Some(groups) = &groups
@@ -115,6 +117,7 @@ async fn serve_or_reject(
 ) -> Option<IncomingClient> {
     let deadline = common.options.release_deadline;
     moving.arrival.permit.visit().session = Some(Arc::clone(&session));
+    let subscriptions = moving.arrival.subscriber().map_or(Vec::new(), |it| it.subscriptions.commands());
     let ending = loop {
         let mut connection = match proven {
             Ok(connection) => connection,
@@ -134,9 +137,12 @@ async fn serve_or_reject(
                 return None;
             }
         };
-        match connection.control.repeat(&moving.moved.state, deadline).await {
+        let repeated = async {
+            connection.control.repeat(&moving.moved.state, deadline).await?;
+            connection.control.repeat_round(&subscriptions, deadline).await
+        };
+        match repeated.await {
             Ok(()) => {
-                moving.arrival.login = None;
                 return serve_proven(common, session, connection, moving.arrival, moving.moved, groups).await;
             }
             // A script has begun since the connection was proven.
@@ -172,11 +178,14 @@ async fn serve_proven(
         }
     };
     let shareable = Arc::clone(&moved.shareable);
-    if !arrival.permit.enter(&session) {
+    let mut subscriber = arrival.login.take().and_then(|login| login.subscriber);
+    let is_in_time = |it: &Subscriber| session.services.arrivals.admit(it.epoch, common.env.now());
+    if !arrival.permit.enter(&session) || !subscriber.as_ref().is_none_or(is_in_time) {
         let client = ClosingClient::new(arrival.conn, &moved.unsent_replies, Ending::Drained);
         common.closing.close(client, arrival.permit);
         return None;
     }
+    arrival.permit.visit().lacks_subscriptions = false;
     loop {
         let requests = Requests::new(
             session.peers.for_port(arrival.port),
@@ -188,13 +197,19 @@ async fn serve_proven(
             replies.expected().begun_in_multi();
         }
         let rules = SharingRules::after_sharing(moved.state, arrival.returns);
-        let requests = requests.continue_from_shared(moved.scanner, moved.first, moved.shareable, rules);
+        let mut requests = requests.continue_from_shared(moved.scanner, moved.first, moved.shareable, rules);
+        if let Some(subscriber) = subscriber.take() {
+            simulation::reached("a subscriber goes on at the next master");
+            requests.continue_subscriptions(subscriber.subscriptions);
+            replies.expected().lose_count();
+        }
+        let drain = Drain::new(client_id, &arrival, common);
         let client = (arrival.conn, arrival.input);
         let search = groups.clone().map(GroupSearch::new);
         let connection = Connection::new(common, &session, client, upstream, requests, replies, search);
-        let connection = connection.with_drain(Drain::new(client_id, arrival.is_forwarded));
+        let connection = connection.with_drain(drain);
         let must_leave = leave_requested(common, &session);
-        let returning = match connection.run(&mut arrival.permit.charge, must_leave).await {
+        let returning = match connection.run(&mut arrival.permit, must_leave).await {
             Outcome::Shares(returning) => *returning,
             Outcome::Closes(client) => {
                 common.closing.close(client, arrival.permit);

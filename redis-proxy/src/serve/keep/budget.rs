@@ -15,7 +15,7 @@ pub(super) struct KeptBytes {
 }
 
 /// One client's part of the budget.
-pub(super) struct Share {
+pub(crate) struct Share {
     budget: Arc<KeptBytes>,
     charged: usize,
 }
@@ -38,7 +38,7 @@ impl KeptBytes {
 
 impl Share {
     /// Changes the charge to `bytes`. Returns `false`, and changes nothing, if they don't fit.
-    pub(super) fn set(&mut self, bytes: usize) -> bool {
+    pub(crate) fn set(&mut self, bytes: usize) -> bool {
         let wanted = bytes - bytes % FREE_BYTES;
         if wanted == self.charged {
             return true;

@@ -3,9 +3,11 @@
 use super::conversation::Conversation;
 use super::ending::Ending;
 use crate::protocol::client_state::FormerLogin;
+use bytes::{Buf, BytesMut};
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
 use redoubt_types::limits::CLIENT_READ_BYTES_MAX;
+use redoubt_types::{BootTime, Epoch};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
@@ -52,8 +54,17 @@ impl KeptClient {
     }
 
     /// See [`Conversation::take_login`].
-    pub(crate) fn take_login(&mut self) -> Option<FormerLogin> {
-        self.conversation.take_login()
+    pub(crate) fn take_login(&mut self, epoch: Epoch) -> Option<FormerLogin> {
+        self.conversation.take_login(epoch)
+    }
+
+    /// See [`Conversation::waiting_since`].
+    pub(crate) fn waiting_since(&self) -> Option<BootTime> {
+        self.conversation.waiting_since()
+    }
+
+    pub(crate) fn is_subscribed(&self) -> bool {
+        self.conversation.is_subscribed()
     }
 
     /// See [`Conversation::may_be_refused`].
@@ -70,7 +81,7 @@ impl KeptClient {
     }
 
     /// Returns the socket, and the rest of a reply that the client must still get.
-    pub(crate) fn into_conn(self) -> (Box<dyn Conn>, &'static [u8]) {
+    pub(crate) fn into_conn(self) -> (Box<dyn Conn>, BytesMut) {
         (self.conn, self.conversation.own_reply)
     }
 
@@ -105,10 +116,10 @@ impl KeptClient {
     }
 
     fn poll_own_reply(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while let reply @ [_, ..] = self.conversation.own_reply {
+        while let reply @ [_, ..] = &self.conversation.own_reply[..] {
             match ready!(Pin::new(&mut self.conn).poll_write(cx, reply))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.conversation.own_reply = &reply[written..],
+                written => self.conversation.own_reply.advance(written),
             }
         }
         Poll::Ready(Ok(()))
@@ -120,6 +131,9 @@ impl KeptClient {
             let taken = self.conversation.take_hidden(bytes);
             self.script_turn.take_if(|_| !self.conversation.hides_replies());
             return Poll::Ready(taken.ok_or(io::ErrorKind::PermissionDenied.into()));
+        }
+        if self.conversation.demands_login(bytes) {
+            return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
         let written = ready!(Pin::new(&mut self.conn).poll_write(cx, bytes));
         match written {
@@ -149,8 +163,8 @@ impl AsyncRead for KeptClient {
             }
             if conversation.is_waiting() {
                 this.reader = Some(cx.waker().clone());
-                // Reading goes on for a while, because a blocked command must not outlive its client.
-                if conversation.hides_replies() || conversation.waiting_bytes() >= CLIENT_READ_BYTES_MAX {
+                // Reading goes on for a while, because a waiting command must not outlive its client.
+                if conversation.waiting_bytes() >= CLIENT_READ_BYTES_MAX {
                     return Poll::Pending;
                 }
             }

@@ -2,6 +2,7 @@
 //!
 //! A front has no server that it could ask, so only the [`Fact`]s decide. A command without one closes its client.
 
+use crate::protocol::subscriptions::changes_subscriptions;
 use crate::protocol::transaction::Boundary;
 use bytes::Bytes;
 use redoubt_resp::command_table::Fact;
@@ -15,7 +16,7 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(10);
 /// The effect of a command on whether its client can be kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// The command leaves no state, or only state that a [`ClientState`](crate::protocol::client_state::ClientState) records.
+    /// The command leaves no state, or only state that the proxy records.
     Ordinary,
     /// The command loads, names or removes scripts.
     Script,
@@ -29,6 +30,7 @@ impl Kind {
     pub(super) fn of(head: &RequestHead) -> Self {
         let facts = head.facts();
         match () {
+            () if facts.has(Fact::UncountedReplies) && changes_subscriptions(head) => Kind::Ordinary,
             () if facts.has(Fact::UncountedReplies) || head.is(0, "quit") => Kind::Last,
             () if facts.has(Fact::UsesScriptCache) => Kind::Script,
             () if facts.has_any(&[Fact::Stateless, Fact::Recorded]) => Kind::Ordinary,
@@ -50,7 +52,7 @@ pub(super) fn change_nothing(
 }
 
 /// Returns the position of a blocking command's timeout, and its unit.
-fn timeout_position(head: &RequestHead) -> Option<(usize, Duration)> {
+pub(super) fn timeout_position(head: &RequestHead) -> Option<(usize, Duration)> {
     let facts = head.facts();
     if facts.has(Fact::TimeoutLast) {
         return Some((head.arg_count - 1, Duration::from_secs(1)));
@@ -67,11 +69,6 @@ fn timeout_position(head: &RequestHead) -> Option<(usize, Duration)> {
         };
     }
     None
-}
-
-/// Whether a command may have waited for the entries after a stream's end. At a second master, it would skip the entries in between.
-pub(super) fn waits_at_streams_end(head: &RequestHead) -> bool {
-    head.is(0, "xread") && timeout_position(head).is_some() && head.args.iter().any(|arg| arg == "$")
 }
 
 /// Returns a blocking command with the part of its timeout that is left after `waited`. Returns `None` if the command stays unchanged.

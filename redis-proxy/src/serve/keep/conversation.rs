@@ -11,29 +11,31 @@
 //! that may have run, and only [`Ending::Drained`] proves that it has not.
 
 mod own_commands;
+mod replies;
 mod runs;
 mod unanswered;
 
 use super::budget::Share;
-use super::commands::{Kind, change_nothing, waits_at_streams_end, with_remaining_timeout};
+use super::commands::{Kind, change_nothing, with_remaining_timeout};
 use super::ending::Ending;
 use super::scripts::{ClientScripts, ScriptStore};
-use crate::protocol::client_state::{ClientState, FormerLogin, Repeated};
+use super::stream_ends;
+use crate::protocol::client_state::{ClientState, FormerLogin, Repeated, Subscriber};
 use crate::protocol::resp_version::Protocol;
+use crate::protocol::subscriptions::{Subscriptions, changes_subscriptions};
+use crate::protocol::transaction::Phase;
 use bytes::{Buf, Bytes, BytesMut};
 use own_commands::OwnCommands;
 use redoubt_env::planted;
 use redoubt_resp::reply::ReplyScanner;
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
-use redoubt_types::BootTime;
+use redoubt_types::{BootTime, Epoch};
 use std::sync::Arc;
 use std::time::Duration;
 use unanswered::Unanswered;
 
 /// An idle client keeps its input buffer if no read has needed more than this.
 const IDLE_BYTES_MAX: usize = 512;
-/// A reply's first bytes show whether the server has refused a script, or has it.
-const REPLY_START_BYTES: usize = 256;
 const OVER_BUDGET: &str = "the client has more unanswered commands than --kept-bytes-max allows";
 const REFUSED: &str = "the new master refuses the client's login, database, scripts or transaction";
 
@@ -42,6 +44,8 @@ struct FirstPiece {
     head: RequestHead,
     bytes: Bytes,
     is_last: bool,
+    /// Whether the master was asked for the ends of the streams that the command reads.
+    has_stream_ends: bool,
 }
 
 /// One client's exchange with its masters.
@@ -64,13 +68,25 @@ pub(super) struct Conversation {
     replies: u64,
     reply_scanner: ReplyScanner,
     reply_start: Vec<u8>,
-    /// A reply of the proxy's own, which the client gets before any other bytes.
-    pub(super) own_reply: &'static [u8],
+    /// The bytes that the client gets before any others: a reply of the proxy's own, or messages that came between hidden replies.
+    pub(super) own_reply: BytesMut,
     own_commands: Option<Box<OwnCommands>>,
+    /// Whether the incoming frame answers one of `own_commands`.
+    is_frame_hidden: bool,
     /// The number of replies at the last [`Conversation::take_login`] for this master.
     login_taken_at: Option<u64>,
     state: ClientState,
     scripts: ClientScripts,
+    /// Whether the master was not yet asked for the scripts. A subscriber's server may refuse that question.
+    are_scripts_due: bool,
+    /// Set by the first command about subscriptions.
+    subscriptions: Option<Box<Subscriptions>>,
+    /// Whether the proxy may ask for the ends of streams.
+    pub(super) asks_for_stream_ends: bool,
+    /// Whether a master has accepted a command.
+    was_served: bool,
+    /// Whether only an earlier master has served the client without a login.
+    may_need_login: bool,
     /// Whether the client watches keys at an earlier master. Its next transaction must not run, because the keys may have changed.
     has_lost_watch: bool,
     /// Whether that transaction's `EXEC` has come while replies can't be matched. The master then gets the end of the input instead.
@@ -102,11 +118,17 @@ impl Conversation {
             replies: 0,
             reply_scanner: ReplyScanner::new(),
             reply_start: Vec::new(),
-            own_reply: b"",
+            own_reply: BytesMut::new(),
             own_commands: None,
+            is_frame_hidden: false,
             login_taken_at: None,
             state: ClientState::default(),
             scripts: ClientScripts::new(store),
+            are_scripts_due: false,
+            subscriptions: None,
+            asks_for_stream_ends: true,
+            was_served: false,
+            may_need_login: false,
             has_lost_watch: false,
             is_cut: false,
             has_partial_transaction: false,
@@ -133,8 +155,18 @@ impl Conversation {
         self.own_commands.is_some() || self.held.is_some()
     }
 
+    /// Whether the next master gets the client's scripts before any command.
     pub(super) fn has_scripts(&self) -> bool {
-        self.scripts.question().is_some()
+        !self.is_subscribed() && self.scripts.question().is_some()
+    }
+
+    pub(super) fn is_subscribed(&self) -> bool {
+        self.subscriptions.as_ref().is_some_and(|it| it.is_subscribed())
+    }
+
+    /// Returns since when the oldest unanswered command has waited, if there is one.
+    pub(super) fn waiting_since(&self) -> Option<BootTime> {
+        (!self.unanswered.is_empty()).then_some(self.waiting_since)
     }
 
     /// Whether a master has refused the client's state, or has answered nothing since it got the result of [`Conversation::take_login`].
@@ -142,9 +174,12 @@ impl Conversation {
         self.obstacle == Some(REFUSED) || self.login_taken_at == Some(self.replies)
     }
 
-    /// Leaves it to the caller to repeat the login of a parked client, if the client has no further state.
-    pub(super) fn take_login(&mut self) -> Option<FormerLogin> {
-        let login = self.state.login().filter(|_| !self.has_scripts())?;
+    /// Leaves it to the caller to repeat the login of a parked client, if the client has no further state. A subscriber never has.
+    /// It has got all messages of `epoch`.
+    pub(super) fn take_login(&mut self, epoch: Epoch) -> Option<FormerLogin> {
+        let subscriptions = self.subscriptions.as_deref().filter(|it| it.is_subscribed()).cloned();
+        let subscriber = subscriptions.map(|subscriptions| Subscriber { epoch, subscriptions });
+        let login = self.state.login(subscriber).filter(|_| !self.has_scripts())?;
         (self.own_commands, self.login_taken_at) = (None, Some(self.replies));
         Some(login).filter(|_| !planted::on("kept_without_login"))
     }
@@ -215,6 +250,7 @@ impl Conversation {
                     head,
                     bytes,
                     is_last: last,
+                    has_stream_ends: false,
                 },
                 now,
             ),
@@ -244,9 +280,8 @@ impl Conversation {
             self.waiting_since = now();
         }
         self.commands += count;
-        if !self.unanswered.push_run(run.clone(), count) {
-            self.give_up(OVER_BUDGET);
-        }
+        let dropped = self.unanswered.push_run(run.clone(), count);
+        self.on_dropped(dropped);
         Some(run)
     }
 
@@ -262,9 +297,24 @@ impl Conversation {
                 return self.abort_transaction(first);
             }
         }
-        let FirstPiece { head, bytes, is_last } = first;
-        self.commands += 1;
-        self.kind = Kind::of(&head);
+        let kind = Kind::of(&first.head);
+        if let Some(questions) = self.questions_before(&first, kind) {
+            // Only the earlier replies show whether the server will answer the questions.
+            if self.unanswered.is_empty() {
+                self.are_scripts_due &= questions.answers.is_some();
+                self.own_commands = Some(Box::new(questions));
+            }
+            self.held = Some(Box::new(first));
+            return self.own_commands.as_mut()?.next_round();
+        }
+        let FirstPiece { head, bytes, is_last, .. } = first;
+        let may_be_queued = self.state.phase() != Phase::Closed;
+        if may_be_queued && self.scripts.calls_missing(&head) {
+            self.give_up("the new master lacks a script of the client's transaction");
+            self.is_cut = true;
+            return None;
+        }
+        (self.commands, self.kind) = (self.commands + 1, kind);
         let is_resumed = self.commands == self.resumed_command;
         if self.unanswered.is_empty() && !is_resumed {
             self.waiting_since = now();
@@ -277,8 +327,15 @@ impl Conversation {
             Some(whole) => self.state.on_command(self.commands, &whole, true),
             None => self.state.on_command(self.commands, &head, !is_login),
         }
-        if self.kind == Kind::Last {
-            self.give_up("the client has subscribed, or has changed how it gets replies");
+        if changes_subscriptions(&head) {
+            self.subscriptions.get_or_insert_default();
+        }
+        let whole = || RequestHead::whole(&bytes).filter(|_| is_last);
+        let subscriptions = self.subscriptions.as_mut().filter(|_| self.obstacle.is_none());
+        if !subscriptions.is_none_or(|it| it.on_command(self.commands, (&head, whole), may_be_queued)) {
+            self.give_up("the proxy can't record the client's subscriptions");
+        } else if kind == Kind::Last {
+            self.give_up("the client has changed how it gets replies");
         }
         self.keep(&bytes, is_last);
         let shortened =
@@ -286,9 +343,41 @@ impl Conversation {
         Some(shortened.flatten().unwrap_or(bytes))
     }
 
+    /// Returns the commands that the master must answer before it gets the command `first`.
+    fn questions_before(&self, first: &FirstPiece, kind: Kind) -> Option<OwnCommands> {
+        let needs_scripts = self.are_scripts_due && (kind == Kind::Script || first.head.is(0, "multi"));
+        let is_new_read = first.head.is(0, "xread") && first.is_last && !first.has_stream_ends;
+        let questions = match () {
+            () if needs_scripts => OwnCommands::new([Vec::new()].into(), self.scripts.question()),
+            () if is_new_read && self.asks_for_stream_ends => {
+                OwnCommands::asking(stream_ends::questions(&RequestHead::whole(&first.bytes)?))
+            }
+            () => return None,
+        };
+        let is_refused = self.subscriptions.as_ref().is_some_and(|it| it.refuses_commands());
+        let is_queued = match self.unanswered.is_empty() {
+            true => self.state.is_in_transaction(),
+            false => self.state.phase() != Phase::Closed,
+        };
+        let is_useless = is_queued || (is_refused && self.unanswered.is_empty()) || self.obstacle.is_some();
+        (!is_useless && !questions.is_done()).then_some(questions)
+    }
+
     fn keep(&mut self, piece: &Bytes, is_last: bool) {
-        if self.obstacle.is_none() && !self.unanswered.push(piece.clone(), is_last, self.kind) {
-            self.give_up(OVER_BUDGET);
+        if self.obstacle.is_none() {
+            let dropped = self.unanswered.push(piece.clone(), is_last, self.kind);
+            self.on_dropped(dropped);
+        }
+    }
+
+    /// Records the commands whose bytes exceed the budget, as if the server had accepted them. Their first arguments name their scripts.
+    fn on_dropped(&mut self, dropped: Vec<(Kind, Bytes)>) {
+        for (kind, start) in dropped {
+            let is_script = RequestHead::first(&start, 1).is_some_and(|it| it.is(0, "script"));
+            match RequestHead::first(&start, 2 + usize::from(is_script)) {
+                Some(head) if kind == Kind::Script => self.scripts.record(&head, b"", false),
+                _ => self.give_up(OVER_BUDGET),
+            }
         }
     }
 
@@ -301,72 +390,13 @@ impl Conversation {
         }
         self.state.record(&exec.bytes, false);
         (self.has_lost_watch, self.has_partial_transaction) = (false, false);
-        self.own_reply = match self.state.protocol() {
+        self.scripts.end_transaction();
+        self.own_reply.extend_from_slice(match self.state.protocol() {
             Protocol::Resp2 => b"*-1\r\n",
             Protocol::Resp3 => b"_\r\n",
-        };
+        });
         let discard = OwnCommands::new([vec![Repeated::new(&[b"DISCARD"], true)]].into(), None);
         self.own_commands.insert(Box::new(discard)).next_round()
-    }
-
-    /// Whether the master's next bytes answer the proxy's own commands.
-    pub(super) fn hides_replies(&self) -> bool {
-        self.own_commands.is_some()
-    }
-
-    /// Takes a part of the replies to the proxy's own commands, and returns its length. Returns `None` if the client must be closed.
-    pub(super) fn take_hidden(&mut self, bytes: &[u8]) -> Option<usize> {
-        let own_commands = self.own_commands.as_mut().filter(|_| self.obstacle.is_none())?;
-        let taken = self.reply_scanner.next_frame(bytes).ok().and_then(|frame| {
-            let len = frame.map_or(bytes.len(), |frame| frame.end);
-            own_commands.receive(&bytes[..len], frame.is_some(), &self.scripts)?;
-            Some(len)
-        });
-        match taken {
-            Some(_) => drop(self.own_commands.take_if(|it| it.is_done())),
-            None => self.give_up(REFUSED),
-        }
-        taken
-    }
-
-    /// Records that the client has got `bytes` from its master.
-    pub(super) fn on_delivered(&mut self, mut bytes: &[u8], now: BootTime) {
-        while !bytes.is_empty() && self.obstacle.is_none() {
-            if self.unanswered.next_kind() == Kind::Script {
-                let missing = REPLY_START_BYTES - self.reply_start.len();
-                self.reply_start.extend(bytes.iter().take(missing));
-            }
-            match self.reply_scanner.next_frame(bytes) {
-                Ok(Some(frame)) if !frame.is_push() && !self.unanswered.is_empty() => {
-                    self.on_reply(matches!(frame.kind, b'-' | b'!'));
-                    (bytes, self.waiting_since) = (&bytes[frame.end..], now);
-                }
-                Ok(None) => break,
-                _ => self.give_up("the client has got a message that it has not asked for"),
-            }
-        }
-        self.unanswered.settle(self.state.is_in_transaction());
-    }
-
-    fn on_reply(&mut self, is_error: bool) {
-        let (kind, in_transaction) = (self.unanswered.next_kind(), self.state.is_in_transaction());
-        self.replies += 1;
-        match self.unanswered.pop(in_transaction) {
-            Some(command) => {
-                if kind == Kind::Script {
-                    self.scripts.record(&command, &self.reply_start, in_transaction);
-                    self.reply_start.clear();
-                }
-                self.state.queue(command, is_error);
-            }
-            None => self.has_partial_transaction |= in_transaction,
-        }
-        self.state.on_reply(self.replies, is_error);
-        self.has_lost_watch &= self.state.is_watching();
-        self.has_partial_transaction &= self.state.is_in_transaction();
-        if kind == Kind::Stateful && !is_error {
-            self.give_up("the client uses CLIENT TRACKING, a module, or other state that can't be repeated");
-        }
     }
 
     /// Returns why the client can't go on with another master after `ending`. A read is repeated only within `wait_max`.
@@ -379,14 +409,14 @@ impl Conversation {
         match () {
             () if self.obstacle.is_some() => self.obstacle,
             () if ending == Ending::Closed => Some("the server has closed the client"),
-            () if !self.reply_scanner.at_boundary() && !self.hides_replies() => {
-                Some("the client has a part of a reply")
-            }
+            () if self.has_partial_reply() => Some("the client has a part of a reply"),
+            () if self.is_subscribed() && ending != Ending::Drained => Some("the client may miss messages"),
+            () if self.scripts.has_too_many => Some("the client has sent more scripts than the proxy records"),
             () if self.state.rounds().is_none() => {
                 Some("the effect of one of the client's commands is unknown")
             }
             () if !may_have_run || planted::on("resent_without_proof") => {
-                let waits = heads.next().is_some_and(|head| waits_at_streams_end(&head));
+                let waits = heads.next().is_some_and(|head| stream_ends::may_skip_entries(&head));
                 waits.then_some("the client's XREAD would skip entries")
             }
             // The read itself may have crashed the server.
@@ -418,8 +448,11 @@ impl Conversation {
         input.extend_from_slice(&self.input);
         self.unanswered.clear();
         self.state.forget_pending();
+        self.subscriptions.iter_mut().for_each(|it| it.forget_pending());
+        self.may_need_login = self.was_served && !self.state.has_logged_in();
+        self.are_scripts_due = self.is_subscribed() && self.scripts.question().is_some();
         (self.input, self.has_large_input, self.output) = (input, true, Bytes::new());
-        (self.scanner, self.is_scanning, self.reply_scanner) = Default::default();
+        (self.scanner, self.is_scanning, self.reply_scanner, self.is_frame_hidden) = Default::default();
         (self.commands, self.login_taken_at) = (self.replies, None);
         self.has_lost_watch = self.state.is_watching() && !planted::on("kept_watch_is_forgotten");
         let rounds = self

@@ -6,6 +6,7 @@
 use crate::cell::serving_cell::ServingCell;
 use crate::session::Session;
 use redoubt_env::{Env, planted};
+use redoubt_types::Epoch;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ const PROOF_WAIT: Duration = Duration::from_secs(2);
 /// The way in which a client's time with one master has ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// The client has the reply to every command that ran.
+    /// The client has the reply to every command that ran. A subscriber also has every message of this master.
     Drained,
     /// The server or a proxy has closed the client on purpose.
     #[default]
@@ -48,12 +49,20 @@ pub(crate) struct Visit {
     pub(crate) session: Option<Arc<Session>>,
     /// The cell to which the client was forwarded.
     pub(crate) cell: Option<ServingCell>,
+    /// Whether the client has come with subscriptions that no master has taken over.
+    pub(crate) lacks_subscriptions: bool,
 }
 
 impl Visit {
     /// Returns the cell, and lets go of the session.
     pub(crate) fn into_cell(self) -> Option<ServingCell> {
         self.cell
+    }
+
+    /// Returns the epoch that has served the client. A cell's epoch may have been out of date, so the true one may be later.
+    pub(crate) fn epoch(&self) -> Option<Epoch> {
+        let own = self.session.as_ref().map(|session| session.epoch);
+        self.cell.as_ref().map(|cell| cell.epoch).or(own)
     }
 
     /// Whether [`Visit::ending`] must ask the server.
@@ -71,6 +80,7 @@ impl Visit {
     /// a living server answers it.
     pub(crate) async fn ending(&self, env: &Env, is_complete: bool) -> Ending {
         match (self.ending, &self.session) {
+            _ if self.lacks_subscriptions => Ending::Closed,
             (Ending::Drained, _) if !is_complete => Ending::Closed,
             (Ending::Closed, Some(_)) if planted::on("killed_client_is_kept") => Ending::Interrupted,
             (Ending::Closed, Some(session)) => tokio::select! {

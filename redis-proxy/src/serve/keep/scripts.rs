@@ -2,10 +2,14 @@
 //!
 //! Servers don't replicate their scripts, and a library may assume that a connection keeps the scripts that it has loaded. Inside a
 //! transaction, `NOSCRIPT` fails one command and lets the others run. So the next master gets a client's scripts before its commands.
+//!
+//! | the client has | if the next master does not take the script |
+//! |---|---|
+//! | sent the script's body | the client is closed |
+//! | only named the script | a call may get `NOSCRIPT`. A transaction with a call closes the client, and does not run |
 
 use crate::protocol::client_state::Repeated;
 use crate::protocol::command_kind::is_any;
-use bytes::Bytes;
 use redoubt_env::blocking::lock;
 use redoubt_env::planted;
 use redoubt_resp::request::RequestHead;
@@ -68,78 +72,125 @@ fn answers(reply: &[u8]) -> impl Iterator<Item = &[u8]> {
     reply.split(|byte| *byte == b'\n').skip(1)
 }
 
+/// One script of a client.
+struct Used {
+    sha: Sha,
+    /// Whether the client has sent the body.
+    is_sent: bool,
+    /// Whether the open transaction calls the script.
+    is_queued: bool,
+    /// Whether the master may lack the script, although an earlier one had it.
+    is_missing: bool,
+}
+
 /// The scripts of one client.
 pub(super) struct ClientScripts {
     store: Arc<ScriptStore>,
-    /// Each script with whether the client needs it, the oldest first. A client that has only called a script outside a transaction
-    /// doesn't need it. That client can't know who has loaded the script, so it must handle `NOSCRIPT`. So must a client that has used
-    /// `EVAL`, because a server may evict such a script.
-    used: Vec<(Sha, bool)>,
+    /// The oldest comes first.
+    used: Vec<Used>,
+    /// Whether the client has sent more scripts than `used` holds.
+    pub(super) has_too_many: bool,
+}
+
+fn named(sha: &[u8]) -> Option<Sha> {
+    let mut sha = Sha::try_from(sha).ok()?;
+    sha.make_ascii_lowercase();
+    Some(sha)
 }
 
 impl ClientScripts {
     pub(super) fn new(store: Arc<ScriptStore>) -> Self {
-        let used = Vec::new();
-        ClientScripts { store, used }
+        ClientScripts {
+            store,
+            used: Vec::new(),
+            has_too_many: false,
+        }
     }
 
-    /// Records a command about scripts. `reply` has the first bytes of its reply.
-    pub(super) fn record(&mut self, command: &Bytes, reply: &[u8], in_transaction: bool) {
-        // The server has not run the command because of `NOAUTH` or `NOPERM`, or lacks the script.
-        let Some(head) = RequestHead::whole(command).filter(|_| !reply.starts_with(b"-NO")) else {
-            return;
-        };
+    /// Records a command about scripts. `reply` has the first bytes of its reply, or is empty if that reply is unknown.
+    pub(super) fn record(&mut self, head: &RequestHead, reply: &[u8], in_transaction: bool) {
         let is_accepted = !reply.starts_with(b"-");
-        if is_any(&head, 0, &["eval", "eval_ro"]) {
-            self.add(self.store.add(head.arg(1)), false);
+        if is_any(head, 0, &["eval", "eval_ro"]) {
+            // A script may return any error, so only this one shows that the server has not stored it.
+            if !reply.starts_with(b"-ERR Error compiling script") {
+                self.add_sent(head.arg(1));
+            }
         } else if !head.is(0, "script") {
-            self.add_named(head.arg(1), in_transaction && is_accepted);
+            if let Some(used) = named(head.arg(1)).and_then(|sha| self.add(sha)) {
+                used.is_queued |= in_transaction && is_accepted;
+                used.is_missing &= in_transaction || !is_accepted;
+            }
         } else if head.is(1, "load") && is_accepted {
-            self.add(self.store.add(head.arg(2)), true);
+            self.add_sent(head.arg(2));
         } else if head.is(1, "exists") && is_accepted {
             let mut answers = answers(reply);
             let found = head.args[2..].iter().filter(|_| answers.next() != Some(b":0\r"));
-            found.for_each(|sha| self.add_named(sha, true));
-        } else if head.is(1, "flush") && is_accepted && !in_transaction {
-            self.used.clear();
+            for sha in found.filter_map(|sha| named(sha)) {
+                self.add(sha).into_iter().for_each(|used| used.is_missing &= in_transaction);
+            }
+        } else if head.is(1, "flush") && reply.starts_with(b"+OK") {
+            (self.used, self.has_too_many) = (Vec::new(), false);
         }
     }
 
-    fn add_named(&mut self, sha: &[u8], is_needed: bool) {
-        if let Ok(mut sha) = Sha::try_from(sha) {
-            sha.make_ascii_lowercase();
-            self.add(sha, is_needed);
+    fn add_sent(&mut self, body: &[u8]) {
+        match self.add(self.store.add(body)) {
+            Some(used) => (used.is_sent, used.is_missing) = (true, false),
+            None => self.has_too_many = true,
         }
     }
 
-    fn add(&mut self, sha: Sha, is_needed: bool) {
-        if let Some((_, was_needed)) = self.used.iter_mut().find(|(known, _)| *known == sha) {
-            return *was_needed |= is_needed;
+    /// Returns `None` if the list is full of scripts that the client needs.
+    fn add(&mut self, sha: Sha) -> Option<&mut Used> {
+        if let Some(known) = self.used.iter().position(|used| used.sha == sha) {
+            return self.used.get_mut(known);
         }
         if self.used.len() == CLIENT_SCRIPTS_MAX {
-            self.used.remove(0);
+            let oldest = self.used.iter().position(|it| !it.is_sent && !it.is_queued)?;
+            self.used.remove(oldest);
         }
-        self.used.push((sha, is_needed));
+        self.used.push(Used {
+            sha,
+            is_sent: false,
+            is_queued: false,
+            is_missing: false,
+        });
+        self.used.last_mut()
+    }
+
+    pub(super) fn end_transaction(&mut self) {
+        self.used.iter_mut().for_each(|used| used.is_queued = false);
+    }
+
+    /// Whether a command calls a script that the master may lack.
+    pub(super) fn calls_missing(&self, head: &RequestHead) -> bool {
+        let sha = named(head.arg(1)).filter(|_| is_any(head, 0, &["evalsha", "evalsha_ro"]));
+        sha.is_some_and(|sha| self.used.iter().any(|it| it.is_missing && it.sha == sha))
     }
 
     /// Returns the command that asks a master for the client's scripts, if the client has any.
     pub(super) fn question(&self) -> Option<Repeated> {
         let mut args = vec![&b"SCRIPT"[..], b"EXISTS"];
-        args.extend(self.used.iter().map(|(sha, _)| &sha[..]));
+        args.extend(self.used.iter().map(|used| &used.sha[..]));
         (!self.used.is_empty() && !planted::on("kept_without_scripts")).then(|| Repeated::new(&args, false))
     }
 
     /// Returns the commands that load the scripts which the master's `answer` does not confirm. Returns `None` if the client needs a
     /// script whose body is unknown.
-    pub(super) fn loads(&self, answer: &[u8]) -> Option<Vec<Repeated>> {
-        let mut exists = answers(answer).map(|line| line == b":1\r");
-        let mut loads = Vec::new();
-        for (sha, is_needed) in self.used.iter().filter(|_| exists.next() != Some(true)) {
-            let body = lock(&self.store.0).by_sha.get(sha).cloned();
-            match body {
-                Some(body) => loads.push(Repeated::new(&[b"SCRIPT", b"LOAD", &body], *is_needed)),
-                None if *is_needed => return None,
-                None => {}
+    pub(super) fn loads(&mut self, answer: &[u8]) -> Option<Vec<Repeated>> {
+        let (mut exists, mut loads) = (answers(answer).map(|line| line == b":1\r"), Vec::new());
+        for used in &mut self.used {
+            used.is_missing = false;
+            if exists.next() == Some(true) {
+                continue;
+            }
+            let is_needed = used.is_sent || used.is_queued;
+            // A user who may not ask for scripts can seldom load them.
+            let body = lock(&self.store.0).by_sha.get(&used.sha).cloned();
+            match body.filter(|_| is_needed || !answer.starts_with(b"-")) {
+                Some(body) => loads.push(Repeated::new(&[b"SCRIPT", b"LOAD", &body], true)),
+                None if is_needed => return None,
+                None => used.is_missing = true,
             }
         }
         Some(loads)

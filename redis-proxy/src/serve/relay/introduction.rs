@@ -20,9 +20,11 @@
 //! A writer of a still earlier release can't confirm a holder id. It can confirm only its journal's name, and only if that name is not
 //! `default`. The standby forwards clients to such a writer only while that writer keeps renewing its lease.
 
+use super::{CONNECT_DEADLINE, link_patience};
 use crate::cell::holder;
 use crate::cell::serving_cell::{ServingCell, WriterLocation};
 use crate::protocol::client_state::FormerLogin;
+use crate::protocol::subscriptions;
 use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS};
 use crate::serve::accept::thread_state::{Options, ThreadContext};
 use crate::session::upstream::Control;
@@ -49,12 +51,12 @@ const CONFIRMED: &[u8] = b"+SAME-JOURNAL\r\n";
 /// How long a cell of the journal `default` waits for an introduction on a new connection. After this time, the cell serves the connection
 /// as an ordinary client. A standby whose introduction arrives too late tries again.
 const INTRODUCTION_WAIT: Duration = Duration::from_millis(50);
-/// How long a connection to the serving cell may take. That cell can serve behind a link whose round trip takes a second.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
+/// A writer's reply to `FORWARD_MARKER` if the client had to wait for its takeover.
+const WAITED: &[u8] = b"+WAITED\r\n";
 /// The longest reply to `FORWARD_MARKER`.
 const REPLY_BYTES_MAX: usize = 1024;
-/// The longest [`FormerLogin`]. It has at most seven commands, and a proxy records no command that it can't hold.
-const LOGIN_BYTES_MAX: usize = 7 * REQUEST_HOLD_BYTES_MAX;
+/// The longest [`FormerLogin`]. It has at most eight commands beside its subscriptions, and a proxy records no command that it can't hold.
+const LOGIN_BYTES_MAX: usize = 8 * REQUEST_HOLD_BYTES_MAX + subscriptions::BYTES_MAX;
 
 /// Returns the most specific introduction that `writer` can confirm: its holder id if possible, and otherwise the journal's name.
 fn introduction_for(
@@ -150,7 +152,14 @@ pub(crate) async fn answer_keeper(arrival: &mut IncomingClient, is_served: bool)
         return None;
     }
     arrival.input.advance(FORWARD_MARKER.len());
-    let answer = [CONFIRMED, if is_served { b"+OK\r\n" } else { STANDBY }].concat();
+    let answer = match is_served {
+        true if arrival.has_waited => WAITED,
+        true => b"+OK\r\n",
+        false => STANDBY,
+    };
+    // The keeping proxy judges whether the client has given up.
+    arrival.has_waited = false;
+    let answer = [CONFIRMED, answer].concat();
     if arrival.conn.write_all(&answer).await.is_err() || !is_served {
         return None;
     }
@@ -186,6 +195,7 @@ pub(super) async fn pass_login(
         return Some((link, [&length, &login[..]].concat()));
     }
     if let Some(login) = login.filter(|_| !is_full(&link.early)) {
+        login.subscriber.is_none().then_some(())?;
         let mut control = Control::over(env, link.conn);
         control.repeat(&login.into_state(), deadline).await.ok()?;
         link.conn = control.into_idle_conn().ok()?;
@@ -218,6 +228,8 @@ pub(crate) struct CellLink {
     pub(crate) early: BytesMut,
     /// Whether the cell will say by a last byte how the connection has ended.
     pub(super) has_last_byte: bool,
+    /// Whether the cell was still taking over when the connection reached it.
+    pub(super) has_waited: bool,
 }
 
 /// Connects to the cell `to` for the client at `peer`, and waits for the reply to `FORWARD_MARKER`.
@@ -229,32 +241,44 @@ pub(crate) async fn connect_to_cell(
     to: &ServingCell,
 ) -> io::Result<CellLink> {
     let wants_ending = is_kept && holder::confirms_itself(to.holder);
-    match introduce(env, options, location, (peer, wants_ending), to).await {
-        Err(error) if wants_ending && error.kind() == io::ErrorKind::Unsupported => {
-            introduce(env, options, location, (peer, false), to).await
+    let found = location.borrow().forwarding.borrow().needs_header;
+    let has_header = found.unwrap_or(options.proxy_protocol) || options.peer_port.is_some();
+    let attempt = |wants_ending, has_header: bool| {
+        introduce(env, options, location, (has_header.then_some(peer), wants_ending), to)
+    };
+    // Only a confirmed introduction shows that the header was right.
+    let may_guess = found.is_some() && options.peer_port.is_none() && holder::confirms_itself(to.holder);
+    let is_refusal = |kind| matches!(kind, io::ErrorKind::InvalidData | io::ErrorKind::ConnectionReset);
+    match attempt(wants_ending, has_header).await {
+        Err(error) if wants_ending && error.kind() == io::ErrorKind::Unsupported => attempt(false, has_header).await,
+        Err(error) if may_guess && is_refusal(error.kind()) => {
+            let link = attempt(wants_ending, !has_header).await.map_err(|_| error)?;
+            location.borrow().record_forwarding(|it| it.needs_header = Some(!has_header));
+            Ok(link)
         }
         link => link,
     }
 }
 
-/// Makes one attempt of [`connect_to_cell`]. The error is `Unsupported` if a proxy refuses the introduction.
+/// Makes one attempt of [`connect_to_cell`]. The connection begins with a PROXY header if `peer` is given. The error is
+/// `Unsupported` if a proxy refuses the introduction, and `InvalidData` if the other side does not understand it.
 async fn introduce(
     env: &Env,
     options: &Options,
     location: &watch::Receiver<WriterLocation>,
-    (peer, wants_ending): (&str, bool),
+    (peer, wants_ending): (Option<&str>, bool),
     to: &ServingCell,
 ) -> io::Result<CellLink> {
-    let peer_port = options.peer_port.as_ref();
+    let patience = link_patience(options);
     let connecting = async {
-        match peer_port {
-            Some(port) => port.connect(&to.address).await,
-            None => env.net().connect(&to.address).await,
+        match &options.peer_port {
+            Some(port) => port.connect(&to.address, patience).await,
+            None => env.net().connect_watched(&to.address, patience).await,
         }
     };
     let connected = env.timeout(CONNECT_DEADLINE, connecting).await;
     let mut conn = connected.map_err(|late| io::Error::new(io::ErrorKind::TimedOut, late))??;
-    if options.proxy_protocol || peer_port.is_some() {
+    if let Some(peer) = peer {
         conn.write_all(proxy_header(peer).as_bytes()).await?;
     }
     let cluster = location.borrow().cluster();
@@ -271,11 +295,11 @@ async fn introduce(
                 let kind = if is_proxy {
                     io::ErrorKind::Unsupported
                 } else {
-                    io::ErrorKind::Other
+                    io::ErrorKind::InvalidData
                 };
                 return Err(io::Error::new(kind, "another program answers there"));
             }
-            None => return Err(io::Error::other("it closed the connection")),
+            None => return Err(io::Error::new(io::ErrorKind::InvalidData, "it closed the connection")),
         }
     }
     // This wait has no deadline. A cell that is about to serve makes all its clients wait, including this connection.
@@ -286,11 +310,13 @@ async fn introduce(
                 conn,
                 early: reply,
                 has_last_byte: false,
+                has_waited: false,
             });
         }
         if let Some(end) = end_of_reply(&reply)? {
             return Ok(CellLink {
                 conn,
+                has_waited: reply.starts_with(WAITED),
                 early: reply.split_off(end),
                 has_last_byte: wants_ending,
             });
@@ -350,6 +376,7 @@ mod tests {
             let link = CellLink {
                 conn: Box::new(conn),
                 early: BytesMut::new(),
+                has_waited: false,
                 has_last_byte: false,
             };
             let login = FormerLogin::decode(&auth).map(Box::new);

@@ -254,25 +254,27 @@ impl Control {
         let rounds = state.rounds();
         let rounds = rounds
             .ok_or_else(|| io::Error::other("the effect of one of the client's commands is unknown"))?;
-        for round in rounds.iter().filter(|round| !round.is_empty()) {
-            let replies = self
-                .pass_all(&Repeated::pipeline(round), round.len(), deadline)
-                .await?;
-            let mut answered = round.iter().zip(replies);
-            if let Some((_, reply)) =
-                answered.find(|(command, reply)| command.is_required && reply.starts_with(b"-"))
-            {
-                let kind = match reply.starts_with(b"-BUSY ") {
-                    true => io::ErrorKind::ResourceBusy,
-                    false => io::ErrorKind::Other,
-                };
-                return Err(io::Error::new(
-                    kind,
-                    "the server refuses a command that it has accepted from this client before",
-                ));
-            }
+        for round in &rounds {
+            self.repeat_round(round, deadline).await?;
         }
         Ok(())
+    }
+
+    /// Works like [`Control::repeat`], for commands that may be sent together.
+    pub(crate) async fn repeat_round(&mut self, round: &[Repeated], deadline: Duration) -> io::Result<()> {
+        if round.is_empty() {
+            return Ok(());
+        }
+        let replies = self.pass_all(&Repeated::pipeline(round), round.len(), deadline).await?;
+        let mut answered = round.iter().zip(replies);
+        let Some((_, reply)) = answered.find(|(command, reply)| command.is_required && reply.starts_with(b"-")) else {
+            return Ok(());
+        };
+        let kind = match reply.starts_with(b"-BUSY ") {
+            true => io::ErrorKind::ResourceBusy,
+            false => io::ErrorKind::Other,
+        };
+        Err(io::Error::new(kind, "the server refuses a command that it has accepted from this client before"))
     }
 
     /// Fails if an earlier call failed or left replies unread.

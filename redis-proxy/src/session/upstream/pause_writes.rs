@@ -11,18 +11,20 @@ use crate::session::Session;
 use redoubt_env::Env;
 use redoubt_types::limits::PROVE_DEADLINE;
 use std::io;
+use std::time::Duration;
 
 /// The length of the pause. It must last until the other cell has the lease and this cell has learned of that.
-const PAUSE_MS: &[u8] = b"1000";
+pub(crate) const PAUSE: Duration = Duration::from_secs(1);
 
 /// Pauses the writes of the session's server. On return, the server has sent its earlier writes to its replicas.
 ///
 /// # Errors
 /// When the server can't be reached, or refuses.
-pub(crate) async fn pause_writes(session: &Session, env: &Env) -> io::Result<()> {
+pub(crate) async fn pause_writes(session: &Session, env: &Env, length: Duration) -> io::Result<()> {
     let pause = async {
         let mut control = prove(session, env).await.map_err(io::Error::other)?.control;
-        let paused: &[&[u8]] = &[b"CLIENT", b"PAUSE", PAUSE_MS, b"WRITE"];
+        let length = length.as_millis().to_string();
+        let paused: &[&[u8]] = &[b"CLIENT", b"PAUSE", length.as_bytes(), b"WRITE"];
         let paused = control.call(paused, PROVE_DEADLINE).await?;
         // The server answers PING in the next iteration of its event loop, and writes to its replicas before that iteration.
         control.call(&[b"PING"], PROVE_DEADLINE).await?;

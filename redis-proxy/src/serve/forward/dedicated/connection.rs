@@ -9,6 +9,7 @@
 
 mod conditions;
 mod drain;
+mod last_messages;
 mod parts;
 mod reading;
 mod waiting;
@@ -20,6 +21,7 @@ use super::requests::Requests;
 use crate::cell::settings::record::ChangeWatch;
 use crate::protocol::client_names::ClientNames;
 use crate::protocol::identity::Identity;
+use crate::serve::accept::client_limit::ClientPermit;
 use crate::serve::accept::closing::{ClosingClient, close_and_discard};
 use crate::serve::accept::thread_state::ThreadContext;
 use crate::serve::forward::reply_budget::BudgetShare;
@@ -196,7 +198,7 @@ impl Connection {
             pauses: Pauses::new(Arc::clone(session), env.clone()),
             lapse: Watched::new(session.lapse.subscribe()),
             waits_for_budget: false,
-            listening_since: None,
+            listening_since: requests.has_subscribed().then(|| env.now()),
             changes_functions: false,
             settings: None,
             waiting_since: None,
@@ -231,12 +233,12 @@ impl Connection {
 
     /// Serves the client until the connection ends. Once `drains` is ready, the connection ends as soon as the client has the replies to
     /// the commands that it has sent so far.
-    pub(crate) async fn run(mut self, charge: &mut BudgetShare, drains: impl Future<Output = ()>) -> Outcome {
+    pub(crate) async fn run(mut self, permit: &mut ClientPermit, drains: impl Future<Output = ()>) -> Outcome {
         let session = Arc::clone(&self.session);
         let mut drains = pin!(drains);
         let mut session_end = pin!(session.wait_end());
         poll_fn(|cx| {
-            charge.wake_with(cx.waker());
+            permit.charge.wake_with(cx.waker());
             Poll::Ready(())
         })
         .await;
@@ -254,11 +256,12 @@ impl Connection {
             if !self.drain.is_leaving() && drains.as_mut().poll(cx).is_ready() {
                 self.begin_leaving(cx);
             }
+            let charge = &mut permit.charge;
             if charge.is_evicted() {
                 return Poll::Ready(ConnectionEnd::Evicted);
             }
             // Poll a caching client with the cache's waker, so that every wake-up marks the client as active (see `Cache::waker`).
-            match self.cache().map(|cache| cache.waker(cx.waker())) {
+            let polled = match self.cache().map(|cache| cache.waker(cx.waker())) {
                 Some(waker) => self.poll(charge, &mut Context::from_waker(&waker)),
                 None => {
                     let polled = self.poll(charge, cx);
@@ -270,7 +273,11 @@ impl Connection {
                     }
                     polled
                 }
+            };
+            if self.drain.awaits_last_messages() {
+                permit.leave_session();
             }
+            polled
         })
         .await;
         let outcome = match ended {
@@ -292,9 +299,9 @@ impl Connection {
                     session.hold.end_function_change_at_next_barrier();
                 }
                 return Outcome::Closes(ClosingClient {
+                    ending: self.proven_ending(),
                     conn: self.client,
                     released: self.replies.take_released(),
-                    ending: self.drain.ending,
                 });
             }
             ConnectionEnd::Dropped(why) => Outcome::Dropped(why),
@@ -302,7 +309,7 @@ impl Connection {
         };
         // The server may still execute the change, so wait until it has closed the connection. After a drain the session ends anyway.
         if self.changes_functions && !self.drain.is_leaving() {
-            charge.set(&Outbox::default(), 0, &self.env, || Waker::noop().clone());
+            permit.charge.set(&Outbox::default(), 0, &self.env, || Waker::noop().clone());
             let mut upstream = self.into_upstream();
             tokio::select! {
                 biased;
@@ -498,7 +505,8 @@ impl Connection {
                 self.upstream_read.adapt(n);
                 let (now, reply_count) = (self.env.now(), self.replies.reply_count());
                 let observer = self.settings.as_mut().map(|watch| watch.lock_for_replies());
-                if self.replies.received(n, now).is_err() {
+                let subscriptions = self.requests.subscriptions.as_deref_mut();
+                if self.replies.received_beside(n, now, subscriptions).is_err() {
                     return Step::Close(ConnectionEnd::Dropped("the server's replies are not valid RESP"));
                 }
                 let frames = self.replies.last_frames();
@@ -512,7 +520,7 @@ impl Connection {
                     self.pauses.delay = None;
                 }
                 self.drain.on_replies();
-                if self.replies.is_unblocked() {
+                if self.replies.has_last_reply() {
                     self.drain.ending = Ending::Drained;
                     self.end_upstream();
                 }

@@ -4,6 +4,7 @@
 //! command that the proxy sent in place of a refused command. This module replaces the server's error for a marker with the refusal's text.
 //! It does not decide when a reply is released to the client. It must not do I/O or read a clock.
 
+use crate::protocol::subscriptions::Subscriptions;
 use crate::serve::inspect::RefusalCode;
 use crate::serve::inspect::pause::PauseRequest;
 use crate::serve::rewrite::monitor::Monitor;
@@ -52,10 +53,12 @@ pub struct Replies {
     is_partly_held: bool,
     /// Whether the held start of the incoming reply shows that the reply is an invalidation.
     partial_invalidates: Option<Invalidates>,
-    /// The number of the blocked command that the proxy ends with `CLIENT UNBLOCK`.
-    unblocked_command: Option<u64>,
-    /// Whether the server has ended that command with an error.
-    is_unblocked: bool,
+    /// The number and the start of a reply that a drain has asked for, and that the client must not get.
+    last_reply: Option<(u64, &'static [u8])>,
+    /// Whether that reply has arrived.
+    has_last_reply: bool,
+    /// Whether messages are arrays, as they are over RESP2.
+    are_messages_arrays: bool,
 }
 
 impl Replies {
@@ -77,8 +80,9 @@ impl Replies {
             frames: Vec::new(),
             is_partly_held: false,
             partial_invalidates: None,
-            unblocked_command: None,
-            is_unblocked: false,
+            last_reply: None,
+            has_last_reply: false,
+            are_messages_arrays: false,
         }
     }
 
@@ -180,19 +184,20 @@ impl Replies {
     /// # Errors
     /// When the bytes are not valid replies. In that case, none of these bytes is ever released.
     pub fn received(&mut self, n: usize, now: BootTime) -> Result<(), ReplyError> {
-        let start = self.outbox.incoming().len() - n;
-        let (reply_count, last_large_reply) = (&mut self.reply_count, &mut self.last_large_reply);
-        let (mut begun, mut counted, mut frames) = (self.partial_len, 0, std::mem::take(&mut self.frames));
+        self.received_beside(n, now, None)
+    }
+
+    /// Works like [`Replies::received`], for a connection with `subscriptions`. Each frame that completes no reply then counts as a push.
+    pub(super) fn received_beside(
+        &mut self,
+        n: usize,
+        now: BootTime,
+        subscriptions: Option<&mut Subscriptions>,
+    ) -> Result<(), ReplyError> {
+        let (start, mut frames) = (self.outbox.incoming().len() - n, std::mem::take(&mut self.frames));
         frames.clear();
-        let (replies_before, at_boundary) = (*reply_count, self.rewriter.at_boundary());
-        let mut count = |frame: FrameEnd| {
-            *reply_count += u64::from(!frame.is_push());
-            if begun + frame.end - counted > SHARED_CLIENT_REPLY_BYTES_MAX {
-                *last_large_reply = *reply_count;
-            }
-            (begun, counted) = (0, frame.end);
-            frames.push(frame);
-        };
+        let (replies_before, at_boundary) = (self.reply_count, self.rewriter.at_boundary());
+        let mut count = |frame: FrameEnd| frames.push(frame);
         if self.markers == 0 && !self.rewriter.is_holding() {
             self.rewriter.pass(&self.outbox.incoming()[start..], &mut count)?;
         } else {
@@ -212,9 +217,10 @@ impl Replies {
                 self.rewriter.rewrite(raw, out, replacement, count)
             })?;
         }
-        self.partial_len = begun + self.outbox.incoming().len() - start - counted;
-        if self.unblocked_command == Some(self.reply_count)
-            && self.cut_unblock_error(start, &mut frames)
+        self.count_replies(start, &mut frames, subscriptions);
+        if let Some((number, reply)) = self.last_reply
+            && number == self.reply_count
+            && self.cut_last_reply(reply, start, &mut frames)
             && frames.is_empty()
         {
             self.frames = frames;
@@ -245,29 +251,52 @@ impl Replies {
         Ok(())
     }
 
-    /// Removes the last reply and the bytes after it, if that reply is the error of `CLIENT UNBLOCK`. Returns whether it is.
-    fn cut_unblock_error(&mut self, start: usize, frames: &mut Vec<FrameEnd>) -> bool {
+    /// Counts the replies among `frames`, whose ends are relative to `start`.
+    fn count_replies(&mut self, start: usize, frames: &mut [FrameEnd], mut subscriptions: Option<&mut Subscriptions>) {
+        let (bytes, mut counted) = (&self.outbox.incoming()[start..], 0);
+        for frame in frames {
+            if let Some(subscriptions) = &mut subscriptions {
+                subscriptions.on_bytes(&bytes[counted..frame.end]);
+                frame.kind = match subscriptions.on_frame(self.reply_count + 1, frame.kind) {
+                    true if frame.is_push() => b'*',
+                    true => frame.kind,
+                    false => b'>',
+                };
+                self.are_messages_arrays = subscriptions.uses_arrays;
+            }
+            self.reply_count += u64::from(!frame.is_push());
+            if self.partial_len + frame.end - counted > SHARED_CLIENT_REPLY_BYTES_MAX {
+                self.last_large_reply = self.reply_count;
+            }
+            (self.partial_len, counted) = (0, frame.end);
+        }
+        subscriptions.into_iter().for_each(|it| it.on_bytes(&bytes[counted..]));
+        self.partial_len += bytes.len() - counted;
+    }
+
+    /// Removes the last reply and the bytes after it, if that reply begins with `expected`. Returns whether it does.
+    fn cut_last_reply(&mut self, expected: &[u8], start: usize, frames: &mut Vec<FrameEnd>) -> bool {
         let Some(last) = frames.iter().rposition(|frame| !frame.is_push()) else {
             return false;
         };
         let begin = frames[..last].last().map_or(0, |frame| start + frame.end);
         let is_whole = last > 0 || !self.is_partly_held;
-        self.is_unblocked = is_whole && self.outbox.incoming()[begin..].starts_with(b"-UNBLOCKED");
-        if self.is_unblocked {
+        self.has_last_reply = is_whole && self.outbox.incoming()[begin..].starts_with(expected);
+        if self.has_last_reply {
             self.outbox.rewrite(begin, |_, _| ());
             frames.truncate(last);
         }
-        self.is_unblocked
+        self.has_last_reply
     }
 
-    /// Keeps the error of `CLIENT UNBLOCK` from the client, if it is the reply to command `number`. No command may follow that one.
-    pub(super) fn drop_unblock_error(&mut self, number: u64) {
-        self.unblocked_command = Some(number);
+    /// Keeps the reply to command `number` from the client, if it begins with `start`. No command may follow that one.
+    pub(super) fn drop_last_reply(&mut self, number: u64, start: &'static [u8]) {
+        self.last_reply = Some((number, start));
     }
 
-    /// Whether that error has arrived. The connection must then get no further bytes.
-    pub(super) fn is_unblocked(&self) -> bool {
-        self.is_unblocked
+    /// Whether that reply has arrived. The connection must then get no further bytes.
+    pub(super) fn has_last_reply(&self) -> bool {
+        self.has_last_reply
     }
 
     /// Whether some bytes are not released.
@@ -293,14 +322,15 @@ impl Replies {
         for frame in frames {
             let len = start + frame.end - held;
             let bytes = &self.outbox.incoming()[..len];
-            let mut class = match frame.is_push() {
+            let is_push = frame.is_push() && !self.are_messages_arrays;
+            let mut class = match is_push {
                 true => ReplyClass::default(),
                 false => self.expected.classify_reply(bytes),
             };
             let invalidates = self
                 .partial_invalidates
                 .take()
-                .or_else(|| invalidation(bytes, frame.is_push()));
+                .or_else(|| invalidation(bytes, is_push));
             class.changes &= has_caches && invalidates.is_none();
             class.reveals_nothing &= !std::mem::take(&mut self.is_partly_held);
             if let Some(running) = running_function(bytes) {

@@ -29,6 +29,7 @@ use super::sharing_rules::SharingRules;
 use crate::cell::settings::changes::Forwarded;
 use crate::cell::shard::UnansweredCommands;
 use crate::protocol::command_kind::{begins_to_cache, changes_functions, may_block};
+use crate::protocol::subscriptions::Subscriptions;
 use crate::protocol::transaction::Phase;
 use crate::serve::forward::shared::shareable::ShareableCommands;
 use crate::serve::inspect::pause::WriteCommands;
@@ -190,6 +191,8 @@ pub struct Requests {
     asked: Vec<RequestKind>,
     /// Whether the client has ever subscribed to messages.
     has_subscribed: bool,
+    /// Set by the first command about subscriptions, while replies can be matched to commands.
+    pub(super) subscriptions: Option<Box<Subscriptions>>,
     /// Whether a command that changes functions was forwarded since the last `take_function_change`.
     changes_functions: bool,
     settings: SettingChanges,
@@ -231,6 +234,7 @@ impl Requests {
             server: None,
             asked: Vec::new(),
             has_subscribed: false,
+            subscriptions: None,
             changes_functions: false,
             settings: SettingChanges::default(),
         }
@@ -250,8 +254,8 @@ impl Requests {
     /// Takes the kinds of the commands that were sent since the last call. Returns `None` when replies can no longer be matched to
     /// commands.
     pub fn take_asked(&mut self) -> Option<impl Iterator<Item = RequestKind>> {
-        let asked = self.asked.drain(..);
-        (!self.counts.uncountable).then_some(asked)
+        let has_only_replies = self.has_only_replies();
+        has_only_replies.then_some(self.asked.drain(..))
     }
 
     /// Whether a command is waiting to be forwarded, even without new input.
@@ -374,13 +378,8 @@ impl Requests {
         // The proxy answers a WAIT itself.
         if may_block(head, self.facts, commands) && !head.is(0, "wait") && !head.is(0, "waitaof") {
             self.counts.last_blocking_command = self.counts.commands;
-        } else if self.facts.has(Fact::UncountedReplies) {
-            // From now on, only a blocking command that is still unanswered counts as one.
-            if !self.counts.uncountable && !self.is_blocked(self.counts.replies) {
-                self.counts.last_blocking_command = 0;
-            }
-            (self.counts.uncountable, self.unanswered) = (true, None);
         }
+        self.track_counting(head, phase);
         if let Some(unanswered) = &mut self.unanswered {
             unanswered.on_command(self.counts.commands, head, || self.scanner.whole_head());
         }

@@ -109,7 +109,7 @@ impl SharingRules {
         }
     }
 
-    fn keep_dedicated(&mut self, reason: DedicatedReason) {
+    pub(super) fn keep_dedicated(&mut self, reason: DedicatedReason) {
         self.untracked_state.get_or_insert(reason);
     }
 

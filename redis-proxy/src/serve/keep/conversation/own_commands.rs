@@ -17,6 +17,8 @@ pub(super) struct OwnCommands {
     asks_for_scripts: bool,
     /// The start of the incoming reply.
     reply: Vec<u8>,
+    /// The start of each reply, if the commands ask for the ends of streams.
+    pub(super) answers: Option<Vec<Vec<u8>>>,
 }
 
 impl OwnCommands {
@@ -29,6 +31,15 @@ impl OwnCommands {
             awaited: VecDeque::new(),
             asks_for_scripts,
             reply: Vec::new(),
+            answers: None,
+        }
+    }
+
+    /// Sends `questions`, and keeps their answers.
+    pub(super) fn asking(questions: Vec<Repeated>) -> Self {
+        OwnCommands {
+            answers: Some(Vec::new()),
+            ..Self::new([questions].into(), None)
         }
     }
 
@@ -45,7 +56,7 @@ impl OwnCommands {
     }
 
     /// Takes a piece of one reply. Returns `None` if the client must be closed.
-    pub(super) fn receive(&mut self, piece: &[u8], is_last: bool, scripts: &ClientScripts) -> Option<()> {
+    pub(super) fn receive(&mut self, piece: &[u8], is_last: bool, scripts: &mut ClientScripts) -> Option<()> {
         let room = REPLY_BYTES_MAX - self.reply.len();
         self.reply.extend_from_slice(&piece[..piece.len().min(room)]);
         if !is_last {
@@ -57,6 +68,9 @@ impl OwnCommands {
         }
         if self.awaited.is_empty() && std::mem::take(&mut self.asks_for_scripts) {
             self.rounds.push_front(scripts.loads(&reply)?);
+        }
+        if let Some(answers) = &mut self.answers {
+            answers.push(reply);
         }
         Some(())
     }

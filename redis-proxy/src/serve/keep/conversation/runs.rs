@@ -7,7 +7,7 @@ use redoubt_resp::request::skip_command;
 
 fn leaves_no_state(name: &[u8]) -> bool {
     let facts = Facts::of_name(name);
-    facts.has(Fact::Stateless) && !facts.has(Fact::UsesScriptCache)
+    facts.has(Fact::Stateless) && !facts.has_any(&[Fact::UsesScriptCache, Fact::TimeoutOption])
 }
 
 /// Returns the length of the run at the start of `input`, in bytes and in commands.

@@ -120,12 +120,12 @@ fn the_caller_gets_the_login_only_if_the_client_has_no_other_state() {
     ] {
         let mut script = Script::new();
         script.runs(commands, replies).moves(Ending::Drained);
-        assert!(script.conversation.take_login().is_none(), "{commands}");
+        assert!(script.conversation.take_login(Epoch::FIRST).is_none(), "{commands}");
         script.master_gets(first);
     }
     let mut script = Script::new();
     script.runs("AUTH app pw; INCR a", "+OK").moves(Ending::Drained);
-    assert!(script.conversation.take_login().is_some());
+    assert!(script.conversation.take_login(Epoch::FIRST).is_some());
     assert!(script.master_gets("INCR a").conversation.may_be_refused());
     assert!(!script.master_says(":1").conversation.may_be_refused());
     // The master after that one needs the login too.
@@ -207,7 +207,7 @@ fn a_transaction_after_a_lost_watch_does_not_run() {
         .client_sends("MULTI; INCR a; EXEC; WATCH a; MULTI; EXEC")
         .master_gets("MULTI; INCR a");
     script.master_says("+OK +QUEUED").master_gets("DISCARD");
-    assert_eq!(script.conversation.own_reply, b"*-1\r\n");
+    assert_eq!(script.conversation.own_reply, b"*-1\r\n"[..]);
     script.master_says("+OK").master_gets("WATCH a; MULTI; EXEC");
 
     let mut script = Script::new();

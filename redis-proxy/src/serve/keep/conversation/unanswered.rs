@@ -55,13 +55,13 @@ impl Unanswered {
         self.forgotten == 0 && self.commands.is_empty()
     }
 
-    /// Adds a piece of a command. Returns `false` if the budget forces this type to drop a command whose reply matters.
-    pub(super) fn push(&mut self, piece: Bytes, is_last: bool, kind: Kind) -> bool {
+    /// Adds a piece of a command. If the budget forces this type to drop commands, returns the start of each one whose reply matters.
+    pub(super) fn push(&mut self, piece: Bytes, is_last: bool, kind: Kind) -> Vec<(Kind, Bytes)> {
         let Some(partial) = &mut self.partial else {
             if is_last {
                 (self.forgotten, self.partial) = (self.forgotten + 1, Some(BytesMut::new()));
             }
-            return true;
+            return Vec::new();
         };
         self.bytes += piece.len() + if is_last { ENTRY_BYTES } else { 0 };
         let whole = match is_last && partial.is_empty() {
@@ -81,7 +81,7 @@ impl Unanswered {
     }
 
     /// Works like [`Unanswered::push`], for a run of `count` commands. No transaction may queue them.
-    pub(super) fn push_run(&mut self, bytes: Bytes, count: u64) -> bool {
+    pub(super) fn push_run(&mut self, bytes: Bytes, count: u64) -> Vec<(Kind, Bytes)> {
         let kind = Kind::Ordinary;
         self.bytes += bytes.len() + ENTRY_BYTES;
         self.commands.push_back(Entry {
@@ -94,15 +94,16 @@ impl Unanswered {
     }
 
     /// Drops all bytes if they exceed the budget. The arguments and the result are those of [`Unanswered::push`].
-    fn charge(&mut self, is_last: bool, kind: Kind) -> bool {
+    fn charge(&mut self, is_last: bool, kind: Kind) -> Vec<(Kind, Bytes)> {
         if self.share.set(self.bytes + self.queued_bytes) {
-            return true;
+            return Vec::new();
         }
         (self.forgotten, self.bytes) = (self.len(), 0);
-        let dropped = std::mem::take(&mut self.commands);
-        self.partial.take_if(|_| !is_last);
+        let whole = std::mem::take(&mut self.commands).into_iter();
+        let begun = self.partial.take_if(|_| !is_last).map(|it| (kind, it.freeze()));
         self.share.set(self.queued_bytes);
-        kind == Kind::Ordinary && dropped.iter().all(|entry| entry.kind == Kind::Ordinary)
+        let dropped = whole.map(|entry| (entry.kind, entry.bytes)).chain(begun);
+        Vec::from_iter(dropped.filter(|(kind, _)| *kind != Kind::Ordinary))
     }
 
     /// Returns the kind of the command that the next reply belongs to.

@@ -8,9 +8,13 @@
 //! |---|---|
 //! | has ordinary commands | their replies have arrived |
 //! | has a blocked command | that command has its reply, or [`CLIENT UNBLOCK`](crate::session::upstream::unblock) has ended it. The commands behind it never run |
-//! | has replies that can't be counted, as a subscriber has | it has stayed silent while the server answered two barriers |
+//! | is a kept subscriber's, in a handover | it has its [last messages](super::last_messages) |
+//! | is another subscriber's, or has replies that can't be counted | it has stayed silent while the server answered two barriers |
 
+use super::last_messages::{Keeping, LastMessages};
 use super::{ClientRead, Connection, Step, UpstreamWrite};
+use crate::serve::accept::incoming::IncomingClient;
+use crate::serve::accept::thread_state::ThreadContext;
 use crate::serve::keep::ending::Ending;
 use crate::session::unblocker::Unblocking;
 use redoubt_env::{Timer, planted};
@@ -32,6 +36,8 @@ pub(crate) struct Drain {
     pub(super) is_forwarded: bool,
     /// Becomes [`Ending::Drained`] once the server has answered every command that can still run.
     pub(super) ending: Ending,
+    pub(super) keeping: Keeping,
+    pub(super) last_messages: Option<LastMessages>,
     running: Option<Box<Running>>,
 }
 
@@ -49,10 +55,11 @@ struct Running {
 }
 
 impl Drain {
-    pub(crate) fn new(client_id: Option<u64>, is_forwarded: bool) -> Self {
+    pub(crate) fn new(client_id: Option<u64>, arrival: &IncomingClient, common: &ThreadContext) -> Self {
         Drain {
             client_id,
-            is_forwarded,
+            is_forwarded: arrival.is_forwarded,
+            keeping: Keeping::of(arrival, common),
             ..Drain::default()
         }
     }
@@ -63,6 +70,11 @@ impl Drain {
 
     pub(super) fn is_leaving(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.is_leaving)
+    }
+
+    /// Whether the client is a subscriber that leaves after all other clients.
+    pub(super) fn awaits_last_messages(&self) -> bool {
+        self.last_messages.is_some()
     }
 
     /// Records that the server has sent bytes.
@@ -106,7 +118,13 @@ impl Connection {
     /// During a drain, closes the write side to the server once the server owes no reply. Call this function when no further request may
     /// be forwarded.
     pub(super) fn end_drain(&mut self, cx: &mut Context<'_>) -> Step {
-        if !self.outbound.is_empty() || !self.is_drained(cx) {
+        if !self.outbound.is_empty() {
+            return Step::Idle;
+        }
+        if let Some(step) = self.ask_for_last_messages(cx) {
+            return step;
+        }
+        if !self.is_drained(cx) {
             return Step::Idle;
         }
         let reply_count = self.replies.reply_count();
@@ -138,8 +156,10 @@ impl Connection {
         }
         if !may_be_blocked && let Some(owed) = self.requests.replies_owed(reply_count) {
             running.unblocking = None;
-            // The server must go on sending invalidations while a caching client's replies are held.
-            return reply_count >= owed && !self.replies.has_held();
+            if reply_count < owed || !self.requests.is_subscribed() {
+                // The server must go on sending invalidations while a caching client's replies are held.
+                return reply_count >= owed && !self.replies.has_held();
+            }
         }
         let unblocker = &self.session.services.unblocker;
         if let Some((number, id)) = self
@@ -147,7 +167,7 @@ impl Connection {
             .lone_blocked_command(reply_count)
             .zip(self.drain.client_id)
         {
-            self.replies.drop_unblock_error(number);
+            self.replies.drop_last_reply(number, b"-UNBLOCKED");
             running.unblocking.get_or_insert_with(|| unblocker.unblock(id));
             if unblocker.is_working() {
                 return false;

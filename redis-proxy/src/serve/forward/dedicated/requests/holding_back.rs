@@ -67,7 +67,7 @@ impl Requests {
         };
         let asked = self.server.as_ref().map(|server| server.kind_of(head));
         let loses_count = self.facts.has(Fact::UncountedReplies);
-        let must_wait = !self.counts.uncountable
+        let must_wait = self.has_only_replies()
             && !self.may_be_in_transaction()
             && (asked == Some(RequestKind::Anything)
                 || ((loses_count || needs_conditions) && asked.is_some()));

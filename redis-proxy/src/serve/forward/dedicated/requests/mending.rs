@@ -151,11 +151,12 @@ impl Requests {
             return;
         }
         let bytes = std::mem::take(&mut self.undecided).freeze();
+        let has_only_replies = self.has_only_replies();
         let mending = self.mending.as_mut().filter(|_| !is_too_large);
         let replacement = mending.and_then(|mending| {
             let limits = mending
                 .modes
-                .limits(self.sharing.state.protocol(), !self.counts.uncountable);
+                .limits(self.sharing.state.protocol(), has_only_replies);
             let conditions = mending.in_use.take().unwrap_or_default();
             form.replacement(&RequestHead::whole(&bytes)?, &self.peers, &conditions, limits)
         });

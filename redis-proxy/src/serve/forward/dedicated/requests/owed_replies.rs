@@ -1,9 +1,58 @@
 //! Matches the server's replies to the commands of a dedicated connection, and says which replies are still owed.
 
 use super::Requests;
+use crate::protocol::subscriptions::{Subscriptions, changes_subscriptions};
+use crate::protocol::transaction::Phase;
+use crate::session::counters::DedicatedReason;
+use redoubt_resp::command_table::Fact;
 use redoubt_resp::reply::FrameEnd;
+use redoubt_resp::request::RequestHead;
 
 impl Requests {
+    /// Records how the last command is answered. `phase` is the transaction's before that command.
+    pub(super) fn track_counting(&mut self, head: &RequestHead, phase: Phase) {
+        let mut is_counted = !self.facts.has(Fact::UncountedReplies);
+        if !is_counted {
+            self.unanswered = None;
+            // A shard's server ends a subscription by itself when a slot moves.
+            let may_end_unasked = self.peers.shard().is_some() && head.is(0, "ssubscribe");
+            is_counted = changes_subscriptions(head) && !may_end_unasked && !self.counts.uncountable;
+            self.subscriptions.get_or_insert_default();
+        }
+        let whole = || self.scanner.whole_head();
+        let subscriptions = self.subscriptions.as_mut();
+        let number = self.counts.commands;
+        if is_counted && subscriptions.is_none_or(|it| it.on_command(number, (head, whole), phase != Phase::Closed)) {
+            return;
+        }
+        // From now on, only a blocking command that is still unanswered counts as one.
+        if !self.counts.uncountable && !self.is_blocked(self.counts.replies) {
+            self.counts.last_blocking_command = 0;
+        }
+        (self.counts.uncountable, self.subscriptions) = (true, None);
+    }
+
+    /// Begins with the `subscriptions` that the connection has already.
+    pub(crate) fn continue_subscriptions(&mut self, subscriptions: Subscriptions) {
+        (self.subscriptions, self.has_subscribed) = (Some(Box::new(subscriptions)), true);
+        self.sharing.keep_dedicated(DedicatedReason::Subscription);
+    }
+
+    /// Whether the server has confirmed a subscription. The result is `false` once replies can't be matched to commands.
+    pub(crate) fn is_subscribed(&self) -> bool {
+        self.subscriptions.as_ref().is_some_and(|it| it.is_subscribed())
+    }
+
+    /// Whether the server has a part of a command.
+    pub(crate) fn is_midway(&self) -> bool {
+        self.midway
+    }
+
+    /// Whether each command so far gets exactly one frame.
+    pub(super) fn has_only_replies(&self) -> bool {
+        !self.counts.uncountable && self.subscriptions.is_none()
+    }
+
     /// Records the server's replies. `frames` follow the first `reply_count` replies of this connection. `observer` gets each reply's
     /// number, and whether the reply is an error. Returns the backlog's size, if the server has accepted a command that shrinks it.
     pub(crate) fn record_replies(
@@ -35,7 +84,7 @@ impl Requests {
     }
 
     /// Returns the total number of replies that the client is owed for whole commands. `reply_count` is the number of replies that the
-    /// client has received. Returns `None` while the total is unknown, for example for a subscriber.
+    /// client has received. Returns `None` while the total is unknown, for example after `MONITOR`.
     pub(crate) fn replies_owed(&self, reply_count: u64) -> Option<u64> {
         let blocked = self.paused.is_some() || self.may_be_blocked(reply_count);
         (!self.counts.uncountable && !blocked).then_some(self.counts.last_whole_command)

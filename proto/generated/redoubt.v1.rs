@@ -11197,6 +11197,19 @@ pub struct ReportRequest {
     /// If set, `cell` is absent. Every node takes such a request, and sets only `node_id` in its response.
     #[prost(message, optional, tag = "6")]
     pub appeal: ::core::option::Option<Appeal>,
+    /// If set, `cell` is absent. The leader sets only `released_subscribers` in its response.
+    #[prost(message, optional, tag = "7")]
+    pub released_subscribers: ::core::option::Option<ReleasedSubscribers>,
+}
+/// The subscribers that have got every message of an epoch. The next writer waits for them.
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleasedSubscribers {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// The leader remembers this number, unless it is 0.
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
 }
 /// A cell sends this to all nodes while it does not get through to the leader. The leader yields if only other nodes receive it.
 #[non_exhaustive]
@@ -11226,7 +11239,7 @@ pub mod appeal {
     )]
     #[repr(i32)]
     pub enum Kind {
-        /// A fit standby's reports get no answer.
+        /// A standby's reports get no answer.
         Standby = 0,
         /// The writer's reports or appends get no answer.
         Writer = 1,
@@ -11285,6 +11298,9 @@ pub struct ReportResponse {
     /// The responding node's id, in the response to an appeal.
     #[prost(uint64, tag = "9")]
     pub node_id: u64,
+    /// The number that the leader remembers for the epoch in the request's `released_subscribers`.
+    #[prost(uint32, tag = "10")]
+    pub released_subscribers: u32,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]

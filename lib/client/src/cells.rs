@@ -104,7 +104,12 @@ impl Client {
     ///
     /// # Errors
     /// When the leader refuses, as one of version 0.1.2 does, or does not respond within `deadline`.
-    pub async fn released_subscribers(&self, epoch: Epoch, count: u32, deadline: Duration) -> Result<u32, WriterError> {
+    pub async fn released_subscribers(
+        &self,
+        epoch: Epoch,
+        count: u32,
+        deadline: Duration,
+    ) -> Result<u32, WriterError> {
         let nodes = &self.inner.nodes;
         let send_request = |node, cluster_id, timeout| async move {
             let (mut service, mut request) = (nodes.reports(node)?, v1::ReportRequest::default());

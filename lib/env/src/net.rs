@@ -73,7 +73,11 @@ pub trait Net: Send + Sync {
 
     /// Works like [`Net::connect`]. The connection fails with `TimedOut` once the peer's host has taken no bytes and answered no probe for
     /// the time `patience`, even if that peer has only paused reading.
-    fn connect_watched<'a>(&'a self, addr: &'a str, _patience: Duration) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
+    fn connect_watched<'a>(
+        &'a self,
+        addr: &'a str,
+        _patience: Duration,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
         self.connect(addr)
     }
 
@@ -129,7 +133,11 @@ impl Net for NameCache {
         self.connect_within(addr, None)
     }
 
-    fn connect_watched<'a>(&'a self, addr: &'a str, patience: Duration) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
+    fn connect_watched<'a>(
+        &'a self,
+        addr: &'a str,
+        patience: Duration,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
         self.connect_within(addr, Some(patience))
     }
 
@@ -156,7 +164,11 @@ impl Net for NameCache {
 }
 
 impl NameCache {
-    fn connect_within<'a>(&'a self, addr: &'a str, patience: Option<Duration>) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
+    fn connect_within<'a>(
+        &'a self,
+        addr: &'a str,
+        patience: Option<Duration>,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
         match addr.parse::<SocketAddr>() {
             _ if addr.starts_with(UNIX) => RealNet.connect(addr),
             Ok(address) => Box::pin(connect_tcp(address, patience)),

@@ -142,7 +142,10 @@ impl WriterLocation {
     /// Returns why this proxy can't forward clients to the serving cell.
     pub(crate) fn why_unreached(&self) -> Option<String> {
         let (cell, forwarding) = (self.other_serving_cell()?, self.forwarding.borrow());
-        let (_, why) = forwarding.unreached.as_ref().filter(|(holder, _)| *holder == cell.holder)?;
+        let (_, why) = forwarding
+            .unreached
+            .as_ref()
+            .filter(|(holder, _)| *holder == cell.holder)?;
         Some(why.clone())
     }
 

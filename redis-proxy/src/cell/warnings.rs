@@ -70,7 +70,11 @@ pub(crate) fn remote_ports(config: &Config) -> (Option<String>, Option<String>) 
     let is_remote = |at: &&String| !at.starts_with(UNIX) && !is_loopback(host_of(at));
     let plain = config.listens_plainly().then_some(&config.listen);
     let plain = plain.into_iter().chain(&config.stale_reads).find(is_remote);
-    let tls = config.tls_listen.iter().chain(&config.stale_reads_tls_listen).find(is_remote);
+    let tls = config
+        .tls_listen
+        .iter()
+        .chain(&config.stale_reads_tls_listen)
+        .find(is_remote);
     let peers = config.peer_listen.as_ref().filter(is_remote);
     let open = plain.or(tls.filter(|_| config.tls_client_ca.is_none()));
     (plain.or(tls).or(peers).cloned(), open.cloned())

@@ -34,7 +34,9 @@ enum Change {
 impl Change {
     fn bytes(&self) -> usize {
         match self {
-            Change::Begin(_, names) | Change::End(_, names) => ENTRY_BYTES + names.iter().map(charge).sum::<usize>(),
+            Change::Begin(_, names) | Change::End(_, names) => {
+                ENTRY_BYTES + names.iter().map(charge).sum::<usize>()
+            }
             Change::Reset => ENTRY_BYTES,
         }
     }
@@ -145,13 +147,18 @@ impl Subscriptions {
         match change {
             Change::Begin(kind, names) => names.into_iter().for_each(|name| self.add(kind, name)),
             Change::End(kind, names) if names.is_empty() => {
-                self.bytes -= std::mem::take(&mut self.names[kind]).iter().map(charge).sum::<usize>();
+                self.bytes -= std::mem::take(&mut self.names[kind])
+                    .iter()
+                    .map(charge)
+                    .sum::<usize>();
             }
             Change::End(kind, names) => {
                 let removed = names.iter().filter(|name| self.names[kind].remove(*name));
                 self.bytes -= removed.map(charge).sum::<usize>();
             }
-            Change::Reset => (0..SUBSCRIPTIONS.len()).for_each(|kind| self.apply(Change::End(kind, Vec::new()))),
+            Change::Reset => {
+                (0..SUBSCRIPTIONS.len()).for_each(|kind| self.apply(Change::End(kind, Vec::new())))
+            }
         }
     }
 
@@ -163,7 +170,8 @@ impl Subscriptions {
     /// Records a command of [`Subscriptions::commands`]. Returns whether `head` is one.
     pub(super) fn restore(&mut self, head: &RequestHead) -> bool {
         let kind = position(head).filter(|(_, begins)| *begins && head.arg_count == 2);
-        kind.map(|(kind, _)| self.add(kind, Bytes::copy_from_slice(head.arg(1)))).is_some()
+        kind.map(|(kind, _)| self.add(kind, Bytes::copy_from_slice(head.arg(1))))
+            .is_some()
     }
 
     /// Forgets the commands that have no reply, because they did not run.
@@ -213,7 +221,11 @@ mod tests {
         for hello in ["HELLO 2", "HELLO 3"] {
             let (mut record, mut scanner, mut count) = (Subscriptions::default(), ReplyScanner::new(), 0);
             let commands = Vec::from_iter([hello].into_iter().chain(commands.split(',')));
-            assert!((1..).zip(&commands).all(|(number, it)| send(&mut record, number, it)));
+            assert!(
+                (1..)
+                    .zip(&commands)
+                    .all(|(number, it)| send(&mut record, number, it))
+            );
             for byte in replies(&server, &(commands.join("\r\n") + "\r\n")) {
                 record.on_bytes(&[byte]);
                 if let Some(frame) = scanner.next_frame(&[byte]).unwrap() {
@@ -221,7 +233,10 @@ mod tests {
                 }
             }
             assert_eq!(count, commands.len() as u64, "{hello}");
-            assert_eq!(Repeated::pipeline(&record.commands()), crate::test_support::encoded("subscribe z"));
+            assert_eq!(
+                Repeated::pipeline(&record.commands()),
+                crate::test_support::encoded("subscribe z")
+            );
             assert_eq!(record.bytes, 1 + ENTRY_BYTES);
         }
     }

@@ -52,21 +52,33 @@ pub(crate) async fn run(
     let location =
         watch::Sender::new(WriterLocation::new(holder::new(&env), None).with_journal(journal.clone()));
     // A front's own `--proxy-protocol` is about its clients, so it is only the first guess about the cells.
-    location.borrow().record_forwarding(|it| it.needs_header = Some(config.proxy_protocol));
+    location
+        .borrow()
+        .record_forwarding(|it| it.needs_header = Some(config.proxy_protocol));
     let options = Options {
         peer_port: ports.peer,
         shared: false,
         ..Options::from(&config)
     };
     let status = Status::new(&env, &config, location.subscribe(), keeper.clone());
-    let cell_watch = CellWatch::new(env.clone(), journal.clone(), options.clone(), location.subscribe());
+    let cell_watch = CellWatch::new(
+        env.clone(),
+        journal.clone(),
+        options.clone(),
+        location.subscribe(),
+    );
     let _watches = [
         env.spawn(follow_writer(journal.clone(), location.clone())),
         env.spawn(follow_renewals(env.clone(), journal, location.clone())),
         env.spawn(status.clone().follow(cell_watch, location.clone())),
     ];
     let _audit = remote_ports(&config).1.map(|port| {
-        env.spawn(warn_of_open_port(env.clone(), options.clone(), location.subscribe(), port))
+        env.spawn(warn_of_open_port(
+            env.clone(),
+            options.clone(),
+            location.subscribe(),
+            port,
+        ))
     });
     let _warnings = env.spawn(status.clone().warn_while_unready());
     let (metrics, health) = (status.clone(), status.clone());
@@ -103,13 +115,23 @@ pub(crate) async fn run(
 }
 
 /// Logs a warning if the server needs no password, because other hosts reach the front's `port`.
-async fn warn_of_open_port(env: Env, options: Options, mut location: watch::Receiver<WriterLocation>, port: String) {
+async fn warn_of_open_port(
+    env: Env,
+    options: Options,
+    mut location: watch::Receiver<WriterLocation>,
+    port: String,
+) {
     let reply = loop {
         wait_until(&mut location, |known| known.other_serving_cell().is_some()).await;
         let ping = async {
             let cell = location.borrow().other_serving_cell()?;
-            let link = connect_to_cell(&env, &options, &location, ("", false), &cell).await.ok()?;
-            Control::over(&env, link.conn).call(&[b"PING"], PROVE_DEADLINE).await.ok()
+            let link = connect_to_cell(&env, &options, &location, ("", false), &cell)
+                .await
+                .ok()?;
+            Control::over(&env, link.conn)
+                .call(&[b"PING"], PROVE_DEADLINE)
+                .await
+                .ok()
         };
         match env.timeout(options.release_deadline, ping).await {
             Ok(Some(reply)) => break reply,

@@ -28,8 +28,8 @@ pub(crate) mod lend;
 mod scripts;
 mod stream_ends;
 
-pub(crate) use client::KeptClient;
 pub(crate) use budget::Share;
+pub(crate) use client::KeptClient;
 
 use crate::session::config::{Arguments, KeepClients};
 use budget::KeptBytes;

@@ -20,9 +20,9 @@ use crate::session::watched::wait_until;
 use futures_util::future::{FusedFuture, FutureExt};
 use redoubt_env::net::{Conn, failure_code};
 use redoubt_env::{Env, Retry, backoff, planted};
-use redoubt_types::{BootTime, Unavailable};
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
 use redoubt_types::warning::{FREE_PORTS, Topic, Warning};
+use redoubt_types::{BootTime, Unavailable};
 use std::future::ready;
 use std::io;
 use std::pin::pin;
@@ -65,7 +65,14 @@ pub(crate) async fn relay_client(
     };
     let (env, location) = (&common.env, &common.writer_location);
     let peer = arrival.peer.clone();
-    let reaching = reach(env, &common.options, location, (&peer, arrival.is_kept), to, retry);
+    let reaching = reach(
+        env,
+        &common.options,
+        location,
+        (&peer, arrival.is_kept),
+        to,
+        retry,
+    );
     let mut reaching = pin!(async {
         tokio::select! {
             biased;
@@ -95,7 +102,10 @@ pub(crate) async fn relay_client(
                     remedy_for_own_limit(&error).unwrap_or(CHECK_THE_PATH)
                 ));
             }
-            let pause = env.timeout(until.since(env.now()), pause_after(env, location, Some(to), failures));
+            let pause = env.timeout(
+                until.since(env.now()),
+                pause_after(env, location, Some(to), failures),
+            );
             let _is_late = unless_abandoned(common, &mut arrival, pause).await?;
             return Some(arrival);
         }
@@ -203,7 +213,10 @@ async fn copy_until_closed(
 /// Reports a connection that the kernel has given up.
 fn on_link_error(common: &ThreadContext, to: &ServingCell, error: &io::Error) {
     if error.kind() == io::ErrorKind::TimedOut {
-        common.writer_location.borrow().record_forwarding(|it| it.has_failed = true);
+        common
+            .writer_location
+            .borrow()
+            .record_forwarding(|it| it.has_failed = true);
         common.log.warn(format!(
             "a client's connection to {} at {} has stopped delivering, so the proxy gives it up: check the network, and whether a firewall \
              drops established connections",

@@ -74,7 +74,10 @@ impl Arrivals {
 
     /// Whether a subscriber that has left the epoch `from` has missed no message so far.
     pub(crate) fn expects(&self, from: Epoch, now: BootTime) -> bool {
-        let is_in_time = self.0.borrow().is_some_and(|it| it.from == from && now < it.until);
+        let is_in_time = self
+            .0
+            .borrow()
+            .is_some_and(|it| it.from == from && now < it.until);
         is_in_time || planted::on("late_subscriber_is_kept")
     }
 
@@ -100,7 +103,8 @@ impl Arrivals {
                 break;
             }
         }
-        self.0.send_modify(|awaited| awaited.iter_mut().for_each(|it| it.until = BootTime::default()));
+        self.0
+            .send_modify(|awaited| awaited.iter_mut().for_each(|it| it.until = BootTime::default()));
         self.0.borrow().map_or(0, |it| it.count)
     }
 

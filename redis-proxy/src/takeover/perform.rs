@@ -246,15 +246,21 @@ impl Performer {
         // Both parts share one deadline, because an adopted server's capture link must still be there after the record (H22).
         let until = env.now().plus(JOURNAL_DEADLINE);
         let preparing = self.applier.prepare_to_serve(session.epoch, session.run_id);
+        let former = Epoch::new(session.epoch.get() - 1).filter(|_| self.shard.is_none());
         let released = async {
-            let former = Epoch::new(session.epoch.get() - 1).filter(|_| self.shard.is_none())?;
-            let count = client.released_subscribers(former, 0, SUBSCRIBER_COUNT_DEADLINE).await;
+            let former = former?;
+            let count = client
+                .released_subscribers(former, 0, SUBSCRIBER_COUNT_DEADLINE)
+                .await;
             count.ok().filter(|count| *count > 0).map(|count| (former, count))
         };
-        let (prepared, findings, released) = tokio::join!(preparing, client.findings(JOURNAL_DEADLINE), released);
+        let (prepared, findings, released) =
+            tokio::join!(preparing, client.findings(JOURNAL_DEADLINE), released);
         // The pause of an earlier promotion proves nothing about this epoch.
         (self.released, self.server.paused_at) = (released, None);
-        self.awaited.iter_mut().for_each(|awaited| awaited.until = env.now());
+        self.awaited
+            .iter_mut()
+            .for_each(|awaited| awaited.until = env.now());
         match prepared {
             Ok(prepared) => self.settings = Some(prepared),
             Err(ApplyError::Journal(error)) => return journal_error_event(error),

@@ -169,7 +169,11 @@ impl Cell {
         let mut adopted = shard_takeover.and_then(|shard| shard.adopted.take());
         let is_asked = async {
             match &mut adopted {
-                Some(adopted) => adopted.wait_for_handover(hand_over, &self.signals.hand_over_refusal).await,
+                Some(adopted) => {
+                    adopted
+                        .wait_for_handover(hand_over, &self.signals.hand_over_refusal)
+                        .await
+                }
                 None => wait_until(&mut hand_over, |epoch| *epoch == Some(grant.epoch)).await,
             }
         };
@@ -200,7 +204,11 @@ impl Cell {
         if released > 0 && reason == EndReason::Shutdown {
             // If the leader misses the number, the next master closes these subscribers.
             let client = &context.client;
-            drop(client.released_subscribers(grant.epoch, released, SUBSCRIBER_COUNT_DEADLINE).await);
+            drop(
+                client
+                    .released_subscribers(grant.epoch, released, SUBSCRIBER_COUNT_DEADLINE)
+                    .await,
+            );
         }
         serving_guard.end(&session);
         tracing::info!(epoch = %grant.epoch, %reason, "the session ended, so this cell no longer serves");
@@ -214,14 +222,20 @@ impl Cell {
 
 async fn resume_writes(session: &Session, env: &Env) {
     // If this fails, the pause soon ends by itself.
-    drop(env.timeout(PROVE_DEADLINE, pause_writes::resume_writes(session, env)).await);
+    drop(
+        env.timeout(PROVE_DEADLINE, pause_writes::resume_writes(session, env))
+            .await,
+    );
 }
 
 /// Waits for the former master's subscribers, and then ends the promotion's pause.
 async fn admit_subscribers(session: Arc<Session>, env: Env) {
     let missing = session.services.arrivals.wait_for_all(&env).await;
     if missing > 0 {
-        tracing::info!(missing, "some subscribers of the former master have not come in time, so they will be closed");
+        tracing::info!(
+            missing,
+            "some subscribers of the former master have not come in time, so they will be closed"
+        );
     }
     resume_writes(&session, &env).await;
     session.services.arrivals.open();

@@ -1,9 +1,16 @@
 //! Clients keep their connections while the master changes. The simulator has the many timings, and these tests have a real server.
 
+mod front;
+mod libraries;
+mod state;
+mod subscribers;
+mod table;
+
 use super::planned::cells::{
     SOON, client_of, hand_over, restart, two_cells, wait_for_blocked, wait_for_roles,
 };
 use super::read_replica::wait_for_route;
+pub(crate) use front::Front;
 use redoubt_tests::{DevCluster, Options, RawClient, Scrape, exec, query};
 use std::collections::BTreeSet;
 
@@ -64,18 +71,17 @@ async fn a_handover_keeps_each_clients_state_at_a_cell_a_standby_and_a_front() {
         }
         call(&mut transacts, &format!("EVALSHA {sha} 1 {proxy}"), "+QUEUED\r\n").await;
         call(&mut watches, "WATCH nothing", "+OK\r\n").await;
-        let (mut blocks, mut subscribes) =
-            (client_of(&cluster, proxy).await, client_of(&cluster, proxy).await);
+        let (mut blocks, mut caches) = (client_of(&cluster, proxy).await, client_of(&cluster, proxy).await);
         blocks.send(&[b"BLPOP", proxy.as_bytes(), b"60"]).await;
-        subscribes.subscribe("news", SOON).await;
-        clients.push((proxy, transacts, watches, blocks, subscribes));
+        call(&mut caches, "CLIENT TRACKING on", "+OK\r\n").await;
+        clients.push((proxy, transacts, watches, blocks, caches));
     }
     wait_for_blocked(&cluster, &serving, PROXIES.len()).await;
     hand_over(&cluster).await;
     wait_for_blocked(&cluster, &standby, PROXIES.len()).await;
 
     let mut producer = cluster.connect(standby.proxy).await;
-    for (proxy, mut transacts, mut watches, mut blocks, mut subscribes) in clients {
+    for (proxy, mut transacts, mut watches, mut blocks, mut caches) in clients {
         call(&mut transacts, "EXEC", "*1\r\n:1\r\n").await;
         call(&mut transacts, "ACL WHOAMI", "$3\r\napp\r\n").await;
         call(&mut transacts, "CLIENT GETNAME", "$2\r\nme\r\n").await;
@@ -89,7 +95,7 @@ async fn a_handover_keeps_each_clients_state_at_a_cell_a_standby_and_a_front() {
         blocks
             .expect(&format!("*2\r\n$7\r\n{proxy}\r\n$3\r\njob\r\n"), SOON)
             .await;
-        subscribes.assert_closed_without_data(SOON, "a subscriber").await;
+        caches.assert_closed_without_data(SOON, "a caching client").await;
     }
     let metrics = Scrape::fetch(&cluster.component("front-1").metrics.unwrap())
         .await

@@ -2,7 +2,7 @@
 
 mod blocked;
 pub(crate) mod cells;
-mod queues;
+pub(super) mod queues;
 mod slow_clients;
 
 use crate::support::queue_load::{QueueLoad, Role};

@@ -1,6 +1,7 @@
 //! Tests that a switch answers every command that ran.
 
-use super::pair;
+use super::{SOON, pair};
+use crate::failover::kept::Front;
 use crate::support::queue_load::QueueLoad;
 use crate::support::scripts::slow_script;
 use redoubt_tests::regions::{CLIENTS, STALE_READS};
@@ -37,4 +38,22 @@ async fn a_switch_during_a_slow_script_answers_every_command_that_ran() {
     let runs: u64 = query(&mut master, ("GET", "runs")).await;
     assert_eq!(runs, answered, "a script ran without a reply");
     load.assert_all_answered(&master).await;
+}
+
+#[tokio::test]
+async fn a_switch_closes_a_fronts_clients() {
+    let Some((_link, [mut a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    a.start_cell(0, "");
+    b.start_cell(0, "");
+    a.connect(CLIENTS).await;
+    b.connect(STALE_READS).await;
+    let front = Front::start(&a.endpoints(), "").await;
+    let (mut idle, mut subscriber) = (front.client().await, front.client().await);
+    subscriber.subscribe("news", SOON).await;
+    succeeded(a.run("mirror switch").await);
+    idle.assert_closed_without_data(SOON, "an idle client").await;
+    subscriber.assert_closed_without_data(SOON, "a subscriber").await;
+    front.wait_for_reason("region").await;
 }

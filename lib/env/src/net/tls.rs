@@ -212,7 +212,11 @@ impl Net for TlsNet {
         Box::pin(self.shake_hands(addr, self.inner.connect(addr)))
     }
 
-    fn connect_watched<'a>(&'a self, addr: &'a str, patience: Duration) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
+    fn connect_watched<'a>(
+        &'a self,
+        addr: &'a str,
+        patience: Duration,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
         Box::pin(self.shake_hands(addr, self.inner.connect_watched(addr, patience)))
     }
 

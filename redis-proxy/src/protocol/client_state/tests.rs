@@ -106,7 +106,7 @@ fn a_watch_lasts_until_the_server_ends_it() {
 #[test]
 fn h31_a_former_login_is_decoded_whole_or_not_at_all() {
     let state = after(&["HELLO 3 AUTH u pw SETNAME me", "SELECT 2"]);
-    let bytes = state.login().unwrap().encode();
+    let bytes = state.login(None).unwrap().encode();
     let decoded = FormerLogin::decode(&bytes).unwrap();
     assert_eq!(
         (Some(&decoded.identity), decoded.encode()),

@@ -23,7 +23,8 @@ pub(crate) async fn unless_abandoned<T>(
     let input_ends = async {
         // The end of the input waits behind a large command.
         let mut share = common.keeper.as_ref().map(|keeper| keeper.share());
-        let mut fits = |bytes| bytes < CLIENT_READ_BYTES_MAX || share.as_mut().is_some_and(|it| it.set(bytes));
+        let mut fits =
+            |bytes| bytes < CLIENT_READ_BYTES_MAX || share.as_mut().is_some_and(|it| it.set(bytes));
         while fits(arrival.input.len()) && !planted::on("abandoned_write_runs") {
             if arrival.read().await.is_none() {
                 return;
@@ -39,7 +40,10 @@ pub(crate) async fn unless_abandoned<T>(
     arrival.has_waited = !arrival.input.is_empty();
     if found.is_none() && arrival.has_waited {
         simulation::reached("an abandoned command is dropped");
-        tracing::debug!(arrival.peer, "dropping a client that has closed its connection while it waited for a master");
+        tracing::debug!(
+            arrival.peer,
+            "dropping a client that has closed its connection while it waited for a master"
+        );
     }
     found
 }

@@ -130,7 +130,7 @@ async fn keep(
     let (conn, last_reply) = client.into_conn();
     common
         .closing
-        .close(ClosingClient::new(conn, last_reply, ending), permit);
+        .close(ClosingClient::new(conn, &last_reply, ending), permit);
     Some(())
 }
 

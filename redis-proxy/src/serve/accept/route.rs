@@ -74,7 +74,11 @@ pub(super) async fn route_client(
         }
     }
     let since = arrival.waiting_since;
-    let deadline = || since.unwrap_or(common.env.now()).plus(common.options.release_deadline);
+    let deadline = || {
+        since
+            .unwrap_or(common.env.now())
+            .plus(common.options.release_deadline)
+    };
     let mut until = deadline();
     // A client with a login has sent its first bytes to a former master.
     let (mut has_first_bytes, mut failures, mut retry) = (arrival.login.is_some(), 0, common.env.retry());
@@ -190,7 +194,12 @@ enum Location {
 fn is_location_known(common: &ThreadContext) -> bool {
     let known = common.writer_location.borrow();
     let is_elsewhere = known.other_serving_cell().is_some() || known.why_read_only().is_some();
-    is_elsewhere || common.serving.borrow().as_ref().is_some_and(|session| session.is_open())
+    is_elsewhere
+        || common
+            .serving
+            .borrow()
+            .as_ref()
+            .is_some_and(|session| session.is_open())
 }
 
 async fn serving_location(common: &ThreadContext) -> Location {
@@ -230,7 +239,11 @@ async fn serve_here(common: &ThreadContext, mut arrival: IncomingClient) -> Opti
 }
 
 /// Makes a client wait while the session waits for subscribers. Returns `None` if the client is gone, or is a subscriber that comes too late.
-async fn let_subscribers_in_first(common: &ThreadContext, session: &Session, arrival: &mut IncomingClient) -> Option<()> {
+async fn let_subscribers_in_first(
+    common: &ThreadContext,
+    session: &Session,
+    arrival: &mut IncomingClient,
+) -> Option<()> {
     let arrivals = &session.services.arrivals;
     if let Some(subscriber) = arrival.subscriber() {
         return arrivals.expects(subscriber.epoch, common.env.now()).then_some(());

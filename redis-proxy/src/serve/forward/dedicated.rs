@@ -117,7 +117,10 @@ async fn serve_or_reject(
 ) -> Option<IncomingClient> {
     let deadline = common.options.release_deadline;
     moving.arrival.permit.visit().session = Some(Arc::clone(&session));
-    let subscriptions = moving.arrival.subscriber().map_or(Vec::new(), |it| it.subscriptions.commands());
+    let subscriptions = moving
+        .arrival
+        .subscriber()
+        .map_or(Vec::new(), |it| it.subscriptions.commands());
     let ending = loop {
         let mut connection = match proven {
             Ok(connection) => connection,

@@ -43,7 +43,12 @@ pub(super) struct Status {
 }
 
 impl Status {
-    pub(super) fn new(env: &Env, config: &Config, location: watch::Receiver<WriterLocation>, keeper: Option<Arc<Keeper>>) -> Self {
+    pub(super) fn new(
+        env: &Env,
+        config: &Config,
+        location: watch::Receiver<WriterLocation>,
+        keeper: Option<Arc<Keeper>>,
+    ) -> Self {
         Status {
             env: env.clone(),
             journal: config.journal.clone(),
@@ -80,8 +85,14 @@ impl Status {
     }
 
     fn outage(&self, survey: &Survey) -> Option<(String, String)> {
-        let (leader, serving) = (leader_among(&survey.responses)?, self.location.borrow().other_serving_cell()?);
-        let (cell, _) = leader.cells.iter().find(|(cell, _)| cell.holder == serving.holder)?;
+        let (leader, serving) = (
+            leader_among(&survey.responses)?,
+            self.location.borrow().other_serving_cell()?,
+        );
+        let (cell, _) = leader
+            .cells
+            .iter()
+            .find(|(cell, _)| cell.holder == serving.holder)?;
         let details = cell.details(survey.vitals.get(&leader.identity.node));
         Some((serving.cell, details.warning(Topic::Outage)?.to_string()))
     }
@@ -99,7 +110,10 @@ impl Status {
             });
         };
         if findings.expired == Some(cell.epoch) {
-            return Err(format!("the lease of {} has expired, and no cell has taken over: run `redoubt health`", cell.cell));
+            return Err(format!(
+                "the lease of {} has expired, and no cell has taken over: run `redoubt health`",
+                cell.cell
+            ));
         }
         if let Some((_, outage)) = findings.outage.as_ref().filter(|(name, _)| *name == cell.cell) {
             return Err(format!("the serving cell reports that {outage}"));
@@ -164,10 +178,14 @@ impl Status {
 /// Says why no quorum has described the journal. The text stays the same while the fault lasts, so that it is logged once.
 fn explain(error: &ClientError) -> String {
     match error {
-        ClientError::Refused { reason: Reason::WrongCluster, .. } => {
-            "the cluster was recovered or replaced, so the nodes have another cluster id: restart the front".to_owned()
+        ClientError::Refused {
+            reason: Reason::WrongCluster,
+            ..
+        } => "the cluster was recovered or replaced, so the nodes have another cluster id: restart the front"
+            .to_owned(),
+        ClientError::Refused { reason, .. } => {
+            format!("the journal nodes refuse the front ({reason}): {CHECK_THE_NODES}")
         }
-        ClientError::Refused { reason, .. } => format!("the journal nodes refuse the front ({reason}): {CHECK_THE_NODES}"),
         _ => format!(
             "the front reaches no quorum of the journal nodes, so it would miss a takeover: run `redoubt health`, and {CHECK_THE_NODES}"
         ),

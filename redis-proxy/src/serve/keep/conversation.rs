@@ -177,7 +177,11 @@ impl Conversation {
     /// Leaves it to the caller to repeat the login of a parked client, if the client has no further state. A subscriber never has.
     /// It has got all messages of `epoch`.
     pub(super) fn take_login(&mut self, epoch: Epoch) -> Option<FormerLogin> {
-        let subscriptions = self.subscriptions.as_deref().filter(|it| it.is_subscribed()).cloned();
+        let subscriptions = self
+            .subscriptions
+            .as_deref()
+            .filter(|it| it.is_subscribed())
+            .cloned();
         let subscriber = subscriptions.map(|subscriptions| Subscriber { epoch, subscriptions });
         let login = self.state.login(subscriber).filter(|_| !self.has_scripts())?;
         (self.own_commands, self.login_taken_at) = (None, Some(self.replies));
@@ -307,7 +311,9 @@ impl Conversation {
             self.held = Some(Box::new(first));
             return self.own_commands.as_mut()?.next_round();
         }
-        let FirstPiece { head, bytes, is_last, .. } = first;
+        let FirstPiece {
+            head, bytes, is_last, ..
+        } = first;
         let may_be_queued = self.state.phase() != Phase::Closed;
         if may_be_queued && self.scripts.calls_missing(&head) {
             self.give_up("the new master lacks a script of the client's transaction");
@@ -354,7 +360,10 @@ impl Conversation {
             }
             () => return None,
         };
-        let is_refused = self.subscriptions.as_ref().is_some_and(|it| it.refuses_commands());
+        let is_refused = self
+            .subscriptions
+            .as_ref()
+            .is_some_and(|it| it.refuses_commands());
         let is_queued = match self.unanswered.is_empty() {
             true => self.state.is_in_transaction(),
             false => self.state.phase() != Phase::Closed,
@@ -411,12 +420,16 @@ impl Conversation {
             () if ending == Ending::Closed => Some("the server has closed the client"),
             () if self.has_partial_reply() => Some("the client has a part of a reply"),
             () if self.is_subscribed() && ending != Ending::Drained => Some("the client may miss messages"),
-            () if self.scripts.has_too_many => Some("the client has sent more scripts than the proxy records"),
+            () if self.scripts.has_too_many => {
+                Some("the client has sent more scripts than the proxy records")
+            }
             () if self.state.rounds().is_none() => {
                 Some("the effect of one of the client's commands is unknown")
             }
             () if !may_have_run || planted::on("resent_without_proof") => {
-                let waits = heads.next().is_some_and(|head| stream_ends::may_skip_entries(&head));
+                let waits = heads
+                    .next()
+                    .is_some_and(|head| stream_ends::may_skip_entries(&head));
                 waits.then_some("the client's XREAD would skip entries")
             }
             // The read itself may have crashed the server.
@@ -452,7 +465,12 @@ impl Conversation {
         self.may_need_login = self.was_served && !self.state.has_logged_in();
         self.are_scripts_due = self.is_subscribed() && self.scripts.question().is_some();
         (self.input, self.has_large_input, self.output) = (input, true, Bytes::new());
-        (self.scanner, self.is_scanning, self.reply_scanner, self.is_frame_hidden) = Default::default();
+        (
+            self.scanner,
+            self.is_scanning,
+            self.reply_scanner,
+            self.is_frame_hidden,
+        ) = Default::default();
         (self.commands, self.login_taken_at) = (self.replies, None);
         self.has_lost_watch = self.state.is_watching() && !planted::on("kept_watch_is_forgotten");
         let rounds = self

@@ -126,7 +126,9 @@ impl ClientScripts {
             let mut answers = answers(reply);
             let found = head.args[2..].iter().filter(|_| answers.next() != Some(b":0\r"));
             for sha in found.filter_map(|sha| named(sha)) {
-                self.add(sha).into_iter().for_each(|used| used.is_missing &= in_transaction);
+                self.add(sha)
+                    .into_iter()
+                    .for_each(|used| used.is_missing &= in_transaction);
             }
         } else if head.is(1, "flush") && reply.starts_with(b"+OK") {
             (self.used, self.has_too_many) = (Vec::new(), false);

@@ -12,7 +12,9 @@ use redoubt_resp::stream::encoded;
 /// Returns the positions of each key and its id, if a command is an `XREAD` that may wait.
 fn streams(head: &RequestHead) -> impl Iterator<Item = (usize, usize)> {
     let may_wait = head.is(0, "xread") && timeout_position(head).is_some();
-    let keyword = (1..head.args.len()).step_by(2).find(|at| may_wait && head.is(*at, "streams"));
+    let keyword = (1..head.args.len())
+        .step_by(2)
+        .find(|at| may_wait && head.is(*at, "streams"));
     let first = keyword.map_or(head.args.len(), |at| at + 1);
     let count = (head.args.len() - first) / 2;
     (first..first + count).map(move |key| (key, key + count))

@@ -244,16 +244,26 @@ pub(crate) async fn connect_to_cell(
     let found = location.borrow().forwarding.borrow().needs_header;
     let has_header = found.unwrap_or(options.proxy_protocol) || options.peer_port.is_some();
     let attempt = |wants_ending, has_header: bool| {
-        introduce(env, options, location, (has_header.then_some(peer), wants_ending), to)
+        introduce(
+            env,
+            options,
+            location,
+            (has_header.then_some(peer), wants_ending),
+            to,
+        )
     };
     // Only a confirmed introduction shows that the header was right.
     let may_guess = found.is_some() && options.peer_port.is_none() && holder::confirms_itself(to.holder);
     let is_refusal = |kind| matches!(kind, io::ErrorKind::InvalidData | io::ErrorKind::ConnectionReset);
     match attempt(wants_ending, has_header).await {
-        Err(error) if wants_ending && error.kind() == io::ErrorKind::Unsupported => attempt(false, has_header).await,
+        Err(error) if wants_ending && error.kind() == io::ErrorKind::Unsupported => {
+            attempt(false, has_header).await
+        }
         Err(error) if may_guess && is_refusal(error.kind()) => {
             let link = attempt(wants_ending, !has_header).await.map_err(|_| error)?;
-            location.borrow().record_forwarding(|it| it.needs_header = Some(!has_header));
+            location
+                .borrow()
+                .record_forwarding(|it| it.needs_header = Some(!has_header));
             Ok(link)
         }
         link => link,
@@ -299,7 +309,12 @@ async fn introduce(
                 };
                 return Err(io::Error::new(kind, "another program answers there"));
             }
-            None => return Err(io::Error::new(io::ErrorKind::InvalidData, "it closed the connection")),
+            None => {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "it closed the connection",
+                ));
+            }
         }
     }
     // This wait has no deadline. A cell that is about to serve makes all its clients wait, including this connection.

@@ -4,7 +4,9 @@
 //! either, because its command may be blocked. So a proxy looks for a *sign of life*: a renewal of the lease, or else the answer to a
 //! *probe*, which is a connection without a client. Without one, it gives up its connections to that cell.
 
-use super::{CHECK_THE_PATH, CONNECT_DEADLINE, LAST_REPLIES_WAIT, connect_to_cell, link_patience, remedy_for_own_limit};
+use super::{
+    CHECK_THE_PATH, CONNECT_DEADLINE, LAST_REPLIES_WAIT, connect_to_cell, link_patience, remedy_for_own_limit,
+};
 use crate::cell::serving_cell::{ServingCell, WriterLocation};
 use crate::serve::accept::thread_state::Options;
 use futures_util::future::join_all;
@@ -36,7 +38,12 @@ pub(crate) struct CellWatch {
 }
 
 impl CellWatch {
-    pub(crate) fn new(env: Env, client: Client, options: Options, location: watch::Receiver<WriterLocation>) -> Self {
+    pub(crate) fn new(
+        env: Env,
+        client: Client,
+        options: Options,
+        location: watch::Receiver<WriterLocation>,
+    ) -> Self {
         CellWatch {
             env,
             client,
@@ -114,12 +121,15 @@ impl CellWatch {
             };
             let forwarding = self.location.borrow().forwarding.clone();
             let is_due = is_front && probed.is_none_or(|at| now.since(at) > FRONT_PROBES_EVERY);
-            let has_failed = forwarding.borrow().has_failed || self.location.borrow().why_unreached().is_some();
+            let has_failed =
+                forwarding.borrow().has_failed || self.location.borrow().why_unreached().is_some();
             if !is_due && !has_failed && now.since(alive_at) < 2 * self.look_every() {
                 continue;
             }
             let deadline = Some(alive_at.plus(silence_max).since(now)).filter(|left| !left.is_zero());
-            let unreached = self.why_unreached(&cell, deadline.unwrap_or(CONNECT_DEADLINE)).await;
+            let unreached = self
+                .why_unreached(&cell, deadline.unwrap_or(CONNECT_DEADLINE))
+                .await;
             if self.serving_cell().as_ref() != Some(&cell) {
                 continue;
             }
@@ -127,7 +137,9 @@ impl CellWatch {
             match &unreached {
                 None => self.record_sign_of_life(Some(cell.holder), self.env.now()),
                 // A front logs every reason itself.
-                Some(why) if !is_front && self.location.borrow().why_unreached().is_none() => tracing::warn!("{why}"),
+                Some(why) if !is_front && self.location.borrow().why_unreached().is_none() => {
+                    tracing::warn!("{why}")
+                }
                 Some(_) => {}
             }
             let is_silent = self.env.now().since(lock(&self.alive).1) >= silence_max;
@@ -144,9 +156,16 @@ impl CellWatch {
         // The cell itself answers the introduction of a kept client, so its server sees no command.
         let probe = connect_to_cell(&self.env, &self.options, &self.location, ("", true), cell);
         let silence = || io::Error::other("it does not answer");
-        let error = self.env.timeout(deadline, probe).await.map_or(Some(silence()), Result::err)?;
+        let error = self
+            .env
+            .timeout(deadline, probe)
+            .await
+            .map_or(Some(silence()), Result::err)?;
         let remedy = remedy_for_own_limit(&error).unwrap_or(CHECK_THE_PATH);
-        Some(format!("this proxy can't forward clients to {} at {}: {error}. {remedy}", cell.cell, cell.address))
+        Some(format!(
+            "this proxy can't forward clients to {} at {}: {error}. {remedy}",
+            cell.cell, cell.address
+        ))
     }
 
     /// Looks up the names of all cells for ever, so that a handover needs no name server. `is_in_order` judges each survey of the nodes.

@@ -265,16 +265,23 @@ impl Control {
         if round.is_empty() {
             return Ok(());
         }
-        let replies = self.pass_all(&Repeated::pipeline(round), round.len(), deadline).await?;
+        let replies = self
+            .pass_all(&Repeated::pipeline(round), round.len(), deadline)
+            .await?;
         let mut answered = round.iter().zip(replies);
-        let Some((_, reply)) = answered.find(|(command, reply)| command.is_required && reply.starts_with(b"-")) else {
+        let Some((_, reply)) =
+            answered.find(|(command, reply)| command.is_required && reply.starts_with(b"-"))
+        else {
             return Ok(());
         };
         let kind = match reply.starts_with(b"-BUSY ") {
             true => io::ErrorKind::ResourceBusy,
             false => io::ErrorKind::Other,
         };
-        Err(io::Error::new(kind, "the server refuses a command that it has accepted from this client before"))
+        Err(io::Error::new(
+            kind,
+            "the server refuses a command that it has accepted from this client before",
+        ))
     }
 
     /// Fails if an earlier call failed or left replies unread.

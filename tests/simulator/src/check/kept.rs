@@ -6,20 +6,25 @@
 //! |---|---|
 //! | a handover | no client |
 //! | the serving proxy stops | that proxy's clients |
-//! | the serving server dies | the clients with a write in flight |
-//! | the serving proxy dies | both kinds |
+//! | the serving server dies | subscribers, and the clients with a write in flight |
+//! | the serving proxy dies | all these kinds |
 //!
-//! A client that the server has killed must stay closed. A client whose password has changed must not outlast its master.
+//! A client that the server has killed must stay closed. A client whose password has changed must not outlast its master. [`giving_up`] has
+//! the clients that close and retry. [`silence`] then takes the serving cell away from the front.
+
+mod giving_up;
+mod silence;
 
 use super::planned::{hand_over, serving_cell, stop, wait_until};
 use super::{SETTLE_BOUND, eventually, facts, in_time};
+use crate::cluster::news::News;
 use crate::cluster::service::Service;
 use crate::cluster::steady::{DB, Habit, PASSWORD, SCANNED_KEYS, SteadyClient, USER};
 use crate::cluster::users::call;
 use crate::cluster::{Cluster, Journal, Shared, front};
 use crate::faults::CLOCK_JUMPS;
 use crate::machine::random::{self, Random};
-use crate::machine::{self, clock};
+use crate::machine::{self, clock, network};
 use crate::simulation::fail;
 use futures_util::future::join_all;
 use redoubt_resp_client::Connection;
@@ -31,6 +36,8 @@ pub(crate) const AT_CRASHES: &str = "a crash keeps the clients without a write";
 
 /// The clients go on for this long at the new master.
 const AFTER_EVENT: Duration = Duration::from_millis(300);
+/// The delay between a distant front and the standbys. Its subscriber comes too late for the next master.
+const DISTANCE: Duration = Duration::from_millis(400);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Event {
@@ -150,6 +157,19 @@ async fn check_event(cluster: &'static Cluster, journal: &'static Journal, event
             .iter()
             .flat_map(|proxy| Habit::ALL.map(|habit| (*proxy, habit))),
     );
+    let may_close = |proxy: &Service, is_in_doubt: bool| match event {
+        // A cell with a Sentinel port does not keep the clients that have found it as the master.
+        _ if proxy.name == serving.proxy.name && cluster.setup.extras.has_sentinel => true,
+        Event::ProxyStop | Event::ProxyCrash if proxy.name == serving.proxy.name => true,
+        Event::ServerCrash | Event::ProxyCrash => is_in_doubt,
+        Event::Handover | Event::ProxyStop => false,
+    };
+    let not_kept = |kind: &str, proxy: &Service| {
+        fail(&format!(
+            "a client is not kept: {kind} at {}, after {event:?} of {}",
+            proxy.name, serving.name
+        ))
+    };
     let clients = places.iter().map(|&(proxy, habit)| {
         let (seed, started, is_over) = (random.next(), &started, &is_over);
         async move {
@@ -161,24 +181,48 @@ async fn check_event(cluster: &'static Cluster, journal: &'static Journal, event
             let mut client = client.unwrap_or_else(|| fail("a cluster that is well refuses a client"));
             *started.lock() += 1;
             let is_kept = client.run(|| is_over.get()).await.is_some();
-            let may_close = match event {
-                // A cell with a Sentinel port does not keep the clients that have found it as the master.
-                _ if proxy.name == serving.proxy.name && cluster.setup.extras.has_sentinel => true,
-                Event::ProxyStop | Event::ProxyCrash if proxy.name == serving.proxy.name => true,
-                Event::ServerCrash | Event::ProxyCrash => client.is_in_doubt(),
-                Event::Handover | Event::ProxyStop => false,
-            };
-            if !is_kept && !may_close {
-                fail(&format!(
-                    "a client is not kept: {habit:?} at {}, after {event:?} of {}",
-                    proxy.name, serving.name
-                ));
+            if !is_kept && !may_close(proxy, client.is_in_doubt()) {
+                not_kept(&format!("{habit:?}"), proxy);
             }
         }
     });
     let clients = join_all(Vec::from_iter(clients));
+    let distant = random.one_in(2).then(|| front::add(cluster, journal));
+    let standbys = journal
+        .cells
+        .get()
+        .into_iter()
+        .filter(|cell| cell.name != serving.name);
+    for (front, standby) in standbys.filter_map(|cell| distant.zip(Some(cell))) {
+        network::change_link(front.host, standby.host, |link| link.extra_delay += DISTANCE);
+    }
+    let news = News::new("kept");
+    let subscribers = join_all(proxies.iter().copied().chain(distant).map(async |proxy| {
+        administer(cluster, proxy, "PING").await;
+        let connection = front::connect(env, proxy).await.expect("the proxy has answered");
+        let listened = news
+            .listen(env, connection, || *started.lock() += 1, || is_over.get())
+            .await;
+        if listened.is_none() && !may_close(proxy, true) && distant.is_none_or(|it| it.name != proxy.name) {
+            not_kept("a subscriber", proxy);
+        }
+    }));
+    let publisher = async {
+        while !is_over.get() {
+            let mut connection = front::connect(env, proxies[0]).await.expect("the front runs");
+            while !is_over.get() && news.publish(&mut connection).await.is_some() {
+                env.sleep(Duration::from_millis(5)).await;
+            }
+        }
+    };
+    let impatient = join_all(
+        proxies
+            .iter()
+            .map(|proxy| giving_up::check(cluster, journal, proxy, &is_over)),
+    );
     let strike = async {
-        wait_until(cluster, || started.get() == places.len()).await;
+        let count = places.len() + proxies.len() + usize::from(distant.is_some());
+        wait_until(cluster, || started.get() == count).await;
         env.sleep(random.millis(1..=511)).await;
         tracing::info!("KEPT: {event:?} of {} at {:?}", serving.name, clock::now());
         match event {
@@ -192,6 +236,9 @@ async fn check_event(cluster: &'static Cluster, journal: &'static Journal, event
         env.sleep(AFTER_EVENT).await;
         is_over.set(true);
     };
-    tokio::join!(biased; clients, strike);
+    tokio::join!(biased; clients, subscribers, publisher, impatient, strike);
     assert_closed(cluster, revoked, "a revoked login survives its master").await;
+    if cluster.setup.extras.has_front {
+        silence::check(cluster, journal, proxies[0], random.one_in(2)).await;
+    }
 }

@@ -48,7 +48,7 @@ fn source(cluster: &Cluster, number: usize) -> &'static Journal {
     }
 }
 
-pub(super) fn serving_cell(journal: &Journal) -> Option<&'static Cell> {
+pub(crate) fn serving_cell(journal: &Journal) -> Option<&'static Cell> {
     let (_, name) = facts::newest_grant(journal.id)?;
     journal.cells.get().into_iter().find(|cell| cell.name == name)
 }

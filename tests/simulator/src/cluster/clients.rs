@@ -33,9 +33,7 @@ const FLOOD_VALUE_BYTES: usize = 60 * 1024;
 const UNREAD_REPLIES: usize = 800;
 
 /// Starts the clients of `journal`, each on its own host. Each cell gets a reader, and the first cell also gets a subscriber.
-pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
-    let has_front = cluster.setup.extras.has_front && cluster.setup.regions.is_none();
-    let front = has_front.then(|| front::add(cluster, journal));
+pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal, front: Option<&'static Service>) {
     for _ in 0..cluster.setup.clients {
         let random = random::sequence(("client", journal.name.to_string()));
         start(cluster, "client", |env| {

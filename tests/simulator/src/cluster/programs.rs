@@ -226,10 +226,12 @@ impl Cluster {
             self.spawn(record::follow(self.env.clone(), journal));
         }
         self.spawn(journal.follow_roles(self.env.clone()));
+        let has_front = self.setup.extras.has_front && cells > 0;
+        let front = has_front.then(|| super::front::add_with_clients(self, journal));
         if self.setup.has_administrator {
             crate::administrator::writes::add(self, journal);
         } else if !self.setup.is_sharded {
-            clients::add(self, journal);
+            clients::add(self, journal, front);
         }
         if self.setup.has_archiver {
             let (host, name) = self.new_host("archiver");

@@ -21,7 +21,7 @@ const UNANSWERED_MAX: usize = 40;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Each read of a key that nobody writes has a key of its own, which begins like this.
-const UNUSED: &str = "{unused}";
+pub(crate) const UNUSED: &str = "{unused}";
 
 thread_local! {
     /// For each such key that awaits its reply, the servers that have read it.
@@ -38,6 +38,11 @@ pub(super) fn note_server(command: &[Bytes]) {
                 .push(process::current_name())
         });
     }
+}
+
+/// Returns the servers that have run a command on `key`, which begins with [`UNUSED`].
+pub(crate) fn take_servers(key: &str) -> Option<Vec<String>> {
+    SERVERS.with_borrow_mut(|servers| servers.remove(key.as_bytes()))
 }
 
 pub(super) struct Reader {
@@ -82,7 +87,8 @@ impl Reader {
         let list = process::draw("requests", |random| {
             random.one_in(2).then(|| List(0, random.below(LISTS_PER_DB)))
         });
-        let (mut unanswered, mut burst_end) = (VecDeque::new(), self.cluster.burst_end.subscribe());
+        let (mut unanswered, mut burst_end) =
+            (VecDeque::<(_, String)>::new(), self.cluster.burst_end.subscribe());
         let (mut pause, mut first_reply_at) = (self.env.timer(Duration::ZERO), None);
         while unanswered.len() < UNANSWERED_MAX {
             tokio::select! {
@@ -92,7 +98,7 @@ impl Reader {
                     if let Some(list) = list {
                         self.journal.note_read(list, &reply, began);
                     }
-                    let servers = SERVERS.with_borrow_mut(|servers| servers.remove(String::as_bytes(&key)));
+                    let servers = take_servers(&key);
                     if let Some(servers) = servers.filter(|_| reply.as_error().is_none()) {
                         facts::check_read(self.journal.id, *first_reply_at.get_or_insert(clock::now()), began, &servers);
                     }

@@ -3,7 +3,7 @@
 
 use super::{Injection, Target};
 use crate::check::facts;
-use crate::cluster::{Cell, Journal, Node, Stage};
+use crate::cluster::{Cell, Journal, Node, Stage, front};
 use crate::machine::host::Host;
 use crate::machine::random::Random;
 use crate::plan::Place;
@@ -59,12 +59,14 @@ impl Outside {
 }
 
 impl Injection {
+    /// Returns the hosts of all cells and fronts.
     fn all_cells(&self) -> Vec<Host> {
         let journals = self.cluster.journals.get();
         journals
             .iter()
             .flat_map(|it| it.cells.get())
             .map(|cell| cell.host)
+            .chain(front::all(self.cluster).map(|it| it.host))
             .collect()
     }
 

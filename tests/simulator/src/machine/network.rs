@@ -132,29 +132,18 @@ pub(super) struct SimNet;
 
 impl Net for SimNet {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
+        Box::pin(async move { Ok(Box::new(connect(address).await?) as Box<dyn Conn>) })
+    }
+
+    fn connect_watched<'a>(
+        &'a self,
+        address: &'a str,
+        patience: Duration,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
         Box::pin(async move {
-            let own = process::current_host();
-            // A child's socket is reached as /proc/PID/cwd/NAME.
-            if let Some(path) = address.strip_prefix(UNIX) {
-                let pid = path.split('/').nth(2).and_then(|pid| pid.parse().ok());
-                return open(
-                    Port::Unix(Pid(pid.ok_or(ErrorKind::NotFound)?)),
-                    Ipv4Addr::LOCALHOST,
-                );
-            }
-            let address = parse(address)?;
-            let (ip, mut retry) = (*address.ip(), SYN_RETRY);
-            loop {
-                let peer = if ip.is_loopback() { Some(own) } else { Host::at(ip) };
-                if let Some(peer) = peer {
-                    delay(travel_time(own, peer) + travel_time(peer, own)).await;
-                    if is_open(own, peer) && is_open(peer, own) {
-                        return open(Port::Tcp(peer, address.port()), ip);
-                    }
-                }
-                delay(retry).await;
-                retry *= 2;
-            }
+            let socket = connect(address).await?;
+            socket.watch(patience);
+            Ok(Box::new(socket) as Box<dyn Conn>)
         })
     }
 
@@ -195,8 +184,33 @@ impl Net for SimNet {
     }
 }
 
+async fn connect(address: &str) -> io::Result<Socket> {
+    let own = process::current_host();
+    // A child's socket is reached as /proc/PID/cwd/NAME.
+    if let Some(path) = address.strip_prefix(UNIX) {
+        let pid = path.split('/').nth(2).and_then(|pid| pid.parse().ok());
+        return open(
+            Port::Unix(Pid(pid.ok_or(ErrorKind::NotFound)?)),
+            Ipv4Addr::LOCALHOST,
+        );
+    }
+    let address = parse(address)?;
+    let (ip, mut retry) = (*address.ip(), SYN_RETRY);
+    loop {
+        let peer = if ip.is_loopback() { Some(own) } else { Host::at(ip) };
+        if let Some(peer) = peer {
+            delay(travel_time(own, peer) + travel_time(peer, own)).await;
+            if is_open(own, peer) && is_open(peer, own) {
+                return open(Port::Tcp(peer, address.port()), ip);
+            }
+        }
+        delay(retry).await;
+        retry *= 2;
+    }
+}
+
 /// Connects the running process to the listener at `port`, which must listen on `ip`.
-fn open(port: Port, ip: Ipv4Addr) -> io::Result<Box<dyn Conn>> {
+fn open(port: Port, ip: Ipv4Addr) -> io::Result<Socket> {
     let own_ip = if ip.is_loopback() {
         ip
     } else {
@@ -216,7 +230,7 @@ fn open(port: Port, ip: Ipv4Addr) -> io::Result<Box<dyn Conn>> {
         io::Result::Ok(own)
     })?;
     own.finish_handshake();
-    Ok(Box::new(own))
+    Ok(own)
 }
 
 struct SimListener {

@@ -21,6 +21,8 @@ pub(super) enum Event {
     Arrive(socket::Id),
     /// Keepalive fails the socket, because the peer's host has lost its power.
     Probe(socket::Id),
+    /// The socket checks whether its peer's host still answers.
+    Watch(socket::Id),
 }
 
 #[derive(Default)]
@@ -53,6 +55,7 @@ pub(crate) fn run() {
         match event {
             Event::Arrive(socket) => socket::on_arrival(socket),
             Event::Probe(socket) => socket::on_probe(socket),
+            Event::Watch(socket) => socket::on_watch(socket),
             Event::Run(pid) | Event::Tick(pid) | Event::Wake(pid, _) | Event::Resume(pid, _) => {
                 process::handle(pid, event);
             }

@@ -27,6 +27,8 @@ const RETRANSMISSION_PAUSES: (Duration, Duration) = (Duration::from_millis(200),
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(1);
 /// The time after which keepalive finds that the peer's host has lost its power.
 const KEEPALIVE: Duration = Duration::from_secs(25);
+/// The pause between two probes of a watched socket.
+const WATCH_EVERY: Duration = Duration::from_secs(1);
 
 /// Identifies a socket. The two sockets of a connection differ in the lowest bit.
 #[derive(Clone, Copy)]
@@ -48,6 +50,8 @@ struct State {
     retransmission_pause: Duration,
     /// When the oldest packet arrived whose acknowledgement a cut has stopped.
     unacknowledged_since: Option<Duration>,
+    /// How long a watched socket may stay without an answer, and when it got the last one.
+    patience: (Duration, Duration),
     /// Whether the listener may accept this socket.
     is_established: bool,
     /// The bytes that were sent, and that the peer has not read.
@@ -90,6 +94,7 @@ impl State {
             sent: VecDeque::new(),
             retransmission_pause: RETRANSMISSION_PAUSES.0,
             unacknowledged_since: None,
+            patience: Default::default(),
             is_established: true,
             unread_bytes: 0,
             received: VecDeque::new(),
@@ -203,6 +208,21 @@ pub(super) fn on_probe(id: Id) {
     with(id, |own, _| own.fail(ErrorKind::TimedOut));
 }
 
+pub(super) fn on_watch(id: Id) {
+    with(id, |own, peer| {
+        let is_lost = peer.is_closed && peer.sent.is_empty() && !own.has_received_fin;
+        let is_stalled = !own.sent.is_empty() && own.retransmission_pause > RETRANSMISSION_PAUSES.0;
+        if is_open(own.host, peer.host) && is_open(peer.host, own.host) && !is_lost && !is_stalled {
+            own.patience.1 = clock::now();
+        }
+        if clock::now() - own.patience.1 >= own.patience.0 {
+            own.fail(ErrorKind::TimedOut);
+        } else if !own.is_closed {
+            schedule(WATCH_EVERY, Event::Watch(id));
+        }
+    });
+}
+
 pub(super) fn close_all_of(pid: Pid) {
     for_each(|id, own, peer| {
         if own.owner == pid {
@@ -247,6 +267,12 @@ impl Socket {
                 own.send(self.0, peer.host, Packet::Ack);
             }
         });
+    }
+
+    /// Works like `TCP_USER_TIMEOUT` with keepalive.
+    pub(super) fn watch(&self, patience: Duration) {
+        with(self.0, |own, _| own.patience = (patience, clock::now()));
+        schedule(WATCH_EVERY, Event::Watch(self.0));
     }
 
     pub(super) fn poll_established(&self, context: &Context<'_>) -> Poll<()> {

@@ -21,7 +21,7 @@ pub(crate) struct Extras {
     pub(crate) has_flood: bool,
     pub(crate) has_restores: bool,
     pub(crate) has_sentinel: bool,
-    /// Whether some clients use a front during the faults.
+    /// Whether some clients use a front during the faults. Kept subscribers listen there and at each cell.
     pub(crate) has_front: bool,
     /// Whether the servers write a snapshot every few seconds, and so restart with their own data.
     pub(crate) has_snapshots: bool,

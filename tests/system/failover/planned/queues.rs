@@ -25,7 +25,7 @@ const EVENTS: [Event; 5] = [
     Event::ReplayRestart,
 ];
 
-async fn wait_for_progress(programs: &mut [ClientProgram]) {
+pub(crate) async fn wait_for_progress(programs: &mut [ClientProgram]) {
     for program in &mut *programs {
         program.input("progress").await;
     }

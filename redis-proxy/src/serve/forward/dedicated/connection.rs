@@ -233,7 +233,11 @@ impl Connection {
 
     /// Serves the client until the connection ends. Once `drains` is ready, the connection ends as soon as the client has the replies to
     /// the commands that it has sent so far.
-    pub(crate) async fn run(mut self, permit: &mut ClientPermit, drains: impl Future<Output = ()>) -> Outcome {
+    pub(crate) async fn run(
+        mut self,
+        permit: &mut ClientPermit,
+        drains: impl Future<Output = ()>,
+    ) -> Outcome {
         let session = Arc::clone(&self.session);
         let mut drains = pin!(drains);
         let mut session_end = pin!(session.wait_end());
@@ -309,7 +313,9 @@ impl Connection {
         };
         // The server may still execute the change, so wait until it has closed the connection. After a drain the session ends anyway.
         if self.changes_functions && !self.drain.is_leaving() {
-            permit.charge.set(&Outbox::default(), 0, &self.env, || Waker::noop().clone());
+            permit
+                .charge
+                .set(&Outbox::default(), 0, &self.env, || Waker::noop().clone());
             let mut upstream = self.into_upstream();
             tokio::select! {
                 biased;

@@ -252,7 +252,12 @@ impl Replies {
     }
 
     /// Counts the replies among `frames`, whose ends are relative to `start`.
-    fn count_replies(&mut self, start: usize, frames: &mut [FrameEnd], mut subscriptions: Option<&mut Subscriptions>) {
+    fn count_replies(
+        &mut self,
+        start: usize,
+        frames: &mut [FrameEnd],
+        mut subscriptions: Option<&mut Subscriptions>,
+    ) {
         let (bytes, mut counted) = (&self.outbox.incoming()[start..], 0);
         for frame in frames {
             if let Some(subscriptions) = &mut subscriptions {
@@ -270,7 +275,9 @@ impl Replies {
             }
             (self.partial_len, counted) = (0, frame.end);
         }
-        subscriptions.into_iter().for_each(|it| it.on_bytes(&bytes[counted..]));
+        subscriptions
+            .into_iter()
+            .for_each(|it| it.on_bytes(&bytes[counted..]));
         self.partial_len += bytes.len() - counted;
     }
 

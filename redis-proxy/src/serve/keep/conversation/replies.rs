@@ -20,7 +20,10 @@ impl Conversation {
         let taken = self.obstacle.is_none().then(|| self.scan_hidden(bytes))?;
         if taken.is_none() {
             self.give_up(REFUSED);
-        } else if let Some(answers) = self.own_commands.take_if(|it| it.is_done()).and_then(|it| it.answers)
+        } else if let Some(answers) = self
+            .own_commands
+            .take_if(|it| it.is_done())
+            .and_then(|it| it.answers)
             && let Some(read) = &mut self.held
         {
             // Each refusal would add an entry to `ACL LOG`.
@@ -38,7 +41,9 @@ impl Conversation {
         let frame = self.reply_scanner.next_frame(bytes).ok()?;
         let piece = &bytes[..frame.map_or(bytes.len(), |frame| frame.end)];
         if self.is_frame_hidden {
-            self.own_commands.as_mut()?.receive(piece, frame.is_some(), &mut self.scripts)?;
+            self.own_commands
+                .as_mut()?
+                .receive(piece, frame.is_some(), &mut self.scripts)?;
             self.is_frame_hidden = frame.is_none();
         } else {
             self.own_reply.extend_from_slice(piece);
@@ -54,7 +59,8 @@ impl Conversation {
     /// Whether the master's next `bytes` demand a login that no earlier master has demanded. The client must then be closed, because a
     /// library logs in only when it connects.
     pub(in super::super) fn demands_login(&mut self, bytes: &[u8]) -> bool {
-        let demands = self.may_need_login && self.reply_scanner.at_boundary() && bytes.starts_with(b"-NOAUTH");
+        let demands =
+            self.may_need_login && self.reply_scanner.at_boundary() && bytes.starts_with(b"-NOAUTH");
         if demands {
             self.give_up(REFUSED);
         }
@@ -98,7 +104,10 @@ impl Conversation {
         }
         match self.unanswered.pop(in_transaction) {
             Some(command) => {
-                if let Some(head) = (kind == Kind::Script).then(|| RequestHead::whole(&command)).flatten() {
+                if let Some(head) = (kind == Kind::Script)
+                    .then(|| RequestHead::whole(&command))
+                    .flatten()
+                {
                     self.scripts.record(&head, &self.reply_start, in_transaction);
                 }
                 self.state.queue(command, is_error);

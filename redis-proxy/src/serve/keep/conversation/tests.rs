@@ -120,7 +120,10 @@ fn the_caller_gets_the_login_only_if_the_client_has_no_other_state() {
     ] {
         let mut script = Script::new();
         script.runs(commands, replies).moves(Ending::Drained);
-        assert!(script.conversation.take_login(Epoch::FIRST).is_none(), "{commands}");
+        assert!(
+            script.conversation.take_login(Epoch::FIRST).is_none(),
+            "{commands}"
+        );
         script.master_gets(first);
     }
     let mut script = Script::new();
@@ -168,13 +171,13 @@ fn after_a_failure_only_reads_are_repeated_and_only_once() {
 fn state_that_cannot_be_repeated_closes_the_client() {
     for (commands, replies, is_kept) in [
         ("GET a", "$5 ab", false),
-        ("SUBSCRIBE news", "*0", false),
+        ("MONITOR", "+OK", false),
         ("CLIENT REPLY SKIP; PING", "+PONG", false),
         ("CLIENT TRACKING on", "+OK", false),
         ("CLIENT MAINT_NOTIFICATIONS on; CLIENT ID", "-ERR :7", true),
         ("MYMODULE.LOGIN x", "+OK", false),
         ("JSON.GET a; NOSUCHCOMMAND", "$-1 -ERR", true),
-        ("PING; XREAD BLOCK 0 STREAMS s $", "+PONG", false),
+        ("PING; XREAD BLOCK 0 STREAMS s +", "+PONG", false),
         ("PING; XREAD BLOCK 0 STREAMS s 5-0", "+PONG", true),
         ("PING", "+PONG -ERR", false),
         ("QUIT", "+OK", false),
@@ -242,13 +245,15 @@ fn missing_scripts_are_loaded_before_the_clients_commands() {
     };
     // This proxy has not seen the body. A lone call may get NOSCRIPT, but a transaction must not.
     caller(&call, ":1").master_gets("PING");
-    assert!(
-        caller(&format!("MULTI; {call}; DISCARD"), "+OK +QUEUED +OK")
-            .conversation
-            .may_be_refused()
-    );
+    for (commands, replies) in [(&call[..], ":1"), (&exists, "*1 :1")] {
+        let mut script = caller(commands, replies);
+        script.master_gets("PING").master_says("+PONG");
+        script
+            .client_sends(&format!("MULTI; DECR a; {call}; EXEC"))
+            .master_gets("MULTI; DECR a");
+        assert!(script.conversation.is_cut);
+    }
 
-    assert!(caller(&exists, "*1 :1").conversation.may_be_refused());
     let mut asker = Script::new();
     asker.runs(&exists, "*1 :0").client_sends("PING");
     asker.moves(Ending::Drained).master_gets("PING");
@@ -262,7 +267,12 @@ fn missing_scripts_are_loaded_before_the_clients_commands() {
         .master_says("-NOPERM");
     user.master_gets("SCRIPT LOAD x")
         .master_says("-NOPERM")
-        .master_gets("PING");
+        .master_gets("");
+    assert!(user.conversation.may_be_refused());
+
+    let mut failing = Script::new();
+    failing.runs("EVAL x 0", "-NOFUNDS").moves(Ending::Drained);
+    failing.master_gets(&format!("SCRIPT EXISTS {sha}"));
 
     let mut loader = Script::with(Arc::clone(&store), 1 << 20);
     loader.conversation.receive(&load);
@@ -296,6 +306,54 @@ fn a_client_beyond_the_budget_is_kept_again_once_it_has_its_replies() {
     script.runs(&format!("MULTI; {set}"), "+OK +QUEUED");
     assert!(!script.is_kept(Ending::Drained));
     assert!(script.runs("EXEC", "*1 +OK").is_kept(Ending::Drained));
+}
+
+#[test]
+fn a_client_with_more_scripts_than_the_proxy_records_is_closed() {
+    let mut script = Script::new();
+    for number in 0..=500 {
+        assert!(script.is_kept(Ending::Drained));
+        script.runs(&format!("EVAL {number} 0"), ":1");
+    }
+    assert!(!script.is_kept(Ending::Drained));
+}
+
+#[test]
+fn a_subscriber_is_kept_only_with_all_messages_and_confirmations() {
+    let mut script = Script::new();
+    script.runs("SUBSCRIBE a b", "*3 $9 subscribe $1 a :1");
+    assert!(!script.is_kept(Ending::Drained));
+    script.master_says("*3 $9 subscribe $1 b :2 *3 $7 message $1 a");
+    assert!(!script.is_kept(Ending::Drained));
+    assert!(!script.master_says("$2 hi").is_kept(Ending::Interrupted));
+    script
+        .runs("UNSUBSCRIBE a; PING", "*3 $11 unsubscribe $1 a :1")
+        .moves(Ending::Drained);
+    let login = script.conversation.take_login(Epoch::FIRST).unwrap();
+    let repeated = login.subscriber.unwrap().subscriptions.commands();
+    assert_eq!(Repeated::pipeline(&repeated), pipeline("subscribe b"));
+    script.master_gets("PING");
+}
+
+#[test]
+fn a_read_at_a_streams_end_names_the_last_entry() {
+    let mut script = Script::new();
+    script.client_sends("XREAD BLOCK 0 STREAMS s t u $ 7-0 $");
+    script.master_gets("XREVRANGE s + - COUNT 1; XREVRANGE u + - COUNT 1");
+    let read = "XREAD BLOCK 0 STREAMS s t u 5-1 7-0 0-0";
+    script
+        .master_says("*1 *2 $3 5-1 *2 $1 f $1 v *0")
+        .master_gets(read);
+    script.moves(Ending::Drained).master_gets(read);
+
+    let (mut refused, read) = (Script::new(), "XREAD BLOCK 0 STREAMS s $");
+    refused.client_sends(read).master_gets("XREVRANGE s + - COUNT 1");
+    assert!(
+        !refused
+            .master_says("-NOPERM")
+            .master_gets(read)
+            .is_kept(Ending::Drained)
+    );
 }
 
 proptest! {

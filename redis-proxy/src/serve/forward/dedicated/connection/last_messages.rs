@@ -8,7 +8,7 @@ use crate::serve::accept::thread_state::ThreadContext;
 use crate::serve::keep::ending::Ending;
 use crate::session::subscribers::Silence;
 use crate::session::watched::Watched;
-use redoubt_env::{planted, simulation};
+use redoubt_env::simulation;
 use redoubt_resp::stream::encode_command;
 use std::task::Context;
 use tokio::sync::watch;
@@ -67,9 +67,9 @@ impl Connection {
             }
         });
         match last_messages.silence.follow(cx) {
-            Silence::Awaited if !planted::on("subscriber_leaves_first") => return Some(Step::Idle),
+            Silence::Awaited => return Some(Step::Idle),
             Silence::Failed => return None,
-            _ => last_messages.has_asked = true,
+            Silence::Until(_) => last_messages.has_asked = true,
         }
         encode_command(&[b"QUIT"], &mut self.outbound);
         self.replies.drop_last_reply(reply_count + 1, b"");

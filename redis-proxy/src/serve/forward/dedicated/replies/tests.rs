@@ -253,13 +253,13 @@ async fn only_the_blocked_commands_unblock_error_is_dropped_however_it_is_cut() 
         let raw = format!("{ERROR}{last}");
         for cut in 1..raw.len() {
             let (mut replies, hold) = replies();
-            replies.drop_unblock_error(2);
+            replies.drop_last_reply(2, b"-UNBLOCKED");
             receive(&mut replies, &raw.as_bytes()[..cut], 1);
             receive(&mut replies, &raw.as_bytes()[cut..], 1);
             answer_barrier(&hold, 0).await;
             assert_eq!(replies.released(), format!("{ERROR}{shown}").as_bytes(), "{cut}");
             assert_eq!(
-                (replies.is_unblocked(), replies.has_held()),
+                (replies.has_last_reply(), replies.has_held()),
                 (shown.is_empty(), false)
             );
         }

@@ -22,7 +22,9 @@ impl Requests {
         let whole = || self.scanner.whole_head();
         let subscriptions = self.subscriptions.as_mut();
         let number = self.counts.commands;
-        if is_counted && subscriptions.is_none_or(|it| it.on_command(number, (head, whole), phase != Phase::Closed)) {
+        if is_counted
+            && subscriptions.is_none_or(|it| it.on_command(number, (head, whole), phase != Phase::Closed))
+        {
             return;
         }
         // From now on, only a blocking command that is still unanswered counts as one.

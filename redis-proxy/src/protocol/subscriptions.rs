@@ -232,7 +232,8 @@ mod tests {
                     count += u64::from(record.on_frame(count + 1, frame.kind));
                 }
             }
-            assert_eq!(count, commands.len() as u64, "{hello}");
+            // The last reply is that of `QUIT`.
+            assert_eq!(count, commands.len() as u64 + 1, "{hello}");
             assert_eq!(
                 Repeated::pipeline(&record.commands()),
                 crate::test_support::encoded("subscribe z")

@@ -278,5 +278,5 @@ async fn prepare_handover(
             Silence::Failed
         }
     });
-    drop(env.timeout(LAST_MESSAGES_MAX, silence.closed()).await);
+    let _may_be_late = env.timeout(LAST_MESSAGES_MAX, silence.closed()).await;
 }

@@ -3,7 +3,7 @@
 use super::{SOON, call, client_of, keeping_cells, wait_for_roles, wait_for_route};
 use redoubt_tests::{
     Cell, CellPlan, DevCluster, NodeSet, Options, Program, RawClient, assert_contains, ensure, eventually,
-    free_port, isolated, on_path, redoubt, succeeded, wait_for_listener, words_of,
+    free_port, isolated, on_path, redoubt, succeeded, words_of,
 };
 use rustix::process::Signal;
 use std::process::Command;
@@ -36,7 +36,10 @@ impl Front {
             &words_of(line.trim_end()),
             &dir.path().join("front.log"),
         );
-        wait_for_listener(metrics).await;
+        eventually("the front's port", SOON, || {
+            tokio::net::TcpStream::connect(("127.0.0.1", metrics))
+        })
+        .await;
         wait_for_route(metrics, "/ready", 200).await;
         Front {
             port,
@@ -82,17 +85,18 @@ fn run(line: &str) -> String {
 /// The log gets a reason only after it has lasted for 3 s, so this test takes about 10 s.
 #[tokio::test]
 async fn a_front_names_lost_nodes_and_a_recovery() {
-    let mut nodes = NodeSet::start_single("").await;
+    let mut nodes = NodeSet::start("").await;
     let _cell = Cell::start(&nodes, "default").await;
     let front = Front::start(&nodes.endpoints(), SHORT_DEADLINE).await;
     let mut client = front.client().await;
-    nodes.kill(0).await;
+    nodes.kill_all().await;
     front.wait_for_reason("reaches no quorum").await;
     succeeded(
         redoubt(&[
             "recover",
             nodes.data_dir(0).to_str().unwrap(),
             "--force-new-cluster",
+            "--accept-loss",
         ])
         .await,
     );

@@ -1,7 +1,7 @@
 //! A kept connection gives the same results as a new one.
 
 use super::{Front, SOON, add_users, call, client_of, hand_over, keeping_cells, user_of, wait_for_roles};
-use redoubt_tests::{Cell, DevCluster, NodeSet, Options, RawClient, exec, query};
+use redoubt_tests::{CellPlan, DevCluster, NodeSet, Options, RawClient, exec, query};
 use std::collections::BTreeSet;
 
 fn hash(script: &str) -> String {
@@ -149,7 +149,8 @@ async fn the_writes_of_clients_that_have_given_up_do_not_run() {
 #[tokio::test]
 async fn a_new_password_closes_the_clients_without_a_login() {
     let nodes = NodeSet::start_single("").await;
-    let mut cell = Cell::start(&nodes, "default").await;
+    let mut cell = CellPlan::new("cell-1", &nodes.endpoints()).in_temp_dir();
+    cell.start().await;
     let front = Front::start(&nodes.endpoints(), "").await;
     let mut client = front.client().await;
     cell.proxy.stop_cleanly().await;

@@ -24,12 +24,8 @@ async fn lines_of(client: &mut RawClient, prefix: &str, count: usize) -> Vec<Str
 
 #[tokio::test]
 async fn subscribers_get_every_message_and_every_expiry_once() {
-    let mut cluster = DevCluster::start(
-        keeping_cells()
-            .arg("master", "--notify-keyspace-events=Ex")
-            .arg("master", "--hz=100"),
-    )
-    .await;
+    let mut cluster =
+        DevCluster::start(keeping_cells().flags("master", "--notify-keyspace-events Ex --hz 100")).await;
     wait_for_roles(&cluster).await;
     let mut subscribers = Vec::new();
     for proxy in PROXIES {

@@ -64,6 +64,8 @@ async fn the_serving_proxy_crashes() {
             .assert_closed_without_data(SOON, "an unanswered write")
             .await;
     }
+    // An earlier write could still reach the dying proxy.
+    wait_for_roles(&cluster).await;
     clients.assert_kept(serving.proxy, false).await;
     cluster.down().await;
 }

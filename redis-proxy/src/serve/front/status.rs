@@ -6,7 +6,7 @@ use crate::serve::health::json_response;
 use crate::serve::keep::Keeper;
 use crate::serve::relay::watch::CellWatch;
 use crate::session::config::Config;
-use redoubt_client::{CellResponse, ClientError, Reason, Survey, leader_among};
+use redoubt_client::{CellResponse, ClientError, Survey, leader_among};
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_metrics::{JsonResponse, Page};
@@ -25,6 +25,8 @@ const CHECK_THE_NODES: &str = "check --endpoints, --journal and the front's cert
 struct Findings {
     /// Why no quorum has described the journal.
     failure: Option<String>,
+    /// Whether the endpoints have a quorum of another cluster.
+    is_replaced: bool,
     /// The epoch whose lease has expired.
     expired: Option<Epoch>,
     /// The name of the writer that serves no client, and its warning.
@@ -79,7 +81,8 @@ impl Status {
         let cells = cell_watch.follow_cells(|survey| {
             let mut findings = lock(&self.findings);
             findings.outage = self.outage(survey);
-            findings.outage.is_none()
+            findings.is_replaced = cell_watch.shows_other_cluster(survey);
+            findings.outage.is_none() && findings.failure.is_none()
         });
         tokio::join!(journal, cell_watch.probe(true), cells);
     }
@@ -100,6 +103,9 @@ impl Status {
     /// Says where the clients go, or why they may not be served.
     fn readiness(&self) -> Result<String, String> {
         let (findings, location) = (lock(&self.findings), self.location.borrow());
+        if findings.is_replaced && findings.failure.is_some() {
+            return Err("the cluster was recovered or replaced, so the nodes have another cluster id: restart the front".to_owned());
+        }
         if let Some(why) = findings.failure.as_deref().or(location.why_read_only()) {
             return Err(why.to_owned());
         }
@@ -178,11 +184,6 @@ impl Status {
 /// Says why no quorum has described the journal. The text stays the same while the fault lasts, so that it is logged once.
 fn explain(error: &ClientError) -> String {
     match error {
-        ClientError::Refused {
-            reason: Reason::WrongCluster,
-            ..
-        } => "the cluster was recovered or replaced, so the nodes have another cluster id: restart the front"
-            .to_owned(),
         ClientError::Refused { reason, .. } => {
             format!("the journal nodes refuse the front ({reason}): {CHECK_THE_NODES}")
         }

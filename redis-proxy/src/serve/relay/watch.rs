@@ -99,6 +99,15 @@ impl CellWatch {
         Ok((journal, region))
     }
 
+    /// Whether a quorum in `survey` belongs to another cluster than this proxy does.
+    pub(crate) fn shows_other_cluster(&self, survey: &Survey) -> bool {
+        let mut confirmed = survey
+            .responses
+            .iter()
+            .filter_map(|(_, status)| status.as_ref().ok()?.confirmed());
+        confirmed.any(|journal| self.client.cluster().is_some_and(|own| own != journal.cluster))
+    }
+
     /// Probes the serving cell whenever its state is in doubt, for ever.
     pub(crate) async fn probe(&self, is_front: bool) {
         // A silent connection must end early enough for its client's deadline.

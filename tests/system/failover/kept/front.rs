@@ -86,7 +86,8 @@ fn run(line: &str) -> String {
 #[tokio::test]
 async fn a_front_names_lost_nodes_and_a_recovery() {
     let mut nodes = NodeSet::start("").await;
-    let _cell = Cell::start(&nodes, "default").await;
+    let mut cell = CellPlan::new("cell-1", &nodes.endpoints()).in_temp_dir();
+    cell.start().await;
     let front = Front::start(&nodes.endpoints(), SHORT_DEADLINE).await;
     let mut client = front.client().await;
     nodes.kill_all().await;
@@ -101,6 +102,9 @@ async fn a_front_names_lost_nodes_and_a_recovery() {
         .await,
     );
     nodes.start_node(0);
+    cell.proxy.kill().await;
+    cell.start().await;
+    cell.wait_until_serving().await;
     client.send(&[b"SET", b"k", b"v"]).await;
     client
         .assert_closed_without_data(IN_TIME, "a client of the former cluster")

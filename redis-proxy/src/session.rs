@@ -238,6 +238,15 @@ impl Session {
             Err(_) => EndReason::Shutdown,
         }
     }
+
+    /// Waits until the session may run its clients' commands, or has ended.
+    pub(crate) async fn wait_for_subscribers(&self) {
+        tokio::select! {
+            biased;
+            () = self.services.arrivals.opened() => {}
+            _ = self.wait_end() => {}
+        }
+    }
 }
 
 /// Ends the session when it is dropped: see [`Session::end_with_guard`].

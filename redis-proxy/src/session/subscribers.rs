@@ -5,7 +5,8 @@
 //! new master   count from the leader ─ pause and promotion ─ subscribers subscribe again ─ unpause ─ other clients
 //! ```
 //!
-//! A server whose writes are paused sends no message, because it runs no `PUBLISH` and expires no key. Each side vouches only for the time
+//! A paused server sends no message while it runs no command, because it expires no key. Even a read may cause a message.
+//! Each side vouches only for the time
 //! in which its pause is certain to last. The count only ends the wait early, so no guarantee depends on it.
 
 use super::watched::wait_until;

@@ -129,11 +129,12 @@ async fn a_handover_waits_for_no_subscriber_paused_client_or_client_that_reads_n
         paused.send(&[b"INCR", b"paused"]).await;
         closed.push(paused);
     }
-    let mut kept = closed.pop().unwrap();
+    let (mut kept, mut subscriber) = (closed.pop().unwrap(), closed.remove(1));
     hand_over(&cluster).await;
 
-    // The pause ends with its master. The standby has kept its client.
+    // The pause ends with its master. The standby has kept its clients.
     kept.expect(":1\r\n", SOON).await;
+    subscriber.exchange(&[b"PING"], "*2\r\n$4\r\npong\r\n$0\r\n\r\n", SOON).await;
     for mut client in closed {
         client
             .assert_closed_without_data(SOON, "a subscriber or a paused client")

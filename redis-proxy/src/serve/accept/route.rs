@@ -12,6 +12,7 @@ use crate::serve::keep::ending::Ending;
 use crate::serve::relay;
 use crate::serve::replica::{Replica, ReplicaClient};
 use crate::session::Session;
+use crate::session::subscribers::ARRIVALS_MAX;
 use crate::session::watched::wait_until;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,9 +25,19 @@ pub(super) async fn identify_client(
     common: &ThreadContext,
     mut arrival: IncomingClient,
 ) -> Option<IncomingClient> {
+    // A busy front may introduce a subscriber late. Taken for an ordinary client, that subscriber would wait for itself.
+    let admits_clients = async {
+        if common.shard.is_none() {
+            let _may_be_late = Box::pin(common.env.timeout(ARRIVALS_MAX, serving_location(common))).await;
+        }
+        let session = common.serving.borrow().clone();
+        if let Some(session) = session {
+            Box::pin(session.wait_for_subscribers()).await;
+        }
+    };
     tokio::select! {
         biased; // Input that has already arrived from the client takes priority over a request to drain.
-        read = relay::confirm_introduction(common, &mut arrival) => read?,
+        read = relay::confirm_introduction(common, &mut arrival, admits_clients) => read?,
         () = drain_requested(common) => return None,
     }
     if common.shard.is_some() {
@@ -248,15 +259,8 @@ async fn let_subscribers_in_first(
     if let Some(subscriber) = arrival.subscriber() {
         return arrivals.expects(subscriber.epoch, common.env.now()).then_some(());
     }
-    let opened = async {
-        tokio::select! {
-            biased;
-            () = arrivals.opened() => {}
-            _ = session.wait_end() => {}
-        }
-    };
     match arrivals.is_waiting() {
-        true => unless_abandoned(common, arrival, opened).await,
+        true => unless_abandoned(common, arrival, session.wait_for_subscribers()).await,
         false => Some(()),
     }
 }

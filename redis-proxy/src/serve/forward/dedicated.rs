@@ -22,6 +22,7 @@ use super::reply_budget::warn_of_eviction;
 use super::shared::{AnchorConnection, GroupSearch, Groups};
 use crate::protocol::client_state::{ClientState, Subscriber};
 use crate::protocol::resp_version::{Protocol, version_of};
+use crate::serve::accept::abandoned::unless_abandoned;
 use crate::serve::accept::closing::ClosingClient;
 use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, log_no_serving_cell, reject_client};
 use crate::serve::accept::thread_state::{
@@ -189,6 +190,10 @@ async fn serve_proven(
         return None;
     }
     arrival.permit.visit().lacks_subscriptions = false;
+    if subscriber.is_some() {
+        // A later subscriber would miss the keyspace event of a read.
+        Box::pin(unless_abandoned(common, &mut arrival, session.wait_for_subscribers())).await?;
+    }
     loop {
         let requests = Requests::new(
             session.peers.for_port(arrival.port),

@@ -110,14 +110,27 @@ pub(crate) async fn begins_with(
 }
 
 /// Confirms an introduction that names this process or its journal, unless [`answer_keeper`] will. Returns `None` when the client is gone,
-/// or is a cell that looks for another writer.
-pub(crate) async fn confirm_introduction(common: &ThreadContext, arrival: &mut IncomingClient) -> Option<()> {
+/// or is a cell that looks for another writer. The wait for an introduction begins only when `is_due` is ready.
+pub(crate) async fn confirm_introduction(
+    common: &ThreadContext,
+    arrival: &mut IncomingClient,
+    is_due: impl Future<Output = ()>,
+) -> Option<()> {
     let journal_introduction = introduction_of_journal(&common.options.journal);
     if journal_introduction.is_none() {
         let begun = begins_with(&mut arrival.conn, &mut arrival.input, INTRODUCTION);
         // Serve the connection as an ordinary client unless it begins with an introduction. This includes a client that sends part of a
         // command and then closes. The server decides what to do with those bytes.
-        if !matches!(common.env.timeout(INTRODUCTION_WAIT, begun).await, Ok(Some(true))) {
+        let is_late = async {
+            is_due.await;
+            common.env.sleep(INTRODUCTION_WAIT).await;
+        };
+        let has_begun = tokio::select! {
+            biased;
+            begun = begun => begun == Some(true),
+            () = is_late => false,
+        };
+        if !has_begun {
             arrival.is_forwarded = arrival.input.starts_with(FORWARD_MARKER);
             return Some(());
         }

@@ -1,6 +1,7 @@
 //! A handover keeps subscribers and readers of streams, and they miss nothing.
 
 use super::{PROXIES, SOON, call, client_of, hand_over, keeping_cells, wait_for_blocked, wait_for_roles};
+use futures_util::future::join_all;
 use redoubt_tests::{DevCluster, RawClient, exec, query};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -115,5 +116,41 @@ async fn a_subscriber_that_comes_late_is_closed_and_delays_the_others_briefly() 
     call(&mut publisher, "PUBLISH news missed", ":0\r\n").await;
     cluster.signal("front-1", rustix::process::Signal::CONT);
     late.assert_closed_without_data(SOON, "a late subscriber").await;
+    cluster.down().await;
+}
+
+#[tokio::test]
+async fn subscribers_get_the_events_of_each_others_reads() {
+    let mut cluster = DevCluster::start(keeping_cells().flags("master", "--notify-keyspace-events Em")).await;
+    wait_for_roles(&cluster).await;
+    let mut clients = Vec::new();
+    for proxy in PROXIES.repeat(2) {
+        let mut client = client_of(&cluster, proxy).await;
+        client.replies_to("HELLO 3|SUBSCRIBE __keyevent@0__:keymiss", SOON).await;
+        clients.push(client);
+    }
+    let is_over = AtomicBool::new(false);
+    let reads = join_all(clients.iter_mut().map(async |client| {
+        let (mut reads, mut text) = (0, String::new());
+        while !is_over.load(Ordering::Relaxed) {
+            client.send(&[b"GET", b"missing"]).await;
+            reads += 1;
+            let start = text.len().saturating_sub(2);
+            while !text[start..].contains("_\r\n") {
+                let bytes = client.read(SOON).await.filter(|bytes| !bytes.is_empty());
+                text += str::from_utf8(&bytes.expect("the client is kept")).unwrap();
+            }
+        }
+        (reads, text)
+    }));
+    let (reads, ()) = tokio::join!(reads, async {
+        hand_over(&cluster).await;
+        is_over.store(true, Ordering::Relaxed);
+    });
+    let count: usize = reads.iter().map(|(reads, _)| reads).sum();
+    for (client, (_, text)) in clients.iter_mut().zip(reads) {
+        let text = text + &client.replies_to("PING", SOON).await;
+        assert_eq!(text.matches("\r\nmissing\r\n").count(), count);
+    }
     cluster.down().await;
 }

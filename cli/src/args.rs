@@ -225,6 +225,9 @@ pub(crate) enum Command {
         /// Hand over although the new master lacks a `rename-command` line of the current master.
         #[arg(long)]
         accept_missing_lines: bool,
+        /// Hand over although the new master's clock is far ahead, so that it expires keys early.
+        #[arg(long)]
+        accept_clock_ahead: bool,
     },
     /// Inspect the archives that `redoubt-replay --archive` writes.
     Archive {

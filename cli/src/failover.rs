@@ -9,8 +9,9 @@ use redoubt_client::{Cell, Client, Writer, WriterError};
 use redoubt_env::Env;
 use redoubt_resp::compatibility::is_older;
 use redoubt_resp::configuration::{Difference, Lines};
-use redoubt_types::limits::{RPC_DEADLINE, SUCCESSOR_CATCH_UP_MAX};
-use redoubt_verdict::{hand_over_refusal, product_and_version};
+use redoubt_types::limits::{CLOCK_DIFFERENCE_MAX, RPC_DEADLINE, SUCCESSOR_CATCH_UP_MAX};
+use redoubt_types::warning::rough_duration;
+use redoubt_verdict::{Facts, hand_over_refusal, has_common_clock, product_and_version};
 use std::time::Duration;
 
 /// How long the command waits for the handover. A handover completes or expires well before this limit.
@@ -31,6 +32,7 @@ struct Handover<'a> {
     /// The writer at the start of the command.
     before: Writer,
     accepts_missing_lines: bool,
+    accepts_clock_ahead: bool,
     /// The `rename-command` lines in the journal, as a cell would report them.
     recorded_renames: Vec<String>,
 }
@@ -45,6 +47,7 @@ pub(crate) async fn run(
     journal: Journal,
     to: Option<&str>,
     accepts_missing_lines: bool,
+    accepts_clock_ahead: bool,
 ) -> Result<(), Failure> {
     let journal = crate::connect::leave_out_old_nodes(env, journal).await;
     let (leader, client) = (Leader::new(env, &journal), crate::connect::client(env, journal));
@@ -58,6 +61,7 @@ pub(crate) async fn run(
         leader,
         before: described.writer,
         accepts_missing_lines,
+        accepts_clock_ahead,
     };
     let next = handover.request(to).await?;
     handover.wait_for(&next, described.leader).await?;
@@ -89,7 +93,7 @@ impl Handover<'_> {
             // A refusal is reported for a moment after its cause has ended.
             let successor = match self.refusal(&view) {
                 Some(refused) => Err(refused),
-                None => self.successor(&view, to),
+                None => self.successor(&view, to, &self.cells_ahead(&view).await),
             };
             let refused = match successor {
                 Err(refused) => refused,
@@ -134,37 +138,58 @@ impl Handover<'_> {
         }
     }
 
-    /// Returns the cell to ask for, or `None` if the leader may choose. A disabled command would work again on a cell that lacks its line.
-    fn successor<'v>(&self, view: &'v LeaderView, to: Option<&'v str>) -> Result<Option<&'v str>, Failure> {
-        if self.accepts_missing_lines {
-            return Ok(to);
+    /// Returns the cells whose clocks are far ahead of the master's, each with that difference. It leaves out a cell with which most hosts agree.
+    async fn cells_ahead<'v>(&self, view: &'v LeaderView) -> Vec<(&'v Cell, Duration)> {
+        let lead = |cell: &Cell| view.clock_lead_ms(cell);
+        let master = view.report_of(self.before.holder).and_then(lead).unwrap_or(0);
+        let ahead = |cell| Some((cell, Duration::from_millis(lead(cell)?.saturating_sub(master).try_into().ok()?)));
+        let mut cells = Vec::from_iter(view.cells.iter().filter_map(ahead));
+        cells.retain(|(_, ahead)| *ahead > CLOCK_DIFFERENCE_MAX && !self.accepts_clock_ahead);
+        if !cells.is_empty() {
+            let (journal, survey) = (self.client.journal(), self.client.survey(self.client.journal()).await);
+            cells.retain(|(cell, _)| !has_common_clock(&Facts::of(journal, &survey, &[]), &cell.name));
         }
+        cells
+    }
+
+    /// Returns the cell to ask for, or `None` if the leader may choose. A disabled command would work again on a cell that lacks its line.
+    fn successor<'v>(
+        &self,
+        view: &'v LeaderView,
+        to: Option<&'v str>,
+        ahead: &[(&Cell, Duration)],
+    ) -> Result<Option<&'v str>, Failure> {
         // A cell reports no settings for some seconds after a start or a change, and a new leader has no report yet.
         let reported = view.report_of(self.before.holder).map(|master| &master.settings);
         let wanted = reported
             .filter(|it| !it.is_empty())
             .unwrap_or(&self.recorded_renames);
         let missing = |cell: &Cell| Difference::of(wanted, &cell.settings).lacking();
-        let standbys = view
-            .cells
-            .iter()
-            .filter(|cell| Some(cell.holder) != self.before.holder && cell.unfit.is_empty());
-        let (matching, others): (Vec<_>, Vec<_>) = standbys
-            .filter(|cell| to.is_none_or(|name| cell.name == name))
-            .partition(|cell| missing(cell).is_empty());
-        match (
-            others.first(),
-            matching.into_iter().max_by_key(|cell| cell.offset),
-        ) {
-            (None, _) => Ok(to),
-            (Some(_), Some(cell)) => Ok(Some(&cell.name)),
-            (Some(cell), None) => Err(Failure::failed(format!(
+        let obstacle = |cell: &Cell| match ahead.iter().find(|(it, _)| it.holder == cell.holder) {
+            Some((_, difference)) => Some(format!(
+                "the clock of {} is {} ahead of the serving cell's, so it would expire keys early. Run NTP on both hosts. To give those keys \
+                 up, pass --accept-clock-ahead",
+                cell.name,
+                rough_duration(*difference)
+            )),
+            None if self.accepts_missing_lines || missing(cell).is_empty() => None,
+            None => Some(format!(
                 "{} does not report these lines of the serving server's configuration: {}. Add them, and restart its server: `redoubt settings lines` \
                  prints them. To give them up, pass --accept-missing-lines",
                 cell.name,
                 Difference::list(&missing(cell))
-            ))),
-        }
+            )),
+        };
+        let standbys = view
+            .cells
+            .iter()
+            .filter(|cell| Some(cell.holder) != self.before.holder && cell.unfit.is_empty())
+            .filter(|cell| to.is_none_or(|name| cell.name == name));
+        let Some(why) = standbys.clone().find_map(obstacle) else {
+            return Ok(to);
+        };
+        let best = standbys.filter(|cell| obstacle(cell).is_none()).max_by_key(|cell| cell.offset);
+        best.map(|cell| Some(cell.name.as_str())).ok_or_else(|| Failure::failed(why))
     }
 
     /// Returns the cell that holds the lease, if the command needs no handover away from that cell.

@@ -37,6 +37,11 @@ impl LeaderView {
         self.vitals.as_ref().is_some_and(|it| !it.is_new_leader) && self.report_of(Some(holder)).is_none()
     }
 
+    /// Returns how many milliseconds the wall clock of `cell` is ahead of the leader's.
+    pub(crate) fn clock_lead_ms(&self, cell: &Cell) -> Option<i64> {
+        cell.details(self.vitals.as_ref()).clock_lead_ms()
+    }
+
     pub(crate) fn has_lease(&self) -> bool {
         !self.writer.released && self.writer.lease_remaining.is_some_and(|left| !left.is_zero())
     }

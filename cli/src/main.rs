@@ -162,7 +162,8 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
             journal,
             to,
             accept_missing_lines,
-        } => failover::run(env, journal, to.as_deref(), accept_missing_lines).await,
+            accept_clock_ahead,
+        } => failover::run(env, journal, to.as_deref(), accept_missing_lines, accept_clock_ahead).await,
         Command::Archive { command } => match command {
             ArchiveCommand::List(of) => archive::list(env, of).await,
             ArchiveCommand::Verify(of) => archive::verify(env, of).await,

@@ -82,6 +82,8 @@ pub fn details_to(details: &CellDetails) -> v1::CellDetails {
         warnings: warnings_to(&details.warnings),
         unsettled_settings: details.unsettled_settings.clone(),
         inspection_age_ms: details.inspection_age.map(|age| age.as_millis() as u64),
+        wall_ms: details.wall.map(WallTime::ms),
+        leader_wall_ms: details.leader_wall.map(WallTime::ms),
     }
 }
 
@@ -100,6 +102,8 @@ pub fn details_from(m: v1::CellDetails) -> CellDetails {
     details.warnings = warnings_from(m.warnings);
     details.unsettled_settings = m.unsettled_settings;
     details.inspection_age = m.inspection_age_ms.map(Duration::from_millis);
+    details.wall = m.wall_ms.map(WallTime::from_ms);
+    details.leader_wall = m.leader_wall_ms.map(WallTime::from_ms);
     details
 }
 
@@ -164,6 +168,7 @@ pub fn vitals_to(vitals: Vitals) -> v1::Vitals {
         compaction_obstacle: vitals.compaction_obstacle.as_ref().map(warning_to),
         archive: vitals.archive.as_ref().map(archive_to),
         sync_microseconds: vitals.sync_time.as_micros() as u64,
+        wall_ms: vitals.wall.map(WallTime::ms),
         stalled_members: vitals.stalled_members.iter().map(|node| node.get()).collect(),
     }
 }
@@ -193,6 +198,7 @@ pub fn vitals_from(m: v1::Vitals) -> Result<Vitals, InvalidField> {
     vitals.compaction_obstacle = m.compaction_obstacle.map(warning_from);
     vitals.archive = m.archive.map(archive_from);
     vitals.sync_time = Duration::from_micros(m.sync_microseconds);
+    vitals.wall = m.wall_ms.map(WallTime::from_ms);
     vitals.stalled_members = m.stalled_members.into_iter().filter_map(NodeId::new).collect();
     Ok(vitals)
 }

@@ -5,6 +5,7 @@
 //! trims, and before it becomes a voter.
 
 use super::Retention;
+use super::ages::Ages;
 use crate::base::BaseStore;
 use crate::base::fetch::BaseFetcher;
 use crate::raft::consensus::{Consensus, RaftRole};
@@ -28,6 +29,7 @@ pub(crate) struct HistoryFetcher {
     pub(crate) bases: BaseStore,
     pub(crate) journal: JournalName,
     pub(crate) retention: Retention,
+    pub(crate) ages: Arc<Mutex<Ages>>,
     pub(crate) progress: Mutex<HistoryProgress>,
 }
 
@@ -75,13 +77,10 @@ impl HistoryFetcher {
             let offered = offered.ok_or(
                 "this node may lack earlier bases, which restores need, and the leader does not list them",
             )?;
-            let wanted = retained(
-                &self.retention,
-                (beginning, tail),
-                until,
-                offered,
-                self.env.wall(),
-            );
+            let dated = Vec::from_iter(offered.iter().map(|base| lock(&self.ages).dated(base)));
+            let kept = retained(&self.retention, (beginning, tail), until, dated, Ages::NOW);
+            let is_kept = |base: &Base| kept.iter().any(|it| it.name == base.name);
+            let wanted = Vec::from_iter(offered.into_iter().rev().filter(is_kept));
             if let Err(why) = self.fetch_all(fetcher, wanted).await {
                 let mut progress = lock(&self.progress);
                 progress.failures += 1;
@@ -131,7 +130,8 @@ impl HistoryFetcher {
             RaftRole::Leader => return None,
             _ => (oldest, Offset::ZERO < beginning),
         };
-        let is_retained = beginning < base.at() && self.env.wall().since(base.captured) < self.retention.age;
+        let age = Ages::NOW.since(lock(&self.ages).dated(base).captured);
+        let is_retained = beginning < base.at() && age < self.retention.age;
         (is_needed && is_retained && !self.is_short() && !planted::on("new_member_lacks_earlier_bases"))
             .then(|| base.at())
     }

@@ -1,5 +1,6 @@
 //! Does the leader's part in compaction: it chooses the replay that makes the next base, and commits that base.
 
+use super::ages::Ages;
 use super::due::{History, Length, WriteMeter};
 use super::notes::Notes;
 use super::{CompactionSchedule, CompactionState, CompactionThresholds, Offer, Retention};
@@ -25,6 +26,7 @@ pub(crate) struct Compaction {
     pub(crate) env: Env,
     pub(crate) thresholds: CompactionThresholds,
     pub(crate) retention: Retention,
+    pub(crate) ages: Arc<Mutex<Ages>>,
     pub(crate) consensus: Arc<Consensus>,
     pub(crate) checker: Arc<BaseChecker>,
     pub(crate) proposer: Arc<Proposer>,
@@ -173,21 +175,25 @@ impl Compaction {
         let beginning = beginning.map(|b| Length::new(b.admission_state.tail, b.admission_state.groups));
         let (state, mut pace) = (self.consensus.state(), lock(&self.pace));
         let (base, position) = (state.admission.base(), state.admission.position());
+        let ages = lock(&self.ages);
+        let previous = held.iter().rfind(|held| Some(held.at()) < base.map(Base::at));
+        let [base, previous] = [base, previous].map(|base| base.map(|base| ages.dated(base)));
+        let first_event = state.admission.events().behind(0).next();
         let history = History {
             tail: Length::new(position.tail, position.groups),
-            base,
-            previous_base: held.iter().rfind(|held| Some(held.at()) < base.map(Base::at)),
+            base: base.as_ref(),
+            previous_base: previous.as_ref(),
             beginning: beginning.unwrap_or(Length::new(state.admission.begins().0, 0)),
-            began: state.admission.events().behind(0).next().map(|event| event.at),
+            began: first_event.map(|event| ages.time_of(state.admission.begins().0.advance(1), event.at)),
         };
-        // If the writer's clock is behind, every new base seems old.
+        // A base follows its last write by the length of a compaction, so it may seem old at once.
         let is_base_new = pace
             .committed_at
             .is_some_and(|at| now.since(at) < retention.effective_age() / 4);
         let is_calm = pace.writes.is_calm(history.tail, now);
         let by_cost = self.compacts_by_cost && history.is_due_by_cost(is_calm);
         match routine {
-            Routine::Takes => by_cost || (!is_base_new && history.is_due_by_age(retention, self.env.wall())),
+            Routine::Takes => by_cost || (!is_base_new && history.is_due_by_age(retention, Ages::NOW)),
             Routine::Rests => by_cost && is_calm,
             Routine::Never => false,
         }

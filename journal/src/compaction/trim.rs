@@ -23,6 +23,7 @@ use crate::admission::Seek;
 use crate::base::BaseStore;
 use crate::base::commit::{BaseCheckError, BaseChecker};
 use crate::compaction::Retention;
+use crate::compaction::ages::Ages;
 use crate::raft::consensus::Consensus;
 use crate::raft::index_pages::Pages;
 use crate::space::budget::DiskSpace;
@@ -49,11 +50,22 @@ pub(crate) struct Trimmer {
     pub(crate) pages: Arc<Pages>,
     pub(crate) bases: BaseStore,
     pub(crate) retention: Retention,
+    pub(crate) ages: Arc<Mutex<Ages>>,
     /// The last result of [`Trimmer::first_entry_after`], with its offset. Each round asks again, and an old entry is costly to find.
     pub(crate) first_kept: Mutex<Option<(Offset, u64)>>,
 }
 
 impl Trimmer {
+    /// Lets time pass for the bases' ages. Call it in each round.
+    pub(crate) fn record_time(&self) {
+        let (writer, tail) = {
+            let admission = &self.consensus.state().admission;
+            let renewed = admission.writer().map(|writer| writer.renewed_wall);
+            (admission.region().captured.max(renewed.unwrap_or_default()), admission.position().tail)
+        };
+        lock(&self.ages).record((self.env.wall(), self.env.now()), writer, tail, self.retention.effective_age());
+    }
+
     /// Removes old bases and trims the log, as far as retention allows.
     ///
     /// # Errors
@@ -106,18 +118,21 @@ impl Trimmer {
             true => Retention::NEWEST,
             false => self.retention,
         };
-        let now = self.env.wall();
+        self.record_time();
+        let now = Ages::NOW;
+        let mut dated = Vec::from_iter(bases.iter().map(|base| lock(&self.ages).dated(base)));
         let mirror_tail = lock(&self.consensus.link).mirror_tail(&region);
         let kept = match mirror_tail.filter(|_| !planted::on("r07_trims_unmirrored_writes")) {
             Some(mirror_tail) => {
-                retention.history_with_mirror((beginning, position.tail), &bases, now, mirror_tail)
+                retention.history_with_mirror((beginning, position.tail), &dated, now, mirror_tail)
             }
-            None => retention.history_to_keep(beginning, position.tail, &bases, now),
+            None => retention.history_to_keep(beginning, position.tail, &dated, now),
         };
         bases.retain(|b| b.at() >= kept.from);
+        dated.retain(|b| b.at() >= kept.from);
         let being_read = self.bases.being_read();
         let needless =
-            retention.needless_bases(&bases, position.tail, now, |name| being_read.contains(&name));
+            retention.needless_bases(&dated, position.tail, now, |name| being_read.contains(&name));
         bases.retain(|b| !needless.contains(&b.name));
         let bases_kept: Vec<_> = bases.iter().map(|b| b.name).collect();
         let mut limit = self.newer_bases();
@@ -150,7 +165,7 @@ impl Trimmer {
         let (starts, first_kept) = self.trim_points(kept.from).await?;
         if starts.is_empty() {
             // No entry follows the base, so none has ended the editlog that holds the last writes.
-            let age = now.since(newest.captured);
+            let age = now.since(lock(&self.ages).dated(&newest).captured);
             let is_stream_expired =
                 kept.from == position.pending_end && age >= self.retention.effective_age();
             if is_stream_expired

@@ -169,6 +169,7 @@ impl JournalCopy {
             machine,
             confirmed: Mutex::default(),
         });
+        let ages = Arc::default();
         JournalCopy {
             appends: Default::default(),
             reads: QuorumReads {
@@ -194,6 +195,7 @@ impl JournalCopy {
                 env: env.clone(),
                 thresholds: config.fold_after,
                 retention: config.retention,
+                ages: Arc::clone(&ages),
                 consensus: consensus.clone(),
                 checker: checker.clone(),
                 proposer: proposer.clone(),
@@ -218,6 +220,7 @@ impl JournalCopy {
                 bases: bases.clone(),
                 journal: journal.clone(),
                 retention: config.retention,
+                ages: Arc::clone(&ages),
                 progress: Mutex::default(),
             },
             trimmer: Trimmer {
@@ -229,6 +232,7 @@ impl JournalCopy {
                 bases: bases.clone(),
                 space: space.clone(),
                 retention: config.retention,
+                ages: Arc::clone(&ages),
                 first_kept: Mutex::default(),
             },
             repair: RepairTrigger {

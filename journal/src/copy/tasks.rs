@@ -100,6 +100,7 @@ impl JournalCopy {
     }
 
     async fn check_and_trim_bases(&self) -> Result<(), String> {
+        self.trimmer.record_time();
         let fetched = self.fetcher.fetch_base().await;
         let repaired = match &fetched {
             Err(why) if !redoubt_env::planted::on("h19_trims_without_the_base") => Err(format!(

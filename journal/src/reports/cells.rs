@@ -4,7 +4,8 @@
 //! that an administrator named, or else the cell whose server is nearest to the journal's tail. A read replica always reports
 //! itself as unfit, so it never gets priority.
 //!
-//! A cell with a *newer* server than the last master's comes last, because the older servers could not take over from it (H17).
+//! A cell with a *newer* server than the last master's comes last, because the older servers could not take over from it (H17). A cell
+//! whose clock is far ahead comes even later, because its server would expire keys early.
 
 mod regions;
 
@@ -18,9 +19,10 @@ use redoubt_env::net::host_of;
 use redoubt_env::planted;
 use redoubt_proto::v1;
 use redoubt_resp::compatibility::is_older;
-use redoubt_types::limits::SUCCESSOR_CATCH_UP_MAX;
+use redoubt_types::limits::{CLOCK_DIFFERENCE_MAX, SUCCESSOR_CATCH_UP_MAX};
 use redoubt_types::warning::{Topic, Warning, with_remedy};
 use redoubt_types::{BootTime, CellDetails, Epoch, HolderId, Offset, WallTime, Zone};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -110,6 +112,21 @@ impl CellReports {
 
     fn is_newer(&self, cell: &v1::Cell) -> bool {
         is_older(&self.last_server, &cell.server) && !planted::on("h17_newer_server_takes_over_at_once")
+    }
+
+    /// Whether the clock of `cell` is far ahead of the middle one among the cells' clocks. The leader's clock counts only beside fewer than
+    /// three cells, because it may share a host with one of them.
+    fn is_ahead(&self, cell: &v1::Cell) -> bool {
+        let mut leads = Vec::from_iter(self.details.values().filter_map(CellDetails::clock_lead_ms));
+        leads.extend((leads.len() < 3).then_some(0));
+        leads.sort_unstable();
+        let limit = leads[(leads.len() - 1) / 2].saturating_add(CLOCK_DIFFERENCE_MAX.as_millis() as i64);
+        self.details_of(cell).and_then(CellDetails::clock_lead_ms) > Some(limit)
+    }
+
+    /// Returns the rank of a cell in a takeover. The lowest rank comes first.
+    fn rank(&self, cell: &v1::Cell) -> (bool, bool) {
+        (self.is_ahead(cell), self.is_newer(cell))
     }
 
     fn is_read_replica(&self, cell: &v1::Cell) -> bool {
@@ -335,7 +352,7 @@ impl Cells {
         let candidates = others
             .iter()
             .filter(|(cell, at)| why_unfit(cell, from).is_empty() && now.since(*at) < REPORT_FRESH_FOR);
-        let Some((chosen, _)) = candidates.max_by_key(|(cell, _)| (!reports.is_newer(cell), cell.offset))
+        let Some((chosen, _)) = candidates.max_by_key(|(cell, _)| (Reverse(reports.rank(cell)), cell.offset))
         else {
             let reasons = others
                 .iter()
@@ -409,7 +426,7 @@ impl Cells {
         // If this leader has no report from the claimant, there is no offset to compare, so the claimant does not wait. Such a claimant
         // may not be a cell at all (the operator is one example), and then has no server that could lag.
         let (own, _) = reports.cells.get(&claimant.get())?;
-        let (offset, is_newer) = (own.offset, reports.is_newer(own));
+        let (offset, is_newer, rank) = (own.offset, reports.is_newer(own), reports.rank(own));
         let known = reports.free.filter(|(known, _)| *known == epoch);
         let (_, since) = *reports.free.insert(known.unwrap_or((epoch, now)));
         let mut rivals = reports.cells.values().filter_map(|(cell, at)| {
@@ -422,10 +439,10 @@ impl Cells {
         });
         // A new leader may not have heard of an older cell yet. And a writer whose lease has lapsed may only have been delayed.
         let may_miss_cells = now.since(reports.term.1) < FIRST_REPORTS_WITHIN || !writer.released;
-        let head_start = if is_newer && (may_miss_cells || rivals.clone().any(|cell| !reports.is_newer(cell)))
+        let head_start = if (is_newer && may_miss_cells) || rivals.clone().any(|cell| reports.rank(cell) < rank)
         {
             writer.lease
-        } else if rivals.any(|cell| cell.offset > offset && reports.is_newer(cell) == is_newer) {
+        } else if rivals.any(|cell| cell.offset > offset && reports.rank(cell) == rank) {
             NEAREST_CELL_HEAD_START
         } else {
             return None;

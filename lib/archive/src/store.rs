@@ -226,6 +226,17 @@ impl JournalArchive {
         Ok(names)
     }
 
+    /// Lists the names of the stream's objects in their order, each with the time at which the store has taken it.
+    pub(crate) async fn span_times(&self) -> Result<Vec<(Offset, WallTime)>, ArchiveError> {
+        let timed = self.store.list(Some(&self.spans)).try_filter_map(|object| {
+            let name = object.location.filename().and_then(|name| name.parse().ok());
+            let time = WallTime::from_ms(object.last_modified.timestamp_millis().max(0) as u64);
+            ready(Ok(name.map(|name| (Offset::new(name), time))))
+        });
+        let timed: BTreeMap<_, _> = timed.try_collect().await.map_err(list_error(&self.spans))?;
+        Ok(Vec::from_iter(timed))
+    }
+
     /// Reads the header of an object.
     pub(crate) async fn span(&self, name: Offset) -> Result<Span, ArchiveError> {
         self.header(name, format::decode_span_header).await

@@ -11,6 +11,7 @@
 mod bases;
 pub(crate) mod batch;
 mod checks;
+mod expiry;
 mod job;
 mod next;
 mod next_base;

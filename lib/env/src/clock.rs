@@ -21,5 +21,6 @@ pub(crate) fn wall_time() -> WallTime {
         return simulator.wall_time();
     }
     let t = clock_gettime(ClockId::Realtime);
-    WallTime::from_ms(t.tv_sec as u64 * 1000 + t.tv_nsec as u64 / 1_000_000)
+    let ms = t.tv_sec as u64 * 1000 + t.tv_nsec as u64 / 1_000_000;
+    WallTime::from_ms(ms.saturating_add_signed(planted::wall_error_ms()))
 }

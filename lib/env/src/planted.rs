@@ -35,12 +35,24 @@ pub fn held(name: &str) -> bool {
 /// and then a number of milliseconds. In this way a test makes a paused process look like a virtual machine whose clock stopped.
 #[cfg(feature = "planted-bugs")]
 pub fn lost_time() -> Duration {
-    let path = planted().iter().find_map(|b| b.strip_prefix("clock_loses="));
+    Duration::from_millis(own_milliseconds("clock_loses=").unsigned_abs())
+}
+
+/// Returns how many milliseconds this process's wall clock is ahead. A test plants `wall_jumps=PATH`, with a file as for [`lost_time`].
+pub(crate) fn wall_error_ms() -> i64 {
+    #[cfg(feature = "planted-bugs")]
+    return own_milliseconds("wall_jumps=");
+    #[cfg(not(feature = "planted-bugs"))]
+    0
+}
+
+#[cfg(feature = "planted-bugs")]
+fn own_milliseconds(switch: &str) -> i64 {
+    let path = planted().iter().find_map(|b| b.strip_prefix(switch));
     let text = path.and_then(|path| std::fs::read_to_string(path).ok());
-    let lost = text.as_deref().and_then(|text| text.split_once(' '));
-    let ms = lost.filter(|(id, _)| *id == std::process::id().to_string());
-    let ms = ms.and_then(|(_, ms)| ms.parse().ok()).unwrap_or_default();
-    Duration::from_millis(ms)
+    let own = format!("{} ", std::process::id());
+    let ms = text.as_deref().and_then(|text| text.lines().find_map(|line| line.strip_prefix(&own)));
+    ms.and_then(|ms| ms.parse().ok()).unwrap_or_default()
 }
 
 /// Returns zero: without the `planted-bugs` feature, the boot-time clock misses no time.

@@ -117,9 +117,19 @@ pub struct CellDetails {
     pub unsettled_settings: Vec<String>,
     /// The time since the proxy began its last inspection of the server, if the server has answered it.
     pub inspection_age: Option<Duration>,
+    /// The cell's wall clock when it sent the report.
+    pub wall: Option<WallTime>,
+    /// The leader's wall clock when the report arrived.
+    pub leader_wall: Option<WallTime>,
 }
 
 impl CellDetails {
+    /// Returns how many milliseconds the cell's wall clock is ahead of the leader's.
+    #[must_use]
+    pub fn clock_lead_ms(&self) -> Option<i64> {
+        Some(self.wall?.ms().wrapping_sub(self.leader_wall?.ms()).cast_signed())
+    }
+
     /// Returns the cell's first warning about `topic`.
     #[must_use]
     pub fn warning(&self, topic: Topic) -> Option<&Warning> {

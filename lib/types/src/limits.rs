@@ -269,3 +269,6 @@ pub const METRICS_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The maximum number of named journals on one set of nodes.
 pub const JOURNALS_MAX: usize = 1000;
+
+/// Two wall clocks count as different if they are further apart than this. A report or an answer may be some seconds late.
+pub const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(30);

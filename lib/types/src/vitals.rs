@@ -41,4 +41,6 @@ pub struct Vitals {
     pub sync_time: Duration,
     /// The members that answer heartbeats, but have taken none of the entries that they lack for at least 3 s. Only the leader sets them.
     pub stalled_members: BTreeSet<NodeId>,
+    /// The node's wall clock.
+    pub wall: Option<crate::WallTime>,
 }

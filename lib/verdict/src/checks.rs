@@ -1,7 +1,7 @@
 //! Runs all checks of a journal in order, and combines their problems into the verdict.
 
 use crate::{
-    Facts, Kind, Level, Problem, Verdict, cells, data, nodes, quorum, recovery, regions, repairs, shards,
+    Facts, Kind, Level, Problem, Verdict, cells, clocks, data, nodes, quorum, recovery, regions, repairs, shards,
     slow_disks,
 };
 use std::cmp::Reverse;
@@ -27,6 +27,7 @@ impl Verdict {
             None => problems.extend(without_leader(facts)),
         }
         problems.extend(nodes::own_problems(facts));
+        clocks::add_problems(facts, &mut problems);
         slow_disks::put_first(facts, &mut problems);
         recovery::add_problem(facts, &mut problems);
         repairs::put_first(facts, &mut problems);

@@ -2,6 +2,7 @@
 
 mod cells;
 mod checks;
+mod clocks;
 mod data;
 mod failures;
 mod lines;
@@ -18,6 +19,7 @@ mod tests;
 mod upgrade;
 
 pub use cells::{awaits_cells, hand_over_refusal, has_promoted, is_silent};
+pub use clocks::has_common_clock;
 pub use data::archived_end;
 pub use lines::ADD_LINES;
 pub use metrics::add_metrics;
@@ -153,6 +155,8 @@ pub enum Kind {
     MasterDiffers,
     /// A follower proves that the leader has a quorum, but the leader does not answer the caller.
     LeaderSilent,
+    /// The wall clock of a node or a cell differs from that of most hosts.
+    Clock,
 }
 
 impl Kind {

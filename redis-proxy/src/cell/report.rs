@@ -219,7 +219,8 @@ impl Reporter {
         let has_sentinel = !self.cell.sentinel.is_empty() || !self.cell.tls_sentinel.is_empty();
         details.master_name_crc = has_sentinel.then(|| payload_crc(self.master_name.as_bytes()));
         details.gives_way = service.gives_way.is_some();
-        details.serving_wall = self.has_session().then(|| self.env.wall());
+        details.wall = Some(self.env.wall());
+        details.serving_wall = details.wall.filter(|_| self.has_session());
         // A report that arrives shows that the nodes are reached again.
         let loops = self.env.failing_loops().into_iter();
         let loops = loops

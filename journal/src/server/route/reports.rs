@@ -47,6 +47,7 @@ impl Router {
         vitals.cells = open.cells.details();
         vitals.sync_time = open.copy.storage.current_sync_time();
         vitals.stalled_members = open.copy.member_changes.stalled_members();
+        vitals.wall = Some(open.copy.env().wall());
         vitals.region = crate::mirror::status::if_paired(open);
         vitals.unpaired_region = crate::mirror::status::if_split(open);
         vitals.compaction_obstacle = status.fold.as_ref().and_then(|_| open.compaction_obstacle());

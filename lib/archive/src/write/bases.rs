@@ -1,6 +1,7 @@
 //! Keeps the archive's newest moment restorable: inspects the store, uploads lost objects again, and copies bases. It also removes expired
 //! objects. A *base* is an RDB file with the whole dataset at one offset.
 
+use super::expiry::stored_long_ago;
 use super::job::{Job, Shortfall, WriteError};
 use super::next_base::ArchivedBases;
 use super::refill::refill;
@@ -28,6 +29,8 @@ struct BaseArchiver {
     beginning: Option<Offset>,
     /// The objects before this offset have been removed.
     removed_to: Offset,
+    /// When this writer first found each of the archive's bases.
+    known_since: BTreeMap<Offset, BootTime>,
     /// The time of the next inspection, and the number of gaps at the last one. `None` before the first.
     inspected: Option<(BootTime, usize)>,
     removal: Trouble,
@@ -47,6 +50,7 @@ pub(super) async fn archive_bases(job: Job) {
         },
         beginning: None,
         removed_to: Offset::ZERO,
+        known_since: BTreeMap::new(),
         inspected: None,
         removal: Trouble::new(&job),
     };
@@ -221,14 +225,35 @@ impl BaseArchiver {
     }
 
     async fn remove_expired(&mut self) {
-        let from = self.archived.needed_from(self.job.env.wall());
-        if from <= self.removed_to {
-            return;
-        }
-        match self.remove_before(from).await {
+        let removed = match self.expired_before().await {
+            Ok(from) if from <= self.removed_to => return,
+            Ok(from) => self.remove_before(from).await,
+            Err(error) => Err(error),
+        };
+        match removed {
             Ok(()) => self.removal.succeeded(),
             Err(error) => self.removal.removal_failed(&error),
         }
+    }
+
+    /// Returns the offset of the newest base that is proven to be older than the retention. No wall clock is trusted (see [`super::expiry`]).
+    async fn expired_before(&mut self) -> Result<Offset, ArchiveError> {
+        let Some(keep) = self.job.config.keep else {
+            return Ok(Offset::ZERO);
+        };
+        let (now, wall, bases) = (self.job.env.now(), self.job.env.wall(), self.archived.bases.values());
+        let since = |base: &Base| (base.at(), self.known_since.get(&base.at()).copied().unwrap_or(now));
+        self.known_since = bases.clone().map(since).collect();
+        let watched = self.known_since.iter().rfind(|(_, since)| now.since(**since) >= keep);
+        let watched = watched.map_or(Offset::ZERO, |(at, _)| *at).max(self.removed_to);
+        // The wall clocks only decide whether a listing is worth its cost. A time in the future shows that one of them is wrong.
+        let may_be_old = |base: &Base| base.at() > watched && (base.captured > wall || wall.since(base.captured) >= keep);
+        if !bases.clone().any(may_be_old) {
+            return Ok(watched);
+        }
+        let stored = stored_long_ago(&self.job.archive.span_times().await?, keep, self.job.config.age_max);
+        let proven = self.known_since.range(..=stored).next_back();
+        Ok(proven.map_or(watched, |(at, _)| watched.max(*at)))
     }
 
     async fn remove_before(&mut self, from: Offset) -> Result<(), ArchiveError> {

@@ -28,9 +28,9 @@ impl ArchivedBases {
     /// Returns the offset from which the archive must be kept, so that any moment of the retention period can be restored. The period has
     /// the length `keep` and ends at `now`.
     ///
-    /// The result is the offset of the newest base that was captured before the period, or zero if there is no such base. If the clock steps
-    /// back, more history is kept.
-    pub(super) fn needed_from(&self, now: WallTime) -> Offset {
+    /// The result is the offset of the newest base that was captured before the period, or zero if there is no such base. It rests on wall
+    /// clocks, so it may only spare a copy, and must not cause a removal.
+    fn needed_from(&self, now: WallTime) -> Offset {
         let Some(keep) = self.keep else {
             return Offset::ZERO;
         };

@@ -1,0 +1,91 @@
+//! Names each wall clock that differs from that of most hosts.
+
+use crate::{Facts, Kind, Problem, is_silent, nodes};
+use redoubt_types::HostPort;
+use redoubt_types::limits::CLOCK_DIFFERENCE_MAX;
+use redoubt_types::warning::rough_duration;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A standby's own warning has these words. That standby can't tell which of the two clocks is wrong.
+const BEHIND_THE_WRITER: &str = "behind the serving cell's";
+
+/// The wall clock of one program.
+struct Clock<'a> {
+    kind: &'static str,
+    name: &'a str,
+    host: &'a str,
+    ms: i64,
+}
+
+impl Clock<'_> {
+    fn agrees_with(&self, other: &Clock<'_>) -> bool {
+        Duration::from_millis(self.ms.abs_diff(other.ms)) <= CLOCK_DIFFERENCE_MAX
+    }
+}
+
+fn clocks<'a>(facts: &Facts<'a>) -> Vec<Clock<'a>> {
+    let (mut clocks, leader) = (Vec::new(), nodes::confirmed_leader(facts).map(|(leader, _)| leader.identity.node));
+    for status in facts.statuses() {
+        let vitals = facts.vitals_of(status);
+        let Some(wall) = vitals.and_then(|vitals| vitals.wall) else {
+            continue;
+        };
+        let mut add = |kind, name: &'a String, address: &'a String, lead: i64| {
+            let (host, ms) = (HostPort::host_of(address), wall.ms().cast_signed().saturating_add(lead));
+            clocks.push(Clock { kind, name, host, ms });
+        };
+        add("node", &status.identity.name, &status.identity.address, 0);
+        for (cell, age) in status.cells.iter().filter(|_| leader == Some(status.identity.node)) {
+            let details = cell.details(vitals);
+            // The leader's own clock may have jumped since the report.
+            let arrival = details.leader_wall.map(|at| at.ms().saturating_add(age.as_millis() as u64));
+            let is_current = arrival.is_some_and(|at| Duration::from_millis(at.abs_diff(wall.ms())) <= CLOCK_DIFFERENCE_MAX);
+            if let Some(lead) = details.clock_lead_ms().filter(|_| is_current && !is_silent(*age)) {
+                add("cell", &cell.name, &cell.address, lead);
+            }
+        }
+    }
+    clocks
+}
+
+/// Returns the clock with which the most hosts agree, and whether those are a majority. Among equals, the number of programs decides.
+fn reference<'c, 'a>(clocks: &'c [Clock<'a>]) -> Option<(&'c Clock<'a>, bool)> {
+    let support = |clock: &Clock<'_>| {
+        let agreeing = clocks.iter().filter(|it| it.agrees_with(clock));
+        (BTreeSet::from_iter(agreeing.clone().map(|it| it.host)).len(), agreeing.count())
+    };
+    let best = clocks.iter().rev().max_by_key(|clock| support(clock))?;
+    let hosts = BTreeSet::from_iter(clocks.iter().map(|it| it.host)).len();
+    Some((best, 2 * support(best).0 > hosts))
+}
+
+/// Whether most hosts agree with the clock of the cell `name`.
+pub fn has_common_clock(facts: &Facts<'_>, name: &str) -> bool {
+    let clocks = clocks(facts);
+    let own = clocks.iter().find(|it| it.kind == "cell" && it.name == name);
+    own.zip(reference(&clocks))
+        .is_some_and(|(own, (common, has_majority))| has_majority && own.agrees_with(common))
+}
+
+/// Adds a problem for each odd clock. These replace the standbys' own warnings.
+pub(crate) fn add_problems(facts: &Facts<'_>, problems: &mut Vec<Problem>) {
+    let clocks = clocks(facts);
+    let Some((common, has_majority)) = reference(&clocks) else {
+        return;
+    };
+    for odd in clocks.iter().filter(|it| !it.agrees_with(common)) {
+        problems.retain(|problem| !problem.message.contains(BEHIND_THE_WRITER));
+        let difference = rough_duration(Duration::from_millis(odd.ms.abs_diff(common.ms).saturating_add(5000)));
+        let direction = if odd.ms > common.ms { "ahead of" } else { "behind" };
+        let (other, hosts) = match has_majority {
+            true => ("most hosts".to_owned(), format!("its host {}", odd.host)),
+            false => (format!("{} {}", common.kind, common.name), "both hosts".to_owned()),
+        };
+        problems.push(Problem::new(
+            Kind::Clock,
+            format!("The clock of {} {} is {difference} {direction} that of {other}.", odd.kind, odd.name),
+            format!("Run NTP on {hosts}, for example with `timedatectl set-ntp true`."),
+        ));
+    }
+}

@@ -4,6 +4,7 @@ mod append;
 mod barrier;
 mod busy_server;
 mod capture;
+mod clocks;
 mod corruption;
 mod disk;
 mod idle_clients;

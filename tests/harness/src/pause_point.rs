@@ -42,6 +42,15 @@ impl PausePoint {
         std::fs::rename(&new, &self.path).expect("its place");
     }
 
+    /// Sets the wall clocks of the processes `pids` ahead by `seconds`, and corrects all others. This works only on a `PausePoint` that was
+    /// created with the name `wall_jumps`.
+    pub fn set_wall_ahead(&self, pids: &[u32], seconds: i64) {
+        let new = self.path.with_extension("new");
+        let lines = String::from_iter(pids.iter().map(|pid| format!("{pid} {}\n", seconds * 1000)));
+        std::fs::write(&new, lines).expect("a marker file");
+        std::fs::rename(&new, &self.path).expect("its place");
+    }
+
     /// Lets all waiting programs continue.
     pub fn release(&self) {
         std::fs::remove_file(&self.path).expect("the marker file is there");

@@ -142,11 +142,19 @@ impl Handover<'_> {
     async fn cells_ahead<'v>(&self, view: &'v LeaderView) -> Vec<(&'v Cell, Duration)> {
         let lead = |cell: &Cell| view.clock_lead_ms(cell);
         let master = view.report_of(self.before.holder).and_then(lead).unwrap_or(0);
-        let ahead = |cell| Some((cell, Duration::from_millis(lead(cell)?.saturating_sub(master).try_into().ok()?)));
+        let ahead = |cell| {
+            Some((
+                cell,
+                Duration::from_millis(lead(cell)?.saturating_sub(master).try_into().ok()?),
+            ))
+        };
         let mut cells = Vec::from_iter(view.cells.iter().filter_map(ahead));
         cells.retain(|(_, ahead)| *ahead > CLOCK_DIFFERENCE_MAX && !self.accepts_clock_ahead);
         if !cells.is_empty() {
-            let (journal, survey) = (self.client.journal(), self.client.survey(self.client.journal()).await);
+            let (journal, survey) = (
+                self.client.journal(),
+                self.client.survey(self.client.journal()).await,
+            );
             cells.retain(|(cell, _)| !has_common_clock(&Facts::of(journal, &survey, &[]), &cell.name));
         }
         cells
@@ -188,8 +196,11 @@ impl Handover<'_> {
         let Some(why) = standbys.clone().find_map(obstacle) else {
             return Ok(to);
         };
-        let best = standbys.filter(|cell| obstacle(cell).is_none()).max_by_key(|cell| cell.offset);
-        best.map(|cell| Some(cell.name.as_str())).ok_or_else(|| Failure::failed(why))
+        let best = standbys
+            .filter(|cell| obstacle(cell).is_none())
+            .max_by_key(|cell| cell.offset);
+        best.map(|cell| Some(cell.name.as_str()))
+            .ok_or_else(|| Failure::failed(why))
     }
 
     /// Returns the cell that holds the lease, if the command needs no handover away from that cell.

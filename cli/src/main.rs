@@ -163,7 +163,16 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
             to,
             accept_missing_lines,
             accept_clock_ahead,
-        } => failover::run(env, journal, to.as_deref(), accept_missing_lines, accept_clock_ahead).await,
+        } => {
+            failover::run(
+                env,
+                journal,
+                to.as_deref(),
+                accept_missing_lines,
+                accept_clock_ahead,
+            )
+            .await
+        }
         Command::Archive { command } => match command {
             ArchiveCommand::List(of) => archive::list(env, of).await,
             ArchiveCommand::Verify(of) => archive::verify(env, of).await,

@@ -11093,6 +11093,9 @@ pub struct Vitals {
     /// sets them.
     #[prost(uint64, repeated, tag = "16")]
     pub stalled_members: ::prost::alloc::vec::Vec<u64>,
+    /// The node's wall clock.
+    #[prost(uint64, optional, tag = "17")]
+    pub wall_ms: ::core::option::Option<u64>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11179,6 +11182,12 @@ pub struct CellDetails {
     /// The time since the proxy began its last inspection of the server, if the server has answered it.
     #[prost(uint64, optional, tag = "11")]
     pub inspection_age_ms: ::core::option::Option<u64>,
+    /// The cell's wall clock when it sent the report.
+    #[prost(uint64, optional, tag = "12")]
+    pub wall_ms: ::core::option::Option<u64>,
+    /// The leader's wall clock when the report arrived. The leader sets it.
+    #[prost(uint64, optional, tag = "13")]
+    pub leader_wall_ms: ::core::option::Option<u64>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]

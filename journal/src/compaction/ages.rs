@@ -30,7 +30,13 @@ impl Ages {
     pub(crate) const NOW: WallTime = WallTime::from_ms(u64::MAX / 2);
 
     /// Records the node's clocks, the latest time of the writer's clock, and the stream's tail.
-    pub(crate) fn record(&mut self, (wall, now): Reading, writer: WallTime, tail: Offset, retention: Duration) {
+    pub(crate) fn record(
+        &mut self,
+        (wall, now): Reading,
+        writer: WallTime,
+        tail: Offset,
+        retention: Duration,
+    ) {
         self.start.get_or_insert((wall, now));
         self.latest = (wall, now);
         if self.writer.0 != writer {
@@ -38,10 +44,18 @@ impl Ages {
         }
         // A mirror's reset or a rejoin shortens the stream.
         self.notes.retain(|(_, noted)| *noted <= tail);
-        if self.notes.back().is_none_or(|(at, _)| now.since(*at) >= retention / NOTES_PER_RETENTION) {
+        if self
+            .notes
+            .back()
+            .is_none_or(|(at, _)| now.since(*at) >= retention / NOTES_PER_RETENTION)
+        {
             self.notes.push_back((now, tail));
         }
-        while self.notes.get(1).is_some_and(|(at, _)| now.since(*at) > retention) {
+        while self
+            .notes
+            .get(1)
+            .is_some_and(|(at, _)| now.since(*at) > retention)
+        {
             self.notes.pop_front();
         }
     }
@@ -50,15 +64,22 @@ impl Ages {
     pub(crate) fn time_of(&self, at: Offset, captured: WallTime) -> WallTime {
         let (now, start) = (self.latest.1, self.start.unwrap_or_default());
         let by_clocks = [self.latest, start, self.writer]
-            .map(|(wall, seen)| WallTime::from_ms(wall.ms().saturating_add(now.since(seen).as_millis() as u64)))
+            .map(|(wall, seen)| {
+                WallTime::from_ms(wall.ms().saturating_add(now.since(seen).as_millis() as u64))
+            })
             .into_iter()
             .min()
             .unwrap_or_default()
             .since(captured);
         let later = self.notes.partition_point(|(_, tail)| *tail < at);
-        let least = self.notes.get(later).map_or(Duration::ZERO, |(noted, _)| now.since(*noted));
+        let least = self
+            .notes
+            .get(later)
+            .map_or(Duration::ZERO, |(noted, _)| now.since(*noted));
         let earlier = later.checked_sub(1).map(|index| self.notes[index].0);
-        let most = earlier.filter(|noted| noted.since(start.1) >= CATCH_UP).map(|noted| now.since(noted));
+        let most = earlier
+            .filter(|noted| noted.since(start.1) >= CATCH_UP)
+            .map(|noted| now.since(noted));
         let age = match most.is_some_and(|most| by_clocks > most) {
             true => least,
             false => least.max(by_clocks),
@@ -89,7 +110,9 @@ mod tests {
     /// The stream grows by a byte each second. The node runs from the second `start` to the end of the second day. From the second `jump` on,
     /// its own clock and the writer's are wrong by these errors. Returns the age in hours of a base that was captured at the second `at`.
     fn age(start: i64, jump: i64, [own, writer]: [i64; 2], at: i64) -> u64 {
-        let (mut ages, clock) = (Ages::default(), |second, error| wall(second + error * i64::from(second >= jump)));
+        let (mut ages, clock) = (Ages::default(), |second, error| {
+            wall(second + error * i64::from(second >= jump))
+        });
         // The log's record of the writer's clock never goes back, and neither does a base's time.
         let recorded = |second: i64| clock(second, writer).max(wall(second.min(jump)));
         for second in (start..=2 * DAY).step_by(10) {
@@ -103,9 +126,21 @@ mod tests {
 
     #[test]
     fn a_base_has_its_true_age_whichever_clock_jumps_while_the_node_runs() {
-        for errors in [[0, 0], [YEAR, 0], [-YEAR, 0], [0, YEAR], [0, -YEAR], [YEAR, YEAR], [-YEAR, -YEAR]] {
+        for errors in [
+            [0, 0],
+            [YEAR, 0],
+            [-YEAR, 0],
+            [0, YEAR],
+            [0, -YEAR],
+            [YEAR, YEAR],
+            [-YEAR, -YEAR],
+        ] {
             for jump in [DAY, 2 * DAY - 100] {
-                assert_eq!(age(0, jump, errors, 2 * DAY - 5 * 3600), 5, "{errors:?} from {jump}");
+                assert_eq!(
+                    age(0, jump, errors, 2 * DAY - 5 * 3600),
+                    5,
+                    "{errors:?} from {jump}"
+                );
                 assert!(age(0, jump, errors, DAY / 2) >= 24, "{errors:?} from {jump}");
             }
         }

@@ -61,9 +61,17 @@ impl Trimmer {
         let (writer, tail) = {
             let admission = &self.consensus.state().admission;
             let renewed = admission.writer().map(|writer| writer.renewed_wall);
-            (admission.region().captured.max(renewed.unwrap_or_default()), admission.position().tail)
+            (
+                admission.region().captured.max(renewed.unwrap_or_default()),
+                admission.position().tail,
+            )
         };
-        lock(&self.ages).record((self.env.wall(), self.env.now()), writer, tail, self.retention.effective_age());
+        lock(&self.ages).record(
+            (self.env.wall(), self.env.now()),
+            writer,
+            tail,
+            self.retention.effective_age(),
+        );
     }
 
     /// Removes old bases and trims the log, as far as retention allows.

@@ -439,14 +439,14 @@ impl Cells {
         });
         // A new leader may not have heard of an older cell yet. And a writer whose lease has lapsed may only have been delayed.
         let may_miss_cells = now.since(reports.term.1) < FIRST_REPORTS_WITHIN || !writer.released;
-        let head_start = if (is_newer && may_miss_cells) || rivals.clone().any(|cell| reports.rank(cell) < rank)
-        {
-            writer.lease
-        } else if rivals.any(|cell| cell.offset > offset && reports.rank(cell) == rank) {
-            NEAREST_CELL_HEAD_START
-        } else {
-            return None;
-        };
+        let head_start =
+            if (is_newer && may_miss_cells) || rivals.clone().any(|cell| reports.rank(cell) < rank) {
+                writer.lease
+            } else if rivals.any(|cell| cell.offset > offset && reports.rank(cell) == rank) {
+                NEAREST_CELL_HEAD_START
+            } else {
+                return None;
+            };
         Some(since.plus(head_start).since(now)).filter(|wait| !wait.is_zero())
     }
 }

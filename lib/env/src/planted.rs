@@ -51,7 +51,9 @@ fn own_milliseconds(switch: &str) -> i64 {
     let path = planted().iter().find_map(|b| b.strip_prefix(switch));
     let text = path.and_then(|path| std::fs::read_to_string(path).ok());
     let own = format!("{} ", std::process::id());
-    let ms = text.as_deref().and_then(|text| text.lines().find_map(|line| line.strip_prefix(&own)));
+    let ms = text
+        .as_deref()
+        .and_then(|text| text.lines().find_map(|line| line.strip_prefix(&own)));
     ms.and_then(|ms| ms.parse().ok()).unwrap_or_default()
 }
 

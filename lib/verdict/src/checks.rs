@@ -1,8 +1,8 @@
 //! Runs all checks of a journal in order, and combines their problems into the verdict.
 
 use crate::{
-    Facts, Kind, Level, Problem, Verdict, cells, clocks, data, nodes, quorum, recovery, regions, repairs, shards,
-    slow_disks,
+    Facts, Kind, Level, Problem, Verdict, cells, clocks, data, nodes, quorum, recovery, regions, repairs,
+    shards, slow_disks,
 };
 use std::cmp::Reverse;
 

@@ -25,22 +25,35 @@ impl Clock<'_> {
 }
 
 fn clocks<'a>(facts: &Facts<'a>) -> Vec<Clock<'a>> {
-    let (mut clocks, leader) = (Vec::new(), nodes::confirmed_leader(facts).map(|(leader, _)| leader.identity.node));
+    let (mut clocks, leader) = (
+        Vec::new(),
+        nodes::confirmed_leader(facts).map(|(leader, _)| leader.identity.node),
+    );
     for status in facts.statuses() {
         let vitals = facts.vitals_of(status);
         let Some(wall) = vitals.and_then(|vitals| vitals.wall) else {
             continue;
         };
         let mut add = |kind, name: &'a String, address: &'a String, lead: i64| {
-            let (host, ms) = (HostPort::host_of(address), wall.ms().cast_signed().saturating_add(lead));
+            let (host, ms) = (
+                HostPort::host_of(address),
+                wall.ms().cast_signed().saturating_add(lead),
+            );
             clocks.push(Clock { kind, name, host, ms });
         };
         add("node", &status.identity.name, &status.identity.address, 0);
-        for (cell, age) in status.cells.iter().filter(|_| leader == Some(status.identity.node)) {
+        for (cell, age) in status
+            .cells
+            .iter()
+            .filter(|_| leader == Some(status.identity.node))
+        {
             let details = cell.details(vitals);
             // The leader's own clock may have jumped since the report.
-            let arrival = details.leader_wall.map(|at| at.ms().saturating_add(age.as_millis() as u64));
-            let is_current = arrival.is_some_and(|at| Duration::from_millis(at.abs_diff(wall.ms())) <= CLOCK_DIFFERENCE_MAX);
+            let arrival = details
+                .leader_wall
+                .map(|at| at.ms().saturating_add(age.as_millis() as u64));
+            let is_current = arrival
+                .is_some_and(|at| Duration::from_millis(at.abs_diff(wall.ms())) <= CLOCK_DIFFERENCE_MAX);
             if let Some(lead) = details.clock_lead_ms().filter(|_| is_current && !is_silent(*age)) {
                 add("cell", &cell.name, &cell.address, lead);
             }
@@ -53,7 +66,10 @@ fn clocks<'a>(facts: &Facts<'a>) -> Vec<Clock<'a>> {
 fn reference<'c, 'a>(clocks: &'c [Clock<'a>]) -> Option<(&'c Clock<'a>, bool)> {
     let support = |clock: &Clock<'_>| {
         let agreeing = clocks.iter().filter(|it| it.agrees_with(clock));
-        (BTreeSet::from_iter(agreeing.clone().map(|it| it.host)).len(), agreeing.count())
+        (
+            BTreeSet::from_iter(agreeing.clone().map(|it| it.host)).len(),
+            agreeing.count(),
+        )
     };
     let best = clocks.iter().rev().max_by_key(|clock| support(clock))?;
     let hosts = BTreeSet::from_iter(clocks.iter().map(|it| it.host)).len();
@@ -76,15 +92,23 @@ pub(crate) fn add_problems(facts: &Facts<'_>, problems: &mut Vec<Problem>) {
     };
     for odd in clocks.iter().filter(|it| !it.agrees_with(common)) {
         problems.retain(|problem| !problem.message.contains(BEHIND_THE_WRITER));
-        let difference = rough_duration(Duration::from_millis(odd.ms.abs_diff(common.ms).saturating_add(5000)));
+        let difference = rough_duration(Duration::from_millis(
+            odd.ms.abs_diff(common.ms).saturating_add(5000),
+        ));
         let direction = if odd.ms > common.ms { "ahead of" } else { "behind" };
         let (other, hosts) = match has_majority {
             true => ("most hosts".to_owned(), format!("its host {}", odd.host)),
-            false => (format!("{} {}", common.kind, common.name), "both hosts".to_owned()),
+            false => (
+                format!("{} {}", common.kind, common.name),
+                "both hosts".to_owned(),
+            ),
         };
         problems.push(Problem::new(
             Kind::Clock,
-            format!("The clock of {} {} is {difference} {direction} that of {other}.", odd.kind, odd.name),
+            format!(
+                "The clock of {} {} is {difference} {direction} that of {other}.",
+                odd.kind, odd.name
+            ),
             format!("Run NTP on {hosts}, for example with `timedatectl set-ntp true`."),
         ));
     }

@@ -263,7 +263,9 @@ impl Capture {
     fn reconnect(&mut self, why: &str) {
         // Replies wait from the moment at which the log says so.
         let (captured, committed) = (self.buffer.captured(), self.buffer.committed());
-        self.session.pressure.capture(captured, committed, !planted::on("h12_forward_while_down"));
+        self.session
+            .pressure
+            .capture(captured, committed, !planted::on("h12_forward_while_down"));
         tracing::info!(captured = %self.buffer.captured(), why, "lost the replication link to the server: replies wait until the proxy has reconnected");
         let target = Target {
             upstream: self.session.upstream.clone(),

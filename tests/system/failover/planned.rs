@@ -134,7 +134,9 @@ async fn a_handover_waits_for_no_subscriber_paused_client_or_client_that_reads_n
 
     // The pause ends with its master. The standby has kept its clients.
     kept.expect(":1\r\n", SOON).await;
-    subscriber.exchange(&[b"PING"], "*2\r\n$4\r\npong\r\n$0\r\n\r\n", SOON).await;
+    subscriber
+        .exchange(&[b"PING"], "*2\r\n$4\r\npong\r\n$0\r\n\r\n", SOON)
+        .await;
     for mut client in closed {
         client
             .assert_closed_without_data(SOON, "a subscriber or a paused client")

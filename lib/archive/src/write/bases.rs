@@ -241,17 +241,34 @@ impl BaseArchiver {
         let Some(keep) = self.job.config.keep else {
             return Ok(Offset::ZERO);
         };
-        let (now, wall, bases) = (self.job.env.now(), self.job.env.wall(), self.archived.bases.values());
-        let since = |base: &Base| (base.at(), self.known_since.get(&base.at()).copied().unwrap_or(now));
+        let (now, wall, bases) = (
+            self.job.env.now(),
+            self.job.env.wall(),
+            self.archived.bases.values(),
+        );
+        let since = |base: &Base| {
+            (
+                base.at(),
+                self.known_since.get(&base.at()).copied().unwrap_or(now),
+            )
+        };
         self.known_since = bases.clone().map(since).collect();
-        let watched = self.known_since.iter().rfind(|(_, since)| now.since(**since) >= keep);
+        let watched = self
+            .known_since
+            .iter()
+            .rfind(|(_, since)| now.since(**since) >= keep);
         let watched = watched.map_or(Offset::ZERO, |(at, _)| *at).max(self.removed_to);
         // The wall clocks only decide whether a listing is worth its cost. A time in the future shows that one of them is wrong.
-        let may_be_old = |base: &Base| base.at() > watched && (base.captured > wall || wall.since(base.captured) >= keep);
+        let may_be_old =
+            |base: &Base| base.at() > watched && (base.captured > wall || wall.since(base.captured) >= keep);
         if !bases.clone().any(may_be_old) {
             return Ok(watched);
         }
-        let stored = stored_long_ago(&self.job.archive.span_times().await?, keep, self.job.config.age_max);
+        let stored = stored_long_ago(
+            &self.job.archive.span_times().await?,
+            keep,
+            self.job.config.age_max,
+        );
         let proven = self.known_since.range(..=stored).next_back();
         Ok(proven.map_or(watched, |(at, _)| watched.max(*at)))
     }

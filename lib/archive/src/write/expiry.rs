@@ -12,12 +12,18 @@ const PING_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the offset before which all bytes were stored at least `keep` ago. `objects` has the name of each object of the stream and the
 /// store's time for it, in the stream's order.
-pub(super) fn stored_long_ago(objects: &[(Offset, WallTime)], keep: Duration, upload_every: Duration) -> Offset {
+pub(super) fn stored_long_ago(
+    objects: &[(Offset, WallTime)],
+    keep: Duration,
+    upload_every: Duration,
+) -> Offset {
     let step_max = upload_every.saturating_mul(2).saturating_add(PING_PAUSE_MAX);
     // One of the counted steps may be a small jump.
     let (needed, mut passed) = (keep.saturating_add(step_max), Duration::ZERO);
     let old = objects.windows(2).rfind(|pair| {
-        passed += Some(pair[1].1.since(pair[0].1)).filter(|step| *step <= step_max).unwrap_or_default();
+        passed += Some(pair[1].1.since(pair[0].1))
+            .filter(|step| *step <= step_max)
+            .unwrap_or_default();
         passed >= needed
     });
     old.map_or(Offset::ZERO, |pair| pair[1].0)
@@ -29,7 +35,9 @@ mod tests {
 
     /// An object of one byte is stored in each of 1,000 minutes, and 600 minutes must be kept.
     fn proven(error_in_minutes: impl Fn(u64) -> i64) -> u64 {
-        let time = |minute: u64| WallTime::from_ms((minute + 10_000_000).wrapping_add_signed(error_in_minutes(minute)) * 60_000);
+        let time = |minute: u64| {
+            WallTime::from_ms((minute + 10_000_000).wrapping_add_signed(error_in_minutes(minute)) * 60_000)
+        };
         let objects = Vec::from_iter((0..1000).map(|minute| (Offset::new(minute), time(minute))));
         stored_long_ago(&objects, Duration::from_secs(600 * 60), Duration::from_secs(60)).get()
     }
@@ -40,7 +48,10 @@ mod tests {
         for error in [-576_000, -2, 1, 2, 576_000] {
             for during in [0..500, 500..1000, 700..703, 999..1000] {
                 let proven = proven(|minute| error * i64::from(during.contains(&minute)));
-                assert!((390..=400).contains(&proven), "{proven}, with {error} during {during:?}");
+                assert!(
+                    (390..=400).contains(&proven),
+                    "{proven}, with {error} during {during:?}"
+                );
             }
         }
     }

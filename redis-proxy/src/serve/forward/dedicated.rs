@@ -192,7 +192,12 @@ async fn serve_proven(
     arrival.permit.visit().lacks_subscriptions = false;
     if subscriber.is_some() {
         // A later subscriber would miss the keyspace event of a read.
-        Box::pin(unless_abandoned(common, &mut arrival, session.wait_for_subscribers())).await?;
+        Box::pin(unless_abandoned(
+            common,
+            &mut arrival,
+            session.wait_for_subscribers(),
+        ))
+        .await?;
     }
     loop {
         let requests = Requests::new(

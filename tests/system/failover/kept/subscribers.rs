@@ -126,7 +126,9 @@ async fn subscribers_get_the_events_of_each_others_reads() {
     let mut clients = Vec::new();
     for proxy in PROXIES.repeat(2) {
         let mut client = client_of(&cluster, proxy).await;
-        client.replies_to("HELLO 3|SUBSCRIBE __keyevent@0__:keymiss", SOON).await;
+        client
+            .replies_to("HELLO 3|SUBSCRIBE __keyevent@0__:keymiss", SOON)
+            .await;
         clients.push(client);
     }
     let is_over = AtomicBool::new(false);

@@ -140,14 +140,11 @@ impl Handover<'_> {
 
     /// Returns the cells whose clocks are far ahead of the master's, each with that difference. It leaves out a cell with which most hosts agree.
     async fn cells_ahead<'v>(&self, view: &'v LeaderView) -> Vec<(&'v Cell, Duration)> {
-        let lead = |cell: &Cell| view.clock_lead_ms(cell);
-        let master = view.report_of(self.before.holder).and_then(lead).unwrap_or(0);
-        let ahead = |cell| {
-            Some((
-                cell,
-                Duration::from_millis(lead(cell)?.saturating_sub(master).try_into().ok()?),
-            ))
-        };
+        let master = view
+            .report_of(self.before.holder)
+            .and_then(|cell| view.wall_of(cell));
+        let master = master.unwrap_or(view.writer.renewed_wall);
+        let ahead = |cell| Some((cell, view.wall_of(cell)?.since(master)));
         let mut cells = Vec::from_iter(view.cells.iter().filter_map(ahead));
         cells.retain(|(_, ahead)| *ahead > CLOCK_DIFFERENCE_MAX && !self.accepts_clock_ahead);
         if !cells.is_empty() {

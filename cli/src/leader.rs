@@ -6,7 +6,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use redoubt_client::{Cell, Client, Writer, leader_among};
 use redoubt_env::Env;
 use redoubt_types::warning::Topic;
-use redoubt_types::{BootTime, HolderId, Vitals};
+use redoubt_types::{BootTime, HolderId, Vitals, WallTime};
 use redoubt_verdict::is_silent;
 use std::time::Duration;
 
@@ -37,9 +37,9 @@ impl LeaderView {
         self.vitals.as_ref().is_some_and(|it| !it.is_new_leader) && self.report_of(Some(holder)).is_none()
     }
 
-    /// Returns how many milliseconds the wall clock of `cell` is ahead of the leader's.
-    pub(crate) fn clock_lead_ms(&self, cell: &Cell) -> Option<i64> {
-        cell.details(self.vitals.as_ref()).clock_lead_ms()
+    /// Returns the wall clock of `cell` at its last report, which is at most a few seconds old.
+    pub(crate) fn wall_of(&self, cell: &Cell) -> Option<WallTime> {
+        cell.details(self.vitals.as_ref()).wall
     }
 
     pub(crate) fn has_lease(&self) -> bool {

@@ -11185,9 +11185,6 @@ pub struct CellDetails {
     /// The cell's wall clock when it sent the report.
     #[prost(uint64, optional, tag = "12")]
     pub wall_ms: ::core::option::Option<u64>,
-    /// The leader's wall clock when the report arrived. The leader sets it.
-    #[prost(uint64, optional, tag = "13")]
-    pub leader_wall_ms: ::core::option::Option<u64>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -83,7 +83,6 @@ pub fn details_to(details: &CellDetails) -> v1::CellDetails {
         unsettled_settings: details.unsettled_settings.clone(),
         inspection_age_ms: details.inspection_age.map(|age| age.as_millis() as u64),
         wall_ms: details.wall.map(WallTime::ms),
-        leader_wall_ms: details.leader_wall.map(WallTime::ms),
     }
 }
 
@@ -103,7 +102,6 @@ pub fn details_from(m: v1::CellDetails) -> CellDetails {
     details.unsettled_settings = m.unsettled_settings;
     details.inspection_age = m.inspection_age_ms.map(Duration::from_millis);
     details.wall = m.wall_ms.map(WallTime::from_ms);
-    details.leader_wall = m.leader_wall_ms.map(WallTime::from_ms);
     details
 }
 

@@ -114,19 +114,18 @@ impl CellReports {
         is_older(&self.last_server, &cell.server) && !planted::on("h17_newer_server_takes_over_at_once")
     }
 
-    /// Whether the clock of `cell` is far ahead of the middle one among the cells' clocks. The leader's clock counts only beside fewer than
-    /// three cells, because it may share a host with one of them.
-    fn is_ahead(&self, cell: &v1::Cell) -> bool {
-        let mut leads = Vec::from_iter(self.details.values().filter_map(CellDetails::clock_lead_ms));
-        leads.extend((leads.len() < 3).then_some(0));
-        leads.sort_unstable();
-        let limit = leads[(leads.len() - 1) / 2].saturating_add(CLOCK_DIFFERENCE_MAX.as_millis() as i64);
-        self.details_of(cell).and_then(CellDetails::clock_lead_ms) > Some(limit)
+    /// Whether the clock of `cell` is far ahead of the middle one among the cells' clocks.
+    fn is_ahead(&self, cell: &v1::Cell, now: BootTime) -> bool {
+        let wall = |(cell, at): &(v1::Cell, BootTime)| self.details_of(cell)?.wall_after(now.since(*at));
+        let mut walls = Vec::from_iter(self.cells.values().filter_map(wall));
+        walls.sort_unstable();
+        let own = self.cells.get(&cell.holder).and_then(wall);
+        own.is_some_and(|own| own.since(walls[(walls.len() - 1) / 2]) > CLOCK_DIFFERENCE_MAX)
     }
 
     /// Returns the rank of a cell in a takeover. The lowest rank comes first.
-    fn rank(&self, cell: &v1::Cell) -> (bool, bool) {
-        (self.is_ahead(cell), self.is_newer(cell))
+    fn rank(&self, cell: &v1::Cell, now: BootTime) -> (bool, bool) {
+        (self.is_ahead(cell, now), self.is_newer(cell))
     }
 
     fn is_read_replica(&self, cell: &v1::Cell) -> bool {
@@ -352,7 +351,8 @@ impl Cells {
         let candidates = others
             .iter()
             .filter(|(cell, at)| why_unfit(cell, from).is_empty() && now.since(*at) < REPORT_FRESH_FOR);
-        let Some((chosen, _)) = candidates.max_by_key(|(cell, _)| (Reverse(reports.rank(cell)), cell.offset))
+        let Some((chosen, _)) =
+            candidates.max_by_key(|(cell, _)| (Reverse(reports.rank(cell, now)), cell.offset))
         else {
             let reasons = others
                 .iter()
@@ -426,7 +426,7 @@ impl Cells {
         // If this leader has no report from the claimant, there is no offset to compare, so the claimant does not wait. Such a claimant
         // may not be a cell at all (the operator is one example), and then has no server that could lag.
         let (own, _) = reports.cells.get(&claimant.get())?;
-        let (offset, is_newer, rank) = (own.offset, reports.is_newer(own), reports.rank(own));
+        let (offset, is_newer, rank) = (own.offset, reports.is_newer(own), reports.rank(own, now));
         let known = reports.free.filter(|(known, _)| *known == epoch);
         let (_, since) = *reports.free.insert(known.unwrap_or((epoch, now)));
         let mut rivals = reports.cells.values().filter_map(|(cell, at)| {
@@ -440,9 +440,9 @@ impl Cells {
         // A new leader may not have heard of an older cell yet. And a writer whose lease has lapsed may only have been delayed.
         let may_miss_cells = now.since(reports.term.1) < FIRST_REPORTS_WITHIN || !writer.released;
         let head_start =
-            if (is_newer && may_miss_cells) || rivals.clone().any(|cell| reports.rank(cell) < rank) {
+            if (is_newer && may_miss_cells) || rivals.clone().any(|cell| reports.rank(cell, now) < rank) {
                 writer.lease
-            } else if rivals.any(|cell| cell.offset > offset && reports.rank(cell) == rank) {
+            } else if rivals.any(|cell| cell.offset > offset && reports.rank(cell, now) == rank) {
                 NEAREST_CELL_HEAD_START
             } else {
                 return None;

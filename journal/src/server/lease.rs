@@ -175,7 +175,6 @@ impl OpenCopy {
             .details
             .map_or_else(|| CellDetails::of_older_cell(&cell.unfit), reports::details_from);
         fill_for_older_peer(&mut details.warnings, &cell.warnings);
-        details.leader_wall = Some(self.copy.env().wall());
         // Only the master has the result of a command that fails on replicas (H36).
         let gives_way = details.gives_way
             && !self

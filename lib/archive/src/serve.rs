@@ -4,6 +4,7 @@
 //! this process. No socket is opened, so no other process on the machine can read the data.
 
 mod fetch;
+mod listed;
 mod open;
 mod pipe;
 mod service;

@@ -119,15 +119,15 @@ pub struct CellDetails {
     pub inspection_age: Option<Duration>,
     /// The cell's wall clock when it sent the report.
     pub wall: Option<WallTime>,
-    /// The leader's wall clock when the report arrived.
-    pub leader_wall: Option<WallTime>,
 }
 
 impl CellDetails {
-    /// Returns how many milliseconds the cell's wall clock is ahead of the leader's.
+    /// Returns the cell's wall clock now, if the report has the age `age`.
     #[must_use]
-    pub fn clock_lead_ms(&self) -> Option<i64> {
-        Some(self.wall?.ms().wrapping_sub(self.leader_wall?.ms()).cast_signed())
+    pub fn wall_after(&self, age: Duration) -> Option<WallTime> {
+        Some(WallTime::from_ms(
+            self.wall?.ms().saturating_add(age.as_millis() as u64),
+        ))
     }
 
     /// Returns the cell's first warning about `topic`.

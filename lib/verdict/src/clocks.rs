@@ -1,9 +1,9 @@
 //! Names each wall clock that differs from that of most hosts.
 
 use crate::{Facts, Kind, Problem, is_silent, nodes};
-use redoubt_types::HostPort;
 use redoubt_types::limits::CLOCK_DIFFERENCE_MAX;
 use redoubt_types::warning::rough_duration;
+use redoubt_types::{HostPort, WallTime};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ struct Clock<'a> {
     kind: &'static str,
     name: &'a str,
     host: &'a str,
-    ms: i64,
+    ms: u64,
 }
 
 impl Clock<'_> {
@@ -25,38 +25,28 @@ impl Clock<'_> {
 }
 
 fn clocks<'a>(facts: &Facts<'a>) -> Vec<Clock<'a>> {
+    let clock = |kind, name: &'a String, address: &'a String, wall: WallTime| {
+        let (host, ms) = (HostPort::host_of(address), wall.ms());
+        Clock { kind, name, host, ms }
+    };
     let (mut clocks, leader) = (
         Vec::new(),
         nodes::confirmed_leader(facts).map(|(leader, _)| leader.identity.node),
     );
     for status in facts.statuses() {
-        let vitals = facts.vitals_of(status);
-        let Some(wall) = vitals.and_then(|vitals| vitals.wall) else {
-            continue;
-        };
-        let mut add = |kind, name: &'a String, address: &'a String, lead: i64| {
-            let (host, ms) = (
-                HostPort::host_of(address),
-                wall.ms().cast_signed().saturating_add(lead),
-            );
-            clocks.push(Clock { kind, name, host, ms });
-        };
-        add("node", &status.identity.name, &status.identity.address, 0);
+        let (node, vitals) = (&status.identity, facts.vitals_of(status));
+        clocks.extend(
+            vitals
+                .and_then(|it| it.wall)
+                .map(|wall| clock("node", &node.name, &node.address, wall)),
+        );
         for (cell, age) in status
             .cells
             .iter()
-            .filter(|_| leader == Some(status.identity.node))
+            .filter(|(_, age)| leader == Some(node.node) && !is_silent(*age))
         {
-            let details = cell.details(vitals);
-            // The leader's own clock may have jumped since the report.
-            let arrival = details
-                .leader_wall
-                .map(|at| at.ms().saturating_add(age.as_millis() as u64));
-            let is_current = arrival
-                .is_some_and(|at| Duration::from_millis(at.abs_diff(wall.ms())) <= CLOCK_DIFFERENCE_MAX);
-            if let Some(lead) = details.clock_lead_ms().filter(|_| is_current && !is_silent(*age)) {
-                add("cell", &cell.name, &cell.address, lead);
-            }
+            let wall = cell.details(vitals).wall_after(*age);
+            clocks.extend(wall.map(|wall| clock("cell", &cell.name, &cell.address, wall)));
         }
     }
     clocks
@@ -92,6 +82,7 @@ pub(crate) fn add_problems(facts: &Facts<'_>, problems: &mut Vec<Problem>) {
     };
     for odd in clocks.iter().filter(|it| !it.agrees_with(common)) {
         problems.retain(|problem| !problem.message.contains(BEHIND_THE_WRITER));
+        // Without the added seconds, a late report would turn two hours into one.
         let difference = rough_duration(Duration::from_millis(
             odd.ms.abs_diff(common.ms).saturating_add(5000),
         ));

@@ -4,8 +4,8 @@
 //! Usually these writes were never acknowledged, but an administrator may still want them. If most of the journal's nodes were lost
 //! (docs/run/recovery.md), the dataset may even hold the last copy of acknowledged writes. So the dataset is saved whenever there is doubt.
 //!
-//! The dataset is not saved if the journal lacks only commands that every master writes by itself, such as PING. That is the case after
-//! each handover. It is always saved while a replay reports a write that the stream does not reproduce (H36).
+//! The dataset is not saved if the journal lacks only commands that every master writes by itself, such as PING and the deletions
+//! of expired keys. That is the case after each handover and each clean stop. It is always saved while a replay reports a write that the stream does not reproduce (H36).
 //!
 //! Other threads make the file calls. While they hang, the server stays a master, so the cell is unfit and renews no lease.
 
@@ -24,9 +24,11 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The maximum number of extra bytes that are inspected. Extra bytes are stream bytes that the journal lacks. A master rarely writes more
-/// than this by itself. So if there are more extra bytes, the dataset is saved without inspection.
-const INSPECTED_BYTES_MAX: u64 = 64 * 1024;
+/// The maximum number of extra bytes that are inspected. Extra bytes are stream bytes that the journal lacks. This is enough for about
+/// 300,000 expired keys. If there are more extra bytes, the dataset is saved without inspection.
+const INSPECTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The commands with which a master expires keys and fields.
+const DELETIONS: [&str; 5] = ["del", "unlink", "hdel", "multi", "exec"];
 /// How long the server may take to send the inspected bytes.
 const READ_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -72,7 +74,7 @@ pub(super) async fn save_if_diverged(
     if !is_unique
         && (extra_bytes == 0
             || (extra_bytes <= INSPECTED_BYTES_MAX
-                && wrote_only_housekeeping(context, state, extra_bytes).await))
+                && wrote_only_housekeeping(context, state, extra_bytes, !may_be_acknowledged).await))
     {
         return Ok(None);
     }
@@ -116,7 +118,13 @@ async fn save(context: &CellContext, run_id: RunId, path: &Path) -> Result<(), B
 }
 
 /// Whether the last `extra_bytes` bytes of the stream have only commands that a master writes by itself. `false` if they can't be read.
-async fn wrote_only_housekeeping(context: &CellContext, state: &ServerState, extra_bytes: u64) -> bool {
+/// Deletions leave no data to save, so they count as such commands if `ignores_deletions` is set.
+async fn wrote_only_housekeeping(
+    context: &CellContext,
+    state: &ServerState,
+    extra_bytes: u64,
+    ignores_deletions: bool,
+) -> bool {
     let target = Target {
         upstream: context.upstream.clone(),
         run_id: state.server.run_id,
@@ -128,7 +136,7 @@ async fn wrote_only_housekeeping(context: &CellContext, state: &ServerState, ext
         let (mut link, _) = Link::attach(&context.env, &target).await.ok()?;
         let mut bytes = BytesMut::with_capacity(extra_bytes as usize);
         while (bytes.len() as u64) < extra_bytes {
-            bytes.reserve(extra_bytes as usize);
+            bytes.reserve(extra_bytes as usize - bytes.len());
             if link.read(&mut bytes).await.ok()? == 0 {
                 return None;
             }
@@ -138,7 +146,16 @@ async fn wrote_only_housekeeping(context: &CellContext, state: &ServerState, ext
     let Ok(Some(bytes)) = context.env.timeout(READ_DEADLINE, read).await else {
         return false;
     };
-    let mut parsed = commands(&bytes);
-    let is_housekeeping = parsed.all(|c| c.is_ok_and(|c| Facts::of_name(c.name()).has(Fact::Housekeeping)));
+    // The master may have written more meanwhile, and the last read may end inside such a command.
+    let mut parsed = commands(&bytes[..extra_bytes as usize]);
+    let is_deletion = |name: &[u8]| {
+        DELETIONS
+            .iter()
+            .any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
+    };
+    let is_own = |name: &[u8]| {
+        Facts::of_name(name).has(Fact::Housekeeping) || (ignores_deletions && is_deletion(name))
+    };
+    let is_housekeeping = parsed.all(|c| c.is_ok_and(|c| is_own(c.name())));
     is_housekeeping && parsed.rest().is_empty()
 }

@@ -1,5 +1,6 @@
 //! Tests that a former master becomes a replica again. Before that, the proxy must save the master's writes that never reached the journal.
 
+use super::planned::cells::{two_cells, wait_for_roles};
 use redoubt_tests::{
     DevCluster, Options, RawClient, Server, connect, eventually, query, stock_server, wait_equal, words_of,
 };
@@ -142,4 +143,21 @@ async fn a_master_that_hangs_is_replaced_and_returns_as_a_replica() {
     cluster.signal(&hung, Signal::CONT);
     let master = cluster.port(&other.replace("proxy", "master"));
     wait_equal(&mut connect(master).await, &mut cluster.connect(&hung).await).await;
+}
+
+#[tokio::test]
+async fn a_clean_stop_saves_nothing_although_keys_expire() {
+    let mut cluster = DevCluster::start(two_cells()).await;
+    let [serving, standby] = wait_for_roles(&cluster).await;
+    let fill = "for i = 1, 5000 do redis.call('SET', 'session:' .. i, '', 'PX', i) end";
+    query::<()>(&mut cluster.connect(serving.proxy).await, ("EVAL", fill, 0)).await;
+    cluster.dev("stop", serving.proxy).await;
+    run(cluster.port(standby.proxy), "SET later 1").await;
+    // The server expires keys ten times a second.
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    cluster.dev("start", serving.proxy).await;
+    wait_for_roles(&cluster).await;
+    let log = cluster.log(serving.proxy);
+    assert!(!log.contains(KEPT), "{log}");
+    cluster.down().await;
 }

@@ -139,32 +139,28 @@ fn catches_a_newer_server_that_takes_over_at_once() {
 
 #[test]
 fn a_cell_whose_clock_is_far_ahead_comes_last() {
-    // The leader may share the wrong clock.
-    for leader in [0, 7_200_000] {
-        let (cells, lease) = (Cells::default(), Duration::from_secs(3));
-        for (holder, offset, wall) in [(1, 90, 0), (2, 50, 0), (3, 90, 7_200_000)] {
-            let mut details = CellDetails::default();
-            (details.wall, details.leader_wall) =
-                (Some(WallTime::from_ms(wall)), Some(WallTime::from_ms(leader)));
-            cells.put(cell(holder, offset, ""), at(0));
-            cells.put_details(id(holder), details);
-        }
-        let writer = WriterState {
-            lease,
-            ..writer(Epoch::FIRST)
-        };
-        assert_eq!(
-            [2, 3].map(|claimant| cells.must_wait_for(id(claimant), &writer, at(0))),
-            [None, Some(lease)]
-        );
-        assert_eq!(
-            cells
-                .plan((Epoch::FIRST, id(1), Offset::new(90)), None, at(0))
-                .unwrap()
-                .holder,
-            2
-        );
+    let (cells, lease) = (Cells::default(), Duration::from_secs(3));
+    for (holder, offset, wall) in [(1, 90, 0), (2, 50, 0), (3, 90, 7_200_000)] {
+        let mut details = CellDetails::default();
+        details.wall = Some(WallTime::from_ms(wall));
+        cells.put(cell(holder, offset, ""), at(0));
+        cells.put_details(id(holder), details);
     }
+    let writer = WriterState {
+        lease,
+        ..writer(Epoch::FIRST)
+    };
+    assert_eq!(
+        [2, 3].map(|claimant| cells.must_wait_for(id(claimant), &writer, at(0))),
+        [None, Some(lease)]
+    );
+    assert_eq!(
+        cells
+            .plan((Epoch::FIRST, id(1), Offset::new(90)), None, at(0))
+            .unwrap()
+            .holder,
+        2
+    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Implements `redoubt.v1.Journal` and `redoubt.v1.Settings` for an archive. It answers reads and refuses all changes.
 
+use super::listed::listed;
 use super::tail::{TailStream, tail};
 use super::view::ArchiveView;
 use crate::store::ArchiveError;
@@ -198,7 +199,9 @@ impl Journal for ArchiveService {
         let refused = self.check_target(&r.cluster_id, &r.journal).err();
         let contents = self.view.contents();
         Ok(Response::new(v1::ListBasesResponse {
-            bases: contents.bases.iter().map(redoubt_proto::base).collect(),
+            bases: listed(&contents.bases, &contents.last.gaps)
+                .map(redoubt_proto::base)
+                .collect(),
             beginning: contents.beginning.at.get(),
             refused,
         }))

@@ -249,7 +249,7 @@ fn log_holds(trio: &Trio, i: usize, value: &[u8]) -> bool {
 }
 
 /// The follower gets the write and the later `PING` together. All nodes restart between the second write and its `PING`. No entry follows
-/// the third write.
+/// the third write, and only a renewal of the lease confirms its age.
 #[tokio::test]
 async fn an_expired_write_leaves_the_log_despite_downtime_restarts_and_silence() {
     const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
@@ -281,6 +281,21 @@ async fn an_expired_write_leaves_the_log_despite_downtime_restarts_and_silence()
         }
         if round < 2 {
             append_at_leader(&trio, &mut leader, entry(&mut stream, PING, round + 2)).await;
+        }
+        if round == 2 {
+            let renewal = v1::RenewWriterRequest {
+                journal: "default".into(),
+                epoch: grant.epoch,
+                holder: 7,
+                sent_wall_ms: (round + 2) * DAY_MS,
+                ..Default::default()
+            };
+            let address = format!("http://{}", trio.nodes[leader].address);
+            let mut node = v1::journal_client::JournalClient::connect(address).await.unwrap();
+            assert_eq!(
+                node.renew_writer(renewal).await.unwrap().into_inner().refused,
+                None
+            );
         }
         if round == 0 {
             trio.start_again(follower).await;

@@ -18,7 +18,7 @@ pub(super) fn listed<'a>(bases: &'a [Base], gaps: &'a [Gap]) -> impl Iterator<It
             .iter()
             .any(|gap| previous.at() < gap.to && gap.to <= base.at());
         *index >= older
-            || index % older.div_ceil(NEWEST) == 0
+            || index.is_multiple_of(older.div_ceil(NEWEST))
             || follows_gap
             || base.repair() != previous.repair()
     };

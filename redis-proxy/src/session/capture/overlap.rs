@@ -9,10 +9,13 @@ use bytes::{Bytes, BytesMut};
 use redoubt_client::{Client, TailError, TailEvent};
 use redoubt_env::Env;
 use redoubt_types::Offset;
+use redoubt_types::limits::RPC_DEADLINE;
 use std::time::Duration;
 
 /// The time limit for reading the overlap from both the server and the journal.
 const OVERLAP_DEADLINE: Duration = Duration::from_secs(10);
+/// A read that takes this long may be looking for bytes that the leader has just trimmed.
+const TRIM_CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// Why the overlap check failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,7 +63,7 @@ pub async fn compare(
                 return Err(not_read("the server closed the replication link"));
             }
         }
-        let journal = journal_bytes(client, from, to).await?;
+        let journal = untrimmed_bytes(env, client, from, to).await?;
         let beyond = server.split_off(wanted);
         // Skip the bytes that the journal has trimmed.
         let trimmed = wanted - journal.len();
@@ -77,6 +80,31 @@ pub async fn compare(
         }
     };
     env.timeout(OVERLAP_DEADLINE, comparing).await.map_err(not_read)?
+}
+
+/// Works like [`journal_bytes`], but waits for no other node once the leader has trimmed the first bytes. Clients wait meanwhile.
+async fn untrimmed_bytes(
+    env: &Env,
+    client: &Client,
+    mut from: Offset,
+    to: Offset,
+) -> Result<Bytes, OverlapError> {
+    loop {
+        let trimmed = async {
+            loop {
+                env.sleep(TRIM_CHECK_EVERY).await;
+                match client.describe(RPC_DEADLINE).await {
+                    Ok(journal) if journal.beginning > from => return journal.beginning.min(to),
+                    _ => {}
+                }
+            }
+        };
+        from = tokio::select! {
+            biased;
+            bytes = journal_bytes(client, from, to) => return bytes,
+            beginning = trimmed => beginning,
+        };
+    }
 }
 
 /// Returns the journal's bytes from `from` to `to`, without any that were trimmed.

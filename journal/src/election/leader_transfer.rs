@@ -66,8 +66,14 @@ impl LeaderTransfer {
 
     /// Returns the sync time of the follower `to`, if it could commit as the leader, and is not known to be cut off from the writer.
     pub(crate) async fn sync_time_if_fit(&self, to: u64) -> Option<Duration> {
-        let answer = self.consensus.ask_can_lead(to, false).await?;
-        (answer.refused.is_none() && !answer.awaits_writer)
+        let (working, voters) = (
+            self.consensus.working_voters(),
+            self.consensus.raft().ok()?.voter_ids().count(),
+        );
+        // A voter whose disk hangs still echoes packets, so the follower's quorum must do without it.
+        let answer = self.consensus.ask_can_lead(to, working.len() < voters).await?;
+        let reached = working.iter().filter(|(id, _)| !answer.unreached.contains(id));
+        (answer.refused.is_none() && !answer.awaits_writer && 2 * reached.count() > voters)
             .then(|| Duration::from_micros(answer.sync_microseconds))
     }
 

@@ -71,6 +71,8 @@ struct CellReports {
     /// The cells' details, with their warnings.
     details: BTreeMap<HolderId, CellDetails>,
     known_settings: regions::KnownSettings,
+    /// This node's wall clock at the last report.
+    own_wall: WallTime,
     writer_clock: WriterClock,
     /// For each cell that was silent, when a report arrived again.
     returning: BTreeMap<u64, BootTime>,
@@ -114,13 +116,14 @@ impl CellReports {
         is_older(&self.last_server, &cell.server) && !planted::on("h17_newer_server_takes_over_at_once")
     }
 
-    /// Whether the clock of `cell` is far ahead of the middle one among the cells' clocks.
+    /// Whether the clock of `cell` is far ahead of the middle one among the cells' clocks. The leader's clock breaks a tie.
     fn is_ahead(&self, cell: &v1::Cell, now: BootTime) -> bool {
         let wall = |(cell, at): &(v1::Cell, BootTime)| self.details_of(cell)?.wall_after(now.since(*at));
         let mut walls = Vec::from_iter(self.cells.values().filter_map(wall));
+        walls.extend(walls.len().is_multiple_of(2).then_some(self.own_wall));
         walls.sort_unstable();
         let own = self.cells.get(&cell.holder).and_then(wall);
-        own.is_some_and(|own| own.since(walls[(walls.len() - 1) / 2]) > CLOCK_DIFFERENCE_MAX)
+        own.is_some_and(|own| own.since(walls[walls.len() / 2]) > CLOCK_DIFFERENCE_MAX)
     }
 
     /// Returns the rank of a cell in a takeover. The lowest rank comes first.
@@ -234,6 +237,10 @@ impl Cells {
             *known = (epoch, count);
         }
         known.1 * u32::from(known.0 == epoch)
+    }
+
+    pub(crate) fn record_own_clock(&self, wall: WallTime) {
+        lock(&self.0).own_wall = wall;
     }
 
     /// Records the description of the last master's server.

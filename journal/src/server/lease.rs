@@ -190,6 +190,7 @@ impl OpenCopy {
                 .appeals
                 .record_arrival(Appellant::Standby);
         }
+        self.cells.record_own_clock(self.copy.env().wall());
         self.cells.put(cell, now);
         self.cells.put_details(holder, details);
         let state = self.copy.state();

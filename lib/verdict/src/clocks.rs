@@ -81,7 +81,7 @@ pub(crate) fn add_problems(facts: &Facts<'_>, problems: &mut Vec<Problem>) {
         return;
     };
     for odd in clocks.iter().filter(|it| !it.agrees_with(common)) {
-        problems.retain(|problem| !problem.message.contains(BEHIND_THE_WRITER));
+        problems.retain(|problem| odd.kind != "cell" || !problem.message.contains(BEHIND_THE_WRITER));
         // Without the added seconds, a late report would turn two hours into one.
         let difference = rough_duration(Duration::from_millis(
             odd.ms.abs_diff(common.ms).saturating_add(5000),

@@ -71,10 +71,12 @@ pub(super) async fn save_if_diverged(
         why,
         may_be_acknowledged,
     };
+    // The stream of an unrelated master does not show the data that it has loaded.
+    let ignores_deletions = !may_be_acknowledged && extra_bytes < offset.get();
     if !is_unique
         && (extra_bytes == 0
             || (extra_bytes <= INSPECTED_BYTES_MAX
-                && wrote_only_housekeeping(context, state, extra_bytes, !may_be_acknowledged).await))
+                && wrote_only_housekeeping(context, state, extra_bytes, ignores_deletions).await))
     {
         return Ok(None);
     }

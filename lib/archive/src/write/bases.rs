@@ -226,7 +226,7 @@ impl BaseArchiver {
 
     async fn remove_expired(&mut self) {
         let removed = match self.expired_before().await {
-            Ok(from) if from <= self.removed_to => return,
+            Ok(from) if from <= self.removed_to => Ok(()),
             Ok(from) => self.remove_before(from).await,
             Err(error) => Err(error),
         };

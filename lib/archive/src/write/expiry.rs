@@ -19,11 +19,11 @@ pub(super) fn stored_long_ago(
 ) -> Offset {
     let step_max = upload_every.saturating_mul(2).saturating_add(PING_PAUSE_MAX);
     // One of the counted steps may be a small jump.
-    let (needed, mut passed) = (keep.saturating_add(step_max), Duration::ZERO);
+    let (needed, mut passed) = (keep.saturating_add(step_max).as_millis() as i128, 0);
     let old = objects.windows(2).rfind(|pair| {
-        passed += Some(pair[1].1.since(pair[0].1))
-            .filter(|step| *step <= step_max)
-            .unwrap_or_default();
+        // The objects of a copied archive are out of order, so a step back counts too.
+        let step = i128::from(pair[1].1.ms()) - i128::from(pair[0].1.ms());
+        passed += step * i128::from(step.unsigned_abs() <= step_max.as_millis());
         passed >= needed
     });
     old.map_or(Offset::ZERO, |pair| pair[1].0)
@@ -45,6 +45,11 @@ mod tests {
     #[test]
     fn no_jump_of_the_stores_clock_proves_a_young_byte_old() {
         assert_eq!(proven(|_| 0), 397);
+        assert_eq!(
+            proven(|minute| 2 * (minute as i64 % 2) - minute as i64),
+            0,
+            "a copy"
+        );
         for error in [-576_000, -2, 1, 2, 576_000] {
             for during in [0..500, 500..1000, 700..703, 999..1000] {
                 let proven = proven(|minute| error * i64::from(during.contains(&minute)));

@@ -282,6 +282,10 @@ async fn h25_a_master_amid_a_failover_gives_no_barrier_offset() {
         )
     })
     .await;
+    // A barrier that the server has answered as a master would rightly release the reply. So the proxy must first have discarded it.
+    client
+        .assert_silent(Duration::from_millis(500), "a reply without a fence")
+        .await;
     barrier.release();
     client
         .assert_closed_without_data(SOON, "a reply without a master's fence")

@@ -2,7 +2,7 @@
 //! handover and of a server's crash, and `regions::planned` has the row of a switch.
 
 use super::{PROXIES, SOON, call, client_of, hand_over, keeping_cells, wait_for_blocked, wait_for_roles};
-use redoubt_tests::{DevCluster, RawClient};
+use redoubt_tests::{DevCluster, RawClient, ensure, eventually};
 use rustix::process::Signal;
 use std::time::Duration;
 
@@ -74,11 +74,14 @@ async fn the_serving_proxy_crashes() {
 async fn the_serving_server_crashes() {
     let mut cluster = DevCluster::start(keeping_cells()).await;
     let [serving, _] = wait_for_roles(&cluster).await;
-    let mut clients = Clients::of(&cluster).await;
+    let (clients, epoch) = (Clients::of(&cluster).await, cluster.epoch().await);
     cluster.kill(serving.server);
-    for (proxy, _, subscriber) in &mut clients.0 {
-        subscriber.assert_closed_without_data(SOON, proxy).await;
-    }
+    // An earlier write could still reach a proxy that has not noticed the crash.
+    eventually("the next master", SOON, || async {
+        ensure(cluster.epoch().await > epoch, "not yet")
+    })
+    .await;
+    wait_for_roles(&cluster).await;
     clients.assert_kept("", false).await;
     cluster.down().await;
 }

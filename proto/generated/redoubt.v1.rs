@@ -11276,6 +11276,7 @@ pub mod appeal {
     }
 }
 #[non_exhaustive]
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportResponse {
     #[prost(message, optional, tag = "1")]

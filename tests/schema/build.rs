@@ -64,6 +64,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         builder = builder.type_attribute(format!(".redoubt.v1.{name}"), "#[non_exhaustive]");
     }
     builder
+        // It was released with these traits, and prost does not derive them for a list of messages.
+        .message_attribute(".redoubt.v1.ReportResponse", "#[derive(Eq, Hash)]")
         .bytes(".")
         .btree_map(".redoubt.v1.Vitals.cells")
         .codec_path("crate::PreallocatingCodec")

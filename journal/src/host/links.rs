@@ -29,9 +29,7 @@ pub(crate) async fn run(host: &Host) -> Infallible {
             Ok(consensus) if consensus.leading_with_quorum().is_ok() => find_broken_link(&consensus).await,
             _ => None,
         };
-        let confirmed = found
-            .clone()
-            .filter(|_| last.is_some() && !redoubt_env::planted::on("followers_links_are_not_tested"));
+        let confirmed = found.clone().filter(|_| last.is_some());
         let known = std::mem::replace(&mut *lock(&host.broken_link), confirmed.clone());
         if let Some(warning) = confirmed.filter(|_| known.is_none()) {
             tracing::warn!("{warning}");

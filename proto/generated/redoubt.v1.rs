@@ -172,7 +172,8 @@ pub struct Base {
     /// The database selected there.
     #[prost(uint32, tag = "6")]
     pub db: u32,
-    /// The newest timestamp of any entry before the offset.
+    /// The newest timestamp of any entry before the offset. Entries before a jump back by more than 30 s don't count, except in a base
+    /// from version 0.1.2 or earlier.
     #[prost(uint64, tag = "7")]
     pub captured_wall_ms: u64,
     /// The size of the RDB.
@@ -10186,6 +10187,505 @@ pub mod reads_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// The first steps of a lineage.
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KnownSteps {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    /// The CRC-64/NVME of those steps. Each step gives the 40 characters of its replid, and then its offset and its epoch as little-endian
+    /// numbers of 8 bytes.
+    #[prost(fixed64, tag = "2")]
+    pub checksum: u64,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShortDescribeRequest {
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<DescribeRequest>,
+    #[prost(message, optional, tag = "2")]
+    pub known: ::core::option::Option<KnownSteps>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShortAcquireWriterRequest {
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<AcquireWriterRequest>,
+    #[prost(message, optional, tag = "2")]
+    pub known: ::core::option::Option<KnownSteps>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShortTailRequest {
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<TailRequest>,
+    #[prost(message, optional, tag = "2")]
+    pub known: ::core::option::Option<KnownSteps>,
+}
+/// Generated client implementations.
+pub mod lineages_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Serves the methods of Journal that return the lineage, and leaves out the steps that the caller has. Each takeover adds a step for ever.
+    ///
+    /// Each method has the role, the metadata and the response of Journal's method. If the node's lineage begins with the known steps, the
+    /// response's lineage begins with the last of those steps. Otherwise the response has all steps.
+    ///
+    /// Nodes up to version 0.1.2 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED. Then use Journal.
+    #[derive(Debug, Clone)]
+    pub struct LineagesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl LineagesClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> LineagesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> LineagesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            LineagesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        pub async fn describe(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ShortDescribeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PreallocatingCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.Lineages/Describe",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.Lineages", "Describe"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn acquire_writer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ShortAcquireWriterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AcquireWriterResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PreallocatingCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.Lineages/AcquireWriter",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.Lineages", "AcquireWriter"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn tail(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ShortTailRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::TailResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PreallocatingCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/redoubt.v1.Lineages/Tail");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("redoubt.v1.Lineages", "Tail"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod lineages_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with LineagesServer.
+    #[async_trait]
+    pub trait Lineages: std::marker::Send + std::marker::Sync + 'static {
+        async fn describe(
+            &self,
+            request: tonic::Request<super::ShortDescribeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        >;
+        async fn acquire_writer(
+            &self,
+            request: tonic::Request<super::ShortAcquireWriterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AcquireWriterResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the Tail method.
+        type TailStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::TailResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        async fn tail(
+            &self,
+            request: tonic::Request<super::ShortTailRequest>,
+        ) -> std::result::Result<tonic::Response<Self::TailStream>, tonic::Status>;
+    }
+    /// Serves the methods of Journal that return the lineage, and leaves out the steps that the caller has. Each takeover adds a step for ever.
+    ///
+    /// Each method has the role, the metadata and the response of Journal's method. If the node's lineage begins with the known steps, the
+    /// response's lineage begins with the last of those steps. Otherwise the response has all steps.
+    ///
+    /// Nodes up to version 0.1.2 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED. Then use Journal.
+    #[derive(Debug)]
+    pub struct LineagesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> LineagesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for LineagesServer<T>
+    where
+        T: Lineages,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/redoubt.v1.Lineages/Describe" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeSvc<T: Lineages>(pub Arc<T>);
+                    impl<
+                        T: Lineages,
+                    > tonic::server::UnaryService<super::ShortDescribeRequest>
+                    for DescribeSvc<T> {
+                        type Response = super::DescribeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ShortDescribeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Lineages>::describe(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeSvc(inner);
+                        let codec = crate::PreallocatingCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redoubt.v1.Lineages/AcquireWriter" => {
+                    #[allow(non_camel_case_types)]
+                    struct AcquireWriterSvc<T: Lineages>(pub Arc<T>);
+                    impl<
+                        T: Lineages,
+                    > tonic::server::UnaryService<super::ShortAcquireWriterRequest>
+                    for AcquireWriterSvc<T> {
+                        type Response = super::AcquireWriterResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ShortAcquireWriterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Lineages>::acquire_writer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AcquireWriterSvc(inner);
+                        let codec = crate::PreallocatingCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redoubt.v1.Lineages/Tail" => {
+                    #[allow(non_camel_case_types)]
+                    struct TailSvc<T: Lineages>(pub Arc<T>);
+                    impl<
+                        T: Lineages,
+                    > tonic::server::ServerStreamingService<super::ShortTailRequest>
+                    for TailSvc<T> {
+                        type Response = super::TailResponse;
+                        type ResponseStream = T::TailStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ShortTailRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Lineages>::tail(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TailSvc(inner);
+                        let codec = crate::PreallocatingCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for LineagesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "redoubt.v1.Lineages";
+    impl<T> tonic::server::NamedService for LineagesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetRegionRequest {
@@ -10201,6 +10701,9 @@ pub struct GetRegionRequest {
     /// The caller's journal, if the caller has found that both journals take writes. It changes only the verdict, and needs the same role.
     #[prost(message, optional, tag = "4")]
     pub rival: ::core::option::Option<RegionRival>,
+    /// Shortens the lineage in the response, as in the service Lineages.
+    #[prost(message, optional, tag = "5")]
+    pub known: ::core::option::Option<KnownSteps>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -11015,10 +11518,430 @@ pub mod regions_server {
     }
 }
 #[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadClockRequest {}
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadClockResponse {
+    #[prost(uint64, tag = "1")]
+    pub wall_ms: u64,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportCertificatesRequest {
+    /// The journal of a front. The node then adds the caller's host to each program's name. If absent, the report concerns every journal.
+    #[prost(string, optional, tag = "1")]
+    pub journal: ::core::option::Option<::prost::alloc::string::String>,
+    /// The node keeps at most 64.
+    #[prost(message, repeated, tag = "2")]
+    pub certificates: ::prost::alloc::vec::Vec<ExpiringCertificate>,
+}
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportCertificatesResponse {}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpiringCertificate {
+    /// The program that uses the certificate, such as `Agent a1`. At most 512 bytes.
+    #[prost(string, tag = "1")]
+    pub program: ::prost::alloc::string::String,
+    /// A human-readable clause that names the file, and says when it expires. At most 1,024 bytes.
+    #[prost(string, tag = "2")]
+    pub cause: ::prost::alloc::string::String,
+}
+/// Generated client implementations.
+pub mod hosts_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Exchanges facts about hosts. Any node. A caller needs the reader's role.
+    ///
+    /// Nodes up to version 0.1.2 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED.
+    #[derive(Debug, Clone)]
+    pub struct HostsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl HostsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> HostsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> HostsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            HostsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the node's wall clock. A cell compares its own clock with those of the nodes, before it gives an entry a time.
+        pub async fn read_clock(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadClockRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadClockResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PreallocatingCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.Hosts/ReadClock",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.Hosts", "ReadClock"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports certificates that expire soon, for the verdict. A front and an operator call it every 5 s while they know of one. The node
+        /// forgets a report after 12 s.
+        pub async fn report_certificates(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportCertificatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportCertificatesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PreallocatingCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redoubt.v1.Hosts/ReportCertificates",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redoubt.v1.Hosts", "ReportCertificates"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod hosts_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with HostsServer.
+    #[async_trait]
+    pub trait Hosts: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the node's wall clock. A cell compares its own clock with those of the nodes, before it gives an entry a time.
+        async fn read_clock(
+            &self,
+            request: tonic::Request<super::ReadClockRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadClockResponse>,
+            tonic::Status,
+        >;
+        /// Reports certificates that expire soon, for the verdict. A front and an operator call it every 5 s while they know of one. The node
+        /// forgets a report after 12 s.
+        async fn report_certificates(
+            &self,
+            request: tonic::Request<super::ReportCertificatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportCertificatesResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Exchanges facts about hosts. Any node. A caller needs the reader's role.
+    ///
+    /// Nodes up to version 0.1.2 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED.
+    #[derive(Debug)]
+    pub struct HostsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> HostsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for HostsServer<T>
+    where
+        T: Hosts,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/redoubt.v1.Hosts/ReadClock" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadClockSvc<T: Hosts>(pub Arc<T>);
+                    impl<T: Hosts> tonic::server::UnaryService<super::ReadClockRequest>
+                    for ReadClockSvc<T> {
+                        type Response = super::ReadClockResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadClockRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Hosts>::read_clock(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadClockSvc(inner);
+                        let codec = crate::PreallocatingCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redoubt.v1.Hosts/ReportCertificates" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportCertificatesSvc<T: Hosts>(pub Arc<T>);
+                    impl<
+                        T: Hosts,
+                    > tonic::server::UnaryService<super::ReportCertificatesRequest>
+                    for ReportCertificatesSvc<T> {
+                        type Response = super::ReportCertificatesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportCertificatesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Hosts>::report_certificates(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportCertificatesSvc(inner);
+                        let codec = crate::PreallocatingCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for HostsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "redoubt.v1.Hosts";
+    impl<T> tonic::server::NamedService for HostsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetStatusRequest {
     #[prost(string, tag = "1")]
     pub journal: ::prost::alloc::string::String,
+    /// Shortens the lineage in the response, as in the service Lineages.
+    #[prost(message, optional, tag = "2")]
+    pub known: ::core::option::Option<KnownSteps>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -11096,6 +12019,9 @@ pub struct Vitals {
     /// The node's wall clock.
     #[prost(uint64, optional, tag = "17")]
     pub wall_ms: ::core::option::Option<u64>,
+    /// The certificates that fronts and operators have reported to this node.
+    #[prost(message, repeated, tag = "18")]
+    pub other_certificates: ::prost::alloc::vec::Vec<ExpiringCertificate>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11516,6 +12442,8 @@ pub enum WarningTopic {
     FailedCommand = 16,
     /// The master's data differs from the journal.
     MasterDiffers = 17,
+    /// A saved file may hold acknowledged writes that the journal lacks.
+    SavedFile = 18,
 }
 impl WarningTopic {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -11542,6 +12470,7 @@ impl WarningTopic {
             Self::Upgrade => "WARNING_TOPIC_UPGRADE",
             Self::FailedCommand => "WARNING_TOPIC_FAILED_COMMAND",
             Self::MasterDiffers => "WARNING_TOPIC_MASTER_DIFFERS",
+            Self::SavedFile => "WARNING_TOPIC_SAVED_FILE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -11565,6 +12494,7 @@ impl WarningTopic {
             "WARNING_TOPIC_UPGRADE" => Some(Self::Upgrade),
             "WARNING_TOPIC_FAILED_COMMAND" => Some(Self::FailedCommand),
             "WARNING_TOPIC_MASTER_DIFFERS" => Some(Self::MasterDiffers),
+            "WARNING_TOPIC_SAVED_FILE" => Some(Self::SavedFile),
             _ => None,
         }
     }
@@ -12960,10 +13890,10 @@ pub struct ArchivedSpan {
     pub start: ::core::option::Option<ArchivedPlace>,
     #[prost(message, optional, tag = "4")]
     pub end: ::core::option::Option<ArchivedPlace>,
-    /// The newest timestamp of any archived entry before `end`.
+    /// The time at `end`, like that of a Base.
     #[prost(uint64, tag = "5")]
     pub captured_wall_ms: u64,
-    /// The lineage at `end`, oldest first.
+    /// The lineage at `end`, oldest first. In format version 3, it begins with the last step that a separate object holds.
     #[prost(message, repeated, tag = "6")]
     pub lineage: ::prost::alloc::vec::Vec<LineageStep>,
     /// The newest session record when the object was written. It says which kind of server the stream is for.

@@ -151,6 +151,19 @@ pub fn lineage_to(lineage: &Lineage) -> Vec<v1::LineageStep> {
     lineage.steps().map(lineage_step).collect()
 }
 
+/// Describes the first `count` steps of `lineage`, if it has so many.
+pub fn known_steps(lineage: &Lineage, count: usize) -> Option<v1::KnownSteps> {
+    let (checksum, count) = (lineage.checksum_of(count)?, count as u64);
+    Some(v1::KnownSteps { count, checksum })
+}
+
+/// Like [`lineage_to`], but begins with the last of the `known` steps, if the lineage has them.
+pub fn lineage_after(lineage: &Lineage, known: Option<v1::KnownSteps>) -> Vec<v1::LineageStep> {
+    let shared = known.filter(|known| known_steps(lineage, known.count as usize) == Some(*known));
+    let left_out = shared.map_or(0, |shared| shared.count as usize - 1);
+    lineage.steps().skip(left_out).map(lineage_step).collect()
+}
+
 /// Decodes a lineage.
 ///
 /// # Errors

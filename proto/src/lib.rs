@@ -45,6 +45,6 @@ pub use compat::*;
 pub use codec::{PreallocatingCodec, PreallocatingEncoder};
 pub use convert::{
     InvalidField, base, base_chunk, base_from, base_name, base_name_from, cluster_id, epoch, holder,
-    lineage_from, lineage_step, lineage_step_from, lineage_to, node_id, position, quota, quota_from, refusal,
-    replid, required, run_id, session, session_from,
+    known_steps, lineage_after, lineage_from, lineage_step, lineage_step_from, lineage_to, node_id, position,
+    quota, quota_from, refusal, replid, required, run_id, session, session_from,
 };

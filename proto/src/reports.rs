@@ -12,7 +12,7 @@ const VERSION_BYTES_MAX: usize = 64;
 /// A node keeps this many warnings of one program.
 const WARNINGS_MAX: usize = 32;
 
-const TOPICS: [(Topic, v1::WarningTopic); 17] = [
+const TOPICS: [(Topic, v1::WarningTopic); 18] = [
     (Topic::Outage, v1::WarningTopic::Outage),
     (Topic::WritesFail, v1::WarningTopic::WritesFail),
     (Topic::Refusals, v1::WarningTopic::Refusals),
@@ -30,6 +30,7 @@ const TOPICS: [(Topic, v1::WarningTopic); 17] = [
     (Topic::Upgrade, v1::WarningTopic::Upgrade),
     (Topic::FailedCommand, v1::WarningTopic::FailedCommand),
     (Topic::MasterDiffers, v1::WarningTopic::MasterDiffers),
+    (Topic::SavedFile, v1::WarningTopic::SavedFile),
 ];
 
 /// A condition's index is its number in the schema.
@@ -143,6 +144,12 @@ pub fn archive_from(m: v1::ArchiveStatus) -> ArchiveStatus {
     status
 }
 
+/// Converts the programs and causes of certificates that expire to their messages.
+pub fn certificates_to(certificates: Vec<(String, String)>) -> Vec<v1::ExpiringCertificate> {
+    let convert = |(program, cause)| v1::ExpiringCertificate { program, cause };
+    certificates.into_iter().map(convert).collect()
+}
+
 /// Converts a node's vitals to their message.
 pub fn vitals_to(vitals: Vitals) -> v1::Vitals {
     let cells = vitals.cells.iter();
@@ -167,6 +174,7 @@ pub fn vitals_to(vitals: Vitals) -> v1::Vitals {
         archive: vitals.archive.as_ref().map(archive_to),
         sync_microseconds: vitals.sync_time.as_micros() as u64,
         wall_ms: vitals.wall.map(WallTime::ms),
+        other_certificates: certificates_to(vitals.other_certificates),
         stalled_members: vitals.stalled_members.iter().map(|node| node.get()).collect(),
     }
 }
@@ -197,6 +205,8 @@ pub fn vitals_from(m: v1::Vitals) -> Result<Vitals, InvalidField> {
     vitals.archive = m.archive.map(archive_from);
     vitals.sync_time = Duration::from_micros(m.sync_microseconds);
     vitals.wall = m.wall_ms.map(WallTime::from_ms);
+    vitals.other_certificates =
+        Vec::from_iter(m.other_certificates.into_iter().map(|it| (it.program, it.cause)));
     vitals.stalled_members = m.stalled_members.into_iter().filter_map(NodeId::new).collect();
     Ok(vitals)
 }

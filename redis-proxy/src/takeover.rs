@@ -139,7 +139,9 @@ impl Cell {
         let (mut log, mut retry) = (ActionLog::default(), self.context.env.retry());
         while !*stopped.borrow() {
             let waits_for_lease = matches!(event, Event::LeaseHeld(..));
-            let (now, wall) = (self.context.env.now(), self.context.env.wall());
+            // The journal records the common time, which a clock that is far behind would not pass.
+            let wall = self.context.env.wall().max(self.context.client.common_time());
+            let now = self.context.env.now();
             if let Event::Looked(state) = &event {
                 let refusal = self.performer.applier.refusal(state.server.run_id);
                 core.refusal = refusal.or_else(|| self.signals.awaited_compaction.borrow().clone());

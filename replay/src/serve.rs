@@ -110,6 +110,12 @@ impl Replay {
             ))
         };
         let _compacting = self.compaction.map(compact);
+        let shared = self.shared.clone();
+        let _warning = env.spawn(async move {
+            if let Some(saver) = &shared.saver {
+                saver.warn_of_files(&shared.env).await;
+            }
+        });
         let _reporting = env.spawn(report(self.shared.clone(), self.name));
         env.notify_service_manager(ServiceState::Ready);
         accept(self.shared, self.listener).await;

@@ -47,6 +47,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "redoubt/v1/regions.proto",
         "redoubt/v1/reports.proto",
         "redoubt/v1/repairs.proto",
+        "redoubt/v1/lineages.proto",
+        "redoubt/v1/hosts.proto",
         "redoubt/v1/checkpoint.proto",
         "redoubt/v1/archive.proto",
     ];

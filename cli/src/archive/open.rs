@@ -4,7 +4,7 @@ use super::variables;
 use crate::args::{Journal, Source};
 use crate::failure::Failure;
 use crate::{connect, output};
-use redoubt_archive::{Archive, ArchiveError, ENDPOINT, Overview, serve};
+use redoubt_archive::{Archive, ArchiveError, ENDPOINT, Focus, Overview, serve_for};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_env::files::{Mode, read_small};
@@ -97,7 +97,7 @@ pub(crate) async fn client(env: &Env, source: Source) -> Result<Client, Failure>
         return crate::age::note(env, &client).await.map(|()| client);
     };
     let (archive, cluster) = (at(env, url)?, source.cluster);
-    match client_in(env, &archive, cluster, source.journal).await {
+    match client_in(env, &archive, cluster, source.journal, Focus::Any).await {
         Ok(client) => Ok(client),
         Err(error) => Err(with_choices(&archive, cluster, error).await),
     }
@@ -109,8 +109,9 @@ pub(crate) async fn client_in(
     archive: &Archive,
     cluster: Option<ClusterId>,
     journal: JournalName,
+    focus: Focus,
 ) -> Result<Client, ArchiveError> {
-    let served = serve(env, archive.find(cluster, &journal).await?).await?;
+    let served = serve_for(env, archive.find(cluster, &journal).await?, focus).await?;
     let endpoints = vec![ENDPOINT.to_owned()].into();
     Ok(connect::client(
         &served,

@@ -5,7 +5,7 @@ use super::{notes, replaced, scratch, source};
 use crate::args::DatasetSource;
 use crate::failure::Failure;
 use crate::{archive, duration, output, timestamp};
-use redoubt_archive::{Archive, Overview};
+use redoubt_archive::{Archive, Focus, Overview};
 use redoubt_client::Client;
 use redoubt_dataset::{Dataset, Error};
 use redoubt_env::Env;
@@ -40,9 +40,11 @@ pub(crate) async fn find(
     let (origin, place) = if let Some(url) = &source.archive {
         let store = archive::at(env, url)?;
         let choice = choose_archives(env, &store, source, own).await?;
+        // A move may make the restore read a shard before its end.
+        let focus = source.to_time.map_or(Focus::Transaction(u64::MAX), Focus::Time);
         for mut found in choice.chosen.clone() {
             let (client, last) =
-                source::open_archived(env, &store, found.last.cluster, &found.last.journal).await?;
+                source::open_archived(env, &store, found.last.cluster, &found.last.journal, focus).await?;
             // The archive may have grown since it was listed.
             found.last = last;
             shards.push(client);

@@ -80,7 +80,7 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
     );
     let (progress, is_dry_run) = (output::progress_printer(env), args.merge.dry_run);
     if let Some(saved) = &args.saved {
-        let journal = source::open(env, args.source.clone(), &Wish::Own(own), &scratch)
+        let journal = source::open(env, args.source.clone(), (&Wish::Own(own), None), &scratch)
             .await?
             .client;
         let fork = Some(args.to.moment()).filter(|moment| *moment != Moment::Tail);
@@ -192,7 +192,8 @@ async fn find_past(
     scratch: &ScratchConfig,
 ) -> Result<(Past, Vec<Client>, Option<WallTime>), Failure> {
     let Some(name) = &args.dataset else {
-        let opened = source::open(env, args.source.clone(), &Wish::of(args.to, own.replids), scratch).await?;
+        let wish = (&Wish::of(args.to, own.replids), Some(args.to.moment()));
+        let opened = source::open(env, args.source.clone(), wish, scratch).await?;
         let past = Past::of_journal(env, &opened.client, args.to.moment()).await?;
         return Ok((past, vec![opened.client], opened.end.filter(|_| args.to.latest)));
     };

@@ -5,7 +5,7 @@ use crate::archive::{self, describe_all};
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::output;
-use redoubt_archive::{Archive, Overview};
+use redoubt_archive::{Archive, Focus, Overview};
 use redoubt_client::TailEvent;
 use redoubt_env::Env;
 use redoubt_replay::restore::into_live::{MARKER_KEY, Past};
@@ -64,7 +64,14 @@ pub(super) async fn choose(
 /// has outlived the start of its archive counts too.
 async fn was_filled(env: &Env, store: &Archive, archives: &[Overview]) -> Result<bool, Failure> {
     for Overview { last, .. } in archives {
-        let client = archive::client_in(env, store, Some(last.cluster), last.journal.clone()).await?;
+        let client = archive::client_in(
+            env,
+            store,
+            Some(last.cluster),
+            last.journal.clone(),
+            Focus::Offset(Offset::ZERO),
+        )
+        .await?;
         let journal = client.describe(REQUEST_TIMEOUT).await;
         let journal = journal.map_err(|e| Failure::from_client_error("can't read the archive", &e))?;
         if journal.beginning > Offset::ZERO || last.lineage.recovered_in(last.cluster).is_some() {
@@ -90,7 +97,14 @@ async fn was_filled(env: &Env, store: &Archive, archives: &[Overview]) -> Result
 /// Returns `true` also if that is unknown. The restore itself reports a damaged archive.
 async fn has_a_write(env: &Env, store: &Archive, archives: &[Overview]) -> Result<bool, Failure> {
     for Overview { last, .. } in archives {
-        let client = archive::client_in(env, store, Some(last.cluster), last.journal.clone()).await?;
+        let client = archive::client_in(
+            env,
+            store,
+            Some(last.cluster),
+            last.journal.clone(),
+            Focus::Offset(Offset::ZERO),
+        )
+        .await?;
         // The search for the first moment reads the least, and refuses a journal without a write.
         let start = Past::of_journal(env, &client, Moment::Offset(Offset::ZERO)).await;
         if !matches!(start, Err(MomentError::NothingWritten)) {

@@ -3,7 +3,7 @@
 use crate::args::Scratch;
 use crate::failure::Failure;
 use crate::timestamp;
-use redoubt_client::ClientError;
+use redoubt_client::{ClientError, Reason};
 use redoubt_replay::restore::into_live::GiveError;
 use redoubt_replay::{MomentError, RestoreError, ScratchConfig};
 use std::path::Path;
@@ -20,6 +20,10 @@ pub(crate) fn config(scratch: Scratch, dir: &Path) -> ScratchConfig {
 impl From<MomentError> for Failure {
     fn from(error: MomentError) -> Failure {
         match &error {
+            MomentError::Journal(ClientError::Refused {
+                reason: Reason::Invalid,
+                ..
+            }) => Failure::failed(error.to_string()),
             MomentError::Journal(e @ ClientError::Refused { .. }) => {
                 Failure::from_client_error("the journal can't be read", e)
             }

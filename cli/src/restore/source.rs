@@ -6,7 +6,7 @@ use crate::args::Source;
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::{archive, output};
-use redoubt_archive::{Archive, ArchiveError, Contents, Span};
+use redoubt_archive::{Archive, ArchiveError, Contents, Focus, Span};
 use redoubt_client::{Client, ClientError, Reason};
 use redoubt_dataset::Dataset;
 use redoubt_env::Env;
@@ -24,11 +24,11 @@ pub(super) struct Opened {
     pub(super) end: Option<WallTime>,
 }
 
-/// Opens `source`. If the archive has several clusters and `source` names none, `wish` chooses.
+/// Opens `source`. If the archive has several clusters and `source` names none, `wish` chooses. `moment` is the only one that the caller will restore, if it knows that.
 pub(super) async fn open(
     env: &Env,
     source: Source,
-    wish: &Wish,
+    (wish, moment): (&Wish, Option<Moment>),
     scratch: &ScratchConfig,
 ) -> Result<Opened, Failure> {
     let Some(url) = source.archive.clone() else {
@@ -44,7 +44,14 @@ pub(super) async fn open(
             (choice.chosen[0].last.cluster, Some(choice))
         }
     };
-    let (client, last) = open_archived(env, &store, cluster, journal).await?;
+    let focus = match moment {
+        None => Focus::Any,
+        Some(Moment::Tail) => Focus::Newest,
+        Some(Moment::Offset(at)) => Focus::Offset(at),
+        Some(Moment::Txid(txid)) => Focus::Transaction(txid.get()),
+        Some(Moment::Time(time)) => Focus::Time(time),
+    };
+    let (client, last) = open_archived(env, &store, cluster, journal, focus).await?;
     let mut moment = Moment::Tail;
     if let Wish::At(time) = wish {
         notes::warn_if_older(last.captured, Some(*time));
@@ -101,9 +108,10 @@ pub(super) async fn open_archived(
     store: &Archive,
     cluster: ClusterId,
     journal: &JournalName,
+    focus: Focus,
 ) -> Result<(Client, Span), Failure> {
     let archived = store.journal_archive(cluster, journal);
-    let contents = match Contents::list(&archived).await {
+    let contents = match Contents::list_for(&archived, Focus::Newest).await {
         Ok(contents) => contents,
         Err(error @ ArchiveError::Nothing(_)) => {
             let advice = "`redoubt archive list` shows the archived clusters";
@@ -118,7 +126,7 @@ pub(super) async fn open_archived(
             contents.last.end.at
         ));
     }
-    let client = archive::client_in(env, store, Some(cluster), journal.clone()).await?;
+    let client = archive::client_in(env, store, Some(cluster), journal.clone(), focus).await?;
     Ok((client, contents.last))
 }
 

@@ -80,7 +80,8 @@ async fn search_start(client: &Client, since: WallTime, beginning: Offset) -> Re
     let (bases, _) = bases.map_err(|e| Failure::from_client_error("can't list the journal's bases", &e))?;
     let bases = bases
         .iter()
-        .filter(|base| base.at() >= beginning && base.captured < since);
+        .filter(|base| base.at() >= beginning)
+        .take_while(|base| base.captured < since);
     Ok(bases.map(|base| base.at()).max().unwrap_or(beginning))
 }
 

@@ -66,7 +66,15 @@ impl Shards {
             }
             Place::Archive(archive) => archive,
         };
-        match archive::client_in(&self.env, archive, Some(cluster), journal).await {
+        match archive::client_in(
+            &self.env,
+            archive,
+            Some(cluster),
+            journal,
+            redoubt_archive::Focus::Any,
+        )
+        .await
+        {
             Ok(client) => Ok(Some(client)),
             Err(ArchiveError::Nothing(_)) => Ok(None),
             Err(error) => Err(error.into()),

@@ -64,9 +64,7 @@ impl Ages {
     pub(crate) fn time_of(&self, at: Offset, captured: WallTime) -> WallTime {
         let (now, start) = (self.latest.1, self.start.unwrap_or_default());
         let by_clocks = [self.latest, start, self.writer]
-            .map(|(wall, seen)| {
-                WallTime::from_ms(wall.ms().saturating_add(now.since(seen).as_millis() as u64))
-            })
+            .map(|(wall, seen)| wall.plus(now.since(seen)))
             .into_iter()
             .min()
             .unwrap_or_default()

@@ -6,6 +6,7 @@
 //!
 //! **By age.** A node deletes old data only up to a base. So with a retention of R, a base follows each write within R / 2. A second base
 //! follows the first, because the editlog with that write can be deleted only if a base lies beyond the editlog's end.
+//! An idle journal gets a base every R, because its log grows by lease renewals.
 
 use super::Retention;
 use redoubt_types::{Base, BootTime, Offset, WallTime};
@@ -105,8 +106,12 @@ impl History<'_> {
             (Some(base), None) => Length::up_to(base).after(self.beginning).has_writes(),
             (None, _) => false,
         };
-        age >= retention.effective_age() / 2
-            && (stream.has_writes() || (stream.bytes > 0 && base_covers_writes))
+        let periods = if stream.has_writes() || base_covers_writes {
+            2
+        } else {
+            1
+        };
+        stream.bytes > 0 && age >= retention.effective_age() / periods
     }
 }
 

@@ -5,7 +5,6 @@ use crate::admission::RegionChange;
 use crate::open_copy::OpenCopy;
 use redoubt_env::blocking::lock;
 use redoubt_env::planted;
-use redoubt_types::WallTime;
 use std::convert::Infallible;
 
 /// Asks the writer to stop as in a handover, and keeps the lease from all cells.
@@ -33,7 +32,7 @@ fn due_yield(open: &OpenCopy) -> Option<RegionChange> {
         let (renewed, served) = ended.unwrap_or_default();
         RegionChange::Yield {
             seen_renewals: state.admission.renewals(),
-            ended: WallTime::from_ms(renewed.ms().saturating_add(served.as_millis() as u64)),
+            ended: renewed.plus(served),
         }
     })
 }

@@ -48,10 +48,9 @@ impl WriterClock {
                 record,
                 since,
                 latest: (wall, at),
-            }) if record == (writer.epoch, writer.renewed_wall) && at.since(since) >= STILL_FOR => {
-                let passed_ms = (now.since(at) + REPORT_DELAY_MAX).as_millis() as u64;
-                WallTime::from_ms(wall.ms().saturating_add(passed_ms)).min(writer.renewed_wall)
-            }
+            }) if record == (writer.epoch, writer.renewed_wall) && at.since(since) >= STILL_FOR => wall
+                .plus(now.since(at) + REPORT_DELAY_MAX)
+                .min(writer.renewed_wall),
             _ => writer.renewed_wall,
         }
     }

@@ -38,13 +38,14 @@ pub(crate) struct Accepted {
 }
 
 /// The methods with which a front finds its cluster and the writer. None of them returns data.
-const FRONT_METHODS: [&str; 6] = [
+const FRONT_METHODS: [&str; 7] = [
     "Identify",
     "Status",
     "GetStatus",
     "ListJournals",
     "Describe",
     "WatchWriter",
+    "ReportCertificates",
 ];
 
 /// A listener that accepts connections and identifies their callers.

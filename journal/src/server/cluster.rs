@@ -141,7 +141,11 @@ impl OpenCopy {
         joined.map_err(|why| refusal(Reason::WrongCluster, why))
     }
 
-    pub(crate) async fn status(&self, r: &v1::StatusRequest) -> v1::StatusResponse {
+    pub(crate) async fn status(
+        &self,
+        r: &v1::StatusRequest,
+        known: Option<v1::KnownSteps>,
+    ) -> v1::StatusResponse {
         if meant(&r.journal) != self.copy.journal().as_str() {
             // This node has no copy of that journal.
             return v1::StatusResponse {
@@ -169,7 +173,7 @@ impl OpenCopy {
             }),
             role: copy.role().to_owned(),
             leader: copy.leader(),
-            description: describe(copy, confirmed),
+            description: describe(copy, confirmed, known),
             members: members.map(|(id, peer)| peer.to_wire(id.get())).collect(),
             replicas: self.replica_reports.recent_reports(env),
             disk: Some(self.disk_status()),

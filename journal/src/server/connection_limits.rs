@@ -122,6 +122,7 @@ impl Peer {
                             | "WatchWriter"
                             | "ListJournals"
                             | "ConfirmTail"
+                            | "ReadClock"
                     ) => {}
             Err(refusal) => return Err((role, refusal)),
         }

@@ -12,7 +12,9 @@ use crate::copy::JournalCopy;
 use crate::open_copy::OpenCopy;
 use crate::tail::{Cursor, TailEvent};
 use futures_util::stream::{self, StreamExt};
-use redoubt_proto::{InvalidField, epoch, holder, lineage_step, lineage_step_from, lineage_to, required, v1};
+use redoubt_proto::{
+    InvalidField, epoch, holder, lineage_after, lineage_step, lineage_step_from, required, v1,
+};
 use redoubt_types::warning::Warning;
 use redoubt_types::{Offset, WallTime};
 use std::sync::Arc;
@@ -26,7 +28,11 @@ const WARNINGS_MAX: usize = 8;
 const WARNING_BYTES_MAX: usize = 1024;
 
 /// Returns this node's view of the journal, or `None` before the journal has begun.
-pub(crate) fn describe(copy: &JournalCopy, confirmed: bool) -> Option<v1::Description> {
+pub(crate) fn describe(
+    copy: &JournalCopy,
+    confirmed: bool,
+    known: Option<v1::KnownSteps>,
+) -> Option<v1::Description> {
     let leader = copy.leader();
     let base = copy.state().admission.base().cloned();
     let holds_base = base.as_ref().is_some_and(|base| copy.bases().holds(base));
@@ -45,7 +51,7 @@ pub(crate) fn describe(copy: &JournalCopy, confirmed: bool) -> Option<v1::Descri
         node_id,
         position: Some(redoubt_proto::position(&state.admission.position())),
         confirmed,
-        lineage: lineage_to(lineage),
+        lineage: lineage_after(lineage, known),
         writer: Some(state.writer_to_wire(leader_now)),
         leader,
         beginning: state.beginning().get(),
@@ -154,11 +160,15 @@ fn encode_event(event: TailEvent) -> Option<Event> {
 
 /// The methods of the service. The others are in `appends.rs`, `base.rs`, `lease.rs` and `watch_writer.rs`.
 impl OpenCopy {
-    pub(crate) async fn describe(&self, r: &v1::DescribeRequest) -> Result<v1::Description, v1::Refusal> {
+    pub(crate) async fn describe(
+        &self,
+        r: &v1::DescribeRequest,
+        known: Option<v1::KnownSteps>,
+    ) -> Result<v1::Description, v1::Refusal> {
         self.check(&r.cluster_id, &r.journal)?;
         let confirmed = r.confirm && self.copy.confirm().await.is_ok();
         let why = "this node has not applied the journal's first entry yet";
-        describe(&self.copy, confirmed).ok_or_else(|| refusal(Reason::NotReady, why))
+        describe(&self.copy, confirmed, known).ok_or_else(|| refusal(Reason::NotReady, why))
     }
 
     pub(crate) async fn renew_writer(&self, r: v1::RenewWriterRequest) -> v1::RenewWriterResponse {
@@ -208,6 +218,7 @@ impl OpenCopy {
         &self,
         account: Arc<Account>,
         r: v1::TailRequest,
+        known: Option<v1::KnownSteps>,
     ) -> ResponseStream<v1::TailResponse> {
         let response = |event| Ok(v1::TailResponse { event: Some(event) });
         let refuse = |refused| stream::iter([response(Event::Refused(refused))]).boxed();
@@ -223,7 +234,7 @@ impl OpenCopy {
         let start = v1::TailStart {
             cluster_id: cluster.map(|cluster| cluster.to_string()).unwrap_or_default(),
             node_name: self.copy.identity().name.clone(),
-            lineage: lineage_to(&lineage),
+            lineage: lineage_after(&lineage, known),
             tail: tail.get(),
         };
         let events = stream::unfold(Some(cursor.charged_to(account)), |cursor| async move {

@@ -8,7 +8,7 @@ use crate::election::appeals::Appellant;
 use crate::open_copy::OpenCopy;
 use crate::raft::JournalState;
 use redoubt_env::blocking::lock;
-use redoubt_proto::{InvalidField, holder, lineage_to, reports, v1};
+use redoubt_proto::{InvalidField, holder, lineage_after, reports, v1};
 use redoubt_types::warning::{Topic, fill_for_older_peer};
 use redoubt_types::{CellDetails, HolderId, WallTime, Zone};
 use std::time::Duration;
@@ -29,7 +29,11 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 const SETTINGS_MAX: usize = 32;
 
 impl OpenCopy {
-    pub(crate) async fn acquire(&self, r: &v1::AcquireWriterRequest) -> Result<v1::Grant, v1::Refusal> {
+    pub(crate) async fn acquire(
+        &self,
+        r: &v1::AcquireWriterRequest,
+        known: Option<v1::KnownSteps>,
+    ) -> Result<v1::Grant, v1::Refusal> {
         self.check(&r.cluster_id, &r.journal)?;
         let requester = holder("holder", r.holder).map_err(invalid)?;
         let lease = Duration::from_millis(r.lease_ms);
@@ -50,7 +54,7 @@ impl OpenCopy {
         Ok(v1::Grant {
             epoch: grant.epoch.get(),
             position: Some(redoubt_proto::position(&grant.position)),
-            lineage: lineage_to(&grant.lineage),
+            lineage: lineage_after(&grant.lineage, known),
             session: grant.session.as_ref().map(redoubt_proto::session),
             previous_wall_ms: previous.map_or(0, |w| self.cells.time_to_pass(w, env.now()).ms()),
             previous_lease_ms: previous.map_or(0, |w| self.cells.served_after_renewal(w).as_millis() as u64),

@@ -42,7 +42,10 @@ impl Meter {
         if required_role != Role::Reader {
             peer.note_privileged_call();
         }
-        let is_download = matches!(path, "/redoubt.v1.Journal/Tail" | "/redoubt.v1.Journal/GetBase");
+        let is_download = matches!(
+            path,
+            "/redoubt.v1.Journal/Tail" | "/redoubt.v1.Lineages/Tail" | "/redoubt.v1.Journal/GetBase"
+        );
         if peer.is_privileged() && !is_download {
             return Ok(None);
         }

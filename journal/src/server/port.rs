@@ -20,7 +20,9 @@ use redoubt_proto::v1::audit_server::AuditServer;
 use redoubt_proto::v1::catalog_server::CatalogServer;
 use redoubt_proto::v1::cluster_server::ClusterServer;
 use redoubt_proto::v1::groups_server::GroupsServer;
+use redoubt_proto::v1::hosts_server::HostsServer;
 use redoubt_proto::v1::journal_server::JournalServer;
+use redoubt_proto::v1::lineages_server::LineagesServer;
 use redoubt_proto::v1::raft_progress_server::RaftProgressServer;
 use redoubt_proto::v1::raft_server::RaftServer;
 use redoubt_proto::v1::reads_server::ReadsServer;
@@ -188,6 +190,8 @@ fn add_services(routes: Routes, router: &Router) -> Routes {
         .add_service(ReadsServer::new(router.clone()))
         .add_service(ReportsServer::new(router.clone()))
         .add_service(RepairsServer::new(router.clone()))
+        .add_service(LineagesServer::new(router.clone()))
+        .add_service(HostsServer::new(router.clone()))
         .add_service(RegionsServer::new(router.clone()))
         .add_service(AuditServer::new(router.clone()))
         .add_service(GroupsServer::new(router.clone()))

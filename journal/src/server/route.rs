@@ -6,7 +6,9 @@
 mod audit;
 mod catalog;
 mod cluster;
+mod hosts;
 mod journal;
+mod lineages;
 mod members;
 mod raft;
 mod raft_groups;
@@ -28,7 +30,7 @@ use crate::host::Host;
 use crate::open_copy::OpenCopy;
 use crate::{ResponseStream, RpcResult};
 use redoubt_proto::v1::{Reason, Refusal};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use tonic::{Request, Status};
 
 /// Implements every service of `redoubt.v1`.
@@ -36,12 +38,17 @@ use tonic::{Request, Status};
 pub(crate) struct Router {
     pub(super) host: Arc<Host>,
     audit: Arc<AuditLog>,
+    certificates: Arc<Mutex<hosts::ReportedCertificates>>,
 }
 
 impl Router {
     pub(super) fn new(host: Arc<Host>) -> Self {
         let audit = Arc::new(AuditLog::new(&host.env));
-        Router { host, audit }
+        Router {
+            host,
+            audit,
+            certificates: Arc::default(),
+        }
     }
 
     /// Moves a request that concerns one journal to that journal's thread, and returns the copy.

@@ -1,20 +1,27 @@
 //! Lists the contents of an archive and keeps the list up to date.
 
-use crate::limits::LIST_EVERY;
+mod bases;
+
+pub use bases::Focus;
+
+use crate::limits::{LIST_EVERY, PAGE_OBJECTS};
 use crate::span::{Place, Span};
 use crate::store::{ArchiveError, JournalArchive};
 use redoubt_env::{Env, Task};
 use redoubt_types::{Base, Offset, Settings, WallTime};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The objects and bases of an archive at the time of the last listing.
 #[derive(Clone, Debug)]
 pub struct Contents {
-    /// The names of the objects that hold the stream. An object's name is the offset at which the archive ended before that object was
-    /// added.
+    /// The names of the stream's last objects. An object's name is the offset at which the archive ended before that object was added.
     pub(crate) spans: BTreeSet<Offset>,
+    /// The name of the oldest readable object.
+    oldest: Offset,
+    /// The moments for which `bases` were chosen. `None` means that all bases are listed.
+    pub(crate) focus: Option<Focus>,
     /// The start of the oldest object.
     pub beginning: Place,
     /// The header of the newest object.
@@ -30,15 +37,28 @@ impl Contents {
     /// # Errors
     /// When the archive is empty or can't be read.
     pub async fn list(archive: &JournalArchive) -> Result<Self, ArchiveError> {
-        let mut spans = archive.spans(None).await?;
-        let (Some((first, oldest)), Some(last)) = (archive.first_span(&spans).await?, spans.last()) else {
+        Contents::read(archive, None).await
+    }
+
+    /// Like [`Contents::list`], but leaves out the bases that a restore of `focus` does not need. That saves most requests.
+    ///
+    /// # Errors
+    /// When the archive is empty or can't be read.
+    pub async fn list_for(archive: &JournalArchive, focus: Focus) -> Result<Self, ArchiveError> {
+        Contents::read(archive, Some(focus)).await
+    }
+
+    async fn read(archive: &JournalArchive, focus: Option<Focus>) -> Result<Self, ArchiveError> {
+        let [first, mut spans] = archive.stream_ends().await?;
+        let (Some((oldest, header)), Some(last)) = (archive.first_span(&first).await?, spans.last()) else {
             return Err(archive.empty_error());
         };
-        let (beginning, last) = (oldest.start, archive.span(*last).await?);
-        let spans = spans.split_off(&first);
-        let bases = bases(archive, &beginning, &last, &[]).await?;
+        let (beginning, last) = (header.start, archive.span(*last).await?);
+        let bases = bases::list(archive, (beginning.at, &last), focus, &[]).await?;
         Ok(Contents {
-            spans,
+            spans: spans.split_off(&oldest),
+            oldest,
+            focus,
             beginning,
             last,
             bases,
@@ -50,8 +70,7 @@ impl Contents {
     /// # Errors
     /// When the oldest object can't be read.
     pub async fn since(&self, archive: &JournalArchive) -> Result<WallTime, ArchiveError> {
-        let first = self.spans.first().copied().unwrap_or_default();
-        archive.first_capture(first).await
+        archive.first_capture(self.oldest).await
     }
 
     /// Reads the newest users and parameters.
@@ -84,8 +103,9 @@ impl Contents {
     pub(crate) async fn follow(
         env: &Env,
         archive: &JournalArchive,
+        focus: Focus,
     ) -> Result<(watch::Receiver<Arc<Contents>>, Task<()>), ArchiveError> {
-        let first = Contents::list(archive).await?;
+        let first = Contents::list_for(archive, focus).await?;
         let (sender, contents) = watch::channel(Arc::new(first));
         let (inner, archive) = (env.clone(), archive.clone());
         let refresh_task = env.spawn(async move {
@@ -110,33 +130,25 @@ impl Contents {
             return Ok(None);
         };
         let last = archive.span(*last).await?;
-        let bases = bases(archive, &self.beginning, &last, &self.bases).await?;
+        let bases = bases::list(archive, (self.beginning.at, &last), self.focus, &self.bases).await?;
         Ok(Some(Contents {
-            spans: self.spans.union(&newer).copied().collect(),
-            beginning: self.beginning,
+            spans: self
+                .spans
+                .iter()
+                .rev()
+                .take(PAGE_OBJECTS)
+                .chain(&newer)
+                .copied()
+                .collect(),
             last,
             bases,
+            ..*self
         }))
     }
 
-    /// Returns the name of the object that should hold the byte after `at`, if any.
-    pub(crate) fn span_containing(&self, at: Offset) -> Option<Offset> {
-        self.spans.range(..=at).next_back().copied()
+    /// Returns the oldest offset that the listed bases can restore.
+    pub(crate) fn restorable_from(&self) -> Offset {
+        let first = self.bases.first().filter(|_| self.focus == Some(Focus::Newest));
+        first.map_or(self.beginning.at, Base::at)
     }
-}
-
-/// Returns the bases whose offsets lie within the archived stream, and not in a gap. `cached` holds the bases whose manifests were read
-/// earlier. This function does not read those manifests again.
-async fn bases(
-    archive: &JournalArchive,
-    beginning: &Place,
-    last: &Span,
-    cached: &[Base],
-) -> Result<Vec<Base>, ArchiveError> {
-    let listed = archive.base_objects(beginning.at).await?;
-    let names = Vec::from_iter(listed.complete().filter(|name| last.reaches(name.at)));
-    let mut bases = BTreeMap::from_iter(cached.iter().map(|base| (base.name, base.clone())));
-    bases.retain(|name, _| names.binary_search(name).is_ok());
-    archive.read_bases(names, &listed, &mut bases).await?;
-    Ok(bases.into_values().collect())
 }

@@ -2,7 +2,7 @@
 
 use crate::span::{Gap, Piece, Place, Span};
 use redoubt_proto::{
-    InvalidField, cluster_id, lineage_from, lineage_to, required, session, session_from, v1,
+    InvalidField, cluster_id, lineage_after, lineage_from, required, session, session_from, v1,
 };
 use redoubt_types::{Chain, Db, JournalName, Offset, WallTime};
 
@@ -34,7 +34,7 @@ pub(crate) fn piece(p: &Piece) -> v1::ArchivedPiece {
 }
 
 /// Converts a span's header to its message. A span is a part of the stream, and the type `Span` is the header that describes that part.
-pub(crate) fn span(s: &Span) -> v1::ArchivedSpan {
+pub(crate) fn span(s: &Span, stored_steps: Option<v1::KnownSteps>) -> v1::ArchivedSpan {
     let gap = |gap: &Gap| v1::ArchivedGap {
         from: gap.from.get(),
         to: gap.to.get(),
@@ -45,7 +45,7 @@ pub(crate) fn span(s: &Span) -> v1::ArchivedSpan {
         start: Some(place(&s.start)),
         end: Some(place(&s.end)),
         captured_wall_ms: s.captured.ms(),
-        lineage: lineage_to(&s.lineage),
+        lineage: lineage_after(&s.lineage, stored_steps),
         session: s.session.as_ref().map(session),
         gaps: s.gaps.iter().map(gap).collect(),
         pieces: s.pieces.iter().map(piece).collect(),

@@ -12,19 +12,25 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use redoubt_proto::{InvalidField, reports, v1};
 use redoubt_shards::{Shard, wire};
-use redoubt_types::{ArchiveCheck, Base, BaseChecksum, Offset, WallTime, payload_crc};
+use redoubt_types::{ArchiveCheck, Base, BaseChecksum, Lineage, Offset, WallTime, payload_crc};
 
 /// The format's version.
 const VERSION: u32 = 1;
 /// The format version for a span that is stored in pieces. A program that knows only version 1 would mistake such a span for an empty one.
 const VERSION_IN_PIECES: u32 = 2;
+/// The format version for a span whose header leaves the first steps of its lineage to a separate object.
+const VERSION_WITH_SHORT_LINEAGE: u32 = 3;
+/// A header holds a whole lineage of up to so many steps, which take 6 KB.
+const WHOLE_STEPS_MAX: usize = 128;
+/// A longer lineage is stored again after so many steps.
+const STORE_EVERY_STEPS: usize = 16;
 /// Bytes before the header's message: magic, version and length.
 const FIXED_BYTES: usize = 16;
 /// The size of the checksum that follows the header's message.
 const CRC_BYTES: usize = 4;
 /// The size of the checksum that ends an object.
 const CHECKSUM_BYTES: usize = 8;
-/// The largest header message. A header grows by about 60 bytes for each failover in the journal's history.
+/// The largest header message. A lineage takes about 60 bytes for each takeover in the journal's history.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The kind of an object's content.
@@ -38,7 +44,7 @@ struct ObjectKind {
 /// A part of the stream.
 const SPAN: ObjectKind = ObjectKind {
     magic: b"redoubtS",
-    newest_version: VERSION_IN_PIECES,
+    newest_version: VERSION_WITH_SHORT_LINEAGE,
 };
 /// Entries of a span that is too large for one object.
 const PIECE: ObjectKind = ObjectKind {
@@ -51,6 +57,11 @@ const BASE: ObjectKind = ObjectKind {
     newest_version: VERSION,
 };
 
+/// The first steps of a long lineage.
+const LINEAGE: ObjectKind = ObjectKind {
+    magic: b"redoubtL",
+    newest_version: VERSION,
+};
 /// The result of a drill or a verification.
 const CHECK: ObjectKind = ObjectKind {
     magic: b"redoubtR",
@@ -110,11 +121,14 @@ struct ExtraFields {
     shard: Option<v1::Shard>,
     #[prost(uint64, tag = "21")]
     settings_revision: u64,
+    #[prost(message, optional, tag = "22")]
+    stored_steps: Option<v1::KnownSteps>,
 }
 
 /// A decoded object of the stream.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamChunk {
+    /// Its lineage may lack the [`stored_steps`].
     pub(crate) span: Span,
     /// The slot record, if the journal is a shard.
     pub(crate) shard: Option<Shard>,
@@ -143,14 +157,46 @@ pub(crate) fn put_entry(entry: &v1::TailEntry, entries: &mut BytesMut) {
 
 /// Encodes an object with the header `span`, and returns it in parts. `entries` is empty if the span is in pieces.
 pub(crate) fn seal_span(span: &Span, extras: &Extras, entries: Bytes) -> [Bytes; 3] {
-    let is_whole = span.pieces.is_empty();
-    let version = if is_whole { VERSION } else { VERSION_IN_PIECES };
+    let stored_steps = stored_steps(&span.lineage);
+    let version = match (stored_steps, span.pieces.is_empty()) {
+        (Some(_), _) => VERSION_WITH_SHORT_LINEAGE,
+        (None, false) => VERSION_IN_PIECES,
+        (None, true) => VERSION,
+    };
     let extras = ExtraFields {
         shard: extras.shard.as_ref().map(wire::shard_to),
         settings_revision: extras.settings_revision,
+        stored_steps,
     };
-    let header = [convert::span(span).encode_to_vec(), extras.encode_to_vec()];
+    let header = [
+        convert::span(span, stored_steps).encode_to_vec(),
+        extras.encode_to_vec(),
+    ];
     seal(SPAN, version, &header.concat(), entries)
+}
+
+/// Returns the first steps of `lineage`, if it is so long that a header leaves those steps to a separate object.
+pub(crate) fn stored_steps(lineage: &Lineage) -> Option<v1::KnownSteps> {
+    let count = lineage.len() - lineage.len() % STORE_EVERY_STEPS;
+    redoubt_proto::known_steps(lineage, count).filter(|_| lineage.len() > WHOLE_STEPS_MAX)
+}
+
+/// Encodes the object with the first `count` steps of `lineage`. Its header is empty.
+pub(crate) fn seal_lineage(lineage: &Lineage, count: usize) -> [Bytes; 3] {
+    let steps = lineage.steps().take(count).map(redoubt_proto::lineage_step);
+    let encoded = Vec::from_iter(steps.flat_map(|step| step.encode_length_delimited_to_vec()));
+    seal(LINEAGE, VERSION, &[], encoded.into())
+}
+
+/// Decodes the object with the first steps of a lineage.
+pub(crate) fn open_lineage(object: &Bytes) -> Result<Lineage, FormatError> {
+    Ok(redoubt_proto::lineage_from(&messages(open(LINEAGE, object)?.1)?)?)
+}
+
+/// Like [`decode_span_header`], and also returns the steps that the header's lineage lacks.
+pub(crate) fn decode_short_header(bytes: &[u8]) -> Result<(Span, Option<v1::KnownSteps>), FormatError> {
+    let stored_steps = ExtraFields::decode(head(SPAN, bytes)?.0)?.stored_steps;
+    Ok((decode_span_header(bytes)?, stored_steps))
 }
 
 /// Encodes the object that holds a piece of a span.
@@ -186,7 +232,7 @@ fn seal(kind: ObjectKind, version: u32, message: &[u8], entries: Bytes) -> [Byte
     [head.freeze(), entries, Bytes::copy_from_slice(&sum.to_le_bytes())]
 }
 
-/// Decodes the header from the first bytes of an object.
+/// Decodes the header from the first bytes of an object. Its lineage may lack the [`stored_steps`].
 ///
 /// # Errors
 /// [`FormatError::Short`] when more bytes are needed. Other errors when the header is damaged or invalid.
@@ -240,7 +286,7 @@ fn extras_in(message: &[u8]) -> Result<Extras, FormatError> {
 pub(crate) fn open_span(object: &Bytes) -> Result<StreamChunk, FormatError> {
     let (message, rest) = open(SPAN, object)?;
     let span = convert::span_from(&v1::ArchivedSpan::decode(message)?)?;
-    let entries = entries(rest)?;
+    let entries = messages::<v1::TailEntry>(rest)?;
     if entries.is_empty() == span.pieces.is_empty() {
         let reason = "it holds no entry, or names pieces as well";
         return Err(FormatError::Invalid(reason.to_owned()));
@@ -255,7 +301,7 @@ pub(crate) fn open_span(object: &Bytes) -> Result<StreamChunk, FormatError> {
 /// When the object is invalid or damaged, or holds another piece.
 pub(crate) fn open_piece(object: &Bytes, piece: &Piece) -> Result<Vec<v1::TailEntry>, FormatError> {
     let (message, rest) = open(PIECE, object)?;
-    let entries = entries(rest)?;
+    let entries = messages::<v1::TailEntry>(rest)?;
     let first = entries.first().and_then(|first| first.entry.as_ref());
     let starts_right = first.is_some_and(|e| e.start == piece.start.get());
     if v1::ArchivedPiece::decode(message)? != convert::piece(piece) || !starts_right {
@@ -266,12 +312,12 @@ pub(crate) fn open_piece(object: &Bytes, piece: &Piece) -> Result<Vec<v1::TailEn
     Ok(entries)
 }
 
-fn entries(mut rest: Bytes) -> Result<Vec<v1::TailEntry>, FormatError> {
-    let mut entries = Vec::new();
+fn messages<M: Message + Default>(mut rest: Bytes) -> Result<Vec<M>, FormatError> {
+    let mut messages = Vec::new();
     while !rest.is_empty() {
-        entries.push(v1::TailEntry::decode_length_delimited(&mut rest)?);
+        messages.push(M::decode_length_delimited(&mut rest)?);
     }
-    Ok(entries)
+    Ok(messages)
 }
 
 /// Decodes a base's manifest.

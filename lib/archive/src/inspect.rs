@@ -77,29 +77,31 @@ impl Inspector {
     }
 
     async fn newest_base(&self) -> Result<Option<Base>, ArchiveError> {
-        let known_at = self.base.as_ref().map(Base::at);
-        for from in known_at.into_iter().chain([Offset::ZERO]) {
-            let listed = self.archive.base_objects(from).await?;
+        if let Some(known) = &self.base {
+            let listed = self.archive.base_objects(known.at()).await?;
             for name in Vec::from_iter(listed.complete().rev()) {
-                let usable = match &self.base {
-                    Some(known) if known.name == name && listed.has_rdb(known) => Some(known.clone()),
-                    _ => self.archive.usable_base(name, &listed).await?,
+                let usable = match known.name == name && listed.has_rdb(known) {
+                    true => Some(known.clone()),
+                    false => self.archive.usable_base(name, &listed).await?,
                 };
                 if usable.is_some() {
                     return Ok(usable);
                 }
             }
         }
-        Ok(None)
+        self.archive.newest_base(Offset::new(u64::MAX), |_| true).await
     }
 
     /// Lists the stream from the last object whose name is at or before the base's offset.
     async fn list_stream(&self) -> Result<BTreeMap<Offset, u64>, ArchiveError> {
         let base_at = self.base.as_ref().map_or(Offset::ZERO, Base::at);
         let known = self.headers.range(..=base_at).next_back().map(|(name, _)| *name);
-        let mut sizes = self.archive.span_sizes(known.unwrap_or_default()).await?;
-        if known.is_some() && sizes.range(..=base_at).next().is_none() {
-            sizes = self.archive.span_sizes(Offset::ZERO).await?;
+        let mut sizes = match known {
+            Some(known) => self.archive.span_sizes(known).await?,
+            None => BTreeMap::new(),
+        };
+        if sizes.range(..=base_at).next().is_none() {
+            sizes = self.archive.span_sizes_near(base_at).await?;
         }
         let first = sizes
             .range(..=base_at)
@@ -137,7 +139,7 @@ async fn read_header(
 ) -> Result<Option<Header>, ArchiveError> {
     let read = match has_changed {
         true => archive.read_chunk(name, name).await.map(|chunk| chunk.span),
-        false => archive.span(name).await,
+        false => archive.short_span(name).await,
     };
     let span = match read {
         Ok(span) => span,

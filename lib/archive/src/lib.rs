@@ -24,10 +24,10 @@ mod write;
 mod compat;
 pub use compat::*;
 
-pub use contents::Contents;
+pub use contents::{Contents, Focus};
 pub use format::FormatError;
 pub use limits::{SPAN_AGE_MAX, SPAN_BYTES, VERIFY_BYTES_PER_SECOND};
-pub use serve::{ENDPOINT, serve};
+pub use serve::{ENDPOINT, serve, serve_for};
 pub use span::{Gap, Piece, Place, Span};
 pub use store::{Archive, ArchiveError, CheckKind, JournalArchive, Overview};
 pub use verify::{Verified, verify};

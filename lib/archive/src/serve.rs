@@ -4,7 +4,6 @@
 //! this process. No socket is opened, so no other process on the machine can read the data.
 
 mod fetch;
-mod listed;
 mod open;
 mod pipe;
 mod service;
@@ -12,7 +11,7 @@ mod shards;
 mod tail;
 mod view;
 
-use crate::contents::Contents;
+use crate::contents::{Contents, Focus};
 use crate::store::{ArchiveError, JournalArchive};
 use fetch::RecentDownloads;
 use open::OpenObjects;
@@ -31,13 +30,26 @@ pub const ENDPOINT: &str = "archive:1";
 /// # Errors
 /// When the archive is empty or can't be read.
 pub fn serve(env: &Env, archive: JournalArchive) -> BoxFuture<'_, Result<Env, ArchiveError>> {
+    serve_for(env, archive, Focus::Any)
+}
+
+/// Like [`serve`], but the node lists only the bases that a restore of `focus` needs. That saves most requests.
+///
+/// # Errors
+/// When the archive is empty or can't be read.
+pub fn serve_for(
+    env: &Env,
+    archive: JournalArchive,
+    focus: Focus,
+) -> BoxFuture<'_, Result<Env, ArchiveError>> {
     Box::pin(async move {
-        let (contents, refresh_task) = Contents::follow(env, &archive).await?;
+        let (contents, refresh_task) = Contents::follow(env, &archive, focus).await?;
         let view = Arc::new(ArchiveView {
             env: env.clone(),
             contents,
             recent: RecentDownloads::default(),
             open: OpenObjects::new(),
+            older_names: Arc::default(),
             archive,
         });
         let pipe = Pipe::open(env, service::ArchiveService { view }, refresh_task);
@@ -56,12 +68,13 @@ mod tests {
     async fn a_tail_takes_its_offset_from_start_as_at_a_node() {
         let (_dir, archive) = source(&seed(20)).await;
         let env = Env::real();
-        let (contents, _refresh_task) = Contents::follow(&env, &archive).await.unwrap();
+        let (contents, _refresh_task) = Contents::follow(&env, &archive, Focus::Any).await.unwrap();
         let view = Arc::new(ArchiveView {
             env,
             contents,
             recent: RecentDownloads::default(),
             open: OpenObjects::new(),
+            older_names: Arc::default(),
             archive,
         });
         let request = v1::TailRequest {

@@ -63,7 +63,7 @@ pub struct Span {
     pub start: Place,
     /// The place after the object's last byte.
     pub end: Place,
-    /// The latest capture time of any archived entry before the end.
+    /// The stream's time at the end, by [`WallTime::followed_by`].
     pub captured: WallTime,
     /// The stream's history of replication ids, as of the span's end.
     pub lineage: Lineage,

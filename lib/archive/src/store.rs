@@ -12,10 +12,13 @@ mod bases;
 mod checks;
 pub(crate) mod connection;
 mod find;
+mod lineage;
 mod location;
+mod pages;
 mod probe;
 mod settings;
 
+pub(crate) use bases::BaseObjects;
 pub use checks::CheckKind;
 pub use find::Overview;
 
@@ -31,7 +34,7 @@ use object_store::{GetOptions, GetRange, ObjectStoreExt, PutMode, PutPayload};
 use redoubt_types::{ClusterId, JournalName, Offset, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// Why an archive can't be read or written. Cheap to clone.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -123,6 +126,8 @@ impl Archive {
             pieces: directory.clone().join("pieces"),
             bases: directory.clone().join("bases"),
             settings: directory.clone().join("settings"),
+            lineages: directory.clone().join("lineages"),
+            remembered: Arc::default(),
             directory,
             lists_in_order: self.directory.is_none() && !self.url.contains("--x-s3"),
         }
@@ -137,6 +142,8 @@ pub struct JournalArchive {
     pieces: Path,
     bases: Path,
     settings: Path,
+    lineages: Path,
+    remembered: Arc<Mutex<lineage::Remembered>>,
     /// The folder that holds all objects.
     directory: Path,
     /// False for a file system, and for a directory bucket of S3, whose name ends with `--x-s3`.
@@ -157,6 +164,10 @@ fn numbered_path(dir: &Path, number: u64) -> Path {
     dir.clone().join(format!("{number:020}"))
 }
 
+fn names_of(page: &pages::Page) -> BTreeSet<Offset> {
+    page.numbered().into_keys().map(Offset::new).collect()
+}
+
 impl JournalArchive {
     /// Returns the error for an empty archive.
     pub(crate) fn empty_error(&self) -> ArchiveError {
@@ -169,6 +180,15 @@ impl JournalArchive {
 
     /// Lists the names and sizes of the objects in `dir`. With `after`, it lists only the names that sort after that number.
     async fn list(&self, dir: &Path, after: Option<u64>) -> Result<Vec<(String, u64)>, ArchiveError> {
+        self.list_at_most(dir, after, usize::MAX).await
+    }
+
+    async fn list_at_most(
+        &self,
+        dir: &Path,
+        after: Option<u64>,
+        count: usize,
+    ) -> Result<Vec<(String, u64)>, ArchiveError> {
         let after = after.map(|number| numbered_path(dir, number));
         let listed = match &after {
             None => self.store.list(Some(dir)),
@@ -182,7 +202,7 @@ impl JournalArchive {
                 .filename()
                 .map(|name| (name.to_owned(), object.size))))
         });
-        named.try_collect().await.map_err(list_error(dir))
+        named.take(count).try_collect().await.map_err(list_error(dir))
     }
 
     /// Like [`JournalArchive::list`], for objects that are named after a number.
@@ -197,6 +217,52 @@ impl JournalArchive {
     pub(crate) async fn spans(&self, after: Option<Offset>) -> Result<BTreeSet<Offset>, ArchiveError> {
         let names = self.numbered(&self.spans, after.map(Offset::get)).await?;
         Ok(names.into_keys().map(Offset::new).collect())
+    }
+
+    /// Like [`JournalArchive::numbered`], but without `after` it may leave out all names before the last page.
+    async fn last_numbered(
+        &self,
+        dir: &Path,
+        after: Option<u64>,
+    ) -> Result<BTreeMap<u64, u64>, ArchiveError> {
+        match after {
+            Some(_) => self.numbered(dir, after).await,
+            None => Ok(self.page_with(dir, u64::MAX).await?.numbered()),
+        }
+    }
+
+    /// Returns the name of the stream's newest object, unless that is `known` or an earlier one.
+    pub(crate) async fn newest_span(&self, known: Option<Offset>) -> Result<Option<Offset>, ArchiveError> {
+        let newest = self
+            .last_numbered(&self.spans, known.map(Offset::get))
+            .await?
+            .pop_last();
+        Ok(newest.map(|(name, _)| Offset::new(name)))
+    }
+
+    /// Lists consecutive objects of the stream. They include the last one at or before `at`, or else the oldest one.
+    pub(crate) async fn spans_near(&self, at: Offset) -> Result<BTreeSet<Offset>, ArchiveError> {
+        Ok(names_of(&self.page_with(&self.spans, at.get()).await?))
+    }
+
+    /// Lists the first and the last objects of the stream.
+    pub(crate) async fn stream_ends(&self) -> Result<[BTreeSet<Offset>; 2], ArchiveError> {
+        let first = self.page(&self.spans, None).await?;
+        let last = self.search(&self.spans, first.clone(), u64::MAX).await?;
+        Ok([&first, &last].map(names_of))
+    }
+
+    /// Like [`JournalArchive::span_sizes`], from the last object at or before `at` on. It may add earlier objects.
+    pub(crate) async fn span_sizes_near(&self, at: Offset) -> Result<BTreeMap<Offset, u64>, ArchiveError> {
+        let page = self.page_with(&self.spans, at.get()).await?;
+        let mut sizes = page.numbered();
+        if !page.is_last {
+            sizes.extend(self.numbered(&self.spans, page.last()).await?);
+        }
+        Ok(sizes
+            .into_iter()
+            .map(|(name, bytes)| (Offset::new(name), bytes))
+            .collect())
     }
 
     /// Lists the names and sizes of the stream's objects from the name `first` on.
@@ -237,18 +303,18 @@ impl JournalArchive {
         Ok(Vec::from_iter(timed))
     }
 
-    /// Reads the header of an object.
-    pub(crate) async fn span(&self, name: Offset) -> Result<Span, ArchiveError> {
+    /// Reads the header of an object. Its lineage may lack the first steps.
+    pub(crate) async fn short_span(&self, name: Offset) -> Result<Span, ArchiveError> {
         self.header(name, format::decode_span_header).await
     }
 
-    /// Reads the first readable header among `names`. Damage to the oldest objects must not keep a restore from later moments.
+    /// Reads the first [short](JournalArchive::short_span) header among `names` that is readable. Damage to the oldest objects must not keep a restore from later moments.
     pub(crate) async fn first_span(
         &self,
         names: &BTreeSet<Offset>,
     ) -> Result<Option<(Offset, Span)>, ArchiveError> {
         for name in names {
-            match self.span(*name).await {
+            match self.short_span(*name).await {
                 Err(error) if error.is_damage() && Some(name) != names.last() => {}
                 read => return Ok(Some((*name, read?))),
             }

@@ -215,9 +215,9 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
         Ok(self.archive.spans_up_to(name).await?.is_empty())
     }
 
-    /// Checks that a restore of the newest moment has its base, its users and its parameters.
+    /// Checks that a restore of the newest moment has its base, its lineage, its users and its parameters.
     async fn check_newest_moment(&mut self) -> Result<(), ArchiveError> {
-        let Some(newest) = self.archive.spans(None).await?.pop_last() else {
+        let Some(newest) = self.archive.newest_span(None).await? else {
             self.found
                 .damage
                 .push("the archive is empty, so nothing can be restored".to_owned());
@@ -230,10 +230,16 @@ impl<F: FnMut(u64) + Send> Verifier<'_, F> {
                 .await?;
             self.found.damage.extend(found.obstacle());
         }
-        match self.archive.settings_as_of(newest).await {
-            Err(error) if !self.found.damage.contains(&error.to_string()) => self.record_damage(error),
-            _ => Ok(()),
+        let settings = self.archive.settings_as_of(newest).await.err();
+        for error in settings
+            .into_iter()
+            .chain(self.archive.check_lineage(newest).await.err())
+        {
+            if !self.found.damage.contains(&error.to_string()) {
+                self.record_damage(error)?;
+            }
         }
+        Ok(())
     }
 
     /// Checks a stream object, and returns the problem if there is one. If the object is stored in several pieces, the function reads one

@@ -241,7 +241,7 @@ impl ArchiveWriter {
             if name >= end {
                 break;
             }
-            match self.job.archive.span(name).await {
+            match self.job.archive.short_span(name).await {
                 Ok(span) => pieces.retain(|name| span.pieces.iter().all(|piece| piece.name != *name)),
                 Err(e) if e.is_not_found() => {}
                 Err(e) if e.is_damage() => continue,
@@ -265,9 +265,17 @@ impl ArchiveWriter {
 
     /// Finds where the archive continues.
     async fn find_next_span(&mut self) -> Result<NextSpan, WriteError> {
-        if let Some(newest) = self.job.archive.spans(self.newest).await?.last() {
-            let last = self.job.archive.span(*newest).await?;
-            self.newest = Some(*newest);
+        let archive = &self.job.archive;
+        if let Some(newest) = archive.newest_span(self.newest).await? {
+            let last = match archive.span(newest).await {
+                // The nodes have every step that the store may have lost.
+                Err(error) if error.is_damage() => {
+                    archive.remember(self.job.client.describe(CONFIRM_DEADLINE).await?.lineage);
+                    archive.span(newest).await?
+                }
+                read => read?,
+            };
+            self.newest = Some(newest);
             self.job.progress.send_modify(|state| state.last = Some(last));
         }
         let (next, have_all_answered) = self.choose().await?;
@@ -355,7 +363,7 @@ impl ArchiveWriter {
             let Some(lineage) = tail.lineage().cloned() else {
                 continue;
             };
-            let (span, object) = upload::seal(&self.job, lineage, &next, gathered, shard).await;
+            let (span, object) = upload::seal(&self.job, lineage, &next, gathered, shard).await?;
             self.lost_last_race = !self.put_with_retry(next.name, &object, put).await?;
             if self.lost_last_race {
                 return Ok(());

@@ -107,7 +107,7 @@ impl BaseReader {
                     from: self.at,
                 };
                 let window_bytes = self.client.read_ahead.window_bytes;
-                let mut journal = inner.nodes.journal_for_tail(node, window_bytes)?;
+                let (mut journal, _) = inner.nodes.services_for_tail(node, window_bytes)?;
                 let chunks = inner.nodes.call(timeout, journal.get_base(request)).await?;
                 none.insert((node, chunks))
             }

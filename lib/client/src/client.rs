@@ -1,10 +1,12 @@
 //! Defines the client, which knows the nodes and queries the journal's state.
 
+use crate::common_time::CommonTime;
 use crate::convert;
 use crate::error::ClientError;
 use crate::fault::NodeFault;
 use crate::health::{NodeSearch, SearchStep, SearchTarget};
 use crate::leader::leader_among;
+use crate::lineages::KnownLineage;
 use crate::nodes::Nodes;
 use crate::printable::printable;
 use crate::read_ahead::ReadAhead;
@@ -58,12 +60,17 @@ pub(crate) struct ClientShared {
     tail_counter: AtomicUsize,
     /// Whether an appender of this client waits so long for an answer that its cell should appeal.
     pub(crate) are_appends_stalled: AtomicBool,
+    pub(crate) common_time: Mutex<CommonTime>,
 }
 
 impl ClientShared {
     /// Returns the node that a new tail stream asks first. The choice rotates, so that a process spreads its tail streams over the nodes.
     pub(crate) fn node_for_tail(&self) -> usize {
         self.tail_counter.fetch_add(1, Ordering::Relaxed) % self.nodes.len().max(1)
+    }
+
+    pub(crate) fn known_lineage(&self, node: usize) -> KnownLineage {
+        KnownLineage::of(&self.journal, self.nodes.endpoint(node))
     }
 
     /// Returns the cluster id for a request, or an empty string while it is unknown.
@@ -173,6 +180,7 @@ impl Client {
                 cluster,
                 candidates: Mutex::default(),
                 are_appends_stalled: AtomicBool::new(false),
+                common_time: Mutex::default(),
             }),
         }
     }
@@ -405,14 +413,15 @@ impl Client {
             journal: self.inner.journal.clone(),
             confirm,
         };
-        let (mut journal, mut region) = (nodes.journal(node)?, Ok(None));
+        let (known, mut region) = (self.inner.known_lineage(node), Ok(None));
+        let describe = nodes.describe(node, request, &known)?;
         let call = async {
-            let response = journal.describe(request).await;
+            let response = describe.await;
             response.inspect(|response| region = redoubt_proto::region::read(response.metadata()))
         };
         match nodes.call(timeout, call).await?.outcome {
             Some(describe_response::Outcome::Description(d)) => {
-                let found = convert::description(&d)?;
+                let found = convert::description(&d, &known)?;
                 let confirmed = self.inner.learn_cluster(node, found.cluster, found.confirmed)?;
                 Ok((Description { confirmed, ..found }, region?))
             }

@@ -1,5 +1,6 @@
 //! Converts between protobuf messages and this crate's types. Received text is made [`printable`] here.
 
+use crate::lineages::KnownLineage;
 use crate::printable::printable;
 use crate::types::{
     Cell, CompactionStatus, Description, DiskStatus, EventKind, Grant, JournalEvent, Member, MemberStanding,
@@ -132,14 +133,14 @@ pub(crate) fn event(e: v1::JournalEvent) -> JournalEvent {
     }
 }
 
-pub(crate) fn description(d: &v1::Description) -> Result<Description, InvalidField> {
+pub(crate) fn description(d: &v1::Description, known: &KnownLineage) -> Result<Description, InvalidField> {
     Ok(Description {
         cluster: redoubt_proto::cluster_id("description.cluster_id", &d.cluster_id)?,
         node_name: printable(&d.node_name),
         node: redoubt_proto::node_id("description.node_id", d.node_id)?,
         position: position(required("description.position", d.position.as_ref())?)?,
         confirmed: d.confirmed,
-        lineage: redoubt_proto::lineage_from(&d.lineage)?,
+        lineage: known.complete(&d.lineage)?,
         writer: writer(required("description.writer", d.writer.as_ref())?)?,
         leader: d.leader.as_deref().map(printable),
         beginning: Offset::new(d.beginning),
@@ -149,11 +150,11 @@ pub(crate) fn description(d: &v1::Description) -> Result<Description, InvalidFie
 }
 
 /// Converts a grant message. `sent_at` is the time at which the client sent the request that obtained this grant.
-pub(crate) fn grant(g: &v1::Grant, sent_at: BootTime) -> Result<Grant, InvalidField> {
+pub(crate) fn grant(g: &v1::Grant, known: &KnownLineage, sent_at: BootTime) -> Result<Grant, InvalidField> {
     Ok(Grant {
         epoch: redoubt_proto::epoch("grant.epoch", g.epoch)?,
         position: position(required("grant.position", g.position.as_ref())?)?,
-        lineage: redoubt_proto::lineage_from(&g.lineage)?,
+        lineage: known.complete(&g.lineage)?,
         session: g.session.as_ref().map(session).transpose()?,
         previous_wall: WallTime::from_ms(g.previous_wall_ms),
         previous_lease: Duration::from_millis(g.previous_lease_ms),
@@ -238,6 +239,12 @@ pub(crate) fn printable_vitals(mut vitals: Vitals) -> Vitals {
             .as_mut()
             .and_then(|it| it.drill.as_mut()?.failure.as_mut()),
     );
+    texts.extend(
+        vitals
+            .other_certificates
+            .iter_mut()
+            .flat_map(|(program, cause)| [program, cause]),
+    );
     let mut warnings = Vec::from_iter(&mut vitals.node_warnings);
     warnings.extend(&mut vitals.compaction_obstacle);
     warnings.extend(vitals.cells.values_mut().flat_map(|cell| &mut cell.warnings));
@@ -254,7 +261,7 @@ pub(crate) fn printable_vitals(mut vitals: Vitals) -> Vitals {
     vitals
 }
 
-pub(crate) fn status(s: &v1::StatusResponse) -> Result<NodeStatus, InvalidField> {
+pub(crate) fn status(s: &v1::StatusResponse, known: &KnownLineage) -> Result<NodeStatus, InvalidField> {
     let replicas = s.replicas.iter().map(|r| {
         let seen = report(required("replica.report", r.report.as_ref())?)?;
         Ok((printable(&r.replay), seen, Duration::from_millis(r.age_ms)))
@@ -268,7 +275,11 @@ pub(crate) fn status(s: &v1::StatusResponse) -> Result<NodeStatus, InvalidField>
         identity: identity(required("status.identity", s.identity.as_ref())?)?,
         role: printable(&s.role),
         leader: s.leader.as_deref().map(printable),
-        description: s.description.as_ref().map(description).transpose()?,
+        description: s
+            .description
+            .as_ref()
+            .map(|it| description(it, known))
+            .transpose()?,
         members: s.members.iter().map(member).collect::<Result<_, _>>()?,
         replicas: replicas.collect::<Result<_, InvalidField>>()?,
         disk: s.disk.as_ref().map(disk).unwrap_or_default(),

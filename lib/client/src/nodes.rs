@@ -3,14 +3,18 @@
 
 use crate::fault::NodeFault;
 use crate::health::{Health, NodeSearch, SearchStep};
+use crate::lineages::KnownLineage;
 use crate::tls_probe::TlsProbe;
 use hyper_util::rt::TokioIo;
 use redoubt_env::blocking::lock;
 use redoubt_env::{Env, planted};
+use redoubt_proto::v1;
 use redoubt_proto::v1::audit_client::AuditClient;
 use redoubt_proto::v1::catalog_client::CatalogClient;
 use redoubt_proto::v1::cluster_client::ClusterClient;
+use redoubt_proto::v1::hosts_client::HostsClient;
 use redoubt_proto::v1::journal_client::JournalClient;
+use redoubt_proto::v1::lineages_client::LineagesClient;
 use redoubt_proto::v1::reads_client::ReadsClient;
 use redoubt_proto::v1::regions_client::RegionsClient;
 use redoubt_proto::v1::repairs_client::RepairsClient;
@@ -37,6 +41,21 @@ const LEARNED_MAX: usize = 32;
 
 /// The answers of a node that lacks a method. With TLS, it denies every unknown method to all callers except admins.
 const UNKNOWN_METHOD: &[Code] = &[Code::Unimplemented, Code::PermissionDenied];
+
+/// Awaits `short`, a call of `Lineages`, if some steps are `known`. Otherwise it awaits `whole`, and so it does if the node lacks that service.
+pub(crate) async fn short_or_whole<T>(
+    known: Option<v1::KnownSteps>,
+    short: impl Future<Output = Result<Response<T>, Status>>,
+    whole: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<Response<T>, Status> {
+    if known.is_some() {
+        match short.await {
+            Err(status) if UNKNOWN_METHOD.contains(&status.code()) => {}
+            response => return response,
+        }
+    }
+    whole.await
+}
 
 /// The configured nodes, and the learned nodes. The client learns a node when another node reports its address.
 pub(crate) struct Nodes {
@@ -168,18 +187,51 @@ impl Nodes {
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
-    /// Returns a client of the node's Journal service on a dedicated connection, for one tail. On a shared connection, a few stalled tails
-    /// would use up the whole flow-control window and block all other responses.
-    pub(crate) fn journal_for_tail(
+    /// Returns a client of the node's Lineages service.
+    pub(crate) fn lineages(&self, node: usize) -> Result<LineagesClient<Channel>, NodeFault> {
+        Ok(LineagesClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+    }
+
+    /// Returns clients of the node's Journal and Lineages services on a dedicated connection, for one tail. On a shared connection, a few
+    /// stalled tails would use up the whole flow-control window and block all other responses.
+    pub(crate) fn services_for_tail(
         &self,
         node: usize,
         window_bytes: u32,
-    ) -> Result<JournalClient<Channel>, NodeFault> {
-        if planted::on("tails_share_a_connection") {
-            return self.journal(node);
-        }
-        let channel = self.connect(node, window_bytes, window_bytes)?;
-        Ok(JournalClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+    ) -> Result<(JournalClient<Channel>, LineagesClient<Channel>), NodeFault> {
+        let channel = match planted::on("tails_share_a_connection") {
+            true => self.channel(node)?,
+            false => self.connect(node, window_bytes, window_bytes)?,
+        };
+        Ok((
+            JournalClient::new(channel.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX),
+            LineagesClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX),
+        ))
+    }
+
+    /// Returns the call that describes a journal without its `known` steps.
+    pub(crate) fn describe(
+        &self,
+        node: usize,
+        request: v1::DescribeRequest,
+        known: &KnownLineage,
+    ) -> Result<impl Future<Output = Result<Response<v1::DescribeResponse>, Status>> + use<>, NodeFault> {
+        let (mut journal, mut lineages, known) = (self.journal(node)?, self.lineages(node)?, known.to_wire());
+        let mut short = v1::ShortDescribeRequest::default();
+        (short.request, short.known) = (known.map(|_| request.clone()), known);
+        Ok(async move {
+            short_or_whole(
+                known,
+                Box::pin(lineages.describe(short)),
+                journal.describe(request),
+            )
+            .await
+        })
+    }
+
+    /// Returns a client of the node's Hosts service.
+    pub(crate) fn hosts(&self, node: usize) -> Result<HostsClient<Channel>, NodeFault> {
+        Ok(HostsClient::new(self.channel(node)?))
     }
 
     /// Returns a client of the node's Cluster service.

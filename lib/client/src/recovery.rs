@@ -14,6 +14,7 @@ pub use watch::RecoveryWatch;
 
 use crate::client::{Client, ClientConfig};
 use crate::convert;
+use crate::lineages::KnownLineage;
 use crate::status::Survey;
 use crate::types::Description;
 use futures_util::future::join_all;
@@ -175,11 +176,13 @@ impl Client {
                 journal: journal.as_str().to_owned(),
                 confirm: false,
             };
-            let mut service = nodes.journal(node).ok()?;
-            let response = nodes.call(ANSWER_DEADLINE, service.describe(request)).await;
+            let known = KnownLineage::of(journal.as_str(), nodes.endpoint(node));
+            let response = nodes
+                .call(ANSWER_DEADLINE, nodes.describe(node, request, &known).ok()?)
+                .await;
             match response.ok()?.outcome? {
                 Outcome::Description(found) => {
-                    Some((nodes.endpoint(node), convert::description(&found).ok()?))
+                    Some((nodes.endpoint(node), convert::description(&found, &known).ok()?))
                 }
                 Outcome::Refused(_) => None,
             }
@@ -193,11 +196,11 @@ impl Client {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use redoubt_types::{Epoch, LineageStep, Offset, ReplId};
 
-    pub(super) fn lineage(replids: &[u8]) -> Lineage {
+    pub(crate) fn lineage(replids: &[u8]) -> Lineage {
         let step = |n: &u8| LineageStep {
             replid: ReplId::from_random([*n; 20]),
             from: Offset::ZERO,

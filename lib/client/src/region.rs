@@ -161,12 +161,14 @@ impl Client {
             let (mut service, mut request) = (nodes.regions(node)?, v1::GetRegionRequest::default());
             (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
             (request.settings_after, request.rival) = (settings_after, rival.cloned());
+            let known = self.inner.known_lineage(node);
+            request.known = known.to_wire();
             let response = nodes.call_unless(&[Code::Unimplemented], timeout, service.get_region(request));
             let response = response.await?.ok_or_else(|| self.lacks_regions(node))?;
             Refusal::check(&response.refused)?;
             Ok(RegionReading {
                 status: region::from_wire(required("status", response.status)?)?,
-                journal: convert::description(&required("description", response.description)?)?,
+                journal: convert::description(&required("description", response.description)?, &known)?,
                 cells: response.cells.map(region::cells_from),
                 settings_revision: response.settings_revision,
                 settings: response.settings.map(settings::update_from_wire),

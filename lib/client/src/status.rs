@@ -4,6 +4,7 @@ use crate::client::Client;
 use crate::convert;
 use crate::error::ClientError;
 use crate::fault::NodeFault;
+use crate::lineages::KnownLineage;
 use crate::types::{CompactionStatus, NodeStatus};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -125,12 +126,13 @@ impl Client {
         let nodes = &self.inner.nodes;
         let (mut service, mut cluster) = (nodes.reports(node)?, nodes.cluster(node)?);
         let journal = journal.as_str().to_owned();
+        let known = KnownLineage::of(&journal, nodes.endpoint(node));
         let mut request = v1::GetStatusRequest::default();
-        request.journal.clone_from(&journal);
+        (request.journal, request.known) = (journal.clone(), known.to_wire());
         let mut older_request = tonic::Request::new(v1::StatusRequest { journal });
-        if !wants_vitals {
+        if !wants_vitals && request.known.is_none() {
             let status = nodes.call(RPC_DEADLINE, cluster.status(older_request)).await?;
-            return Ok((convert::status(&status)?, None));
+            return Ok((convert::status(&status, &known)?, None));
         }
         let rpc = async {
             let response = service.get_status(request).await?;
@@ -144,7 +146,8 @@ impl Client {
             Ok(response.map(|status| (Some(status), reported)))
         };
         let (status, reported) = nodes.call_or_older(node, RPC_DEADLINE, rpc, older_rpc).await?;
-        let status = convert::status(&required("status", status)?)?;
+        let status = convert::status(&required("status", status)?, &known)?;
+        let reported = reported.filter(|_| wants_vitals);
         Ok((status, reported.map(convert::printable_vitals)))
     }
 }

@@ -9,6 +9,7 @@ use crate::client::Client;
 use crate::convert;
 use crate::error::WriterError;
 use crate::health::{NodeSearch, SearchTarget};
+use crate::nodes::short_or_whole;
 use crate::reason::Reason;
 use crate::refusal::{NodeError, NodeFailures, Refusal};
 use crate::types::{Grant, Renewed};
@@ -53,15 +54,20 @@ impl Client {
                 holder: holder.get(),
                 holder_name: name.to_owned(),
                 lease_ms: lease.as_millis() as u64,
-                sent_wall_ms: self.inner.env.wall().ms(),
+                sent_wall_ms: self.common_time().ms(),
                 holder_address: address.to_owned(),
             };
             // Read the clock before sending, because the lease is counted from `sent_at`. An earlier start only makes the lease end sooner
             // for this client, which is safe.
             let sent_at = self.inner.env.now();
-            let rpc = journal.acquire_writer(self.writer_request(request));
+            let (mut lineages, known) = (self.inner.nodes.lineages(node)?, self.inner.known_lineage(node));
+            let mut short = v1::ShortAcquireWriterRequest::default();
+            (short.request, short.known) = (Some(request.clone()), known.to_wire());
+            let short = Box::pin(lineages.acquire_writer(self.writer_request(short)));
+            let whole = journal.acquire_writer(self.writer_request(request));
+            let rpc = short_or_whole(known.to_wire(), short, whole);
             match self.inner.nodes.call(timeout, rpc).await?.outcome {
-                Some(Outcome::Grant(g)) => Ok(convert::grant(&g, sent_at)?),
+                Some(Outcome::Grant(g)) => Ok(convert::grant(&g, &known, sent_at)?),
                 Some(Outcome::Refused(r)) => Err(NodeError::refused(&r)),
                 None => Err(NodeError::fault("the node's answer to a lease request is empty")),
             }
@@ -127,7 +133,7 @@ impl Client {
                 journal: self.inner.journal.clone(),
                 epoch: epoch.get(),
                 holder: holder.get(),
-                sent_wall_ms: self.inner.env.wall().ms(),
+                sent_wall_ms: self.common_time().ms(),
                 only_confirm,
             };
             self.await_outcome(timeout, journal.renew_writer(request), |r| r.refused)

@@ -23,6 +23,7 @@ pub mod ports;
 mod process;
 mod rate_limit;
 mod retries;
+mod saved_files;
 mod service_manager;
 pub mod sim_files;
 pub mod simulation;

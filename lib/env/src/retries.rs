@@ -32,6 +32,11 @@ impl Retry {
         if now.since(*self.failing_since.get_or_insert(now)) < UNREPORTED_FOR {
             return tracing::debug!("{warning}");
         }
+        self.list(warning);
+    }
+
+    /// Lists `warning` without a delay.
+    pub(crate) fn list(&mut self, warning: Warning) {
         let former = self.listed.replace(warning.remedy.clone());
         let mut loops = lock(&self.retries);
         let count = loops.get(&warning.remedy).map_or(0, |(_, count)| *count);

@@ -44,6 +44,9 @@ pub fn needed(path: &str) -> Role {
         ("redoubt.v1.Reports", "Report" | "ReportReplay" | "ReportCompaction" | "ExchangeNotes") => {
             Role::Writer
         }
+        ("redoubt.v1.Lineages", "Describe" | "Tail") => Role::Reader,
+        ("redoubt.v1.Lineages", "AcquireWriter") => Role::Writer,
+        ("redoubt.v1.Hosts", "ReadClock" | "ReportCertificates") => Role::Reader,
         ("redoubt.v1.Repairs", "GetFindings") => Role::Reader,
         ("redoubt.v1.Repairs", "ReportRepair") => Role::Writer,
         _ => Role::Admin,

@@ -272,3 +272,6 @@ pub const JOURNALS_MAX: usize = 1000;
 
 /// Two wall clocks count as different if they are further apart than this. A report or an answer may be some seconds late.
 pub const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(30);
+
+/// How often a front and an operator report the certificates that expire soon.
+pub const CERTIFICATE_REPORT_EVERY: Duration = Duration::from_secs(5);

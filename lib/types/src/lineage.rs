@@ -1,6 +1,7 @@
 //! Tracks the lineage: the replids (Redis' replication ids) that a journal's stream has had, and the offset where each began.
 
-use crate::{Epoch, Offset, ReplId};
+use crate::{Chain, Epoch, Offset, ReplId};
+use std::sync::Arc;
 
 /// One replid of the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,59 +38,92 @@ pub enum LineageError {
 /// A replid is *valid* for every offset up to the point where the next replid begins. That includes the offsets before the replid's own
 /// `from`. For example, a server with replid X is promoted at offset N and takes replid Y. The server keeps X as its second id, and its
 /// data up to N is the same under X and Y (H15).
+///
+/// Each takeover adds a step for ever, so clones share the steps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lineage {
-    first: LineageStep,
-    later: Vec<LineageStep>,
+    steps: Arc<Vec<LineageStep>>,
+    /// For each step, the checksum of all steps up to that one.
+    checksums: Arc<Vec<Chain>>,
 }
 
 impl Lineage {
     /// Creates the lineage of an empty journal.
     pub fn new(first: ReplId) -> Self {
+        let mut lineage = Lineage::without_steps();
+        lineage.add(LineageStep {
+            replid: first,
+            from: Offset::ZERO,
+            epoch: None,
+        });
+        lineage
+    }
+
+    fn without_steps() -> Self {
         Lineage {
-            first: LineageStep {
-                replid: first,
-                from: Offset::ZERO,
-                epoch: None,
-            },
-            later: Vec::new(),
+            steps: Arc::default(),
+            checksums: Arc::default(),
         }
+    }
+
+    fn add(&mut self, step: LineageStep) {
+        let checksum = (self.checksums.last().unwrap_or(&Chain::EMPTY))
+            .extend(step.replid.as_str().as_bytes())
+            .extend(&step.from.get().to_le_bytes())
+            .extend(&step.epoch.map_or(0, Epoch::get).to_le_bytes());
+        Arc::make_mut(&mut self.steps).push(step);
+        Arc::make_mut(&mut self.checksums).push(checksum);
     }
 
     /// Builds a lineage from steps that were read from disk or from the network, oldest first. Returns `None` if there are no steps, or if
     /// their offsets decrease.
     pub fn from_steps(steps: &[LineageStep]) -> Option<Self> {
-        let (first, later) = steps.split_first()?;
-        if steps.windows(2).any(|w| w[0].from > w[1].from) {
+        let mut lineage = Lineage::without_steps();
+        steps.iter().for_each(|step| lineage.add(*step));
+        (!steps.is_empty() && steps.is_sorted_by_key(|step| step.from)).then_some(lineage)
+    }
+
+    /// Returns the checksum of the first `count` steps, if there are so many. It proves that two lineages share those steps.
+    pub fn checksum_of(&self, count: usize) -> Option<u64> {
+        Some(self.checksums.get(count.checked_sub(1)?)?.get())
+    }
+
+    /// Returns the first `count` steps, followed by the rest of `short`. Returns `None` unless `short` begins with the last of those steps.
+    pub fn continued_by(&self, count: usize, short: &Lineage) -> Option<Lineage> {
+        let own = self.steps.get(count.checked_sub(1)?..)?;
+        if own.first() != short.steps.first() {
             return None;
         }
-        Some(Lineage {
-            first: *first,
-            later: later.to_vec(),
-        })
+        let mut whole = self.clone();
+        if own != &short.steps[..] {
+            Arc::make_mut(&mut whole.steps).truncate(count);
+            Arc::make_mut(&mut whole.checksums).truncate(count);
+            short.steps().skip(1).for_each(|step| whole.add(*step));
+        }
+        Some(whole)
     }
 
     /// Returns the newest step. Bytes may be appended only under its replid, and every reply to a PSYNC names that replid.
     pub fn last(&self) -> &LineageStep {
-        self.later.last().unwrap_or(&self.first)
+        &self.steps[self.len() - 1]
     }
 
     /// Returns all steps, oldest first.
     pub fn steps(&self) -> impl ExactSizeIterator<Item = &LineageStep> + DoubleEndedIterator {
-        (0..self.len()).map(|i| if i == 0 { &self.first } else { &self.later[i - 1] })
+        self.steps.iter()
     }
 
     /// Returns the number of replids, which is at least 1.
     #[expect(clippy::len_without_is_empty, reason = "a lineage is never empty")]
     pub fn len(&self) -> usize {
-        1 + self.later.len()
+        self.steps.len()
     }
 
     /// Returns the exclusive end of the range in which `replid` is valid. That is the offset where the next replid begins, or `tail` for
     /// the newest replid. Returns `None` if `replid` is not in this lineage.
     pub fn end_of(&self, replid: &ReplId, tail: Offset) -> Option<Offset> {
-        let at = self.steps().position(|s| s.replid == *replid)?;
-        Some(self.later.get(at).map_or(tail, |next| next.from))
+        let at = self.steps().rposition(|s| s.replid == *replid)?;
+        Some(self.steps.get(at + 1).map_or(tail, |next| next.from))
     }
 
     /// Returns the offset up to which this stream, which ends at `tail`, equals the `other` stream.
@@ -124,7 +158,7 @@ impl Lineage {
         if self.steps().any(|s| s.replid == step.replid) {
             return Err(LineageError::Known(step.replid));
         }
-        self.later.push(step);
+        self.add(step);
         Ok(())
     }
 }
@@ -156,6 +190,28 @@ mod tests {
         assert_eq!(l.end_of(&id(2), tail), Some(tail));
         assert_eq!(l.end_of(&id(3), tail), None);
         assert_eq!(l.last().replid, id(2));
+    }
+
+    #[test]
+    fn a_short_lineage_continues_only_the_steps_that_it_overlaps() {
+        let of = |numbers: &[u8]| {
+            Lineage::from_steps(&Vec::from_iter(numbers.iter().map(|n| step(*n, 0)))).unwrap()
+        };
+        let known = of(&[1, 2, 3]);
+        for (count, short, whole) in [
+            (3, &[3][..], Some(&[1, 2, 3][..])),
+            (3, &[3, 4, 5], Some(&[1, 2, 3, 4, 5])),
+            (2, &[2], Some(&[1, 2])),
+            (2, &[2, 7], Some(&[1, 2, 7])),
+            (3, &[1, 2, 3], None),
+            (4, &[4], None),
+            (0, &[1], None),
+        ] {
+            assert_eq!(known.continued_by(count, &of(short)), whole.map(of), "{short:?}");
+        }
+        assert_eq!(known.checksum_of(2), of(&[1, 2, 7]).checksum_of(2));
+        assert_ne!(known.checksum_of(3), of(&[1, 7, 3]).checksum_of(3));
+        assert_eq!([0, 4].map(|count| known.checksum_of(count)), [None; 2]);
     }
 
     #[test]

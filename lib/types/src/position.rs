@@ -140,6 +140,22 @@ impl WallTime {
     pub const fn since(self, earlier: WallTime) -> std::time::Duration {
         std::time::Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
+
+    /// Returns the time that is `duration` later.
+    #[must_use]
+    pub const fn plus(self, duration: std::time::Duration) -> Self {
+        WallTime(self.0.saturating_add(duration.as_millis() as u64))
+    }
+
+    /// Returns a stream's time after an entry with the time `next`. A small step back leaves that time unchanged. After a jump back,
+    /// `next` counts, so that no wrong time is carried on.
+    #[must_use]
+    pub fn followed_by(self, next: WallTime) -> Self {
+        match self.since(next) > crate::limits::CLOCK_DIFFERENCE_MAX {
+            true => next,
+            false => self.max(next),
+        }
+    }
 }
 
 macro_rules! display_number {

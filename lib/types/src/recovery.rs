@@ -47,8 +47,10 @@ impl Lineage {
 
     /// Returns the replid that was last at the journal's newest recovery, if it was ever recovered. `cluster` is the journal's.
     pub fn recovered_in(&self, cluster: ClusterId) -> Option<ReplId> {
+        let mark = u64::from_be_bytes(cluster.as_bytes()[RANDOM_BYTES..].try_into().ok()?);
+        let start = format!("{:016x}", !mark);
         let mut replids = self.steps().map(|step| step.replid);
-        replids.find(|replid| mark_of(replid) == cluster.as_bytes()[RANDOM_BYTES..])
+        replids.find(|replid| replid.as_str().starts_with(&start))
     }
 
     /// Whether a server that holds the stream `replid` up to `held` may have acknowledged writes that this journal has lost. `cluster` and

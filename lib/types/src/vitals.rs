@@ -43,4 +43,6 @@ pub struct Vitals {
     pub stalled_members: BTreeSet<NodeId>,
     /// The node's wall clock.
     pub wall: Option<crate::WallTime>,
+    /// The certificates of fronts, operators and agents that expire soon: the program, and a clause about the file.
+    pub other_certificates: Vec<(String, String)>,
 }

@@ -64,10 +64,12 @@ pub enum Topic {
     FailedCommand,
     /// The master's data differs from the journal.
     MasterDiffers,
+    /// A saved file may hold acknowledged writes that the journal lacks.
+    SavedFile,
 }
 
 /// Each topic's code, and the words that begin its cause.
-const TOPICS: [(Topic, &str, &str); 16] = [
+const TOPICS: [(Topic, &str, &str); 17] = [
     (Topic::Outage, " [outage]", "clients are not served: "),
     (Topic::WritesFail, " [writes-fail]", "writes fail: "),
     (Topic::Refusals, " [refusals]", "some commands are refused: "),
@@ -103,6 +105,11 @@ const TOPICS: [(Topic, &str, &str); 16] = [
         Topic::MasterDiffers,
         " [master-differs]",
         "the master's data differs from the journal: ",
+    ),
+    (
+        Topic::SavedFile,
+        " [saved-file]",
+        "a saved file may hold acknowledged writes that the journal lacks: ",
     ),
 ];
 

@@ -39,6 +39,11 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             &warning,
         ));
     }
+    let vitals = facts.statuses().filter_map(|node| facts.vitals_of(node));
+    for (program, cause) in BTreeSet::from_iter(vitals.flat_map(|it| &it.other_certificates)) {
+        let warning = Warning::new(Topic::Certificate, cause, "");
+        problems.push(Problem::from_warning(facts, &format!("{program}: "), &warning));
+    }
     problems
 }
 

@@ -113,7 +113,7 @@ pub enum Kind {
     DiskFilling,
     /// A certificate of a node expires soon.
     NodeCertificate,
-    /// A certificate of a cell or a replay expires soon.
+    /// A certificate of another program expires soon.
     Certificate,
     /// No shard of the dataset owns some slots.
     SlotsUnowned,
@@ -157,6 +157,8 @@ pub enum Kind {
     LeaderSilent,
     /// The wall clock of a node or a cell differs from that of most hosts.
     Clock,
+    /// A saved file may hold acknowledged writes that the journal lacks.
+    SavedFile,
 }
 
 impl Kind {
@@ -240,6 +242,7 @@ impl Problem {
             Topic::TwoClusters => Kind::OldCluster,
             Topic::FailedCommand => Kind::FailedCommand,
             Topic::MasterDiffers => Kind::MasterDiffers,
+            Topic::SavedFile => Kind::SavedFile,
             _ => Kind::Setting,
         };
         let remedy = match (&*warning.remedy, kind) {

@@ -5,14 +5,16 @@ use crate::proto::{CheckRequest, ObserveRequest, PerformRequest};
 use crate::trial::TRIAL_MAX;
 use hyper_util::rt::TokioIo;
 use redoubt_env::Env;
+use redoubt_env::blocking::lock;
 use redoubt_env::net::{BoxFuture, Net};
 use redoubt_executor::{Command, Executor, Failure, Pool, Weight, root_cause};
 use redoubt_security::{Caller, ClusterTls, Reloads, Role};
 use redoubt_workload::{Action, Deployed, SettingsCheck, Site, Token, Workload};
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Status};
@@ -27,6 +29,8 @@ type Connection = AgentClient<Channel>;
 pub struct Agents {
     executor: Executor,
     net: Arc<dyn Net>,
+    /// The expiring certificates that each host's agent has named since the last [`Agents::take_expiring_certificates`].
+    expiring: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
 }
 
 impl Agents {
@@ -46,7 +50,14 @@ impl Agents {
         Ok(Agents {
             executor: executor.clone(),
             net,
+            expiring: Arc::default(),
         })
+    }
+
+    /// Returns the host and a clause for each expiring certificate that an agent has named since the last call.
+    pub fn take_expiring_certificates(&self) -> Vec<(String, String)> {
+        let hosts = std::mem::take(&mut *lock(&self.expiring)).into_iter();
+        Vec::from_iter(hosts.flat_map(|(host, causes)| causes.into_iter().map(move |it| (host.clone(), it))))
     }
 
     /// Returns a client for the host `name`, whose agent listens at `address`. Does no I/O. If that agent has another name, it refuses
@@ -86,8 +97,9 @@ impl Site for AgentSite {
             let request = ObserveRequest {
                 agent: self.name.clone(),
             };
-            let response = connection.observe(request).await.map_err(failure)?;
-            Ok((decode(&response.get_ref().deployed_json)?, connection))
+            let response = connection.observe(request).await.map_err(failure)?.into_inner();
+            lock(&self.agents.expiring).insert(self.name.clone(), response.expiring_certificates);
+            Ok((decode(&response.deployed_json)?, connection))
         };
         Box::pin(self.agents.executor.run_pooled(command, &self.pool, attempt))
     }

@@ -92,6 +92,7 @@ pub(crate) async fn serve(
     name: &str,
     workloads: &Arc<Workloads>,
     addresses: redoubt_vip::Metrics,
+    ports: &PortOptions,
 ) -> Result<(), tonic::transport::Error> {
     let log = &PacedLog::new(env);
     let incoming = futures_util::stream::unfold(listener, |mut listener| async move {
@@ -106,6 +107,8 @@ pub(crate) async fn serve(
         }
     });
     let api = Api {
+        env: env.clone(),
+        reloads: ports.reloads.clone(),
         name: name.to_owned(),
         workloads: Arc::clone(workloads),
         addresses,

@@ -121,7 +121,7 @@ async fn run(flags: Flags, host: Host, service: Service) -> Result<(), Box<dyn E
         biased;
         signal = signals.wait() => tracing::info!("the agent stops on {signal}; its workloads keep running"),
         () = addresses.follow(workloads.watch_current()) => {}
-        served = port::serve(&env, listener, &flags.name, &workloads, addresses.keeper.metrics()) => served?,
+        served = port::serve(&env, listener, &flags.name, &workloads, addresses.keeper.metrics(), &ports) => served?,
     }
     env.notify_service_manager(ServiceState::Stopping);
     addresses.keeper.stop().await;

@@ -38,6 +38,7 @@ pub(crate) struct Context {
     clusters: Mutex<BTreeMap<String, Arc<KubernetesSite>>>,
     declaration: Mutex<Arc<Declaration>>,
     endpoints: watch::Sender<Vec<String>>,
+    pub(crate) agents: Agents,
     /// The quotas of each journal, from the latest list of journals.
     quotas: Mutex<BTreeMap<String, Quota>>,
 }
@@ -56,18 +57,16 @@ impl Context {
         }
         let env = flags.tls.reloadable_towards_nodes(env, reloads)?;
         let executor = Executor::new(&env, &flags.executor)?;
-        let hosts: HostSites = match hosts {
-            Some(hosts) => hosts,
-            None => {
-                let agents = Agents::new(&env, &executor, &flags.tls, reloads)?;
-                Box::new(move |_, name, address| Arc::new(agents.site(name, address)))
-            }
-        };
+        let agents = Agents::new(&env, &executor, &flags.tls, reloads)?;
+        let own = agents.clone();
+        let hosts =
+            hosts.unwrap_or_else(|| Box::new(move |_, name, address| Arc::new(own.site(name, address))));
         let context = Context {
             fleet: Fleet::new(&env),
             metrics: Metrics::default(),
             has_two_clusters: watch::Sender::default(),
             hosts,
+            agents,
             clusters: Mutex::default(),
             declaration: Mutex::new(Arc::clone(&declaration)),
             endpoints: watch::Sender::default(),

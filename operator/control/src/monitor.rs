@@ -12,7 +12,9 @@ use alarms::Alarms;
 use redoubt_client::Client;
 use redoubt_dataset::{Judged, Listing, Needs};
 use redoubt_executor::{Notice, NoticeState, Weight};
+use redoubt_security::Reloads;
 use redoubt_types::JournalName;
+use redoubt_types::limits::CERTIFICATE_REPORT_EVERY;
 use redoubt_verdict::{Kind, Level, Problem, Verdict, survey_pause};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,6 +49,23 @@ pub(crate) async fn run(context: Arc<Context>, active_store: ActiveStore) {
             context.metrics.set_verdicts(verdicts);
         }
         context.env.sleep(pause).await;
+    }
+}
+
+/// Tells the nodes of the operator's and the agents' certificates that expire soon, so that every verdict names them.
+pub(crate) async fn report_certificates(context: Arc<Context>, reloads: Reloads) {
+    loop {
+        let own = reloads.expiry_warnings(&context.env).into_iter();
+        let own = own.map(|warning| (format!("Operator {}", context.flags.name), warning.cause));
+        let of_agents = context.agents.take_expiring_certificates().into_iter();
+        let expiring =
+            Vec::from_iter(own.chain(of_agents.map(|(host, cause)| (format!("Agent {host}"), cause))));
+        if !expiring.is_empty()
+            && let Ok(nodes) = context.client(redoubt_store::JOURNAL)
+        {
+            nodes.report_certificates(false, expiring).await;
+        }
+        context.env.sleep(CERTIFICATE_REPORT_EVERY).await;
     }
 }
 

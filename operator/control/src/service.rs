@@ -32,9 +32,10 @@ pub(crate) async fn run(
 ) -> io::Result<()> {
     let env = &context.env;
     let active_store = ActiveStore::default();
-    let _metrics = serve_metrics(&context, &active_store, reloads).await?;
+    let _metrics = serve_metrics(&context, &active_store, reloads.clone()).await?;
     let changes = declaration::watch(env, context.flags.declaration.clone())?;
     let mut loops = vec![
+        env.spawn(monitor::report_certificates(Arc::clone(&context), reloads)),
         env.spawn(follow_declaration(Arc::clone(&context), changes)),
         env.spawn(compete_for_lease(Arc::clone(&context), active_store.clone())),
         env.spawn(monitor::run(Arc::clone(&context), active_store.clone())),

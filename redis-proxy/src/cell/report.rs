@@ -221,6 +221,7 @@ impl Reporter {
         details.gives_way = service.gives_way.is_some();
         details.wall = Some(self.env.wall());
         details.serving_wall = details.wall.filter(|_| self.has_session());
+        details.wall.take_if(|_| planted::on("cell_hides_its_clock"));
         // A report that arrives shows that the nodes are reached again.
         let loops = self.env.failing_loops().into_iter();
         let loops = loops

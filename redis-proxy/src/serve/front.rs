@@ -20,7 +20,7 @@ use redoubt_client::{Client, ClientConfig};
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, ServiceState};
 use redoubt_security::Reloads;
-use redoubt_types::limits::{DRAIN_CLIENTS_MAX, PROVE_DEADLINE};
+use redoubt_types::limits::{CERTIFICATE_REPORT_EVERY, DRAIN_CLIENTS_MAX, PROVE_DEADLINE};
 use status::Status;
 use std::future::ready;
 use tokio::sync::watch;
@@ -41,7 +41,7 @@ pub(crate) async fn run(
     config.own_max = config.clients_max;
     let (keeper, mut config) = (Keeper::new(&arguments), arguments.config);
     let peer_port = arguments.peer_port.map(|port| format!("0.0.0.0:{port}"));
-    let ports = Ports::open(&env, &mut config, peer_port, reloads).await?;
+    let ports = Ports::open(&env, &mut config, peer_port, reloads.clone()).await?;
 
     let nodes = ClientConfig {
         endpoints: config.endpoints.clone(),
@@ -68,6 +68,7 @@ pub(crate) async fn run(
         location.subscribe(),
     );
     let _watches = [
+        env.spawn(report_certificates(env.clone(), journal.clone(), reloads)),
         env.spawn(follow_writer(journal.clone(), location.clone())),
         env.spawn(follow_renewals(env.clone(), journal, location.clone())),
         env.spawn(status.clone().follow(cell_watch, location.clone())),
@@ -112,6 +113,16 @@ pub(crate) async fn run(
         );
     }
     Ok(())
+}
+
+/// Tells the nodes of each certificate that expires soon, for the verdict.
+async fn report_certificates(env: Env, journal: Client, reloads: Reloads) {
+    loop {
+        let warnings = reloads.expiry_warnings(&env).into_iter();
+        let expiring = warnings.map(|warning| ("Front".to_owned(), warning.cause));
+        journal.report_certificates(true, expiring.collect()).await;
+        env.sleep(CERTIFICATE_REPORT_EVERY).await;
+    }
 }
 
 /// Logs a warning if the server needs no password, because other hosts reach the front's `port`.

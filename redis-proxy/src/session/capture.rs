@@ -25,6 +25,7 @@ use futures_util::FutureExt;
 use gather::Gathering;
 use link::{AttachError, Link, Target};
 use pacing::Pacing;
+use redoubt_client::Client;
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, planted, simulation};
 use redoubt_types::limits::ACK_EVERY;
@@ -66,6 +67,8 @@ enum Source {
 /// One session's capture.
 pub struct Capture {
     env: Env,
+    /// Gives the entries their times, in place of this host's clock.
+    clock: Option<Client>,
     session: Arc<Session>,
     terms: CaptureTerms,
     /// Marks the current link and the previous link as the proxy's own connections, which the proxy hides from clients. A broken link stays
@@ -117,6 +120,7 @@ impl Capture {
         let registered = link.own_connection().map(|own| session.peers.register(own));
         Capture {
             env,
+            clock: None,
             registered: [registered, None],
             session,
             terms,
@@ -126,6 +130,11 @@ impl Capture {
             acks,
             last_received_at,
         }
+    }
+
+    pub(crate) fn with_common_time(self, client: Client) -> Self {
+        let clock = Some(client);
+        Capture { clock, ..self }
     }
 
     /// Moves bytes from the master to `append` until the session ends. The future `stop` also ends the session when it completes.
@@ -252,7 +261,11 @@ impl Capture {
                     // After an error these bytes stay unscanned, so they are never appended and release no reply (S19).
                     check.on_captured(self.buffer.captured(), self.buffer.unscanned())?;
                 }
-                let (buffer, wall) = (&mut self.buffer, self.env.wall());
+                let wall = self
+                    .clock
+                    .as_ref()
+                    .map_or_else(|| self.env.wall(), Client::common_time);
+                let buffer = &mut self.buffer;
                 let filled = self.session.clean.index(|index| buffer.filled(wall, index));
                 return filled.map_err(|e| EndReason::BadStream(e.to_string()));
             }

@@ -43,7 +43,7 @@ impl CellLease {
     pub(super) async fn release(&mut self, deadline: Duration) {
         let context = &self.context;
         let Some(epoch) = self.epoch else { return };
-        let ended = self.served.then(|| context.env.wall());
+        let ended = self.served.then(|| context.client.common_time());
         let released = context
             .client
             .release_ended(epoch, context.holder, ended, deadline);
@@ -60,8 +60,13 @@ impl CellLease {
 
     /// Releases the lease of the previous proxy process on this machine, if that process died while it held a lease.
     pub(super) async fn release_predecessors(&mut self) {
-        let (env, previous) = (&self.context.env, self.epoch_file.open().await);
-        self.predecessor = previous.map(|previous| (previous, previous.served.then(|| env.wall())));
+        let previous = self.epoch_file.open().await;
+        self.predecessor = previous.map(|previous| {
+            (
+                previous,
+                previous.served.then(|| self.context.client.common_time()),
+            )
+        });
         self.release_pending_predecessor().await;
     }
 

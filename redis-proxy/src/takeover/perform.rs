@@ -42,6 +42,8 @@ pub(super) struct Performer {
     aside_failures: u32,
     /// The server process that those failures belong to.
     aside_server: Option<RunId>,
+    /// Notified after each save.
+    pub(super) saved: Arc<tokio::sync::Notify>,
     /// The last repair that the server may precede, and the repair and server for which the replay has judged the link again.
     repair: (Option<Offset>, Option<(Offset, RunId)>),
     link: Option<Link>,
@@ -66,6 +68,7 @@ impl Performer {
             server: Server::new(env.clone(), upstream.clone(), &context.config.replay),
             aside_failures: 0,
             aside_server: None,
+            saved: Arc::default(),
             repair: (None, None),
             link: None,
             beginning: Offset::ZERO,
@@ -298,15 +301,17 @@ impl Performer {
         }
         match save_if_diverged(&context, &state).await {
             Ok(None) => {}
-            Ok(Some((path, bytes))) => tracing::warn!(
-                path = %path.display(),
-                bytes,
-                "the former master has writes that the journal lacks, so its dataset is saved at this path before it \
-                 becomes a replica. After `redoubt recover`, even a mistaken one, or a write that the server did not replicate, those writes may have been acknowledged: run \
-                 `redoubt restore --saved {} --into …` as docs/run/disasters.md shows. Otherwise no client got a reply to them. \
-                 Delete the file once you don't need it",
-                std::path::absolute(&path).as_ref().unwrap_or(&path).display()
-            ),
+            Ok(Some((path, bytes))) => {
+                self.saved.notify_one();
+                tracing::warn!(
+                    path = %path.display(),
+                    bytes,
+                    "the former master has writes that the journal lacks, so its dataset is saved at this path before it becomes a \
+                     replica. If those writes may have been acknowledged, `redoubt health` names the file. To bring them back, run \
+                     `redoubt restore --saved {} --into …` as docs/run/disasters.md shows",
+                    std::path::absolute(&path).as_ref().unwrap_or(&path).display()
+                );
+            }
             Err(NotSaved {
                 why,
                 may_be_acknowledged,

@@ -1,6 +1,7 @@
 //! Starts the tasks that run beside a cell's takeover: they follow the writer, observe the server and the replay, and report to the leader.
 
 use super::Cell;
+use super::save_diverged::warn_of_saved_files;
 use crate::cell::full_journal::FullJournal;
 use crate::cell::observe::Observer;
 use crate::cell::report::{ReachedClientLimit, Reporter};
@@ -20,7 +21,7 @@ impl Cell {
         &self,
         reloads: Reloads,
         reached_client_limit: ReachedClientLimit,
-    ) -> ([Task<()>; 8], CellStatus) {
+    ) -> ([Task<()>; 10], CellStatus) {
         let context = &self.context;
         let (env, config, client) = (&context.env, &context.config, &context.client);
         let location = &self.signals.writer_location;
@@ -69,7 +70,13 @@ impl Cell {
         };
         let (leader, server) = (status.leader.clone(), status.server.clone());
         let offsets = move || (leader.borrow().tail, server.borrow().offset);
+        let clocks = client.clone().follow_clocks();
         let tasks = [
+            env.spawn(async move { match clocks.await {} }),
+            env.spawn(warn_of_saved_files(
+                Arc::clone(context),
+                Arc::clone(&self.performer.saved),
+            )),
             env.spawn(full_journal.run(offsets)),
             env.spawn(serving_cell::follow_writer(client.clone(), location.clone())),
             env.spawn(serving_cell::follow_renewals(

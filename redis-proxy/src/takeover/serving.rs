@@ -128,7 +128,8 @@ impl Cell {
             unreachable_max: context.config.release_deadline(),
         };
         let buffer = DoubleBuffer::new(position.tail, position.db, bounds);
-        let capture = Capture::new(env.clone(), Arc::clone(&session), terms, link, buffer);
+        let capture = Capture::new(env.clone(), Arc::clone(&session), terms, link, buffer)
+            .with_common_time(context.client.clone());
         let failing_max = context.config.release_deadline();
         let barriers = barrier::run(Arc::clone(&session), env.clone(), failing_max);
         let _barriers = env.spawn(barriers);

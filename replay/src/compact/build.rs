@@ -147,7 +147,8 @@ impl<'a> Compaction<'a> {
         let (shared, live) = (self.shared, &pair.live);
         let at = self.committed_offset(&pair.standby, live, &pair.journal).await?;
         let mut position = position_after_tail(&shared.env, &shared.client, &pair.journal, at).await?;
-        position.captured = position.captured.max(pair.latest_captured);
+        // The replay has also seen the entries whose small steps back the search has skipped. A much later time is from before a jump.
+        position.captured = pair.latest_captured.followed_by(position.captured);
         let checked = check_position(&live.content.summary, live.replid, &position);
         Ok(checked.map(|()| position.manifest(live.replid, &live.content.summary, live.content.checksum)))
     }

@@ -209,7 +209,7 @@ impl Registry {
         let allowed = link.limit.map_or(end, |limit| limit.min(end));
         link.withholds = allowed < end;
         if std::mem::replace(&mut link.sent, allowed) < allowed {
-            self.latest_captured = self.latest_captured.max(captured);
+            self.latest_captured = self.latest_captured.followed_by(captured);
         }
         allowed
     }

@@ -28,7 +28,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Mutex, MutexGuard, Notify};
 
 /// The size of one write.
 const WRITE_BYTES: usize = 1024 * 1024;
@@ -78,6 +78,7 @@ pub(crate) struct Saver {
     options: Options,
     with_tls: TlsEnv,
     turn: Mutex<LastFailure>,
+    saved: Notify,
 }
 
 impl Saver {
@@ -90,7 +91,14 @@ impl Saver {
             options: options.clone(),
             with_tls: TlsEnv::default(),
             turn: Mutex::new(None),
+            saved: Notify::new(),
         })
+    }
+
+    /// Names the saved files in the replay's report. A proxy may save its files in the same directory, and names those itself.
+    pub(crate) async fn warn_of_files(&self, env: &Env) {
+        let counts = |parts: &[&str]| matches!(parts, [_, _, replid] if replid.len() == 8);
+        match env.warn_of_saved_files(&self.dir, counts, &self.saved).await {}
     }
 
     /// Prepares to save the replica at `address`, which has sent `handshake`. Returns `None` if the replica may be overwritten.
@@ -156,6 +164,7 @@ impl Saver {
             part: part.map_err(|e| unwritable(dir, &e))?,
             dir,
             path,
+            saved: &self.saved,
         }))
     }
 
@@ -227,6 +236,7 @@ pub(super) struct Download<'a> {
     part: PartialFile,
     dir: &'a Path,
     path: PathBuf,
+    saved: &'a Notify,
 }
 
 impl Download<'_> {
@@ -239,6 +249,7 @@ impl Download<'_> {
         );
         match self.save(link, version).await {
             Ok(()) => {
+                self.saved.notify_one();
                 let path = self.path.display();
                 tracing::warn!(
                     address,

@@ -5,7 +5,9 @@ use super::make_dataset;
 use crate::config::ScratchConfig;
 use crate::scratch::{ScratchError, memory};
 use crate::source::Moment;
-use redoubt_archive::{Archive, ArchiveError, CheckKind, Contents, ENDPOINT, JournalArchive, serve};
+use redoubt_archive::{
+    Archive, ArchiveError, CheckKind, Contents, ENDPOINT, Focus, JournalArchive, serve_for,
+};
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
@@ -80,7 +82,7 @@ async fn restore(
     progress: &(dyn Fn(String) + Send + Sync),
     drill: &mut Drill,
 ) -> Result<Option<String>, DrillError> {
-    let contents = Contents::list(archive).await?;
+    let contents = Contents::list_for(archive, Focus::Newest).await?;
     (drill.check.end, drill.moment) = (contents.last.end.at, Some(contents.last.captured));
     if let Some(obstacle) = contents.obstacle(archive).await? {
         return Ok(Some(obstacle));
@@ -106,7 +108,7 @@ async fn restore(
         journal: contents.last.journal,
         cluster: None,
     };
-    let client = Client::new(serve(env, archive.clone()).await?, config);
+    let client = Client::new(serve_for(env, archive.clone(), Focus::Newest).await?, config);
     let made = tokio::select! {
         biased;
         // Dropping the other future kills the scratch server.
@@ -124,7 +126,9 @@ async fn restore(
             Err(DrillError::Scratch(cause.to_string()))
         }
         // An outage of the store also stops a scratch server, and says nothing about the archive.
-        Err(error) => Ok(Contents::list(archive).await.map(|_| Some(error.to_string()))?),
+        Err(error) => Ok(Contents::list_for(archive, Focus::Newest)
+            .await
+            .map(|_| Some(error.to_string()))?),
     }
 }
 
@@ -188,7 +192,7 @@ async fn is_due(env: &Env, archive: &JournalArchive, every: Duration) -> Result<
         }
     }
     // The replay reports and mends missing objects by itself. A failed drill would stay in the verdict for much longer.
-    let contents = Contents::list(archive).await?;
+    let contents = Contents::list_for(archive, Focus::Newest).await?;
     Ok(contents.obstacle(archive).await?.is_none() && contents.settings(archive).await.is_ok())
 }
 

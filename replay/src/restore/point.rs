@@ -1,9 +1,12 @@
 //! Resolves a *moment* (the tail, an offset, a txid or a time) to a position in the journal and a base to start from.
 
+mod by_time;
+mod timeline;
+
 use crate::config::REBUILD_CONFIRM_DEADLINE;
 use crate::source::{HistoryError, Moment, StreamPosition, find_position, next_entry};
 use bytes::{Buf, BytesMut};
-use redoubt_client::{Client, ClientError};
+use redoubt_client::{Client, ClientError, Reason};
 use redoubt_env::Env;
 use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_resp::stream::commands;
@@ -15,8 +18,8 @@ const NON_WRITE_BYTES_MAX: usize = 64 * 1024;
 /// Why a moment can't be resolved.
 #[derive(Debug, thiserror::Error)]
 pub enum MomentError {
-    /// The journal's tail can't be confirmed, or no node lists its bases.
-    #[error("the journal's tail can't be confirmed: {0}")]
+    /// The journal's tail can't be confirmed, or no node lists its bases. A refusal as invalid means that a clock's jump hides the moment.
+    #[error("{}", describe_refusal(.0))]
     Journal(#[from] ClientError),
     /// The moment is older than the retained history.
     #[error(
@@ -68,6 +71,16 @@ pub enum MomentError {
     /// The journal can't be read.
     #[error("{0}")]
     History(#[from] HistoryError),
+}
+
+fn describe_refusal(error: &ClientError) -> String {
+    match error {
+        ClientError::Refused {
+            reason: Reason::Invalid,
+            message,
+        } => message.clone(),
+        _ => format!("the journal's tail can't be confirmed: {error}"),
+    }
 }
 
 /// A position in the journal, and the base from which to reach it.
@@ -170,23 +183,30 @@ pub(super) async fn locate(env: &Env, client: &Client, moment: Moment) -> Result
         _ => {}
     }
     let starts = usable_starts(bases, beginning);
-    let is_before_moment =
-        |base: &&Option<Base>| moment.is_at_or_after(&StreamPosition::at_base(base.as_ref()));
-    let Some(base) = starts.iter().rev().find(is_before_moment).cloned() else {
-        let oldest = starts.first().and_then(Option::as_ref);
-        return Err(match oldest {
-            Some(base) if is_adopted(base) => MomentError::BeforeAdoption {
-                at: base.at(),
-                captured: base.captured,
-            },
-            _ => MomentError::TooOld {
-                oldest: oldest.map_or(beginning, Base::at),
-            },
-        });
+    let too_old = || match starts.first().and_then(Option::as_ref) {
+        Some(base) if is_adopted(base) => MomentError::BeforeAdoption {
+            at: base.at(),
+            captured: base.captured,
+        },
+        oldest => MomentError::TooOld {
+            oldest: oldest.map_or(beginning, Base::at),
+        },
     };
+    let found = match moment {
+        Moment::Time(time) => Some(
+            by_time::find(env, client, &starts, time, end.tail)
+                .await?
+                .ok_or_else(too_old)?,
+        ),
+        _ => None,
+    };
+    let goal = found.map_or(moment, |found| Moment::Offset(found.at));
+    let is_before_goal = |base: &&Option<Base>| goal.is_at_or_after(&StreamPosition::at_base(base.as_ref()));
+    let base = starts.iter().rfind(is_before_goal).ok_or_else(too_old)?.clone();
     let from = StreamPosition::at_base(base.as_ref());
-    let position = match moment {
-        Moment::Tail => StreamPosition {
+    let position = match (moment, found) {
+        (_, Some(found)) => found,
+        (Moment::Tail, _) => StreamPosition {
             at: end.tail,
             chain: end.tail_chain,
             transactions: end.groups,

@@ -16,7 +16,7 @@ pub(crate) struct StreamPosition {
     pub(crate) chain: Chain,
     pub(crate) transactions: u64,
     pub(crate) db: Db,
-    /// The latest capture time of any earlier entry.
+    /// The stream's time, by [`WallTime::followed_by`].
     pub(crate) captured: WallTime,
 }
 
@@ -92,8 +92,8 @@ pub enum Moment {
     Offset(Offset),
     /// The transaction with this txid.
     Txid(Txid),
-    /// The point just before the first transaction that was captured after this time. Capture times come from the writers' wall clocks. If
-    /// a clock went back, an entry gets the latest capture time of the entries before it.
+    /// The point just before the first transaction that was captured after this time. If a clock has jumped back near that time,
+    /// the search may refuse.
     Time(WallTime),
 }
 
@@ -156,7 +156,7 @@ impl PositionSearch {
             return Ok(());
         }
         let (position, tail) = (&mut self.position, self.tail);
-        let (captured, mut included) = (position.captured.max(entry.captured), 0);
+        let (captured, mut included) = (position.captured.followed_by(entry.captured), 0);
         self.scanner.scan(&entry.bytes, |transaction| {
             let (end, txid) = (
                 entry.start.advance(transaction.end as u64),
@@ -185,6 +185,11 @@ impl PositionSearch {
             });
         }
         Ok(())
+    }
+
+    /// Returns the position after the last whole transaction so far.
+    pub(crate) fn position(&self) -> StreamPosition {
+        self.position
     }
 
     /// Returns the position at the search's `tail`.
@@ -219,7 +224,7 @@ pub(crate) async fn position_after_tail(
             chain: tail.tail_chain,
             transactions: tail.groups,
             db: tail.db,
-            captured: from.captured.max(captured),
+            captured: from.captured.followed_by(captured),
         };
     }
     let position = find_position(env, client, from, Moment::Tail, at).await?;

@@ -1,8 +1,9 @@
 //! Checks the cluster after its faults have ended. [`history`] checks the four guarantees, [`copies`] checks every copy of the data, and
-//! [`bounds`] checks disk use, memory and full syncs. [`durable`], [`expiry`], [`facts`], [`masters`], [`outage`],
+//! [`bounds`] checks disk use, memory and full syncs. [`clocks`], [`durable`], [`expiry`], [`facts`], [`masters`], [`outage`],
 //! [`progress`], [`retention`] and [`verdict`] check while the faults go on. [`planned`] checks planned events, and [`kept`] the clients that outlast a master.
 
 mod bounds;
+pub(crate) mod clocks;
 pub(crate) mod copies;
 pub(crate) mod durable;
 pub(crate) mod expiry;

@@ -14,7 +14,7 @@ pub(crate) mod programs;
 pub(crate) mod readers;
 pub(crate) mod recover;
 mod register;
-mod restores;
+pub(crate) mod restores;
 pub(crate) mod sentinel;
 pub(crate) mod service;
 pub(crate) mod standby_clients;

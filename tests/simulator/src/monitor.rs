@@ -227,6 +227,8 @@ pub(crate) async fn survey(cluster: &Cluster, nodes: &Client, began: Duration, l
 fn is_of_the_setup(cluster: &Cluster, problem: &Problem) -> bool {
     match problem.kind {
         Kind::FewMembers => cluster.members().lock().len() < 3,
+        // Only an administrator removes such a file.
+        Kind::SavedFile => true,
         // The old cluster goes on after a recovery, unless an administrator follows the remedies.
         Kind::OldCluster => !cluster.former_journals.lock().is_empty(),
         // The nodes have no TLS, and the servers and replays have no password.

@@ -1,6 +1,7 @@
 //! Derives a simulation's configuration and faults from its seed. This module is pure.
 
 mod administrator;
+pub(crate) mod clocks;
 mod extras;
 mod focus;
 mod lasting;
@@ -87,6 +88,8 @@ pub(crate) struct Setup {
     pub(crate) repairs: Option<repairs::RepairSetup>,
     /// The field is set if the seed's faults last, and the cluster must work meanwhile.
     pub(crate) lasting: Option<Lasting>,
+    /// Whether clocks jump by up to ten years, and the history is checked against the true time.
+    pub(crate) has_wrong_clocks: bool,
 }
 
 impl Setup {
@@ -143,6 +146,7 @@ impl Setup {
             has_administrator: false,
             repairs: None,
             lasting: None,
+            has_wrong_clocks: false,
         }
     }
 }
@@ -452,7 +456,7 @@ pub(crate) fn of(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
 fn without_repairs(seed: u64, focus: &[Focus]) -> (Setup, Vec<Fault>) {
     let (mut setup, mut faults) = administrator::plan(seed, focus)
         .or_else(|| regions::plan(seed, focus))
-        .or_else(|| lasting::plan(seed, focus))
+        .or_else(|| lasting::plan(seed, focus).or_else(|| clocks::plan(seed, focus)))
         .or_else(|| one_fault::plan(seed, focus))
         .unwrap_or_else(|| with_many_faults(seed, focus));
     extras::adapt(seed, focus, &mut setup, &mut faults);

@@ -78,6 +78,9 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
         cluster.monitor.start(cluster);
         cluster.spawn(check::masters::watch(cluster));
     }
+    if cluster.setup.has_wrong_clocks {
+        check::clocks::start(cluster);
+    }
     if let Some(setup) = cluster.setup.repairs {
         for number in 0..cluster.setup.cells.len() {
             cluster.spawn(repairs::follow_remedies(cluster, number, setup.seed));

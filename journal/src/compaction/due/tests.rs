@@ -74,7 +74,7 @@ fn few_large_commands_count_like_many_small_ones() {
 }
 
 #[test]
-fn two_bases_follow_the_last_write_and_pings_cause_none() {
+fn two_bases_follow_the_last_write_and_an_idle_journal_gets_one_in_each_retention() {
     let (mut tail, mut bases) = (Length::default(), Vec::<Base>::new());
     let mut hours = Vec::new();
     for hour in 0..200 {
@@ -98,7 +98,7 @@ fn two_bases_follow_the_last_write_and_pings_cause_none() {
             bases.push(base(tail, 1, 100, hour));
         }
     }
-    assert_eq!(hours, [12, 24, 100, 112]);
+    assert_eq!(hours, [12, 24, 48, 72, 96, 108, 120, 144, 168, 192]);
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn without_an_older_base_a_second_one_follows_while_the_log_holds_a_write() {
     };
     assert!(!is_due(Length::default(), HOUR_MS / 2 - 1));
     assert!(is_due(Length::default(), HOUR_MS / 2));
-    assert!(!is_due(at, HOUR_MS));
+    assert!(!is_due(at, HOUR_MS - 1));
 }
 
 #[test]

@@ -10,6 +10,8 @@
 //! 13R / 8 that base is as old as R, and the trim removes the editlog
 //! ```
 //!
+//! An editlog without a write ends after R / 2, so that the lease renewals of an idle journal can be trimmed.
+//!
 //! The rule reads the entries' capture times, and no clock. So a node that catches up cuts its log where the other nodes did.
 
 use crate::admission::{Command, LogEntry};
@@ -64,6 +66,8 @@ struct RollRule {
     /// The capture time of the first write since the last early roll.
     first_write: Option<WallTime>,
     rolls_since_base: u32,
+    /// The capture time of the first entry that this process has seen since that roll.
+    first_entry: Option<WallTime>,
 }
 
 impl RollRule {
@@ -72,6 +76,7 @@ impl RollRule {
             period_ms: (retention.effective_age().as_millis() / 8) as u64,
             first_write,
             rolls_since_base: 0,
+            first_entry: None,
         }
     }
 
@@ -86,12 +91,19 @@ impl RollRule {
             Entry::Other => return false,
         };
         // A step back counts too. Otherwise one write with a wrong time would keep its editlog open.
-        let is_old = |first: WallTime| captured.ms().abs_diff(first.ms()) >= self.period_ms;
-        let rolls = self.first_write.is_some_and(is_old) && self.rolls_since_base < ROLLS_PER_BASE_MAX;
+        let has_aged = |first: Option<WallTime>, periods| {
+            first.is_some_and(|first| {
+                captured.ms().abs_diff(first.ms()) >= self.period_ms.saturating_mul(periods)
+            })
+        };
+        let is_due = has_aged(self.first_write, 1)
+            || has_aged(self.first_entry.filter(|_| self.first_write.is_none()), 4);
+        let rolls = is_due && self.rolls_since_base < ROLLS_PER_BASE_MAX;
         if rolls {
-            self.first_write = None;
+            (self.first_write, self.first_entry) = (None, None);
             self.rolls_since_base += 1;
         }
+        self.first_entry.get_or_insert(captured);
         self.first_write = self.first_write.or(entry.write_time());
         rolls
     }
@@ -136,10 +148,13 @@ mod tests {
     #[test]
     fn an_editlog_ends_one_period_after_its_first_write() {
         assert_eq!(
-            rolls(&[ping(0), write(50), write(59), write(60), ping(70)]),
+            rolls(&[ping(20), write(50), write(59), write(60), ping(70)]),
             [3, 4]
         );
-        assert_eq!(rolls(&[write(0), Entry::Other, ping(10), ping(99)]), [2]);
+        assert_eq!(
+            rolls(&[write(0), Entry::Other, ping(10), ping(49), ping(50)]),
+            [2, 4]
+        );
         assert_eq!(rolls(&[write(9000), write(1), write(2)]), [1]);
     }
 

@@ -75,7 +75,7 @@ impl Cluster for Router {
         let open = self.copy_for(&request, |r| &r.journal).await?;
         let wants_vitals = vitals::are_requested(request.metadata());
         let (status, vitals) = self
-            .status_with_vitals(&open, request.get_ref(), wants_vitals)
+            .status_with_vitals(&open, (request.get_ref(), None), wants_vitals)
             .await;
         let mut response = Response::new(status);
         if let Some(vitals) = vitals {

@@ -1,5 +1,6 @@
 //! Implements the gRPC service `redoubt.v1.Journal`, which writers and readers use.
 
+use super::lineages::known_steps;
 use super::shards::refuse_writer;
 use super::{ResponseStream, Router, RpcResult};
 use crate::open_copy::OpenCopy;
@@ -81,7 +82,7 @@ impl Journal for Router {
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> RpcResult<v1::DescribeResponse> {
         use v1::describe_response::Outcome;
         let open = self.copy_for(&request, |r| &r.journal).await?;
-        let described = open.describe(request.get_ref());
+        let described = open.describe(request.get_ref(), known_steps(&request));
         let described = described.instrument(open.span.clone()).await;
         let region = described
             .as_ref()
@@ -105,7 +106,10 @@ impl Journal for Router {
         }
         let (audit, r) = (&self.audit, request.get_ref());
         let action = audit.begin_if_admin(&request, &r.journal, "become the writer")?;
-        let grant = open.acquire(r).instrument(open.span.clone()).await;
+        let grant = open
+            .acquire(r, known_steps(&request))
+            .instrument(open.span.clone())
+            .await;
         match grant {
             // A standby is refused again and again while another cell serves, so don't record refusals.
             Err(_) => action.discard(),
@@ -159,11 +163,12 @@ impl Journal for Router {
             self.audit.record_read(&request, &r.journal, "read the stream")?;
         }
         let account = Access::from_request(&request)?.account();
+        let known = known_steps(&request);
         let responses = match redoubt_proto::lanes::read(request.metadata()) {
-            None => open.tail(account, request.into_inner()).await,
+            None => open.tail(account, request.into_inner(), known).await,
             Some((id, 0)) => open
                 .lanes
-                .open(id, open.tail(account, request.into_inner()).await),
+                .open(id, open.tail(account, request.into_inner(), known).await),
             Some((id, lane)) => open.lanes.join(id, lane)?,
         };
         Ok(Response::new(open.while_open(responses)))

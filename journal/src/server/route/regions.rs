@@ -42,7 +42,7 @@ async fn get(
     }
     (response.status, response.description) = (
         Some(region::to_wire(&status::of(open))),
-        describe(&open.copy, true),
+        describe(&open.copy, true, r.known),
     );
     response.cells = Some(region::cells_to(open.cells.for_regions(open.copy.env().now())));
     let record = open.copy.state().shard.clone();

@@ -21,11 +21,11 @@ impl Router {
     pub(super) async fn status_with_vitals(
         &self,
         open: &OpenCopy,
-        request: &v1::StatusRequest,
+        (request, known): (&v1::StatusRequest, Option<v1::KnownSteps>),
         wants_vitals: bool,
     ) -> (v1::StatusResponse, Option<Vitals>) {
         let was_new_leader = open.is_new_leader();
-        let status = open.status(request).await;
+        let status = open.status(request, known).await;
         // A request for an unknown journal reaches `default`, which the caller may have no right to read.
         if !wants_vitals || meant(&request.journal) != open.copy.journal().as_str() {
             return (status, None);
@@ -48,6 +48,7 @@ impl Router {
         vitals.sync_time = open.copy.storage.current_sync_time();
         vitals.stalled_members = open.copy.member_changes.stalled_members();
         vitals.wall = Some(open.copy.env().wall());
+        vitals.other_certificates = lock(&self.certificates).of(meant(&request.journal), host.env.now());
         vitals.region = crate::mirror::status::if_paired(open);
         vitals.unpaired_region = crate::mirror::status::if_split(open);
         vitals.compaction_obstacle = status.fold.as_ref().and_then(|_| open.compaction_obstacle());
@@ -62,9 +63,9 @@ impl Reports for Router {
             Ok(open) => open,
             Err(error) => return closed::to_response(error).map(Response::new),
         };
-        let journal = request.into_inner().journal;
+        let v1::GetStatusRequest { journal, known, .. } = request.into_inner();
         let (status, vitals) = self
-            .status_with_vitals(&open, &v1::StatusRequest { journal }, true)
+            .status_with_vitals(&open, (&v1::StatusRequest { journal }, known), true)
             .await;
         let mut response = v1::GetStatusResponse::default();
         response.set_role(match open.copy.consensus.role() {

@@ -10,40 +10,56 @@ use crate::limits::RECENT_OBJECTS;
 use crate::store::ArchiveError;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
+use redoubt_env::blocking::lock;
 use redoubt_types::Offset;
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex};
 
-/// A download that yields an object, or `None` if its task panicked.
-pub(super) type Download = Shared<BoxFuture<'static, Option<Result<Arc<StreamChunk>, ArchiveError>>>>;
+/// A download that yields an object, or `None` if its task panicked. The object is `None` if the archive begins later.
+pub(super) type Download = Shared<BoxFuture<'static, Option<Result<Option<Arc<StreamChunk>>, ArchiveError>>>>;
 
-/// The offset that names an object, and the offset that the reader wants from that object. If the object is split into pieces, the second
-/// offset selects the piece.
-pub(super) type ChunkAddress = (Offset, Offset);
+/// The cached downloads, each with the offset that a reader wanted. The most recently requested download is at the back.
+pub(super) type RecentDownloads = Mutex<VecDeque<(Offset, Download)>>;
 
-/// The cached downloads. The most recently requested download is at the back.
-pub(super) type RecentDownloads = Mutex<VecDeque<(ChunkAddress, Download)>>;
+/// Returns the name of the object that should hold the byte after `at`.
+fn containing(names: &BTreeSet<Offset>, at: Offset) -> Option<Offset> {
+    names.range(..=at).next_back().copied()
+}
 
 impl ArchiveView {
-    /// Returns the download for `wanted`, and starts it unless it is cached.
-    pub(super) fn fetch(&self, wanted: ChunkAddress) -> Download {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        let cached = recent.iter().position(|(address, _)| *address == wanted);
+    /// Returns the download of the object or piece with the byte after `at`, and starts it unless it is cached.
+    pub(super) fn fetch(&self, at: Offset) -> Download {
+        let mut recent = lock(&self.recent);
+        let cached = recent.iter().position(|(wanted, _)| *wanted == at);
         let cached = cached.and_then(|i| recent.remove(i));
         // A failed download is started again.
         let is_usable = |download: &Download| !matches!(download.peek(), Some(None | Some(Err(_))));
         let download = match cached {
             Some((_, download)) if is_usable(&download) => download,
-            _ => {
-                let archive = self.archive.clone();
-                let download = async move { archive.read_chunk(wanted.0, wanted.1).await.map(Arc::new) };
-                self.env.spawn(download).boxed().shared()
-            }
+            _ => self.start_download(at),
         };
-        recent.push_back((wanted, download.clone()));
+        recent.push_back((at, download.clone()));
         if recent.len() > RECENT_OBJECTS {
             recent.pop_front();
         }
         download
+    }
+
+    fn start_download(&self, at: Offset) -> Download {
+        let (archive, older) = (self.archive.clone(), Arc::clone(&self.older_names));
+        let mut name = containing(&self.contents().spans, at).or_else(|| {
+            let older = lock(&older);
+            containing(&older, at).filter(|_| older.last() >= Some(&at))
+        });
+        let download = async move {
+            if name.is_none() {
+                let names = archive.spans_near(at).await?;
+                name = containing(&names, at);
+                *lock(&older) = names;
+            }
+            let Some(name) = name else { return Ok(None) };
+            Ok(Some(Arc::new(archive.read_chunk(name, at).await?)))
+        };
+        self.env.spawn(download).boxed().shared()
     }
 }

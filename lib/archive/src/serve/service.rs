@@ -1,6 +1,5 @@
 //! Implements `redoubt.v1.Journal` and `redoubt.v1.Settings` for an archive. It answers reads and refuses all changes.
 
-use super::listed::listed;
 use super::tail::{TailStream, tail};
 use super::view::ArchiveView;
 use crate::store::ArchiveError;
@@ -199,10 +198,8 @@ impl Journal for ArchiveService {
         let refused = self.check_target(&r.cluster_id, &r.journal).err();
         let contents = self.view.contents();
         Ok(Response::new(v1::ListBasesResponse {
-            bases: listed(&contents.bases, &contents.last.gaps)
-                .map(redoubt_proto::base)
-                .collect(),
-            beginning: contents.beginning.at.get(),
+            bases: contents.bases.iter().map(redoubt_proto::base).collect(),
+            beginning: contents.restorable_from().get(),
             refused,
         }))
     }

@@ -1,6 +1,6 @@
 //! Serves the archived stream to a reader, with the same events that a journal node sends.
 
-use super::fetch::{ChunkAddress, Download};
+use super::fetch::Download;
 use super::view::ArchiveView;
 use crate::format::StreamChunk;
 use crate::store::ArchiveError;
@@ -68,7 +68,7 @@ struct Cursor {
     until: Option<Offset>,
     /// The archive object that is being read, and the index of its next entry.
     open: Option<(Weak<StreamChunk>, usize)>,
-    pending_download: Option<(ChunkAddress, Download)>,
+    pending_download: Option<Download>,
     /// The offset of the last mark. A mark is the event that tells the reader that it has reached the end.
     last_mark: Option<Offset>,
 }
@@ -133,21 +133,17 @@ impl Cursor {
         let contents = self.view.contents();
         let at = self.at;
         let missing = |message: String| refusal(Reason::Damaged, message);
-        let (wanted, download) = match self.pending_download.take() {
-            Some(pending) => pending,
-            None => {
-                let name = contents.span_containing(at);
-                let name =
-                    name.ok_or_else(|| missing(format!("no object in the archive holds offset {at}")))?;
-                ((name, at), self.view.fetch((name, at)))
-            }
-        };
+        let download = self
+            .pending_download
+            .take()
+            .unwrap_or_else(|| self.view.fetch(at));
         let Ok(fetched) = self.view.env.timeout(TAIL_MARK_EVERY, download.clone()).await else {
-            self.pending_download = Some((wanted, download));
+            self.pending_download = Some(download);
             return Ok(false);
         };
         let panicked = || refusal(Reason::NotReady, "bug: the archive's read task panicked");
         let chunk = fetched.ok_or_else(panicked)??;
+        let chunk = chunk.ok_or_else(|| missing(format!("no object in the archive holds offset {at}")))?;
         let (start, end) = (chunk.span.start.at, chunk.end());
         if at < start {
             return Err(missing(format!(
@@ -159,10 +155,8 @@ impl Cursor {
             return Err(missing(why));
         }
         // Prefetch the next piece of this object. If this piece was the last one, prefetch the next object.
-        if end < chunk.span.end.at {
-            drop(self.view.fetch((wanted.0, end)));
-        } else if contents.spans.contains(&end) {
-            drop(self.view.fetch((end, end)));
+        if end < contents.last.end.at {
+            drop(self.view.fetch(end));
         }
         self.open = Some((self.view.open.keep(&chunk), 0));
         Ok(true)

@@ -6,7 +6,9 @@ use crate::contents::Contents;
 use crate::format::StreamChunk;
 use crate::store::JournalArchive;
 use redoubt_env::Env;
-use std::sync::Arc;
+use redoubt_types::Offset;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
 pub(super) struct ArchiveView {
@@ -14,6 +16,8 @@ pub(super) struct ArchiveView {
     /// The archive's contents, as of the last time that its objects were listed.
     pub(super) contents: watch::Receiver<Arc<Contents>>,
     pub(super) recent: RecentDownloads,
+    /// The consecutive names that were last listed for a reader of older objects.
+    pub(super) older_names: Arc<Mutex<BTreeSet<Offset>>>,
     pub(super) open: OpenObjects<StreamChunk>,
     pub(super) archive: JournalArchive,
 }

@@ -25,6 +25,19 @@ pub(crate) struct BaseObjects {
 }
 
 impl BaseObjects {
+    fn of(objects: &[(String, u64)]) -> Self {
+        let mut found = BaseObjects::default();
+        for (name, bytes) in objects {
+            found
+                .manifests
+                .extend(name.strip_suffix(MANIFEST).and_then(base_name));
+            found
+                .rdbs
+                .extend(name.strip_suffix(RDB).and_then(base_name).zip(Some(*bytes)));
+        }
+        found
+    }
+
     /// Returns the bases that have both objects, oldest first.
     pub(crate) fn complete(&self) -> impl DoubleEndedIterator<Item = BaseName> {
         self.manifests
@@ -47,20 +60,63 @@ impl JournalArchive {
 
     /// Lists the objects of the bases at offset `from` and later.
     pub(crate) async fn base_objects(&self, from: Offset) -> Result<BaseObjects, ArchiveError> {
-        let mut found = BaseObjects::default();
         // Each name begins with its base's offset and is longer, so it sorts after that number.
-        for (name, bytes) in self
-            .list(&self.bases, Some(from.get()).filter(|at| *at > 0))
-            .await?
-        {
-            found
-                .manifests
-                .extend(name.strip_suffix(MANIFEST).and_then(base_name));
-            found
-                .rdbs
-                .extend(name.strip_suffix(RDB).and_then(base_name).zip(Some(bytes)));
+        let after = Some(from.get()).filter(|at| *at > 0);
+        Ok(BaseObjects::of(&self.list(&self.bases, after).await?))
+    }
+
+    /// Returns the first usable base after the offset `after`, if the next page has one.
+    pub(crate) async fn base_after(&self, after: Offset) -> Result<Option<Base>, ArchiveError> {
+        let listed = BaseObjects::of(&self.page(&self.bases, Some(after.get() + 1)).await?.objects);
+        self.first_usable(Vec::from_iter(listed.complete()), &listed)
+            .await
+    }
+
+    /// Returns the newest usable base at or before the offset `until`, among those that `count`.
+    pub(crate) async fn newest_base(
+        &self,
+        until: Offset,
+        counts: impl Fn(Offset) -> bool,
+    ) -> Result<Option<Base>, ArchiveError> {
+        let mut goal = Some(until.get());
+        while let Some(until) = goal {
+            let page = self.page_with(&self.bases, until).await?;
+            let listed = BaseObjects::of(&page.objects);
+            let names = listed
+                .complete()
+                .rev()
+                .filter(|it| it.at.get() <= until && counts(it.at));
+            if let Some(base) = self.first_usable(Vec::from_iter(names), &listed).await? {
+                return Ok(Some(base));
+            }
+            goal = page
+                .first()
+                .filter(|_| !page.is_first)
+                .and_then(|it| it.min(until).checked_sub(1));
         }
-        Ok(found)
+        Ok(None)
+    }
+
+    /// Lists the objects of the bases from the last one at or before `at` on. It may add earlier bases.
+    pub(crate) async fn base_objects_near(&self, at: Offset) -> Result<BaseObjects, ArchiveError> {
+        let mut page = self.page_with(&self.bases, at.get()).await?;
+        if !page.is_last {
+            page.objects.extend(self.list(&self.bases, page.last()).await?);
+        }
+        Ok(BaseObjects::of(&page.objects))
+    }
+
+    async fn first_usable(
+        &self,
+        names: Vec<BaseName>,
+        listed: &BaseObjects,
+    ) -> Result<Option<Base>, ArchiveError> {
+        for name in names {
+            if let Some(base) = self.usable_base(name, listed).await? {
+                return Ok(Some(base));
+            }
+        }
+        Ok(None)
     }
 
     /// Reads a base's manifest.

@@ -38,7 +38,7 @@ impl JournalArchive {
         kind: CheckKind,
         known: Option<u64>,
     ) -> Result<Option<(u64, ArchiveCheck)>, ArchiveError> {
-        let Some((number, _)) = self.numbered(&self.checks(kind), known).await?.pop_last() else {
+        let Some((number, _)) = self.last_numbered(&self.checks(kind), known).await?.pop_last() else {
             return Ok(None);
         };
         match self
@@ -56,7 +56,7 @@ impl JournalArchive {
     /// # Errors
     /// When the store fails.
     pub async fn put_check(&self, kind: CheckKind, check: &ArchiveCheck) -> Result<(), ArchiveError> {
-        let last = self.numbered(&self.checks(kind), None).await?.pop_last();
+        let last = self.last_numbered(&self.checks(kind), None).await?.pop_last();
         let number = check
             .ended
             .ms()

@@ -93,7 +93,7 @@ impl Archive {
         self.overview_of(self.journals().await?).await
     }
 
-    /// Works like [`Archive::overview`], for some of [`Archive::journals`]. It lists each stream once, and reads the beginnings of two
+    /// Works like [`Archive::overview`], for some of [`Archive::journals`]. It looks for the ends of each stream, and reads the beginnings of two
     /// objects.
     ///
     /// # Errors
@@ -189,8 +189,8 @@ impl Archive {
 impl JournalArchive {
     /// Returns `None` if the archive has no stream yet.
     async fn overview(&self) -> Result<Option<Overview>, ArchiveError> {
-        let spans = self.spans(None).await?;
-        let (Some((first, _)), Some(last)) = (self.first_span(&spans).await?, spans.last()) else {
+        let [oldest, newest] = self.stream_ends().await?;
+        let (Some((first, _)), Some(last)) = (self.first_span(&oldest).await?, newest.last()) else {
             return Ok(None);
         };
         Ok(Some(Overview {

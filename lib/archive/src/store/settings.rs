@@ -12,7 +12,11 @@ impl JournalArchive {
     }
 
     async fn settings_revisions(&self) -> Result<BTreeSet<u64>, ArchiveError> {
-        Ok(self.numbered(&self.settings, None).await?.into_keys().collect())
+        Ok(self
+            .last_numbered(&self.settings, None)
+            .await?
+            .into_keys()
+            .collect())
     }
 
     /// Whether the archive has an intact object with `revision` or a later one. Revision 0 has no content, and needs no object. `intact`

@@ -9,7 +9,8 @@ use super::trouble::Trouble;
 use crate::inspect::Inspector;
 use crate::inspect::chain::Findings;
 use crate::limits::{
-    BASE_CHUNK_DEADLINE, BASE_STALL, BASES_EVERY, BASES_PAUSE_MIN, INSPECT_PAUSES_MAX, PAGE_OBJECTS,
+    BASE_BURST, BASE_CHUNK_DEADLINE, BASE_STALL, BASES_EVERY, BASES_PAUSE_MIN, INSPECT_PAUSES_MAX,
+    PAGE_OBJECTS,
 };
 use crate::span::Span;
 use crate::store::ArchiveError;
@@ -24,7 +25,12 @@ use std::pin::pin;
 struct BaseArchiver {
     job: Job,
     inspector: Inspector,
+    /// The archive's bases from a few before `oldest_held` on.
     archived: ArchivedBases,
+    /// The offset of the nodes' oldest base.
+    oldest_held: Offset,
+    /// The oldest base that is not proven to be expired.
+    next_to_expire: Option<Base>,
     /// The start of the stream that bases are copied for. `None` until the archive's bases have been listed.
     beginning: Option<Offset>,
     /// The objects before this offset have been removed.
@@ -49,6 +55,8 @@ pub(super) async fn archive_bases(job: Job) {
             keep: job.config.keep,
         },
         beginning: None,
+        oldest_held: Offset::new(u64::MAX),
+        next_to_expire: None,
         removed_to: Offset::ZERO,
         known_since: BTreeMap::new(),
         inspected: None,
@@ -87,6 +95,7 @@ impl BaseArchiver {
 
     /// Looks at the store, and uploads the lost parts of the stream again. Only a whole archive loses its expired objects.
     async fn inspect(&mut self, last: &Span) -> Result<(), WriteError> {
+        self.job.archive.restore_lineage(&last.lineage).await?;
         let mut found = self.inspector.inspect(last.end.at).await?;
         if !found.is_whole() {
             // Another writer may have added a base between two listings, and removed the objects before it.
@@ -139,8 +148,9 @@ impl BaseArchiver {
 
     /// Copies at most one base, because the nodes may remove the others meanwhile. Returns whether a base was due.
     async fn update(&mut self, last: &Span) -> Result<bool, WriteError> {
-        let beginning = self.beginning().await?;
         let (held, _) = self.job.client.bases().await?;
+        self.oldest_held = held.first().map_or(self.oldest_held, Base::at);
+        let beginning = self.beginning().await?;
         let (now, failed_at) = (self.job.env.wall(), self.job.condition.borrow().failed_at());
         // After a failed check, the first later base is due at once. That base makes new writes restorable, whatever the cause was.
         let next = |archived: &ArchivedBases| {
@@ -175,11 +185,8 @@ impl BaseArchiver {
             return Ok(beginning);
         }
         self.list_archived().await?;
-        let first = self
-            .job
-            .archive
-            .first_span(&self.job.archive.spans(None).await?)
-            .await?;
+        let oldest = self.job.archive.spans_near(Offset::ZERO).await?;
+        let first = self.job.archive.first_span(&oldest).await?;
         let beginning = first.map_or(Offset::ZERO, |(_, span)| span.start.at);
         self.beginning = Some(beginning);
         Ok(beginning)
@@ -187,9 +194,14 @@ impl BaseArchiver {
 
     async fn list_archived(&mut self) -> Result<(), WriteError> {
         let (archive, bases) = (&self.job.archive, &mut self.archived.bases);
-        let listed = archive.base_objects(Offset::ZERO).await?;
-        bases.retain(|name, base| listed.manifests.contains(name) && listed.has_rdb(base));
-        let names = Vec::from_iter(listed.complete());
+        let listed = match bases.keys().next().filter(|first| first.at <= self.oldest_held) {
+            Some(first) => archive.base_objects(first.at).await?,
+            None => archive.base_objects_near(self.oldest_held).await?,
+        };
+        let mut names = Vec::from_iter(listed.complete());
+        let earlier = names.partition_point(|name| name.at <= self.oldest_held);
+        names.drain(..earlier.saturating_sub(BASE_BURST as usize + 1));
+        bases.retain(|name, base| names.binary_search(name).is_ok() && listed.has_rdb(base));
         Ok(archive.read_bases(names, &listed, bases).await?)
     }
 
@@ -241,36 +253,38 @@ impl BaseArchiver {
         let Some(keep) = self.job.config.keep else {
             return Ok(Offset::ZERO);
         };
-        let (now, wall, bases) = (
-            self.job.env.now(),
-            self.job.env.wall(),
-            self.archived.bases.values(),
-        );
-        let since = |base: &Base| {
-            (
-                base.at(),
-                self.known_since.get(&base.at()).copied().unwrap_or(now),
-            )
-        };
-        self.known_since = bases.clone().map(since).collect();
+        let (now, wall, archive) = (self.job.env.now(), self.job.env.wall(), &self.job.archive);
+        for name in self.archived.bases.keys() {
+            self.known_since.entry(name.at).or_insert(now);
+        }
+        self.known_since.retain(|at, _| *at >= self.removed_to);
         let watched = self
             .known_since
             .iter()
             .rfind(|(_, since)| now.since(**since) >= keep);
         let watched = watched.map_or(Offset::ZERO, |(at, _)| *at).max(self.removed_to);
+        if self
+            .next_to_expire
+            .as_ref()
+            .is_none_or(|base| base.at() <= watched)
+        {
+            self.next_to_expire = archive.base_after(watched).await?;
+        }
         // The wall clocks only decide whether a listing is worth its cost. A time in the future shows that one of them is wrong.
-        let may_be_old =
-            |base: &Base| base.at() > watched && (base.captured > wall || wall.since(base.captured) >= keep);
-        if !bases.clone().any(may_be_old) {
+        let may_be_old = |base: &&Base| base.captured > wall || wall.since(base.captured) >= keep;
+        let Some(oldest) = self.next_to_expire.as_ref().filter(may_be_old) else {
             return Ok(watched);
+        };
+        if planted::on("archive_trusts_its_clock") && oldest.captured <= wall {
+            return Ok(oldest.at());
         }
         let stored = stored_long_ago(
             &self.job.archive.span_times().await?,
             keep,
             self.job.config.age_max,
         );
-        let proven = self.known_since.range(..=stored).next_back();
-        Ok(proven.map_or(watched, |(at, _)| watched.max(*at)))
+        let proven = archive.newest_base(stored, |_| true).await?;
+        Ok(proven.map_or(watched, |base| watched.max(base.at())))
     }
 
     async fn remove_before(&mut self, from: Offset) -> Result<(), ArchiveError> {
@@ -278,6 +292,7 @@ impl BaseArchiver {
         if !listed.complete().any(|name| name.at == from) {
             // The base is lost, so the moments after it still need the earlier objects.
             self.archived.bases.retain(|name, _| name.at != from);
+            self.known_since.remove(&from);
             return Ok(());
         }
         let names = BTreeSet::from_iter(listed.manifests.iter().chain(listed.rdbs.keys()));
@@ -299,6 +314,7 @@ impl BaseArchiver {
                 self.job.archive.remove_piece(piece).await?;
             }
         }
+        self.job.archive.remove_older_lineages().await?;
         tracing::info!(before = %from, objects = removed, "removed expired objects from the archive");
         self.removed_to = from;
         Ok(())

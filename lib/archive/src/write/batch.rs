@@ -129,7 +129,7 @@ impl SpanBuilder {
             groups: before.groups + u64::from(transactions),
             db: self.scanner.db(),
         };
-        self.captured = self.captured.max(entry.captured);
+        self.captured = self.captured.followed_by(entry.captured);
         let entry = v1::TailEntry {
             entry: Some(v1::Entry {
                 epoch: entry.epoch.get(),

@@ -59,7 +59,7 @@ impl NextSpan {
             });
         }
         next.start = Place::at_base(base);
-        next.captured = next.captured.max(base.captured);
+        next.captured = next.captured.followed_by(base.captured);
         Some(next)
     }
 

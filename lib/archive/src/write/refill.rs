@@ -30,7 +30,7 @@ async fn refill_stream(
     base: Option<Offset>,
 ) -> Result<(), WriteError> {
     let before = match after {
-        Some(name) => Some(job.archive.span(name).await?),
+        Some(name) => Some(job.archive.short_span(name).await?),
         None => None,
     };
     let (bases, beginning) = job.client.bases().await?;
@@ -49,7 +49,7 @@ async fn refill_stream(
             break;
         };
         let shard = job.client.shard(CONFIRM_DEADLINE).await?;
-        let (span, object) = upload::seal(job, lineage, &next, gathered, shard).await;
+        let (span, object) = upload::seal(job, lineage, &next, gathered, shard).await?;
         if !job.archive.put_span(next.name, &object, put).await? {
             break;
         }
@@ -60,7 +60,7 @@ async fn refill_stream(
 }
 
 async fn refill_pieces(job: &Job, name: Offset) -> Result<(), WriteError> {
-    let span = job.archive.span(name).await?;
+    let span = job.archive.short_span(name).await?;
     if span.start.at < job.client.bases().await?.1 {
         return Ok(());
     }

@@ -88,14 +88,15 @@ pub(super) async fn gather(
     }
 }
 
-/// Returns the header and the bytes of the object `next`.
+/// Returns the header and the bytes of the object `next`. It first stores the steps that the header leaves out.
 pub(super) async fn seal(
     job: &Job,
     lineage: Lineage,
     next: &NextSpan,
     Gathered { builder, pieces }: Gathered,
     shard: Option<Shard>,
-) -> (Span, [Bytes; 3]) {
+) -> Result<(Span, [Bytes; 3]), WriteError> {
+    job.archive.put_lineage(&lineage).await?;
     // A restore needs to know which server version wrote the stream. Record the newest session, or else the last known session.
     let journal = job.client.describe(RPC_DEADLINE).await.ok();
     let span = Span {
@@ -124,5 +125,5 @@ pub(super) async fn seal(
         },
         builder.finish(),
     );
-    (span, object)
+    Ok((span, object))
 }

@@ -2,9 +2,11 @@
 
 use crate::client::Client;
 use crate::fault::NodeFault;
+use crate::lineages::KnownLineage;
+use crate::nodes::short_or_whole;
 use futures_util::future::try_join_all;
 use redoubt_proto::lanes::{self, Turn};
-use redoubt_proto::v1::{TailRequest, TailResponse};
+use redoubt_proto::v1::{ShortTailRequest, TailRequest, TailResponse};
 use redoubt_types::limits::RPC_DEADLINE;
 use tonic::{Request, Status, Streaming};
 
@@ -18,6 +20,7 @@ impl Messages {
         client: &Client,
         node: usize,
         request: &TailRequest,
+        known: &KnownLineage,
     ) -> Result<Messages, NodeFault> {
         let (nodes, read_ahead) = (&client.inner.nodes, client.read_ahead);
         let open = |lane: Option<(u64, usize)>| async move {
@@ -26,8 +29,16 @@ impl Messages {
                 lanes::write(request.metadata_mut(), id, lane);
                 window_bytes = 2 * window_bytes / lanes::COUNT as u32;
             }
-            let mut journal = nodes.journal_for_tail(node, window_bytes)?;
-            nodes.call(RPC_DEADLINE, journal.tail(request)).await
+            let mut short = ShortTailRequest::default();
+            (short.request, short.known) = (Some(request.get_ref().clone()), known.to_wire());
+            let short = Request::from_parts(request.metadata().clone(), Default::default(), short);
+            let (mut journal, mut lineages) = nodes.services_for_tail(node, window_bytes)?;
+            let call = short_or_whole(
+                known.to_wire(),
+                Box::pin(lineages.tail(short)),
+                journal.tail(request),
+            );
+            nodes.call(RPC_DEADLINE, call).await
         };
         let turn = Turn::default();
         if read_ahead.has_lanes {

@@ -9,11 +9,12 @@ use super::verify::{MarkOutcome, ReceivedEntry, Rejected, TailEvent, Verified, V
 use crate::client::Client;
 use crate::error::{ClientError, TailError};
 use crate::health::{Health, NodeSearch, SearchStep, SearchTarget};
+use crate::lineages::KnownLineage;
 use crate::reason::Reason;
 use crate::refusal::{NodeError, Refusal, RefusalScope};
 use futures_util::future::{BoxFuture, OptionFuture};
 use redoubt_proto::v1::{self, tail_response};
-use redoubt_proto::{InvalidField, cluster_id, epoch, lineage_from, lineage_step_from, replid};
+use redoubt_proto::{InvalidField, cluster_id, epoch, lineage_step_from, replid};
 use redoubt_types::limits::{RPC_DEADLINE, TAIL_MARK_EVERY, TAIL_SILENCE_MAX};
 use redoubt_types::{Chain, Db, Offset, Txid, WallTime};
 use std::convert::Infallible;
@@ -342,7 +343,8 @@ impl TailTask {
             from: self.verifier.position().get(),
             follow: self.follow,
         };
-        let mut messages = Messages::open(&client, node, &request).await?;
+        let known = inner.known_lineage(node);
+        let mut messages = Messages::open(&client, node, &request, &known).await?;
         self.verifier.on_stream_opened();
         let mut last_useful_at = inner.env.now();
         let mut stall_check = StallCheck::new(self.progress(), last_useful_at);
@@ -362,7 +364,7 @@ impl TailTask {
                 tokio::select! {
                     biased;
                     message = messages.next() => {
-                        let is_useful = self.verify_message(node, message).await?;
+                        let is_useful = self.verify_message((node, &known), message).await?;
                         self.deliver_events().await?;
                         // Read the clock after `deliver_events`, so that a slow consumer does not count as a silent node.
                         if is_useful {
@@ -406,7 +408,7 @@ impl TailTask {
     /// report of where its journal ends) which shows that the node is behind this reader.
     async fn verify_message(
         &mut self,
-        node: usize,
+        (node, known): (usize, &KnownLineage),
         message: Result<Option<v1::TailResponse>, Status>,
     ) -> Result<bool, StreamEnd> {
         let Some(message) = message? else {
@@ -420,7 +422,7 @@ impl TailTask {
                 let cluster = cluster_id("start.cluster_id", &start.cluster_id)?;
                 let inner = &self.client.inner;
                 inner.check_cluster(cluster).map_err(NodeError::Refused)?;
-                let lineage = lineage_from(&start.lineage)?;
+                let lineage = known.complete(&start.lineage)?;
                 self.verifier.start(&lineage, Offset::new(start.tail))?;
                 return Ok(true);
             }

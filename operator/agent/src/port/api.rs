@@ -14,6 +14,8 @@ use std::sync::atomic::Ordering;
 use tonic::{Request, Response, Status};
 
 pub(super) struct Api {
+    pub(super) env: redoubt_env::Env,
+    pub(super) reloads: redoubt_security::Reloads,
     pub(super) name: String,
     pub(super) workloads: Arc<Workloads>,
     pub(super) addresses: redoubt_vip::Metrics,
@@ -33,7 +35,12 @@ impl Agent for Api {
         }
         let deployed_json =
             serde_json::to_string(&all).map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(ObserveResponse { deployed_json }))
+        let expiring = self.reloads.expiry_warnings(&self.env).into_iter();
+        let expiring_certificates = expiring.map(|warning| warning.cause).collect();
+        Ok(Response::new(ObserveResponse {
+            deployed_json,
+            expiring_certificates,
+        }))
     }
 
     async fn perform(&self, request: Request<PerformRequest>) -> Result<Response<PerformResponse>, Status> {

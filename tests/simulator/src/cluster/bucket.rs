@@ -32,7 +32,7 @@ pub(crate) struct Trouble {
 pub(crate) struct Bucket {
     objects: Arc<InMemory>,
     /// The first deletion decides this.
-    may_delete: Arc<Shared<Option<bool>>>,
+    pub(crate) may_delete: Arc<Shared<Option<bool>>>,
     pub(crate) troubles: Arc<Shared<Vec<Trouble>>>,
 }
 

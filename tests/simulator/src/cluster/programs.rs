@@ -424,7 +424,10 @@ impl Cluster {
             name: launch.service.name.clone(),
             bytes_max: self.setup.editlog_bytes as usize,
             age_max: Duration::from_secs(1),
-            keep: None,
+            keep: self
+                .setup
+                .has_wrong_clocks
+                .then_some(crate::plan::clocks::RETENTION),
             verify_every: None,
         };
         let client = Client::new(launch.env.clone(), journal.client_config());

@@ -6,6 +6,7 @@ use super::{Cluster, Journal};
 use crate::check::copies;
 use crate::machine::{self, process, random};
 use crate::simulation::fail;
+use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_replay::{Moment, rebuild};
 use redoubt_resp_client::Connection;
@@ -24,7 +25,7 @@ pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
                 true => (Moment::Tail, *recorded.end()),
                 false => (Moment::Offset(Offset::new(asked)), asked),
             };
-            if let Some((at, dataset)) = restore(&env, cluster, journal, moment).await {
+            if let Some((at, dataset)) = restore(&env, cluster, journal.client(&env), moment).await {
                 if journal.record.lock().has_transaction_in(at.get()..reached)
                     || (!is_tail && at.get() > asked)
                 {
@@ -39,10 +40,10 @@ pub(super) fn add(cluster: &'static Cluster, journal: &'static Journal) {
 }
 
 /// Rebuilds a new server, and returns its offset and its data.
-async fn restore(
+pub(crate) async fn restore(
     env: &Env,
     cluster: &Cluster,
-    journal: &Journal,
+    client: Client,
     moment: Moment,
 ) -> Option<(Offset, Dataset)> {
     let ip = process::current_host().ip();
@@ -55,7 +56,7 @@ async fn restore(
         // The server becomes a master in the end, and would then delete the keys that have expired since.
         let mut connection = Connection::new(env.net().connect(&address).await.ok()?, 64);
         connection.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"]).await.ok()?;
-        let rebuilt = rebuild(env.clone(), journal.client(env), &address, moment, drop).await;
+        let rebuilt = rebuild(env.clone(), client, &address, moment, drop).await;
         rebuilt
             .inspect_err(|error| tracing::info!("the restore of {moment:?} fails: {error}"))
             .ok()
@@ -67,7 +68,7 @@ async fn restore(
     }
 }
 
-async fn compare(env: &Env, journal: &Journal, at: Offset, dataset: &Dataset) {
+pub(crate) async fn compare(env: &Env, journal: &Journal, at: Offset, dataset: &Dataset) {
     while *journal.record.lock().range().end() < at.get() {
         env.sleep(Duration::from_millis(100)).await;
     }

@@ -1,7 +1,7 @@
 //! Injects the faults of processes, hosts and clocks.
 
 use super::{Injection, Target};
-use crate::check::verdict;
+use crate::check::{clocks, verdict};
 use crate::cluster::Cluster;
 use crate::machine::host::Host;
 use crate::machine::network;
@@ -157,6 +157,9 @@ impl Injection {
     /// Sets the wall clock. Under quorum reads the boot-time clock may jump too, since no guarantee depends on it then.
     pub(super) async fn jump_clock(&mut self) {
         crate::machine::count(super::CLOCK_JUMPS);
+        if self.cluster.setup.has_wrong_clocks {
+            return self.set_wrong_clock().await;
+        }
         let seconds = self.random.scaled(1..=4000);
         if self.cluster.setup.quorum_reads && self.random.one_in(2) {
             self.begin(&format!(
@@ -175,5 +178,33 @@ impl Injection {
         self.host.change_clock(|clock| clock.step_wall_time(seconds));
         self.last().await;
         self.host.change_clock(|clock| clock.step_wall_time(-seconds));
+    }
+
+    /// Sets the wall clock of a node, a cell or the archiver by seconds to years. The archiver's clock also gives the store its times.
+    async fn set_wrong_clock(&mut self) {
+        let archiver = self
+            .cluster
+            .services
+            .get()
+            .into_iter()
+            .find(|it| it.name.starts_with("archiver"));
+        let archiver = archiver.filter(|_| self.random.one_in(4));
+        let (name, host) = match (archiver, self.target) {
+            (Some(archiver), _) => (None, archiver.host),
+            (_, Target::Cell(cell)) => (Some(format!("cell {} ", cell.name)), self.host),
+            _ => (Some(format!("node {} ", self.service.name)), self.host),
+        };
+        let seconds = match self.random.one_in(4) {
+            true => self.random.within(2..=90),
+            false => self.random.scaled(60..=10 * 365 * 86_400),
+        } as i64
+            * self.random.pick(&[-1, 1]);
+        self.begin(&format!("the wall clock of {} is set by {seconds} s", host.ip()));
+        host.change_clock(|clock| clock.step_wall_time(seconds));
+        let check = clocks::check_verdict(self.cluster, name, seconds);
+        let check = self.cluster.env.spawn(check);
+        self.last().await;
+        drop(check);
+        host.correct_wall_time(Duration::ZERO);
     }
 }

@@ -54,6 +54,7 @@ pub(crate) enum Setting {
     Lasting,
     FiveNodes,
     Zones,
+    Clocks,
 }
 
 pub(super) fn name_of(value: &impl ValueEnum) -> String {

@@ -9,7 +9,7 @@ LONG_RUN = $(NEW_SEEDS) REDOUBT_BIN_DIR="$(abspath $(call programs_of,simulator)
 .PHONY: sentinel-clients replica-readers cluster-clients rolling-clients planned-events three-hosts front-clients from-sentinel examples day regions
 .PHONY: ui-check nightly release checked simulator simulate simulate-planted record-planted compare hunt outages remedies memory-limits
 .PHONY: server-faults calm hosts client-mode folds adoption configurations journals shards operator members handovers kubernetes
-.PHONY: record-greetings fuzz stores every-command
+.PHONY: aged record-greetings fuzz stores every-command
 
 compare every-command hunt outages hosts journals: export PROXY_THREADS := $(PROXY_THREADS)
 journals shards: export NODE_THREADS := $(NODE_THREADS)
@@ -91,6 +91,12 @@ help.regions = 100 switches under faults, and 20 lost regions (REGIONS_SWITCHES=
 regions: servers networks checked
 	REGIONS_SWITCHES=$(REGIONS_SWITCHES) REGIONS_DISASTERS=$(REGIONS_DISASTERS) \
 		$(LONG_RUN) --test system -- --nocapture --test-threads 1 regions::chaos::
+
+# The test has a network namespace of its own, in which it counts the traffic. So it needs root.
+help.aged = compare a deployment and an archive after one and after ten years of generated history; the last release makes the first year
+aged: servers networks nextest test-build
+	release=$$(CARGO="$(CARGO)" tests/released/build $(LAST_RELEASE) $(TARGET)/releases) && UPGRADE_FROM_BIN_DIR="$$release/bin" \
+		$(NEXTEST) run --workspace --tests $(PLANTED) --profile aged --ignore-default-filter --run-ignored all --no-capture -E 'test(::the_tenth_year_)'
 
 help.ui-check = test the web page in headless Chromium, which it installs; screenshots go to $(TARGET)/ui-check
 ui-check: servers test-build

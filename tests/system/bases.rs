@@ -1,6 +1,6 @@
 //! Tests compaction, archives and restores.
 
-mod archive;
+pub(crate) mod archive;
 mod archive_checks;
 mod archive_list;
 mod archive_stores;

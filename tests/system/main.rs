@@ -6,6 +6,7 @@
     reason = "tests drive real clocks, sockets and processes, and fail by panicking"
 )]
 
+mod aged;
 mod bases;
 mod cli;
 mod client_mode;

@@ -2,6 +2,7 @@
 
 pub(crate) mod cells;
 pub(crate) mod client_mode;
+pub(crate) mod history;
 pub(crate) mod lone_service;
 pub(crate) mod queue_load;
 pub(crate) mod raw_journal;

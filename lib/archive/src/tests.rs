@@ -8,6 +8,7 @@
 mod listing;
 mod losses;
 mod mock_s3;
+mod years;
 
 use crate::format::Extras;
 use crate::store::PutPolicy;

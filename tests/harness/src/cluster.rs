@@ -231,6 +231,11 @@ impl DevCluster {
         .await;
     }
 
+    /// Makes the next start use this build's programs, in place of [`Options::programs`].
+    pub fn use_own_programs(&mut self) {
+        self.options.programs = None;
+    }
+
     /// Returns the supervisor's output.
     pub fn supervisor_log(&self) -> String {
         std::fs::read_to_string(self.dir.with_extension("log")).unwrap_or_default()

@@ -21,7 +21,7 @@ fn options(url: &str) -> Options {
 }
 
 /// Waits until the archive reaches `offset` and has at least `bases` bases. Returns the output of `redoubt archive list`.
-pub(super) async fn wait_for_archive(
+pub(crate) async fn wait_for_archive(
     cluster: &DevCluster,
     url: &str,
     offset: u64,

@@ -124,3 +124,17 @@ async fn a_moment_can_be_restored_after_each_node_is_replaced() {
     assert_eq!(summary(&file).keys, 3);
     cluster.down().await;
 }
+
+#[tokio::test]
+async fn an_idle_journal_keeps_no_more_than_its_retention() {
+    let options = Options::default().replicas(0).no_sync_delay();
+    let options = options.flags("journal", "--retain-seconds=2 --compact-at-bytes=1GiB");
+    let mut cluster = DevCluster::start(options.flags("master", "--repl-ping-replica-period 1")).await;
+    let started = cluster.describe(SOON).await.position.tail;
+    eventually("a trim of the idle log", Duration::from_secs(20), || async {
+        let beginning = cluster.describe(SOON).await.beginning;
+        ensure(beginning > started, beginning)
+    })
+    .await;
+    cluster.down().await;
+}

@@ -2,7 +2,8 @@
 
 use super::planned::cells::{two_cells, wait_for_roles};
 use redoubt_tests::{
-    DevCluster, Options, RawClient, Server, connect, eventually, query, stock_server, wait_equal, words_of,
+    DevCluster, Options, RawClient, Server, connect, ensure, eventually, query, stock_server, wait_equal,
+    words_of,
 };
 use rustix::process::Signal;
 use std::future::ready;
@@ -159,5 +160,38 @@ async fn a_clean_stop_saves_nothing_although_keys_expire() {
     wait_for_roles(&cluster).await;
     let log = cluster.log(serving.proxy);
     assert!(!log.contains(KEPT), "{log}");
+    cluster.down().await;
+}
+
+#[tokio::test]
+async fn a_few_saved_files_are_kept_and_the_verdict_names_those_that_may_hold_acknowledged_writes() {
+    let mut cluster = DevCluster::start(two_cells()).await;
+    let [serving, standby] = wait_for_roles(&cluster).await;
+    cluster.dev("stop", serving.proxy).await;
+    let dir = cluster.dir.join(serving.proxy);
+    let unacknowledged =
+        [1, 2, 3].map(|offset| dir.join(format!("aside-{offset}-0a0a0a0a-unacknowledged.rdb")));
+    let doubtful = dir.join("aside-0-0b0b0b0b.rdb");
+    for path in unacknowledged.iter().chain([&doubtful]) {
+        std::fs::write(path, "").unwrap();
+    }
+    run(cluster.port(standby.proxy), "SET later 1").await;
+    run(cluster.port(serving.server), "SET unacknowledged 1").await;
+    cluster.dev("start", serving.proxy).await;
+    wait_for_roles(&cluster).await;
+    assert!(cluster.log(serving.proxy).contains(KEPT));
+    assert_eq!(unacknowledged.map(|path| path.exists()), [false, true, true]);
+    for is_named in [true, false] {
+        eventually("the verdict", SOON, || async {
+            let (_, out, _) = cluster.admin(&["health"]).await;
+            let names = |text: &str| out.contains(text) == is_named;
+            ensure(
+                names("a saved file") && names(&format!("restore --saved {}", doubtful.display())),
+                out.clone(),
+            )
+        })
+        .await;
+        assert_eq!(std::fs::remove_file(&doubtful).is_ok(), is_named);
+    }
     cluster.down().await;
 }

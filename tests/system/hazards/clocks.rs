@@ -1,7 +1,12 @@
 //! One host's wall clock is wrong. Only Redoubt's programs get that clock, and not the servers.
 
 use crate::failover::planned::cells::{SOON, two_cells, wait_for_roles};
-use redoubt_tests::{DevCluster, Options, PausePoint, assert_contains, ensure, eventually, exec, succeeded};
+use redoubt_env::Env;
+use redoubt_tests::{
+    DevCluster, Options, PausePoint, REDIS_SERVER, assert_contains, ensure, eventually, exec, format_time,
+    succeeded, summary,
+};
+use redoubt_types::WallTime;
 use std::time::Duration;
 
 const HOUR: i64 = 3600;
@@ -74,5 +79,80 @@ async fn a_clock_that_jumps_ahead_deletes_no_history() {
     tokio::time::sleep(Duration::from_secs(3)).await;
     let (bases, beginning) = cluster.journal().bases().await.unwrap();
     assert_eq!((archived().await, bases.len(), beginning.get()), (2, 2, 0));
+    cluster.down().await;
+}
+
+/// Restores `time` from `source`, and returns the number of keys or the error.
+async fn keys_at(cluster: &DevCluster, source: &[&str], time: WallTime) -> Result<u64, String> {
+    let (dir, time) = (tempfile::tempdir().unwrap(), format_time(time));
+    let file = dir.path().join("moment.rdb");
+    let args = [
+        "restore",
+        "--to-time",
+        &time,
+        "--redis-server",
+        REDIS_SERVER,
+        "--rdb",
+        file.to_str().unwrap(),
+    ];
+    let (code, _, err) = cluster.redoubt(&[&args, source].concat()).await;
+    ensure(code == 0, err).map(|()| summary(&file).keys)
+}
+
+#[tokio::test]
+async fn a_master_with_a_wrong_clock_gives_its_writes_the_right_times() {
+    let clocks = PausePoint::new("wall_jumps");
+    let mut cluster = DevCluster::start(Options::default().replicas(0).bugs(clocks.planted())).await;
+    let (mut client, mut times) = (cluster.connect("proxy-1").await, Vec::new());
+    for error in [0, 365 * 24 * HOUR, -2 * HOUR, 0] {
+        clocks.set_wall_ahead(&[cluster.component("proxy-1").pid.unwrap()], error);
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        exec(&mut client, ("SET", times.len(), "")).await;
+        times.push(Env::real().wall().plus(Duration::from_millis(50)));
+    }
+    let endpoints = cluster.endpoints().join(",");
+    for (time, keys) in times.into_iter().zip(1..) {
+        assert_eq!(
+            keys_at(&cluster, &["--endpoints", &endpoints], time).await,
+            Ok(keys)
+        );
+    }
+    cluster.down().await;
+}
+
+#[tokio::test]
+async fn a_stored_jump_is_named_and_the_moments_after_it_are_restored() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().to_str().unwrap();
+    // A proxy of version 0.1.2 stores the times of its own clock.
+    let clocks = PausePoint::new("wall_jumps");
+    let bugs = format!("writer_trusts_its_clock,{}", clocks.planted()).leak();
+    let options = Options::default().replicas(0).no_sync_delay().bugs(bugs);
+    let mut cluster =
+        DevCluster::start(options.flags("replay", &format!("--archive {url} --archive-every 50ms"))).await;
+    let (env, journal, mut client) = (Env::real(), cluster.journal(), cluster.connect("proxy-1").await);
+    let mut during = env.wall();
+    for error in [0, 365 * 24 * HOUR, 0] {
+        clocks.set_wall_ahead(&[cluster.component("proxy-1").pid.unwrap()], error);
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        exec(&mut client, ("INCR", "n")).await;
+        during = if error > 0 { env.wall() } else { during };
+    }
+    let mut times = Vec::new();
+    for key in ["a", "b"] {
+        exec(&mut client, ("SET", key, "")).await;
+        times.push(env.wall());
+        cluster.compact().await;
+    }
+    let newest = journal.describe(SOON).await.unwrap().base.unwrap();
+    assert!(newest.captured <= env.wall(), "a base carries the wrong time on");
+    crate::bases::archive::wait_for_archive(&cluster, url, newest.at().get(), 2).await;
+    let endpoints = cluster.endpoints().join(",");
+    for source in [["--endpoints", &endpoints], ["--archive", url]] {
+        assert_eq!(keys_at(&cluster, &source, times[0]).await, Ok(2));
+        assert_eq!(keys_at(&cluster, &source, times[1]).await, Ok(3));
+        let refusal = keys_at(&cluster, &source, during).await.unwrap_err();
+        assert_contains(&refusal, &["clock jumped back by 364 days", "--to-offset"]);
+    }
     cluster.down().await;
 }

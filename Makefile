@@ -163,7 +163,7 @@ features_of = $(CARGO) tree $(1) $(PLANTED) --prefix none --format '{p} {f}' | s
 clippy = $(CARGO) clippy --workspace --all-targets $(PLANTED) --features redoubt-cli/programs $(1) -- -D warnings
 # The checks that are written in Python with type annotations.
 TYPED_CHECKS := tests/check-server tests/features-of-profiles tests/make-next-server tests/import-cycles tests/unused-planted-bugs tests/slowest-tests tests/released/exports.py tests/harness/src/regions/link.py \
-	tests/system/proxy/same_as_master
+	tests/system/proxy/same_as_master tests/containers/lab/ledger.py
 
 help.lint = check formatting, clippy, the version, the dependencies and their features, import cycles, and that each planted bug has a test and is in no release build
 lint: ruff

@@ -9,7 +9,7 @@ LONG_RUN = $(NEW_SEEDS) REDOUBT_BIN_DIR="$(abspath $(call programs_of,simulator)
 .PHONY: sentinel-clients replica-readers cluster-clients rolling-clients planned-events three-hosts front-clients from-sentinel examples day regions
 .PHONY: ui-check nightly release checked simulator simulate simulate-planted record-planted compare hunt outages remedies memory-limits
 .PHONY: server-faults calm hosts client-mode folds adoption configurations journals shards operator members handovers kubernetes
-.PHONY: aged record-greetings fuzz stores every-command
+.PHONY: aged containers record-greetings fuzz stores every-command
 
 compare every-command hunt outages hosts journals: export PROXY_THREADS := $(PROXY_THREADS)
 journals shards: export NODE_THREADS := $(NODE_THREADS)
@@ -284,6 +284,13 @@ help.kubernetes = the operator against two API servers of the newest tested Kube
 kubernetes: servers networks schemas checked
 	operator/tests/fetch-kubernetes $(KUBE_BUILT) --build
 	KUBE_BIN="$(abspath $(KUBE_BUILT))" KUBE_AWAY_SECONDS=60 $(LONG_RUN) --test operator -- --nocapture --test-threads=1 kubernetes::
+
+SCENARIOS ?= compose chart limits upgrade operator
+help.containers = build the image, and run compose, the chart and the operator on real Docker and kubelets, as root (SCENARIOS=build compiles in the Containerfile)
+containers: test-build
+	@$(call install,iproute2 iptables conntrack mmdebstrap binutils jq openssl python3)
+	release=$$(CARGO="$(CARGO)" tests/released/build $(LAST_RELEASE) $(TARGET)/releases) && \
+		tests/containers/run $(TARGET)/containers/tools $(call programs_of,debug) "$$release" images $(SCENARIOS)
 
 # The test `proxy::greetings` replays the recordings.
 help.record-greetings = record what nine client libraries send when they connect and while they are idle; needs Go, a JDK, Maven and phpredis

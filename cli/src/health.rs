@@ -146,6 +146,9 @@ pub(crate) async fn run(env: &Env, args: &Health, output: Output) -> Result<(), 
         Output::Json => output::print_json(&survey)?,
         Output::Table => output::line(&render(&survey)),
     }
+    if survey.level != Level::Well {
+        crate::kubernetes::note_commands(&args.nodes().endpoints.list.join(","));
+    }
     let worst = survey.views().filter(|view| view.verdict.level == survey.level);
     let message = format!(
         "{} of {} journals: {}",

@@ -27,6 +27,7 @@ mod failure;
 mod health;
 mod journal;
 mod journal_name;
+mod kubernetes;
 mod leader;
 mod member;
 mod mirror;

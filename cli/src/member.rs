@@ -5,6 +5,7 @@ use crate::bootstrap::even_voters_warning;
 use crate::connect::{REQUEST_TIMEOUT, client, default_journal_of, leave_out_old_nodes, plain_client};
 use crate::duration;
 use crate::failure::{Failure, USE_ADMIN, cause_of};
+use crate::kubernetes;
 use crate::output::{self, Output};
 use redoubt_client::{
     Client, ClientError, Follows, Member, MemberChange, MemberStanding, NodeIdentity, NodeStatus, Reason,
@@ -18,6 +19,8 @@ use std::time::Duration;
 
 /// The interval at which the leader is asked for the next step.
 const STEP_INTERVAL: Duration = Duration::from_millis(300);
+/// The usual configuration of CoreDNS keeps an answer for 30 s.
+const DNS_CACHE_WAIT: Duration = Duration::from_secs(45);
 
 /// Runs the subcommand.
 ///
@@ -55,8 +58,8 @@ pub(crate) async fn run(env: &Env, command: MemberCommand) -> Result<(), Failure
         MemberCommand::Move {
             name, to, timeout, ..
         } => {
-            let identity = plain_client(env, slice::from_ref(&to)).identify(&to).await;
-            let identity = identity
+            let identity = identify(env, &to)
+                .await
                 .map_err(|e| Failure::unavailable(format!("no journal node answers at {to}: {e}")))?;
             let at = Member::from(identity);
             let shown = shown(&at);
@@ -84,6 +87,20 @@ fn shown(member: &Member) -> String {
     format!("{} ({}, {})", member.name, member.address, member.node)
 }
 
+/// Asks the node at `address` who it is. A Pod's name may lead to its former address for a while, or to none.
+async fn identify(env: &Env, address: &str) -> Result<NodeIdentity, ClientError> {
+    let ask = async || plain_client(env, &[address.to_owned()]).identify(address).await;
+    let first = ask().await;
+    if first.is_ok() || !kubernetes::is_pod(address) {
+        return first;
+    }
+    output::note(&format!(
+        "  {address} does not answer yet: waiting until DNS caches have the Pod's address"
+    ));
+    env.poll_until(env.now().plus(DNS_CACHE_WAIT), STEP_INTERVAL, ask)
+        .await
+}
+
 /// Prepares the node at `new` to be added. A node that is already a member stays one. `old` is the member that it will replace.
 async fn join(env: &Env, client: &Client, new: &str, old: Option<&str>) -> Result<Member, Failure> {
     let unavailable = |e: &dyn std::fmt::Display| Failure::unavailable(format!("nothing was changed: {e}"));
@@ -93,8 +110,7 @@ async fn join(env: &Env, client: &Client, new: &str, old: Option<&str>) -> Resul
         return Err(unavailable(&"the journal has no replication id yet"));
     };
     let node = plain_client(env, &[new.to_owned()]);
-    let identity = node
-        .identify(new)
+    let identity = identify(env, new)
         .await
         .map_err(|e| unavailable(&format!("no journal node answers at {new}: {}", cause_of(&e))))?;
     if let Some(cluster) = identity.cluster.filter(|cluster| *cluster != described.cluster) {

@@ -4,6 +4,7 @@ mod archive;
 mod region;
 mod table;
 mod view;
+mod zones;
 
 use crate::args::Journal;
 use crate::connect::NodeResponse;
@@ -78,10 +79,16 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
         Output::Table => output::line(&table::render(&view, output::columns())),
         Output::Json => output::line(&serde_json::to_string(&view).unwrap_or_default()),
     }
+    if !view.verdict.problems.is_empty() {
+        crate::kubernetes::note_commands(&endpoints);
+    }
     if let Some(foreign_nodes) = judged.foreign_nodes {
         return Err(Failure::failed(foreign_nodes));
     }
     note_wiped(&survey.responses);
+    if let Some(note) = zones::majority_note(&survey) {
+        output::note(&note);
+    }
     check_confirmed(&survey, &view, wanted, &endpoints)
 }
 

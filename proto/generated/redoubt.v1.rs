@@ -12022,6 +12022,9 @@ pub struct Vitals {
     /// The certificates that fronts and operators have reported to this node.
     #[prost(message, repeated, tag = "18")]
     pub other_certificates: ::prost::alloc::vec::Vec<ExpiringCertificate>,
+    /// The node's zone, also if it does not place leaders by zone. Empty if it has none.
+    #[prost(string, tag = "19")]
+    pub zone: ::prost::alloc::string::String,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -4,6 +4,7 @@ use crate::{InvalidField, region, v1};
 use redoubt_types::warning::{Topic, Warning, fill_for_older_peer, fit};
 use redoubt_types::{
     ArchiveCheck, ArchiveStatus, CellDetails, HolderId, NodeId, Offset, ServerCondition, Vitals, WallTime,
+    Zone,
 };
 use std::time::Duration;
 
@@ -174,6 +175,7 @@ pub fn vitals_to(vitals: Vitals) -> v1::Vitals {
         archive: vitals.archive.as_ref().map(archive_to),
         sync_microseconds: vitals.sync_time.as_micros() as u64,
         wall_ms: vitals.wall.map(WallTime::ms),
+        zone: vitals.zone.as_ref().map_or("", Zone::as_str).to_owned(),
         other_certificates: certificates_to(vitals.other_certificates),
         stalled_members: vitals.stalled_members.iter().map(|node| node.get()).collect(),
     }
@@ -205,6 +207,7 @@ pub fn vitals_from(m: v1::Vitals) -> Result<Vitals, InvalidField> {
     vitals.archive = m.archive.map(archive_from);
     vitals.sync_time = Duration::from_micros(m.sync_microseconds);
     vitals.wall = m.wall_ms.map(WallTime::from_ms);
+    vitals.zone = Zone::parse(&m.zone).ok();
     vitals.other_certificates =
         Vec::from_iter(m.other_certificates.into_iter().map(|it| (it.program, it.cause)));
     vitals.stalled_members = m.stalled_members.into_iter().filter_map(NodeId::new).collect();

@@ -82,7 +82,8 @@ async fn run_until(
     }
     let (keeper, mut config) = (Keeper::new(&arguments), arguments.config);
     let upstream = config.reloaded_upstream(&env, &reloads).map_err(Error::Config)?;
-    let upstream = upstream.allowing(&arguments.allow_subcommand);
+    let mut upstream = upstream.allowing(&arguments.allow_subcommand);
+    upstream.memory = arguments.server_memory;
     let ports = Ports::open(&env, &mut config, None, reloads).await?;
     tracing::info!(
         upstream = upstream.address(),

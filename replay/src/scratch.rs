@@ -69,6 +69,8 @@ pub(crate) enum ScratchError {
     Listen(#[from] Error),
     #[error("{0}")]
     Server(#[from] ServerError),
+    #[error("it was killed, because it used up the memory of its host or container")]
+    OutOfMemory,
     #[error("the scratch server is incompatible with this journal: {0}; see --redis-server")]
     Unfit(String),
     #[error("the scratch server lacks a module, a database or the new name of a renamed command for {0}")]
@@ -91,7 +93,7 @@ pub(crate) enum ScratchError {
 impl ScratchError {
     /// Whether another host could succeed with the same journal.
     pub(crate) fn is_about_this_host(&self) -> bool {
-        use ScratchError::{Directory, Ended, Full, Listen, Server, Start, Unfit};
+        use ScratchError::{Directory, Ended, Full, Listen, OutOfMemory, Server, Start, Unfit};
         matches!(
             self,
             Directory { .. }
@@ -99,6 +101,7 @@ impl ScratchError {
                 | Start { .. }
                 | Ended { .. }
                 | Listen(_)
+                | OutOfMemory
                 | Server(ServerError::Call(_))
                 | Unfit(_)
         )
@@ -443,14 +446,26 @@ impl Scratch {
         on_failure: OnFailure,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<Saved, ScratchError> {
-        let mut saved = self.feed(client, span, on_failure, progress).await?;
-        progress("the scratch server is writing its RDB".to_owned());
-        let began = self.process.dir.env.now();
-        // Save while the server is still a replica. A master without replicas omits the stream's selected database from its RDB (H19).
-        self.server.save(SCRATCH_SAVE_DEADLINE).await?;
-        self.feed = None;
-        saved.dataset_time += self.process.dir.env.now().since(began);
-        Ok(saved)
+        let env = self.process.dir.env.clone();
+        let kills = memory::kills(&env);
+        let saving = async {
+            let mut saved = self.feed(client, span, on_failure, progress).await?;
+            progress("the scratch server is writing its RDB".to_owned());
+            let began = env.now();
+            // Save while the server is still a replica. A master without replicas omits the stream's selected database from its RDB (H19).
+            self.server.save(SCRATCH_SAVE_DEADLINE).await?;
+            self.feed = None;
+            saved.dataset_time += env.now().since(began);
+            Ok(saved)
+        };
+        match saving.await {
+            Err(ScratchError::Server(ServerError::Call(_)) | ScratchError::Listen(_))
+                if memory::kills(&env) > kills =>
+            {
+                Err(ScratchError::OutOfMemory)
+            }
+            saved => saved,
+        }
     }
 
     /// Ends the server, and reads its RDB. The RDB must match the result of [`Scratch::save_at`].

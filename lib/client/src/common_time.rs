@@ -17,6 +17,8 @@ use std::time::Duration;
 const READ_EVERY: Duration = Duration::from_secs(10);
 /// The pause while no majority of the nodes has ever agreed. It doubles up to [`READ_EVERY`].
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
+/// A request for the lease waits this long for a silent node's clock.
+const CONFIRM_WAIT: Duration = Duration::from_millis(200);
 
 /// The milliseconds by which a wall clock is ahead of this host's boot-time clock. Only a jump changes it much.
 type Lead = i64;
@@ -36,6 +38,8 @@ pub(crate) struct CommonTime {
     winner: Option<Lead>,
     /// Whether a majority of the nodes has ever agreed with the winner. Only then does the winner vote.
     is_confirmed: bool,
+    /// Whether [`Client::follow_clocks`] runs.
+    is_followed: bool,
 }
 
 impl CommonTime {
@@ -86,26 +90,39 @@ impl Client {
 
     /// Reads the nodes' clocks for ever, for [`Client::common_time`].
     pub async fn follow_clocks(self) -> Infallible {
-        let (env, nodes, mut pause) = (&self.inner.env, &self.inner.nodes, FIRST_PAUSE);
-        let time = &self.inner.common_time;
+        let (time, mut pause) = (&self.inner.common_time, FIRST_PAUSE);
+        lock(time).is_followed = true;
+        loop {
+            self.read_clocks().await;
+            pause = match lock(time).is_confirmed {
+                true => READ_EVERY,
+                false => READ_EVERY.min(2 * pause),
+            };
+            self.inner.env.sleep(pause).await;
+        }
+    }
+
+    /// Reads the clocks at once if no majority has agreed yet. The nodes may have started after this process, in its pause.
+    pub(crate) async fn confirm_time(&self) {
+        let lacks_majority = |time: &CommonTime| time.is_followed && !time.is_confirmed;
+        if lacks_majority(&lock(&self.inner.common_time)) {
+            let _late = self.inner.env.timeout(CONFIRM_WAIT, self.read_clocks()).await;
+        }
+    }
+
+    async fn read_clocks(&self) {
+        let (env, nodes) = (&self.inner.env, &self.inner.nodes);
         let read = |node| async move {
             let mut hosts = nodes.hosts(node).ok()?;
             let call = hosts.read_clock(v1::ReadClockRequest::default());
             let answer = nodes.call_if_known(RPC_DEADLINE, call).await.ok()??;
             Some(lead(WallTime::from_ms(answer.wall_ms), env.now()))
         };
-        loop {
-            let record = |node| async move {
-                let (clock, own) = (read(node).await, lead(env.wall(), env.now()));
-                lock(time).record((node, nodes.len()), clock, own);
-            };
-            join_all((0..nodes.known_count()).map(record)).await;
-            pause = match lock(time).is_confirmed {
-                true => READ_EVERY,
-                false => READ_EVERY.min(2 * pause),
-            };
-            env.sleep(pause).await;
-        }
+        let record = |node| async move {
+            let (clock, own) = (read(node).await, lead(env.wall(), env.now()));
+            lock(&self.inner.common_time).record((node, nodes.len()), clock, own);
+        };
+        join_all((0..nodes.known_count()).map(record)).await;
     }
 }
 

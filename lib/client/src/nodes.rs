@@ -219,14 +219,10 @@ impl Nodes {
         let (mut journal, mut lineages, known) = (self.journal(node)?, self.lineages(node)?, known.to_wire());
         let mut short = v1::ShortDescribeRequest::default();
         (short.request, short.known) = (known.map(|_| request.clone()), known);
-        Ok(async move {
-            short_or_whole(
-                known,
-                Box::pin(lineages.describe(short)),
-                journal.describe(request),
-            )
-            .await
-        })
+        // Unboxed, this call would make the future of every caller tens of KB larger.
+        Ok(Box::pin(async move {
+            short_or_whole(known, lineages.describe(short), journal.describe(request)).await
+        }))
     }
 
     /// Returns a client of the node's Hosts service.

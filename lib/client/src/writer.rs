@@ -47,6 +47,7 @@ impl Client {
         deadline: Duration,
     ) -> Result<Grant, WriterError> {
         let send = |node, cluster_id, timeout| async move {
+            Box::pin(self.confirm_time()).await;
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::AcquireWriterRequest {
                 cluster_id,
@@ -63,9 +64,9 @@ impl Client {
             let (mut lineages, known) = (self.inner.nodes.lineages(node)?, self.inner.known_lineage(node));
             let mut short = v1::ShortAcquireWriterRequest::default();
             (short.request, short.known) = (Some(request.clone()), known.to_wire());
-            let short = Box::pin(lineages.acquire_writer(self.writer_request(short)));
+            let short = lineages.acquire_writer(self.writer_request(short));
             let whole = journal.acquire_writer(self.writer_request(request));
-            let rpc = short_or_whole(known.to_wire(), short, whole);
+            let rpc = Box::pin(short_or_whole(known.to_wire(), short, whole));
             match self.inner.nodes.call(timeout, rpc).await?.outcome {
                 Some(Outcome::Grant(g)) => Ok(convert::grant(&g, &known, sent_at)?),
                 Some(Outcome::Refused(r)) => Err(NodeError::refused(&r)),

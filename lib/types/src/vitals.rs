@@ -45,4 +45,6 @@ pub struct Vitals {
     pub wall: Option<crate::WallTime>,
     /// The certificates of fronts, operators and agents that expire soon: the program, and a clause about the file.
     pub other_certificates: Vec<(String, String)>,
+    /// The node's zone.
+    pub zone: Option<crate::Zone>,
 }

@@ -158,7 +158,7 @@ fn archive_problems(facts: &Facts<'_>, writer: &Writer) -> Vec<Problem> {
     }
     let problem = |(replay, url): (&str, &String)| {
         let message = format!("Replay {replay} can't write the archive {url}.");
-        let remedy = "Run `journalctl --unit 'redoubt-replay*'` on that replay's host, and mend the cause after `archiving failed`.";
+        let remedy = "Mend the cause after `archiving failed` in that replay's log. Under systemd, run `journalctl --unit 'redoubt-replay*'` on its host.";
         Problem::new(Kind::ArchiveFails, message, remedy)
     };
     let mut problems = Vec::from_iter(failing.into_iter().map(problem));

@@ -105,8 +105,15 @@ impl Context {
         lock(&self.clusters).remove(name);
         let site: Arc<dyn Site> = match access {
             SiteAccess::Agent(address) => (self.hosts)(&self.executor, name, address),
-            SiteAccess::Kubernetes(config) => {
-                let site = Arc::new(KubernetesSite::new(&self.env, &self.executor, name, config));
+            SiteAccess::Kubernetes(settings) => {
+                let (config, pods) = &**settings;
+                let site = Arc::new(KubernetesSite::with_pods(
+                    &self.env,
+                    &self.executor,
+                    name,
+                    config,
+                    pods,
+                ));
                 lock(&self.clusters).insert(name.to_owned(), Arc::clone(&site));
                 site
             }

@@ -19,7 +19,7 @@ pub(crate) use server::DeclaredServer;
 pub(crate) use shards::{SHARDS_KEY_IS_FIXED, split_name};
 
 use redoubt_config::size_shown;
-use redoubt_kubernetes::KubernetesConfig;
+use redoubt_kubernetes::{KubernetesConfig, PodSettings};
 use redoubt_types::Quota;
 use redoubt_workload::{Cell, Kind, Options, Server, Settings, Workload};
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,7 @@ pub(crate) struct DeclaredSite {
 pub(crate) enum SiteAccess {
     /// The address of a host's agent.
     Agent(String),
-    Kubernetes(Box<KubernetesConfig>),
+    Kubernetes(Box<(KubernetesConfig, PodSettings)>),
 }
 
 /// An instance. Its containers are already divided among the clusters, according to the instance's rule.

@@ -8,6 +8,26 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
+# The placement and identity of all pods. Each of these keys also works under `journal`, `cells` and `admin`. There, a map adds to the common
+# one, and any other value replaces it.
+podLabels: {}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+# A podAntiAffinity replaces the rule of `antiAffinity`.
+affinity: {}
+# Without this key, nodes and cells are spread over the zones as far as they fit. A constraint without a labelSelector counts the pods of its
+# own StatefulSet. [] spreads nothing.
+# topologySpreadConstraints: []
+priorityClassName: ""
+# An existing ServiceAccount, such as one with workload identity for the archive. Only the cells need that.
+serviceAccountName: ""
+# runAsUser, runAsGroup and fsGroup are 10001 by default. On OpenShift, set all three to "".
+podSecurityContext: {}
+
+# The administrator's pod and the bootstrap Job.
+admin: {}
+
 # The name of the cluster's domain, which the addresses of the journal nodes end in.
 clusterDomain: cluster.local
 # How long DNS caches may keep a pod's former address. A new node or standby is not ready before that time has passed.
@@ -69,6 +89,8 @@ cells:
   # The Secret whose key `password` the servers and replays require. The value must have no final newline and no byte order mark.
   # Without it, every pod of the cluster may use the data, and `redoubt status` warns.
   passwordSecret: ""
+  # A Secret with another password that the servers accept too. docs/setup/helm.md shows how to change the password with it.
+  secondPasswordSecret: ""
   # true lets the proxy see that its server has stopped, so a standby takes over within 5 s instead of 22 s.
   # The server can then read the files of the other containers, including the cell's certificate.
   shareProcessNamespace: false

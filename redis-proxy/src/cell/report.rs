@@ -220,7 +220,7 @@ impl Reporter {
         details.master_name_crc = has_sentinel.then(|| payload_crc(self.master_name.as_bytes()));
         details.gives_way = service.gives_way.is_some();
         details.wall = Some(self.env.wall());
-        details.serving_wall = details.wall.filter(|_| self.has_session());
+        details.serving_wall = self.has_session().then(|| self.client.common_time());
         details.wall.take_if(|_| planted::on("cell_hides_its_clock"));
         // A report that arrives shows that the nodes are reached again.
         let loops = self.env.failing_loops().into_iter();

@@ -126,7 +126,7 @@ impl Server {
             let values = self.call("CONFIG GET", &backlog::PARAMETERS).await?;
             let value = |name| values.field(name)?.as_str()?.parse().ok();
             let values = backlog::PARAMETERS.map(|name| value(name).unwrap_or(0));
-            self.backlog = Backlog::of(parse_info(text), values);
+            self.backlog = Backlog::of(parse_info(text), values).within(self.upstream.memory);
         }
         self.has_cached_scripts = cached_scripts(text) > Some(0);
         let settings = Settings {

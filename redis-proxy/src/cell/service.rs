@@ -14,6 +14,14 @@ mod watch;
 
 use redoubt_types::warning::{Topic, Warning};
 
+/// The cause of an outage that a script makes.
+const BUSY: &str = "a script keeps the server busy";
+
+/// Whether a load balancer should drop a cell with this `outage`. It should not during a script, because `SCRIPT KILL` must get in.
+pub(crate) fn keeps_clients_out(outage: &str) -> bool {
+    !outage.contains(BUSY)
+}
+
 /// The measured state of a cell's service. A cell without a session has the default value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Service {

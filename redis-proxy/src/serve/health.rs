@@ -5,6 +5,7 @@
 
 use crate::cell::CellStatus;
 use crate::cell::observe::ServerObservation;
+use crate::cell::service::keeps_clients_out;
 use crate::session::Session;
 use crate::session::backlog::parse_memory;
 use crate::session::context::CellContext;
@@ -126,7 +127,10 @@ impl Health {
     fn primary(&self) -> Result<String, String> {
         let session = self.serving_session().ok_or_else(|| self.why_not_serving())?;
         let service = self.cell_status.service.borrow();
-        match (service.outage(), &service.warning) {
+        match (
+            service.outage().filter(|it| keeps_clients_out(it)),
+            &service.warning,
+        ) {
             (Some(cause), _) => Err(format!("serves no client: {cause}")),
             // A load balancer must keep this cell, which still answers reads and the commands that mend the fault.
             (None, Some(warning)) => Ok(format!("serves epoch {}, but {warning}", session.epoch)),
@@ -142,7 +146,9 @@ impl Health {
         if self.cell_status.is_read_replica {
             return self.serves_reads();
         }
-        if let Some(outage) = &self.cell_status.leader.borrow().outage {
+        if let Some(outage) = &self.cell_status.leader.borrow().outage
+            && keeps_clients_out(outage)
+        {
             return Err(format!("the serving cell reports that {outage}"));
         }
         let other = self.cell_status.writer_location.borrow().other_serving_cell();

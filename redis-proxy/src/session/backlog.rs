@@ -7,6 +7,9 @@
 //! size that the server had before. An adopted master also gets a part of its unused memory, because an overrun loses the writes of its
 //! direct clients.
 //!
+//! The backlog also gets at most 1/16 of the memory of the server's host or container. Otherwise the kernel could kill a server that has
+//! little data and no `maxmemory`.
+//!
 //! There is one exception to the own size. The proxy's connections and the statistics of its commands need about 700 KiB in the server. A
 //! small server would notice that, so it gets less than its *default* size instead.
 //!
@@ -29,6 +32,8 @@ pub(crate) const PARAMETERS: [&str; 3] = [SIZE, TTL, LIMIT];
 
 /// The backlog gets one part in this many of `maxmemory`.
 const LIMIT_DIVISOR: u64 = 64;
+/// The backlog gets at most one part in this many of the memory of the server's host or container.
+const MEMORY_DIVISOR: u64 = 16;
 /// A raised size is a multiple of this.
 const STEP_BYTES: u64 = 64 * KIB;
 /// The memory that the connections of an adoption and a proxy need in the server, with the statistics of their commands.
@@ -115,6 +120,8 @@ pub(crate) struct Backlog {
     is_valkey: bool,
     /// `maxmemory`.
     limit: Option<u64>,
+    /// The memory of the server's host or container.
+    memory: Option<u64>,
     /// The memory that counts towards the limit, without the backlog.
     used: u64,
     /// Whether the server is an adopted master that a proxy serves.
@@ -133,9 +140,16 @@ impl Backlog {
             is_active: number("repl_backlog_active") == 1,
             is_valkey: info.get("valkey_version").is_some(),
             limit: Some(limit).filter(|limit| *limit > 0),
+            memory: info.number("total_system_memory").filter(|bytes| *bytes > 0),
             used: number("used_memory").saturating_sub(uncounted),
             is_adopted: false,
         }
+    }
+
+    /// Adds the limit of the server's container, which `INFO` does not show.
+    pub(crate) fn within(self, container: Option<u64>) -> Backlog {
+        let memory = self.memory.into_iter().chain(container).min();
+        Backlog { memory, ..self }
     }
 
     /// Returns the parameters that suit the server's limit.
@@ -154,6 +168,11 @@ impl Backlog {
     }
 
     fn wanted_size(&self) -> u64 {
+        let share = self.memory.map_or(u64::MAX, |memory| memory / MEMORY_DIVISOR);
+        self.size_for_limit().min(share).min(BACKLOG_BYTES) / STEP_BYTES * STEP_BYTES
+    }
+
+    fn size_for_limit(&self) -> u64 {
         let Some(limit) = self.limit else {
             return BACKLOG_BYTES;
         };
@@ -166,7 +185,7 @@ impl Backlog {
             true => unused / 4,
             false => 0,
         };
-        share.max(spare).min(BACKLOG_BYTES) / STEP_BYTES * STEP_BYTES
+        share.max(spare)
     }
 
     /// Whether Redoubt has raised the backlog beyond its share of the limit. The data may soon need that memory.

@@ -37,6 +37,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The reason for a new link after the server has closed the last one.
+const CLOSED: &str = "the server closed the replication link";
 /// The pause between two attempts to attach.
 const ATTACH_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long the server's address may refuse connections before the server counts as gone. One refusal is not enough, because a relay in
@@ -252,7 +254,7 @@ impl Capture {
             return Err(EndReason::CaptureLost("the replication link was cut".to_owned()));
         }
         match read {
-            Ok(0) => self.reconnect("the server closed the replication link"),
+            Ok(0) => self.reconnect(CLOSED),
             Err(e) => self.reconnect(&e.to_string()),
             Ok(_) => {
                 self.last_received_at = self.env.now();
@@ -287,7 +289,12 @@ impl Capture {
             from: self.buffer.captured(),
             listening_port: self.terms.listening_port,
         };
-        let attaching = attach_again(self.env.clone(), target, self.terms.unreachable_max);
+        let attaching = attach_again(
+            self.env.clone(),
+            target,
+            self.terms.unreachable_max,
+            why == CLOSED,
+        );
         self.source = Source::Cut(Box::pin(attaching));
     }
 
@@ -380,14 +387,20 @@ async fn next_link_event(source: &mut Source, buffer: &mut DoubleBuffer) -> Wake
 }
 
 /// Retries until it has a link to the same process and replid. The session ends if the stream can't continue at the very next byte.
-async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Result<Link, EndReason> {
+async fn attach_again(
+    env: Env,
+    target: Target,
+    unreachable_max: Duration,
+    has_closed: bool,
+) -> Result<Link, EndReason> {
     let mut reached_at = env.now();
     let (mut gone_since, mut retry) = (None, env.retry());
     loop {
         while planted::held("pause_before_attach") {
             env.sleep(ATTACH_RETRY_PAUSE).await;
         }
-        match Link::attach(&env, &target).await {
+        let began = env.now();
+        match Link::attach_after(&env, &target, has_closed).await {
             Ok((link, replid)) if replid == target.under => return Ok(link),
             Ok((_, replid)) => {
                 let why = format!("its replid is now {replid}, not {}", target.under);
@@ -406,7 +419,7 @@ async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Re
                 reached_at = env.now();
             }
             Err(AttachError::Gone(why)) => {
-                let since = *gone_since.get_or_insert(env.now());
+                let since = *gone_since.get_or_insert(began);
                 if env.now().since(since) >= GONE_AFTER {
                     return Err(EndReason::ServerChanged(format!(
                         "it is gone, because nothing listens at its address: {why}"

@@ -11,8 +11,9 @@ use super::live_replica::LiveDataset;
 use super::pair::{AskedWitness, NoPair, Pair};
 use crate::config::{COMMIT_DEADLINE, COMPACTION_CONFIRM_DEADLINE, CompactionConfig};
 use crate::master::Shared;
+use crate::scratch::memory::wait_for_exhaustion;
 use crate::scratch::{
-    OnFailure, RdbContent, Scratch, ServerProgram, check_position, clear_directory, difference,
+    OnFailure, RdbContent, Scratch, ScratchError, ServerProgram, check_position, clear_directory, difference,
     difference_by_server, uncompared_warning, work_dir,
 };
 use crate::source::position_after_tail;
@@ -77,6 +78,22 @@ impl<'a> Compaction<'a> {
         if let Some((_, cause)) = compactor.findings().failure {
             return Err(CompactionError::KnownFailure(cause));
         }
+        let mut has_run_out = false;
+        loop {
+            match self.make_base(has_run_out).await {
+                // The stream may hold a peak that the live dataset no longer shows.
+                Err(CompactionError::Scratch(error @ ScratchError::OutOfMemory)) if !has_run_out => {
+                    tracing::warn!("the compaction goes on without a scratch server: {error}");
+                    has_run_out = true;
+                }
+                done => return done,
+            }
+        }
+    }
+
+    /// Uses the standby's RDB if it can, and otherwise a scratch server. It starts none if one `has_run_out` of memory.
+    async fn make_base(&self, has_run_out: bool) -> Result<(Base, Cost), CompactionError> {
+        let compactor = self.compactor;
         let mut pair = loop {
             let pair = compactor.read_pair(self.progress).await;
             let (pair, why, may_need_reload) = match pair {
@@ -107,15 +124,18 @@ impl<'a> Compaction<'a> {
                 Err(NoPair::Failed(error @ CompactionError::Journal(_))) => return Err(error),
                 Err(why) => (None, why.to_string(), matches!(why, NoPair::Unqualified)),
             };
-            let Some(Shortage { needed, free }) = compactor.shortage(&compactor.describe().await?).await
-            else {
+            let shortage = compactor.shortage(&compactor.describe().await?).await;
+            if shortage.is_none() && !has_run_out {
                 tracing::info!("the compaction uses a scratch server, because {why}");
                 break pair;
-            };
-            let no_memory = |instead| CompactionError::Memory {
-                needed,
-                free,
-                instead,
+            }
+            let no_memory = |instead| match shortage {
+                Some(Shortage { needed, free }) => CompactionError::Memory {
+                    needed,
+                    free,
+                    instead,
+                },
+                None => CompactionError::Killed { instead },
             };
             if !may_need_reload || compactor.has_reloaded() {
                 // The standby has only just seen the same bytes as a scratch server would.
@@ -246,7 +266,11 @@ impl<'a> Compaction<'a> {
             OnFailure::Refuse,
             self.progress,
         );
-        let saved = saved.await?;
+        let saved = tokio::select! {
+            biased;
+            saved = saved => saved?,
+            () = wait_for_exhaustion(&shared.env) => return Err(ScratchError::OutOfMemory.into()),
+        };
         let mut content_ahead = None;
         if let Some(stream) = uncommitted {
             self.report_progress(

@@ -104,6 +104,10 @@ pub(super) enum CompactionError {
         .free / MIB
     )]
     Memory { needed: u64, free: u64, instead: String },
+    #[error(
+        "the scratch server was killed, because it used up the memory of its host or container, and {instead}"
+    )]
+    Killed { instead: String },
     #[error("can't find the standby's offset in the journal: {0}")]
     Position(#[from] HistoryError),
     #[error(transparent)]

@@ -3,8 +3,9 @@
 use super::compactor::Compactor;
 use super::error::{CompactionError, Shortage};
 use super::inspect::inspect;
+use super::notes::{Offer, Others};
 use super::servers::servers;
-use crate::config::{CATCH_UP_POLL_EVERY, LIVE_REPLICA_WAIT, RELOAD_DEADLINE, RELOAD_PAUSE};
+use crate::config::{CATCH_UP_POLL_EVERY, LIVE_REPLICA_WAIT, NOTES_PAUSE, RELOAD_DEADLINE, RELOAD_PAUSE};
 use crate::scratch::memory::free_bytes;
 use redoubt_client::Description;
 use redoubt_env::simulation;
@@ -28,6 +29,31 @@ impl Compactor {
             needed = live.dataset_bytes.max(base.map_or(0, |base| base.bytes));
         }
         (needed > free).then_some(Shortage { needed, free })
+    }
+
+    /// Waits briefly for another replay's offer of its standby, if this replay has neither a standby nor room for a copy. That offer comes
+    /// a moment after a takeover or a full sync. The leader then chooses the other replay.
+    pub(super) async fn await_other_standby(&self) {
+        let (shared, mut others) = (&self.shared, self.notes.others.subscribe());
+        let has_standby = |notes: &Others| {
+            notes
+                .values()
+                .any(|note| note.offer.is_some_and(|it| it != Offer::Master))
+        };
+        if shared.upstreams().len() < 2
+            || servers(shared).own_standby().is_some()
+            || has_standby(&others.borrow())
+        {
+            return;
+        }
+        let waiting = async {
+            if let Ok(journal) = self.describe().await
+                && self.shortage(&journal).await.is_some()
+            {
+                drop(others.wait_for(has_standby).await);
+            }
+        };
+        let _none = shared.env.timeout(3 * NOTES_PAUSE, waiting).await;
     }
 
     /// Whether a full sync has qualified the standby so recently that another one would not help.

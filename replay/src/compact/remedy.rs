@@ -51,7 +51,7 @@ impl CompactionError {
                  and restart the replay."
             }
             CompactionError::Unreachable(_) => NO_SERVER,
-            CompactionError::Memory { .. } => {
+            CompactionError::Memory { .. } | CompactionError::Killed { .. } => {
                 "Free that memory on the replay's host or raise its memory limit. Or run a redoubt-replay on another host that reaches a \
                  live server (docs/run/bases.md)."
             }
@@ -90,6 +90,7 @@ fn scratch_remedy(error: &ScratchError) -> Option<&'static str> {
             Some(DIRECTORY)
         }
         ScratchError::Start { .. } | ScratchError::Ended { .. } | ScratchError::Unfit(_) => Some(PROGRAM),
+        ScratchError::OutOfMemory => Some("Free memory on the replay's host, or raise its memory limit."),
         ScratchError::Failed(_) => Some(FAILED_COMMAND),
         ScratchError::Lacks(_) => Some(
             "If the master has renamed a command, run `redoubt settings lines --server-config FILE` with its configuration file. \

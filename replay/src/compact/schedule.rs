@@ -154,6 +154,9 @@ pub(crate) async fn run_compactions(
                 if last_result.take().is_some() {
                     next_offer = env.now();
                 }
+                if has_turn && report == CompactionReport::Idle {
+                    compactor.await_other_standby().await;
+                }
                 if has_turn && current_load() > load.0 {
                     // The leader has chosen by an outdated load. The next offer lets it choose again.
                     next_offer = env.now();

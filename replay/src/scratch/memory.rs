@@ -7,6 +7,8 @@ use std::time::Duration;
 
 /// This part of the host's memory, and of each cgroup's limit, stays free.
 const RESERVE_DIVISOR: u64 = 10;
+/// A compaction's scratch server leaves this part of the free memory.
+const MARGIN_DIVISOR: u64 = 16;
 /// A server loads less than 100 MB in this time.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 const FILE_BYTES_MAX: usize = 64 * 1024;
@@ -39,6 +41,23 @@ pub(crate) async fn wait_for_shortage(env: &Env) {
     while has_room_for(env, 0) {
         env.sleep(CHECK_EVERY).await;
     }
+}
+
+/// Returns once almost all of the memory that is free now has been used. With cgroup v2, the kernel may kill a whole container soon after.
+pub(crate) async fn wait_for_exhaustion(env: &Env) {
+    let margin = free_bytes(env).unwrap_or(0) / MARGIN_DIVISOR;
+    while margin > 0 {
+        env.sleep(CHECK_EVERY / 2).await;
+        if free_bytes(env).is_some_and(|free| free < margin) {
+            return;
+        }
+    }
+    std::future::pending().await
+}
+
+/// Returns how many processes the kernel has killed for lack of memory, on the whole host.
+pub(super) fn kills(env: &Env) -> Option<u64> {
+    field(&reader(env)(Path::new("/proc/vmstat"))?, "oom_kill")
 }
 
 /// Returns the fewest free bytes of the host and of this process's cgroups. `read` returns a file's text. If it `keeps_reserve`, neither the

@@ -156,3 +156,52 @@ async fn a_stored_jump_is_named_and_the_moments_after_it_are_restored() {
     }
     cluster.down().await;
 }
+
+#[tokio::test]
+async fn a_base_from_within_a_stored_jump_hides_no_later_moment() {
+    let clocks = PausePoint::new("wall_jumps");
+    let bugs = format!("writer_trusts_its_clock,{}", clocks.planted()).leak();
+    let mut cluster = DevCluster::start(Options::default().replicas(0).no_sync_delay().bugs(bugs)).await;
+    let (mut client, mut times) = (cluster.connect("proxy-1").await, Vec::new());
+    for error in [0, 365 * 24 * HOUR, 0] {
+        clocks.set_wall_ahead(&[cluster.component("proxy-1").pid.unwrap()], error);
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        exec(&mut client, ("SET", format!("before-{}", times.len()), "")).await;
+        if times.len() < 2 {
+            cluster.compact().await;
+        }
+        exec(&mut client, ("SET", format!("after-{}", times.len()), "")).await;
+        times.push(Env::real().wall());
+    }
+    let endpoints = cluster.endpoints().join(",");
+    for _ in 0..2 {
+        assert_eq!(
+            keys_at(&cluster, &["--endpoints", &endpoints], times[2]).await,
+            Ok(6)
+        );
+        exec(&mut client, ("INCR", "later")).await;
+        cluster.compact().await;
+    }
+    cluster.down().await;
+}
+
+#[tokio::test]
+async fn a_proxy_that_starts_before_the_nodes_reads_their_clocks_before_it_serves() {
+    let clocks = PausePoint::new("wall_jumps");
+    let mut cluster = DevCluster::start(Options::default().replicas(0).bugs(clocks.planted())).await;
+    let nodes = ["journal-1", "journal-2", "journal-3"];
+    for name in ["proxy-1"].iter().chain(&nodes) {
+        cluster.dev("stop", name).await;
+    }
+    cluster.dev("start", "proxy-1").await;
+    clocks.set_wall_ahead(&[cluster.component("proxy-1").pid.unwrap()], 365 * 24 * HOUR);
+    // The proxy's pause between two readings grows to 3.2 s.
+    tokio::time::sleep(Duration::from_millis(3200)).await;
+    for name in nodes {
+        cluster.dev("start", name).await;
+    }
+    exec(&mut cluster.connect("proxy-1").await, ("SET", "a", "")).await;
+    let since = cluster.describe(SOON).await.writer.since;
+    assert!(since <= Env::real().wall(), "{since}");
+    cluster.down().await;
+}

@@ -35,6 +35,18 @@ async fn a_full_sync_qualifies_a_standby_where_a_scratch_server_would_not_fit() 
 }
 
 #[tokio::test]
+async fn the_first_compaction_after_a_full_sync_or_a_handover_goes_to_the_standbys_replay() {
+    let cells = Cells::start(2, &on_path(REDIS_SERVER), fill_the_memory).await;
+    write_all_types(&mut cells.client().await).await;
+    for hands_over in [false, false, true, false] {
+        if hands_over {
+            cells.nodes.run(&["failover"]).await;
+        }
+        assert_eq!(cells.compact().await, Maker::Standby);
+    }
+}
+
+#[tokio::test]
 async fn a_single_cell_names_the_memory_that_its_compaction_lacks() {
     let cells = Cells::start(1, &on_path(REDIS_SERVER), fill_the_memory).await;
     exec(&mut cells.client().await, ("SET", "large", "v".repeat(5 << 20))).await;

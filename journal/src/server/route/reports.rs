@@ -48,6 +48,7 @@ impl Router {
         vitals.sync_time = open.copy.storage.current_sync_time();
         vitals.stalled_members = open.copy.member_changes.stalled_members();
         vitals.wall = Some(open.copy.env().wall());
+        vitals.zone.clone_from(&host.placement.zone);
         vitals.other_certificates = lock(&self.certificates).of(meant(&request.journal), host.env.now());
         vitals.region = crate::mirror::status::if_paired(open);
         vitals.unpaired_region = crate::mirror::status::if_split(open);

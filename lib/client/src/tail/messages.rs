@@ -33,12 +33,8 @@ impl Messages {
             (short.request, short.known) = (Some(request.get_ref().clone()), known.to_wire());
             let short = Request::from_parts(request.metadata().clone(), Default::default(), short);
             let (mut journal, mut lineages) = nodes.services_for_tail(node, window_bytes)?;
-            let call = short_or_whole(
-                known.to_wire(),
-                Box::pin(lineages.tail(short)),
-                journal.tail(request),
-            );
-            nodes.call(RPC_DEADLINE, call).await
+            let call = short_or_whole(known.to_wire(), lineages.tail(short), journal.tail(request));
+            nodes.call(RPC_DEADLINE, Box::pin(call)).await
         };
         let turn = Turn::default();
         if read_ahead.has_lanes {

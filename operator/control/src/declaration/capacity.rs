@@ -30,11 +30,12 @@ impl Capacity {
         cluster.hosts += usize::from(!site.drained);
         let other = match &site.access {
             SiteAccess::Agent(address) => self.agents.insert(address.clone(), name.to_owned()),
-            SiteAccess::Kubernetes(config) => {
+            SiteAccess::Kubernetes(settings) => {
+                let (config, _) = &**settings;
                 cluster.is_kubernetes = true;
-                let other = self.kubernetes.iter().find(|(known, _)| *known == **config);
+                let other = self.kubernetes.iter().find(|(known, _)| known == config);
                 let other = other.map(|(_, name)| name.clone());
-                self.kubernetes.push((*config.clone(), name.to_owned()));
+                self.kubernetes.push((config.clone(), name.to_owned()));
                 other
             }
         };

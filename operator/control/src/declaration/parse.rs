@@ -4,7 +4,7 @@ use super::capacity::Capacity;
 use super::instance::{InstanceTable, Rule, instance};
 use super::{ActionDelays, Declaration, DeclaredSite, SiteAccess, read_names, shards};
 use redoubt_client::parse_address;
-use redoubt_kubernetes::KubernetesConfig;
+use redoubt_kubernetes::{KubernetesConfig, PodSettings};
 use redoubt_workload::{check_name, from_toml};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +30,7 @@ struct ClusterTable {
     hosts: BTreeMap<String, String>,
     drain: BTreeSet<String>,
     kubernetes: Option<KubernetesConfig>,
+    pods: Option<PodSettings>,
 }
 
 pub(crate) fn parse(bytes: &[u8]) -> Result<Declaration, String> {
@@ -81,6 +82,9 @@ fn add_cluster(
     if table.hosts.is_empty() == table.kubernetes.is_none() {
         return Err("the cluster needs either `hosts` or `kubernetes`, but not both".to_owned());
     }
+    if table.pods.is_some() && table.kubernetes.is_none() {
+        return Err("`pods` needs `kubernetes`: remove that table".to_owned());
+    }
     if let Some(host) = table.drain.iter().find(|host| !table.hosts.contains_key(*host)) {
         return Err(format!(
             "`drain` lists {host}, which is not a host of this cluster"
@@ -105,6 +109,9 @@ fn add_cluster(
         add(host, SiteAccess::Agent(address))?;
     }
     table.kubernetes.map_or(Ok(()), |config| {
-        add(cluster, SiteAccess::Kubernetes(Box::new(config)))
+        add(
+            cluster,
+            SiteAccess::Kubernetes(Box::new((config, table.pods.unwrap_or_default()))),
+        )
     })
 }

@@ -2,9 +2,9 @@
 
 mod observer;
 
-use crate::KubernetesConfig;
 use crate::api::{Api, Error, without_kube_log};
 use crate::backlog::Backlog;
+use crate::pod_settings::SiteConfig;
 use observer::Observer;
 use redoubt_env::Env;
 use redoubt_executor::{Command, Executor, Failure, Pool};
@@ -19,7 +19,7 @@ const CONFLICTS_MAX: u32 = 8;
 pub(crate) struct Cluster {
     pub(crate) env: Env,
     pub(crate) name: String,
-    pub(crate) config: KubernetesConfig,
+    pub(crate) config: SiteConfig,
     pub(crate) observer: Observer,
     pub(crate) backlog: Backlog,
     /// The `status.declared` of each workload, as far as this operator has reported it.
@@ -29,11 +29,11 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn new(env: &Env, executor: &Executor, name: &str, config: &KubernetesConfig) -> Self {
+    pub(crate) fn new(env: &Env, executor: &Executor, name: &str, config: SiteConfig) -> Self {
         Cluster {
             env: env.clone(),
             name: name.to_owned(),
-            config: config.clone(),
+            config,
             observer: Observer::default(),
             backlog: Backlog::default(),
             declared: Mutex::default(),

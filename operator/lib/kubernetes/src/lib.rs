@@ -16,6 +16,7 @@ mod controller;
 mod group;
 mod objects;
 mod pod;
+mod pod_settings;
 mod reconcile;
 mod report;
 mod resource;
@@ -24,4 +25,5 @@ mod site;
 mod tests;
 
 pub use config::{AntiAffinity, KubernetesConfig, Requirements, Resources, ServiceType, TlsKeys};
+pub use pod_settings::PodSettings;
 pub use site::KubernetesSite;

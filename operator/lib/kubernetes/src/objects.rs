@@ -2,6 +2,7 @@
 
 use crate::api::{Error, ObjectKind, list_items, name_of};
 use crate::group::{DATA_VOLUME, Group, WORKLOAD_LABEL, labels};
+use crate::pod_settings::SiteConfig;
 use crate::resource::WorkloadSpec;
 use crate::{KubernetesConfig, pod};
 use serde_json::{Value, json};
@@ -43,7 +44,7 @@ impl WorkloadPart {
     pub(crate) fn desired_object(
         self,
         group: Group,
-        config: &KubernetesConfig,
+        config: &SiteConfig,
         resource: &Value,
         spec: &WorkloadSpec,
         live: Option<&Value>,

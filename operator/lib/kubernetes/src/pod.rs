@@ -4,6 +4,7 @@
 
 use crate::api::{Error, text};
 use crate::group::{DATA_VOLUME, Group, WORKLOAD_LABEL, labels};
+use crate::pod_settings::SiteConfig;
 use crate::resource::WorkloadSpec;
 use crate::{AntiAffinity, KubernetesConfig, Requirements, TlsKeys};
 use redoubt_config::cell::{Description, SYNC_AT_ONCE};
@@ -25,6 +26,8 @@ const SECOND_SECRET_DIR: &str = "/etc/redoubt/second-secret";
 const CLIENT_TLS_DIR: &str = "/etc/redoubt/client-tls";
 /// The TTL of a DNS answer in the usual configuration of CoreDNS.
 const DNS_CACHE_SECONDS: u32 = 30;
+/// How long a deleted Pod still accepts clients, while the Services drop it.
+const UNLISTING_SECONDS: &str = "5";
 
 /// The first part of a shell script that starts the server program `$0`. If the file `$1` exists, it holds the server's password. The other arguments are
 /// lines of the server's configuration. The password never appears on a command line and is never written to a disk. Like Redoubt's
@@ -50,7 +53,7 @@ pub(crate) fn revision(pod_or_template: &Value) -> &str {
     text(&pod_or_template["metadata"]["annotations"][REVISION])
 }
 
-pub(crate) fn template(group: Group, config: &KubernetesConfig, spec: &WorkloadSpec) -> Result<Value, Error> {
+pub(crate) fn template(group: Group, config: &SiteConfig, spec: &WorkloadSpec) -> Result<Value, Error> {
     let (server, options) = spec.server()?;
     server.check_directives().map_err(Error::Refused)?;
     let pod = PodBuilder {
@@ -98,20 +101,18 @@ pub(crate) fn template(group: Group, config: &KubernetesConfig, spec: &WorkloadS
     } else {
         body["containers"] = json!([pod.plain_server()]);
     }
+    config.pods.change_spec(&mut body, &pod.selector());
     drop_empty_fields(&mut body);
-    let revision = format!("{:08x}", crc32fast::hash(body.to_string().as_bytes()));
-    // The zone only makes writes faster, so a Pod that lacks this variable is not worth a restart. The checksum therefore omits it.
-    if !spec.is_plain()
-        && let Some(variables) = body["containers"][0]["env"].as_array_mut()
-    {
-        variables.push(variable("REDOUBT_PROXY_ZONE", ZONE_FIELD));
+    let mut metadata = json!({ "labels": labels(&spec.workload.name) });
+    metadata["labels"][WORKLOAD_LABEL] = group.label(&spec.workload.name).into();
+    let summed = body.to_string() + &config.pods.change_metadata(&mut metadata);
+    metadata["annotations"][REVISION] = format!("{:08x}", crc32fast::hash(summed.as_bytes())).into();
+    // A Pod that lacks the following parts is not worth a restart. The checksum therefore omits them.
+    config.pods.spread_over_zones(&mut body, &pod.selector());
+    if !spec.is_plain() {
+        pod.add_later_parts(&mut body["containers"][0]);
     }
-    let mut pod_labels = labels(&spec.workload.name);
-    pod_labels[WORKLOAD_LABEL] = group.label(&spec.workload.name).into();
-    Ok(json!({
-        "metadata": { "labels": pod_labels, "annotations": { REVISION: revision } },
-        "spec": body,
-    }))
+    Ok(json!({ "metadata": metadata, "spec": body }))
 }
 
 /// Replaces `{product}` and `{version}` in the names of the images and of the server program.
@@ -218,6 +219,21 @@ impl PodBuilder<'_> {
             "timeoutSeconds": 2,
         });
         Ok(proxy)
+    }
+
+    /// Adds the parts of the `proxy`'s container that the checksum omits. The image of an earlier release ignores unknown variables.
+    fn add_later_parts(&self, proxy: &mut Value) {
+        proxy["lifecycle"] = json!({ "preStop": { "exec": { "command": ["sleep", UNLISTING_SECONDS] } } });
+        let Some(variables) = proxy["env"].as_array_mut() else {
+            return;
+        };
+        variables.push(variable("REDOUBT_PROXY_ZONE", ZONE_FIELD));
+        if self.config.resources.server.limits.contains_key("memory") {
+            let limit = json!({ "containerName": "server", "resource": "limits.memory", "divisor": "1" });
+            variables.push(
+                json!({ "name": "REDOUBT_PROXY_SERVER_MEMORY", "valueFrom": { "resourceFieldRef": limit } }),
+            );
+        }
     }
 
     fn replay(&self, cell: &Cell, own: &Description) -> Result<Value, Error> {
@@ -399,10 +415,14 @@ impl PodBuilder<'_> {
         volumes
     }
 
+    fn selector(&self) -> Value {
+        json!({ "matchLabels": { WORKLOAD_LABEL: self.group.label(&self.spec.workload.name) } })
+    }
+
     fn anti_affinity(&self) -> Value {
         let term = json!({
             "topologyKey": "kubernetes.io/hostname",
-            "labelSelector": { "matchLabels": { WORKLOAD_LABEL: self.group.label(&self.spec.workload.name) } },
+            "labelSelector": self.selector(),
         });
         match self.config.anti_affinity {
             AntiAffinity::Required => json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] }),

@@ -2,15 +2,16 @@
 
 use crate::api::{Error, is_deleted, list_items, name_of, text};
 use crate::group::{Group, WORKLOAD_LABEL};
+use crate::pod;
+use crate::pod_settings::SiteConfig;
 use crate::resource::WorkloadSpec;
-use crate::{KubernetesConfig, pod};
 use redoubt_workload::{Container, Deployed, Status};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 
 /// Returns a workload's state for the operator. `pods` may include the Pods of other workloads.
 pub(crate) fn deployed(
-    config: &KubernetesConfig,
+    config: &SiteConfig,
     resource: &Value,
     spec: &WorkloadSpec,
     pods: &[Value],
@@ -50,7 +51,7 @@ pub(crate) fn deployed(
 
 /// Returns the resource's status. It changes whenever the result of [`deployed`] changes, so an observer knows when to read the Pods.
 pub(crate) fn status(
-    config: &KubernetesConfig,
+    config: &SiteConfig,
     resource: &Value,
     spec: &WorkloadSpec,
     pods: &[Value],

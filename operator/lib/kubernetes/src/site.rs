@@ -1,6 +1,7 @@
 //! Implements the site for Kubernetes.
 
 use crate::cluster::Cluster;
+use crate::pod_settings::{PodSettings, SiteConfig};
 use crate::{KubernetesConfig, actions, controller};
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
@@ -15,7 +16,19 @@ pub struct KubernetesSite(Cluster);
 impl KubernetesSite {
     /// Creates the site for the cluster that is called `name` in the declaration. Does no I/O.
     pub fn new(env: &Env, executor: &Executor, name: &str, config: &KubernetesConfig) -> Self {
-        KubernetesSite(Cluster::new(env, executor, name, config))
+        Self::with_pods(env, executor, name, config, &PodSettings::default())
+    }
+
+    /// Works like [`KubernetesSite::new`], and gives all Pods the settings `pods`.
+    pub fn with_pods(
+        env: &Env,
+        executor: &Executor,
+        name: &str,
+        config: &KubernetesConfig,
+        pods: &PodSettings,
+    ) -> Self {
+        let (cluster, pods) = (config.clone(), pods.clone());
+        KubernetesSite(Cluster::new(env, executor, name, SiteConfig { cluster, pods }))
     }
 
     /// Shows `keys` as `status.declared` of a workload's resource. They are the instance's keys on which only the operator acts.

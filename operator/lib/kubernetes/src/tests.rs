@@ -4,13 +4,21 @@ mod read_replicas;
 
 use crate::group::Group;
 use crate::objects::{WorkloadPart, is_surplus};
+use crate::pod_settings::{PodSettings, SiteConfig};
 use crate::resource::{Removals, WorkloadSpec};
-use crate::{KubernetesConfig, pod, report};
+use crate::{pod, report};
 use redoubt_workload::{Status, Token};
 use serde_json::{Value, from_value, json};
 
-fn config() -> KubernetesConfig {
-    from_value(json!({ "namespace": "redoubt", "image": "redoubt" })).unwrap()
+fn config_of(cluster: Value) -> SiteConfig {
+    SiteConfig {
+        cluster: from_value(cluster).unwrap(),
+        pods: PodSettings::default(),
+    }
+}
+
+fn config() -> SiteConfig {
+    config_of(json!({ "namespace": "redoubt", "image": "redoubt" }))
 }
 
 fn spec(kind: &str, body: Value) -> WorkloadSpec {
@@ -85,7 +93,7 @@ fn a_pods_status_gives_its_containers_state() {
 #[test]
 fn the_released_templates_keep_their_checksums() {
     let tls = json!({ "namespace": "n", "image": "r", "tls-secret": "cells", "peer-domain": "east", "ipv6": true, "server-command": "$a" });
-    let tls: KubernetesConfig = from_value(tls).unwrap();
+    let tls = config_of(tls);
     let with = |lines: &[&str]| {
         let mut server = server();
         (server["secret"], server["config"]) = (json!("new"), json!(lines));
@@ -149,19 +157,97 @@ fn only_a_change_that_affects_a_pod_makes_it_outdated() {
 }
 
 #[test]
-fn a_proxy_gets_the_zone_of_its_pod_and_a_pod_without_it_is_not_outdated() {
-    let mut template = pod::template(Group::Main, &config(), &cell(server())).unwrap();
-    let variables = template["spec"]["containers"][0]["env"].as_array_mut();
-    let zone = variables.unwrap().pop().unwrap();
+fn a_proxy_gets_its_zone_and_the_servers_limit_and_outlasts_its_place_in_the_service() {
+    let mut config = config();
+    config
+        .cluster
+        .resources
+        .server
+        .limits
+        .insert("memory".into(), "1Gi".into());
+    let template = pod::template(Group::Main, &config, &cell(server())).unwrap();
+    let proxy = &template["spec"]["containers"][0];
+    let [.., zone, limit] = &proxy["env"].as_array().unwrap()[..] else {
+        panic!("{proxy}")
+    };
     assert_eq!(zone["name"], "REDOUBT_PROXY_ZONE");
     assert_eq!(
         zone["valueFrom"]["fieldRef"]["fieldPath"],
         "metadata.labels['topology.kubernetes.io/zone']"
     );
-    let without_zone = crc32fast::hash(template["spec"].to_string().as_bytes());
-    assert_eq!(pod::revision(&template), format!("{without_zone:08x}"));
-    let plain = pod::template(Group::Main, &config(), &spec("plain", server())).unwrap();
+    assert_eq!(limit["valueFrom"]["resourceFieldRef"]["containerName"], "server");
+    assert_eq!(proxy["lifecycle"]["preStop"]["exec"]["command"][0], "sleep");
+    let plain = pod::template(Group::Main, &config, &spec("plain", server())).unwrap();
     assert!(!plain.to_string().contains("ZONE"));
+}
+
+#[test]
+fn each_setting_of_the_pods_reaches_the_template_and_its_checksum() {
+    let template = |pods: Value| {
+        let config = SiteConfig {
+            pods: from_value(pods).unwrap(),
+            ..config()
+        };
+        pod::template(Group::Main, &config, &cell(server())).unwrap()
+    };
+    let default = template(json!({}));
+    let spread = &default["spec"]["topologySpreadConstraints"][0];
+    assert_eq!(spread["whenUnsatisfiable"], "ScheduleAnyway");
+    let rows = [
+        (
+            json!({ "labels": { "team": "a" } }),
+            "/metadata/labels/team",
+            json!("a"),
+        ),
+        (
+            json!({ "annotations": { "team": "a" } }),
+            "/metadata/annotations/team",
+            json!("a"),
+        ),
+        (
+            json!({ "tolerations": [{ "key": "a" }] }),
+            "/spec/tolerations/0/key",
+            json!("a"),
+        ),
+        (
+            json!({ "affinity": { "nodeAffinity": { "a": 1 } } }),
+            "/spec/affinity/nodeAffinity/a",
+            json!(1),
+        ),
+        (
+            json!({ "priority-class-name": "a" }),
+            "/spec/priorityClassName",
+            json!("a"),
+        ),
+        (
+            json!({ "service-account-name": "a" }),
+            "/spec/serviceAccountName",
+            json!("a"),
+        ),
+        (
+            json!({ "security-context": { "runAsUser": 7 } }),
+            "/spec/securityContext/runAsUser",
+            json!(7),
+        ),
+        (
+            json!({ "security-context": { "fsGroup": "" } }),
+            "/spec/securityContext/fsGroup",
+            Value::Null,
+        ),
+        (
+            json!({ "topology-spread-constraints": [{ "maxSkew": 2 }] }),
+            "/spec/topologySpreadConstraints/0/labelSelector",
+            spread["labelSelector"].clone(),
+        ),
+    ];
+    for (pods, path, expected) in rows {
+        let changed = template(pods);
+        assert_eq!(changed.pointer(path).unwrap_or(&Value::Null), &expected, "{path}");
+        assert_ne!(pod::revision(&changed), pod::revision(&default), "{path}");
+        assert!(changed["spec"]["affinity"]["podAntiAffinity"].is_object());
+    }
+    let reserved = template(json!({ "labels": { crate::group::WORKLOAD_LABEL: "other" } }));
+    assert_eq!(reserved, default);
 }
 
 #[test]
@@ -200,11 +286,8 @@ fn a_cells_probe_waits_for_dns_only_if_cells_use_names() {
         (Some("east"), None, 30),
         (Some("east"), Some(5), 5),
     ] {
-        let config = KubernetesConfig {
-            peer_domain: domain.map(str::to_owned),
-            dns_cache_seconds: seconds,
-            ..config()
-        };
+        let mut config = config();
+        (config.cluster.peer_domain, config.cluster.dns_cache_seconds) = (domain.map(str::to_owned), seconds);
         let template = pod::template(Group::Main, &config, &cell(server())).unwrap();
         let probe = &template["spec"]["containers"][0]["readinessProbe"];
         let expected = format!("/ready?caught-up&after={after}s");
@@ -214,10 +297,8 @@ fn a_cells_probe_waits_for_dns_only_if_cells_use_names() {
 
 #[test]
 fn pods_can_listen_on_ipv6() {
-    let config = KubernetesConfig {
-        ipv6: true,
-        ..config()
-    };
+    let mut config = config();
+    config.cluster.ipv6 = true;
     let cell = pod::template(Group::Main, &config, &cell(server()))
         .unwrap()
         .to_string();
@@ -302,7 +383,7 @@ fn a_removal_outdates_earlier_tokens() {
 #[test]
 fn options_choose_the_images_the_secrets_and_the_ports() {
     let config = json!({ "namespace": "n", "image": "r:{product}-{version}", "tls-secret": "cells", "peer-domain": "east" });
-    let config: KubernetesConfig = from_value(config).unwrap();
+    let config = config_of(config);
     let with = |options: &[&str]| {
         let mut server = server();
         server["secret"] = json!("new");

@@ -100,35 +100,6 @@ true
 {{- range .Values.journal.otherNodes }},{{ . }}{{ end -}}
 {{- end -}}
 
-{{- define "redoubt.antiAffinity" -}}
-podAntiAffinity:
-{{- if eq .mode "required" }}
-  requiredDuringSchedulingIgnoredDuringExecution:
-    - topologyKey: kubernetes.io/hostname
-      labelSelector:
-        matchLabels:
-          {{- include "redoubt.selector" . | nindent 10 }}
-{{- else }}
-  preferredDuringSchedulingIgnoredDuringExecution:
-    - weight: 100
-      podAffinityTerm:
-        topologyKey: kubernetes.io/hostname
-        labelSelector:
-          matchLabels:
-            {{- include "redoubt.selector" . | nindent 12 }}
-{{- end }}
-{{- end -}}
-
-{{- define "redoubt.podSecurity" -}}
-runAsNonRoot: true
-runAsUser: 10001
-runAsGroup: 10001
-fsGroup: 10001
-fsGroupChangePolicy: OnRootMismatch
-seccompProfile:
-  type: RuntimeDefault
-{{- end -}}
-
 {{- define "redoubt.containerSecurity" -}}
 allowPrivilegeEscalation: false
 readOnlyRootFilesystem: true

@@ -7,10 +7,14 @@ fails if that can't be known. Every template file calls it first. Missing and em
 {{- $paths := dict
   "switch" "ipv6 tls.enabled journal.bootstrap journal.bootstrapOnUpgrade journal.leaderPlacement journal.tcpProbe cells.enabled cells.shareProcessNamespace front.enabled"
   "count" "dnsCacheSeconds journal.nodes cells.count cells.readReplicas service.port readService.port front.port"
-  "text" "journal.storage journal.bootstrapStorage cells.storage image.repository image.tag clusterDomain journal.storageClass journal.bootstrapStorageClass cells.storageClass cells.passwordSecret cells.server.image cells.server.command"
+  "text" "journal.storage journal.bootstrapStorage cells.storage image.repository image.tag clusterDomain journal.storageClass journal.bootstrapStorageClass cells.storageClass cells.passwordSecret cells.secondPasswordSecret cells.server.image cells.server.command"
   "map" "tls.secrets tls.keys service.annotations readService.annotations"
   "list" "journal.otherNodes cells.server.modules"
   "args" "journal.args cells.proxy.args cells.replay.args cells.server.args" -}}
+{{- range $role := list "" "journal." "cells." "admin." -}}
+  {{- $_ := set $paths "map" (printf "%s %[2]spodLabels %[2]spodAnnotations %[2]snodeSelector" $paths.map $role) -}}
+  {{- $_ := set $paths "text" (printf "%s %[2]spriorityClassName %[2]sserviceAccountName" $paths.text $role) -}}
+{{- end -}}
 {{- range $kind, $names := $paths -}}
   {{- range $name := splitList " " $names -}}
     {{- $keys := splitList "." $name -}}

@@ -1,5 +1,5 @@
 {{- include "redoubt.readValues" . -}}
-{{- $of := dict "root" . "component" "admin" }}
+{{- $of := dict "root" . "component" "admin" "own" .Values.admin }}
 # An idle pod with the administrator's certificate, in which operators run `redoubt`.
 apiVersion: apps/v1
 kind: Deployment
@@ -14,18 +14,11 @@ spec:
       {{- include "redoubt.selector" $of | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "redoubt.labels" $of | nindent 8 }}
+      {{- include "redoubt.podMetadata" $of | nindent 6 }}
     spec:
       terminationGracePeriodSeconds: 1
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      automountServiceAccountToken: false
+      {{- include "redoubt.podSpec" $of | nindent 6 }}
       {{- include "redoubt.tlsVolumes" (dict "root" . "role" "admin") | nindent 6 }}
-      securityContext:
-        {{- include "redoubt.podSecurity" . | nindent 8 }}
       containers:
         - name: admin
           image: {{ include "redoubt.image" . }}

@@ -1,20 +1,14 @@
 {{- define "redoubt.bootstrapPod" -}}
+{{- $of := dict "root" . "component" "bootstrap" "own" .Values.admin -}}
 metadata:
-  labels:
-    {{- include "redoubt.labels" (dict "root" . "component" "bootstrap") | nindent 4 }}
+  {{- include "redoubt.podMetadata" $of | nindent 2 }}
 spec:
   restartPolicy: OnFailure
-  {{- with .Values.imagePullSecrets }}
-  imagePullSecrets:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  automountServiceAccountToken: false
+  {{- include "redoubt.podSpec" $of | nindent 2 }}
   {{- include "redoubt.tlsVolumes" (dict "root" . "role" "admin") | default "volumes:" | nindent 2 }}
     - name: record
       persistentVolumeClaim:
         claimName: {{ include "redoubt.fullname" . }}-bootstrap
-  securityContext:
-    {{- include "redoubt.podSecurity" . | nindent 4 }}
   containers:
     - name: bootstrap
       image: {{ include "redoubt.image" . }}

@@ -6,7 +6,7 @@
 {{- $readReplicas := int .Values.cells.readReplicas }}
 {{- range $isReplica := ternary (list false true) (list false) (gt $readReplicas 0) }}
 {{- with $ }}
-{{- $of := dict "root" . "component" (ternary "replicas" "cells" $isReplica) "mode" .Values.cells.antiAffinity }}
+{{- $of := dict "root" . "component" (ternary "replicas" "cells" $isReplica) "own" .Values.cells "mode" .Values.cells.antiAffinity }}
 {{- $name := printf "%s-%s" $fullname $of.component }}
 {{- $service := .Values.service }}
 {{- $proxyArgs := .Values.cells.proxy.args }}
@@ -86,14 +86,9 @@ spec:
       {{- include "redoubt.selector" $of | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "redoubt.labels" $of | nindent 8 }}
+      {{- include "redoubt.podMetadata" $of | nindent 6 }}
     spec:
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      automountServiceAccountToken: false
+      {{- include "redoubt.podSpec" $of | nindent 6 }}
       {{- if .Values.cells.shareProcessNamespace }}
       shareProcessNamespace: true
       {{- end }}
@@ -107,10 +102,6 @@ spec:
             secretName: {{ quote . }}
             defaultMode: 0440
       {{- end }}
-      securityContext:
-        {{- include "redoubt.podSecurity" . | nindent 8 }}
-      affinity:
-        {{- include "redoubt.antiAffinity" $of | nindent 8 }}
       terminationGracePeriodSeconds: 60
       # Sidecars end after the proxy, the last one first. So the server is there until the proxy has given all answers.
       initContainers:
@@ -168,6 +159,13 @@ spec:
                 secretKeyRef:
                   name: {{ quote . }}
                   key: password
+            {{- with $.Values.cells.secondPasswordSecret }}
+            - name: SECOND_PASSWORD
+              valueFrom:
+                secretKeyRef:
+                  name: {{ quote . }}
+                  key: password
+            {{- end }}
           {{- end }}
           command:
             - {{ quote .Values.cells.server.command }}
@@ -196,6 +194,11 @@ spec:
             - $(PASSWORD)
             - --masterauth
             - $(PASSWORD)
+            {{- if .Values.cells.secondPasswordSecret }}
+            {{- list "--user" "default" "on" ">$(PASSWORD)" ">$(SECOND_PASSWORD)" "~*" "&*" "+@all" | toYaml | nindent 12 }}
+            {{- end }}
+            {{- else if .Values.cells.secondPasswordSecret }}
+            {{- fail "cells.secondPasswordSecret needs cells.passwordSecret" }}
             {{- end }}
             {{- range .Values.cells.server.modules }}
             - --loadmodule
@@ -222,6 +225,13 @@ spec:
                 fieldRef:
                   fieldPath: metadata.name
             {{- include "redoubt.zoneEnv" "REDOUBT_PROXY_ZONE" | nindent 12 }}
+            {{- if ((.Values.cells.server.resources).limits).memory }}
+            - name: REDOUBT_PROXY_SERVER_MEMORY
+              valueFrom:
+                resourceFieldRef:
+                  containerName: server
+                  resource: limits.memory
+            {{- end }}
             {{- include "redoubt.tlsEnv" . | nindent 12 }}
           command:
             - redoubt-proxy
@@ -253,6 +263,11 @@ spec:
             - name: reads
               containerPort: 6380
             {{- end }}
+          # A deleted pod still accepts clients, while the Services drop it.
+          lifecycle:
+            preStop:
+              exec:
+                command: [sleep, "5"]
           # Ready means that another cell may stop. A standby also waits until DNS caches have forgotten its former address.
           # The image of a8f4d5b lacks the route /caught-up, and ignores this query.
           readinessProbe:

@@ -46,7 +46,9 @@ data:
                 failureThreshold: 60
               securityContext:
                 runAsNonRoot: true
-                runAsUser: 10001
+                {{- with (include "redoubt.podSecurity" (dict "root" .) | fromJson).runAsUser }}
+                runAsUser: {{ int64 . }}
+                {{- end }}
                 {{- include "redoubt.containerSecurity" . | nindent 16 }}
               resources:
                 {{- toYaml ($front.resources | default dict) | nindent 16 }}

@@ -1,5 +1,5 @@
 {{- include "redoubt.readValues" . -}}
-{{- $of := dict "root" . "component" "journal" "mode" .Values.journal.antiAffinity }}
+{{- $of := dict "root" . "component" "journal" "own" .Values.journal "mode" .Values.journal.antiAffinity }}
 {{- $name := printf "%s-journal" (include "redoubt.fullname" .) }}
 {{- if mod (add (int .Values.journal.nodes) (len (.Values.journal.otherNodes | default list))) 2 | eq 0 }}
 {{- fail "journal.nodes must be odd, together with journal.otherNodes: an even number stands no more losses than one node fewer" }}
@@ -50,19 +50,10 @@ spec:
       {{- include "redoubt.selector" $of | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "redoubt.labels" $of | nindent 8 }}
+      {{- include "redoubt.podMetadata" $of | nindent 6 }}
     spec:
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      automountServiceAccountToken: false
+      {{- include "redoubt.podSpec" $of | nindent 6 }}
       {{- include "redoubt.tlsVolumes" (dict "root" . "role" "node") | nindent 6 }}
-      securityContext:
-        {{- include "redoubt.podSecurity" . | nindent 8 }}
-      affinity:
-        {{- include "redoubt.antiAffinity" $of | nindent 8 }}
       terminationGracePeriodSeconds: 30
       containers:
         - name: journal

@@ -139,7 +139,7 @@ impl Fault {
             ),
             Fault::Busy => Warning::new(
                 Topic::Outage,
-                "a script keeps the server busy",
+                super::BUSY,
                 remedy::for_cause(&Cause::Busy, server),
             ),
             Fault::Silent(why) => Warning::new(

@@ -33,6 +33,23 @@ fn the_size_follows_the_limit_but_not_below_the_own_size() {
 }
 
 #[test]
+fn the_size_suits_the_memory_of_the_host_and_of_the_container() {
+    for (host, container, limit, size) in [
+        (65_536, None, 0, 256),
+        (65_536, Some(256), 0, 16),
+        (512, Some(1024), 0, 32),
+        (65_536, Some(256), 100_000, 16),
+        (65_536, Some(256), 128, 2),
+        (65_536, Some(8), 0, 1),
+    ] {
+        let info = format!("total_system_memory:{}", host * MIB);
+        let backlog = Backlog::of(parse_info(info.as_bytes()), [MIB, STOCK_TTL, 0]);
+        let mut backlog = backlog.within(container.map(|size| size * MIB));
+        assert_eq!(fit(&mut backlog, limit), size * KIB);
+    }
+}
+
+#[test]
 fn only_a_small_server_gets_less_than_its_default() {
     let (mut redis, mut valkey) = (server(0, 1, STOCK_TTL), server(0, 10, STOCK_TTL));
     valkey.is_valkey = true;

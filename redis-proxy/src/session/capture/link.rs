@@ -19,6 +19,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// How long connecting and the handshake may take. A master pauses for a while when it forks.
 const ATTACH_DEADLINE: Duration = Duration::from_secs(10);
+/// How long the host of a server that has closed its link may take to accept a connection. The kernel repeats a lost request after 1 s.
+const ACCEPT_DEADLINE: Duration = Duration::from_millis(1200);
 /// How long the socket may take to accept a few bytes.
 const WRITE_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -89,12 +91,25 @@ struct LinkInfo {
 }
 
 /// Connects, and checks the server's identity on that same connection.
-async fn connect_and_check_identity(env: &Env, target: &Target) -> Result<(Control, LinkInfo), AttachError> {
-    let mut control = Control::connect(env, &target.upstream, ATTACH_DEADLINE)
+async fn connect_and_check_identity(
+    env: &Env,
+    target: &Target,
+    has_closed: bool,
+) -> Result<(Control, LinkInfo), AttachError> {
+    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NotFound, TimedOut};
+    // A container that has stopped takes its address along. The kernel of a busy server accepts a connection, but does no TLS handshake.
+    let must_accept = has_closed && !target.upstream.has_tls();
+    let deadline = if must_accept {
+        ACCEPT_DEADLINE
+    } else {
+        ATTACH_DEADLINE
+    };
+    let mut control = Control::connect(env, &target.upstream, deadline)
         .await
         .map_err(|e| match e.kind() {
             // A missing unix socket gives `NotFound`.
-            io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => AttachError::Gone(e.to_string()),
+            ConnectionRefused | NotFound => AttachError::Gone(e.to_string()),
+            TimedOut | HostUnreachable if must_accept => AttachError::Gone(e.to_string()),
             _ => unreachable(e),
         })?;
     let replies = control
@@ -184,8 +199,17 @@ impl Link {
     /// # Errors
     /// When the server is unreachable, is not the expected master, or can't continue the stream. See [`AttachError`].
     pub async fn attach(env: &Env, target: &Target) -> Result<(Link, ReplId), AttachError> {
+        Link::attach_after(env, target, false).await
+    }
+
+    /// Works like [`Link::attach`]. If the server itself `has_closed` the last link, a silent address means that the server is gone.
+    pub(super) async fn attach_after(
+        env: &Env,
+        target: &Target,
+        has_closed: bool,
+    ) -> Result<(Link, ReplId), AttachError> {
         let attaching = async {
-            let (mut control, link_info) = connect_and_check_identity(env, target).await?;
+            let (mut control, link_info) = connect_and_check_identity(env, target, has_closed).await?;
             remove_replica_output_limit(&mut control)
                 .await
                 .map_err(unreachable)?;

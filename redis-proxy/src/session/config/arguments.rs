@@ -58,6 +58,10 @@ pub struct Arguments {
     #[arg(long, default_value_t = KEPT_BYTES_MAX, value_parser = bytes(clap::value_parser!(u64)), help_heading = None)]
     pub kept_bytes_max: u64,
 
+    /// The memory limit of the server's container or service. The server's backlog then stays within 1/16 of that size.
+    #[arg(long, value_name = "SIZE", value_parser = bytes(clap::value_parser!(u64).range(1..)), help_heading = None)]
+    pub server_memory: Option<u64>,
+
     /// Run without a server, beside an application, and forward its clients to the serving cell (docs/setup/front.md).
     #[arg(long, help_heading = None)]
     pub front: bool,
@@ -138,6 +142,7 @@ impl Arguments {
             allow_subcommand: Vec::new(),
             keep_clients: KeepClients::Auto,
             kept_bytes_max: KEPT_BYTES_MAX,
+            server_memory: None,
             front: false,
             peer_port: None,
         }

@@ -27,6 +27,8 @@ pub struct Upstream {
     net: Option<Arc<dyn Net>>,
     /// The unknown subcommands that clients may send to this server.
     pub(super) allowed_subcommands: Arc<[String]>,
+    /// The memory limit of the server's container.
+    pub(crate) memory: Option<u64>,
 }
 
 /// The login of the proxy's own connections. Cheap to clone.
@@ -52,6 +54,7 @@ impl Upstream {
             login,
             net,
             allowed_subcommands: Arc::default(),
+            memory: None,
         }
     }
 
@@ -69,6 +72,10 @@ impl Upstream {
     /// When connecting fails.
     pub(crate) async fn connect(&self, env: &Env) -> io::Result<Box<dyn Conn>> {
         self.net(env).connect(&self.address).await
+    }
+
+    pub(crate) fn has_tls(&self) -> bool {
+        self.net.is_some()
     }
 
     pub(super) fn net<'a>(&'a self, env: &'a Env) -> &'a dyn Net {

@@ -47,8 +47,8 @@ pub(crate) fn for_cause(cause: &Cause, server: &Upstream) -> String {
             format!("Wait until the server at {address} has loaded its data. Or run `redoubt failover`.")
         }
         Cause::Busy => format!(
-            "Send `SCRIPT KILL` or `FUNCTION KILL` to the server at {address}. If the script has written, send `SHUTDOWN NOSAVE` there, \
-             and start the server again. The journal keeps all acknowledged writes."
+            "Send `SCRIPT KILL` or `FUNCTION KILL` to the server at {address}. The serving cell's proxy passes them on too. If the script \
+             has written, send `SHUTDOWN NOSAVE` to that server, and start the server again. The journal keeps all acknowledged writes."
         ),
         Cause::TooManyClients => format!(
             "Close some clients of the server at {address}, and then send `CONFIG SET maxclients NUMBER` with a larger number to a \

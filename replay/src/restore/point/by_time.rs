@@ -1,13 +1,14 @@
 //! Reads the parts of the stream that may hold a time, so that [`Timeline`] can choose the position.
 //!
 //! A part runs from a base at or before the wanted time to the next base. It is read to its end, because a clock may jump back after the
-//! wanted time. A journal without a jump has one such part.
+//! wanted time. A journal without a jump has one such part. A part that ends earlier than it begins is read too.
 
 use super::MomentError;
 use super::timeline::Timeline;
 use crate::source::{HistoryError, Moment, PositionSearch, StreamPosition, next_entry};
 use redoubt_client::{Client, ClientError, Reason, Tailer};
 use redoubt_env::Env;
+use redoubt_types::limits::CLOCK_DIFFERENCE_MAX;
 use redoubt_types::warning::rough_duration;
 use redoubt_types::{Base, Offset, WallTime};
 use std::collections::BTreeMap;
@@ -35,13 +36,25 @@ pub(super) async fn find(
         }
     }
     let (mut timeline, mut reader) = (Timeline::new(wanted), None);
+    // The moment lies beyond the part with this index.
+    let skips = |index: usize| dated.get(index + 1).is_some_and(|end| end.captured <= wanted);
     for (index, start) in dated.iter().enumerate() {
-        let next = dated.get(index + 1);
+        let (next, mut is_optional) = (dated.get(index + 1), false);
         if reader.is_none() {
             if index > 0 || !starts.contains(&None) {
                 timeline.add_base(start.at, start.captured);
             }
-            if start.captured > wanted || next.is_some_and(|next| next.captured <= wanted) {
+            if start.captured > wanted {
+                let end = match next {
+                    Some(next) => Some(next.captured),
+                    None if start.at < tail => time_beside(env, client, tail, tail).await,
+                    None => None,
+                };
+                is_optional = end.is_some_and(|end| start.captured.since(end) > CLOCK_DIFFERENCE_MAX);
+                if !is_optional {
+                    continue;
+                }
+            } else if next.is_some_and(|next| next.captured <= wanted) {
                 continue;
             }
         }
@@ -52,8 +65,9 @@ pub(super) async fn find(
         let (known, until) = (timeline.crossings(), next.map_or(tail, |next| next.at.min(tail)));
         match open.read(env, client, until, &mut timeline).await {
             Ok(()) if next.is_none() => timeline.end(open.search.position()),
-            Ok(()) if !timeline.is_past() => continue,
+            Ok(()) if !timeline.is_past() && !(is_optional && skips(index + 1)) => continue,
             // An archive may lack the stream after the moment.
+            Err(_) if is_optional && next.is_some() => {}
             Err(error) if timeline.crossings() == known => return Err(error.into()),
             _ => {}
         }
@@ -96,6 +110,13 @@ impl Reader {
     }
 }
 
+/// Returns the time of the entry at `at`, or that of the last entry if `at` is the tail.
+async fn time_beside(env: &Env, client: &Client, at: Offset, tail: Offset) -> Option<WallTime> {
+    let from = at.min(Offset::new(tail.get().saturating_sub(1)));
+    let entry = next_entry(env, &mut client.tail(from, true), tail).await;
+    Some(entry.ok()?.captured)
+}
+
 /// Returns those of the `bases` that show where `wanted` lies among them. They all have the same time, which is too late. Up to version
 /// 0.1.2, each base carried on the time of a clock that had once been ahead. So the stream beside a base has to give its time.
 async fn date_by_stream(
@@ -107,9 +128,8 @@ async fn date_by_stream(
 ) -> Vec<StreamPosition> {
     let date = |index: usize| async move {
         let mut base = bases[index];
-        let from = base.at.min(Offset::new(tail.get().saturating_sub(1)));
-        if let Ok(entry) = next_entry(env, &mut client.tail(from, true), tail).await {
-            base.captured = base.captured.min(base.captured.followed_by(entry.captured));
+        if let Some(time) = time_beside(env, client, base.at, tail).await {
+            base.captured = base.captured.min(base.captured.followed_by(time));
         }
         base
     };

@@ -20,7 +20,9 @@ const ZONE_FIELD: &str = "metadata.labels['topology.kubernetes.io/zone']";
 const OTHER_VALUES: &str = "--set tls.enabled=false,journal.nodes=5,journal.antiAffinity=preferred,\
     cells.readReplicas=2,ipv6=true,journal.tcpProbe=true,journal.leaderPlacement=false,cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
     --set 'imagePullSecrets[0].name=registry,cells.replay.envFrom[0].secretRef.name=store' \
-    --set 'cells.replay.args={--archive=/mnt},cells.server.args={--maxmemory,4gb}'";
+    --set 'cells.replay.args={--archive=/mnt},cells.server.args={--maxmemory,4gb}' \
+    --set 'cells.secondPasswordSecret=old,cells.server.resources.limits.memory=1Gi,podLabels.team=1,admin.podAnnotations.a=b,nodeSelector.a=b' \
+    --set 'tolerations[0].operator=Exists,priorityClassName=data,cells.serviceAccountName=backup,podSecurityContext.runAsUser='";
 
 /// Returns the YAML that the `helm install` command in docs/setup/helm.md would send to a cluster.
 fn render(install: &Block, values: &str) -> String {
@@ -160,6 +162,35 @@ fn nodes_and_proxies_get_the_zone_of_their_pod_and_placement_can_be_off() {
         }
         let switch = variable("journal", "REDOUBT_NODE_LEADER_PLACEMENT");
         assert_eq!(switch["value"].as_str(), expected, "{placement}");
+    }
+}
+
+#[test]
+fn all_pods_get_the_common_placement_and_a_role_can_change_it() {
+    let [_, _, install, _] = Page::read("helm.md").take("Install");
+    let values = "--set nodeSelector.a=1,cells.nodeSelector.b=2,priorityClassName=all,cells.priorityClassName=own \
+        --set podSecurityContext.runAsUser=null,podSecurityContext.fsGroup=1000680000,'podLabels.app\\.kubernetes\\.io/name=x'";
+    let all = resources(&install, values);
+    let workloads = Vec::from_iter(all.iter().filter(|it| it["spec"]["template"].is_object()));
+    assert_eq!(workloads.len(), 4);
+    for workload in workloads {
+        let Value::Object(template) = &workload["spec"]["template"] else {
+            unreachable!()
+        };
+        let (labels, pod) = (&template["metadata"]["labels"], &template["spec"]);
+        let expected = match labels["app.kubernetes.io/component"] == "cells" {
+            true => json!([{"a": "1", "b": "2"}, "own"]),
+            false => json!([{"a": "1"}, "all"]),
+        };
+        assert_eq!(json!([pod["nodeSelector"], pod["priorityClassName"]]), expected);
+        assert_eq!(labels["app.kubernetes.io/name"], "redoubt");
+        let ids = ["runAsUser", "runAsGroup", "fsGroup"].map(|id| pod["securityContext"].get(id));
+        assert_eq!(json!(ids), json!([null, 10001, 1_000_680_000]));
+        let spread = &pod["topologySpreadConstraints"][0]["labelSelector"];
+        assert_eq!(
+            *spread == workload["spec"]["selector"] && spread.is_object(),
+            workload["kind"] == "StatefulSet"
+        );
     }
 }
 
@@ -319,7 +350,8 @@ async fn the_charts_pods_form_a_cluster_with_tls() {
     let (front_certificate, front_secret) = front_secret.text.split_once('\n').unwrap();
     engine.machine.run(front_certificate);
     // Create a directory for each Secret, because a pod sees a mounted Secret as a directory.
-    for line in secrets.text.lines().chain([front_secret]) {
+    let creations = secrets.text.lines().filter(|line| !line.contains("immutable"));
+    for line in creations.chain([front_secret]) {
         let secret = line
             .strip_prefix("kubectl create secret generic ")
             .and_then(|rest| rest.split_once(" --from-file "));

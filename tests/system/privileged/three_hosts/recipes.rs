@@ -11,8 +11,9 @@ const ONE_HOST: &str = "One host is lost";
 const TWO_HOSTS: &str = "Two hosts are lost";
 const RETURN: &str = "A lost host returns";
 const MISSING: &str = "Writes are still missing";
+const SAVED: &str = "Saved files";
 const ALL_HOSTS: &str = "All hosts are lost";
-pub(super) const HEADINGS: [&str; 7] = [KEY, FLUSH, ONE_HOST, TWO_HOSTS, RETURN, MISSING, ALL_HOSTS];
+pub(super) const HEADINGS: [&str; 8] = [KEY, FLUSH, ONE_HOST, TWO_HOSTS, RETURN, MISSING, SAVED, ALL_HOSTS];
 
 pub(super) fn page() -> Page {
     Page::read("../run/disasters.md")
@@ -115,7 +116,7 @@ pub(super) async fn two_hosts_are_lost(deployment: &mut Deployment, survivor: Su
     for block in [&plan, &install, &add] {
         println!("{}", deployment.site.run_block(block));
     }
-    deployment.assert_whole().await;
+    move_saved_files(deployment).await;
 }
 
 /// The two hosts keep their disks, and so return as a majority of the old cluster.
@@ -141,7 +142,7 @@ pub(super) async fn two_lost_hosts_return(deployment: &mut Deployment) {
 
     site.run_block_on(&set_aside, &returning);
     site.run_block(&add);
-    deployment.assert_whole().await;
+    move_saved_files(deployment).await;
 }
 
 /// The survivor served, and was off while the others went on. The archive has most of their writes, and their journals have all.
@@ -194,6 +195,18 @@ pub(super) async fn the_survivor_was_down_first(deployment: &mut Deployment) {
     deployment.site.run_block_on(&set_aside, &others);
     deployment.site.run_block(&add);
     println!("{}", deployment.site.run_block(&from_journal));
+    move_saved_files(deployment).await;
+}
+
+/// Ends a recovery. Each cell has saved its file by the time that it stands by again.
+async fn move_saved_files(deployment: &mut Deployment) {
+    let ([move_away], site) = (page().take(SAVED), &deployment.site);
+    site.wait_for_output("health --standbys 2", "no problem but saved files", |health| {
+        let problems = health["journals"][0]["verdict"]["problems"].as_array();
+        problems.is_some_and(|all| all.iter().all(|it| it["kind"] == "saved_file"))
+    })
+    .await;
+    site.run_block(&move_away);
     deployment.assert_whole().await;
 }
 

@@ -146,6 +146,21 @@ impl Deployment {
         .await;
     }
 
+    /// Waits like [`Deployment::wait_until_well`], and deletes each saved file that the verdict names.
+    pub(crate) async fn give_up_saved_files(&self) {
+        eventually("the verdict `well`", SOON, || async {
+            let problems = self.problems().await;
+            for problem in problems.iter().filter(|it| it.kind == "saved_file") {
+                problem.advises("delete the file");
+                let file = problem.quoted("redoubt restore --saved").split(' ').nth(3);
+                // The verdict may name a deleted file for a moment.
+                drop(std::fs::remove_file(file.unwrap()));
+            }
+            ensure(problems.is_empty(), format!("{problems:#?}"))
+        })
+        .await;
+    }
+
     /// Runs a `redoubt` command from a remedy. It must succeed.
     pub(crate) async fn run(&self, command: &str) -> String {
         let (words, endpoints) = (words_of(command), self.nodes.endpoints());

@@ -31,29 +31,25 @@ impl Compactor {
         (needed > free).then_some(Shortage { needed, free })
     }
 
-    /// Waits briefly for another replay's offer of its standby, if this replay has neither a standby nor room for a copy. That offer comes
-    /// a moment after a takeover or a full sync. The leader then chooses the other replay.
-    pub(super) async fn await_other_standby(&self) {
+    /// Whether this replay has neither a standby nor room for a copy, while another replay has a standby. That replay's note comes a moment
+    /// after a takeover or a full sync, so this function waits briefly for it.
+    pub(super) async fn needs_other_replay(&self) -> bool {
         let (shared, mut others) = (&self.shared, self.notes.others.subscribe());
         let has_standby = |notes: &Others| {
             notes
                 .values()
                 .any(|note| note.offer.is_some_and(|it| it != Offer::Master))
         };
-        if shared.upstreams().len() < 2
-            || servers(shared).own_standby().is_some()
-            || has_standby(&others.borrow())
-        {
-            return;
+        if shared.upstreams().len() < 2 || servers(shared).own_standby().is_some() {
+            return false;
         }
-        let waiting = async {
-            if let Ok(journal) = self.describe().await
-                && self.shortage(&journal).await.is_some()
-            {
-                drop(others.wait_for(has_standby).await);
-            }
+        let asking = async {
+            let Ok(journal) = self.describe().await else {
+                return false;
+            };
+            self.shortage(&journal).await.is_some() && others.wait_for(has_standby).await.is_ok()
         };
-        let _none = shared.env.timeout(3 * NOTES_PAUSE, waiting).await;
+        shared.env.timeout(3 * NOTES_PAUSE, asking).await.unwrap_or(false)
     }
 
     /// Whether a full sync has qualified the standby so recently that another one would not help.

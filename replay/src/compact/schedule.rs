@@ -82,6 +82,7 @@ pub(crate) async fn run_compactions(
     // The first offer waits for the first trial.
     let _tried = obstacle.changed().await;
     let mut retry = env.retry();
+    let mut yields_until = env.now();
     let (mut next_offer, mut rests_until, mut needs_space) = (env.now(), env.now(), false);
     loop {
         let ended = async {
@@ -110,7 +111,8 @@ pub(crate) async fn run_compactions(
             (None, None, Some(warning)) => (CompactionReport::Failed(warning.to_string()), Some(warning)),
             (None, None, None) => (CompactionReport::Idle, None),
         };
-        let current_load = || match is_one_way {
+        let is_last_resort = is_one_way || env.now() < yields_until;
+        let current_load = || match is_last_resort {
             true => LAST_RESORT_LOAD,
             false => {
                 let offers = compactor.notes.offers();
@@ -154,13 +156,14 @@ pub(crate) async fn run_compactions(
                 if last_result.take().is_some() {
                     next_offer = env.now();
                 }
-                if has_turn && report == CompactionReport::Idle {
-                    compactor.await_other_standby().await;
-                }
-                if has_turn && current_load() > load.0 {
+                let may_start = has_turn && report == CompactionReport::Idle;
+                if may_start && load.0 < LAST_RESORT_LOAD && compactor.needs_other_replay().await {
+                    // The other replay's last offer may be from before it had its standby.
+                    (yields_until, next_offer) = (env.now().plus(2 * COMPACTION_OFFER_EVERY), env.now());
+                } else if has_turn && current_load() > load.0 {
                     // The leader has chosen by an outdated load. The next offer lets it choose again.
                     next_offer = env.now();
-                } else if has_turn && report == CompactionReport::Idle {
+                } else if may_start {
                     running = Some(RunningCompaction::start(compactor.clone(), is_one_way));
                 }
             }

@@ -67,7 +67,8 @@ def check(path: str, addresses: list[str]) -> bool:
 def pause(path: str, since: float, limit: float) -> bool:
     times = [since, *(at for at, _ in acknowledged(path) if at > since), time.time()]
     longest = max(after - before for before, after in zip(times, times[1:]))
-    print(f"the longest pause was {longest:.1f} s")
+    errors = [line for line in Path(path).read_text().splitlines() if " error " in line and float(line.split()[0]) > since]
+    print(*errors[-20:], f"the longest pause was {longest:.1f} s", sep="\n")
     return longest < limit
 
 

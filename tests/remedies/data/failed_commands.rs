@@ -249,6 +249,9 @@ async fn follow_remedies(fault: Fault, situation: Situation, mode: Mode) {
         writes.await.unwrap();
     }
     case.start_ended_servers();
+    if situation == Situation::MasterIsGone {
+        case.deployment.give_up_saved_files().await;
+    }
     case.deployment.wait_until_well().await;
     let events = case
         .deployment

@@ -1,29 +1,17 @@
-//! Finds the time on which most hosts agree, so that one wrong clock gives no entry a wrong time.
+//! Finds the time on which most hosts agree, so that one wrong clock gives no entry a wrong time. This module is pure.
 //!
 //! The voters are this host's wall clock, the clock of each node, and the time that has really passed since a majority of the nodes last
 //! agreed. The own clock counts as right while it stays within [`CLOCK_DIFFERENCE_MAX`] of the winner.
 
-use crate::client::Client;
-use futures_util::future::join_all;
-use redoubt_env::blocking::lock;
-use redoubt_env::planted;
-use redoubt_proto::v1;
-use redoubt_types::limits::{CLOCK_DIFFERENCE_MAX, RPC_DEADLINE};
+use redoubt_types::limits::CLOCK_DIFFERENCE_MAX;
 use redoubt_types::{BootTime, WallTime};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
-
-const READ_EVERY: Duration = Duration::from_secs(10);
-/// The pause while no majority of the nodes has ever agreed. It doubles up to [`READ_EVERY`].
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-/// A request for the lease waits this long for a silent node's clock.
-const CONFIRM_WAIT: Duration = Duration::from_millis(200);
 
 /// The milliseconds by which a wall clock is ahead of this host's boot-time clock. Only a jump changes it much.
 type Lead = i64;
 
-fn lead(wall: WallTime, now: BootTime) -> Lead {
+pub(crate) fn lead(wall: WallTime, now: BootTime) -> Lead {
     (wall.ms() as i64).wrapping_sub(now.since_boot().as_millis() as i64)
 }
 
@@ -31,20 +19,20 @@ fn agree(a: Lead, b: Lead) -> bool {
     Duration::from_millis(a.abs_diff(b)) <= CLOCK_DIFFERENCE_MAX
 }
 
-/// The pure part.
+/// The last readings of the clocks.
 #[derive(Debug, Default)]
 pub(crate) struct CommonTime {
     nodes: BTreeMap<usize, Lead>,
     winner: Option<Lead>,
     /// Whether a majority of the nodes has ever agreed with the winner. Only then does the winner vote.
-    is_confirmed: bool,
-    /// Whether [`Client::follow_clocks`] runs.
-    is_followed: bool,
+    pub(crate) is_confirmed: bool,
+    /// Whether `Client::follow_clocks` runs.
+    pub(crate) is_followed: bool,
 }
 
 impl CommonTime {
     /// Records the clock of one of `count` nodes, or its silence, and chooses the winner again.
-    fn record(&mut self, (node, count): (usize, usize), clock: Option<Lead>, own: Lead) {
+    pub(crate) fn record(&mut self, (node, count): (usize, usize), clock: Option<Lead>, own: Lead) {
         self.nodes.remove(&node);
         self.nodes.extend(clock.map(|clock| (node, clock)));
         let previous = self.winner.filter(|_| self.is_confirmed);
@@ -69,60 +57,12 @@ impl CommonTime {
         self.is_confirmed |= 2 * agreeing.len() > count;
     }
 
-    fn correct(&self, wall: WallTime, now: BootTime) -> WallTime {
+    pub(crate) fn correct(&self, wall: WallTime, now: BootTime) -> WallTime {
         let own = lead(wall, now);
         match self.winner.filter(|winner| !agree(*winner, own)) {
             Some(winner) => WallTime::from_ms(wall.ms().saturating_add_signed(winner.wrapping_sub(own))),
             None => wall,
         }
-    }
-}
-
-impl Client {
-    /// Returns the time for an entry. That is this host's wall clock, unless [`Client::follow_clocks`] shows that clock to be far off.
-    pub fn common_time(&self) -> WallTime {
-        let env = &self.inner.env;
-        match planted::on("writer_trusts_its_clock") {
-            true => env.wall(),
-            false => lock(&self.inner.common_time).correct(env.wall(), env.now()),
-        }
-    }
-
-    /// Reads the nodes' clocks for ever, for [`Client::common_time`].
-    pub async fn follow_clocks(self) -> Infallible {
-        let (time, mut pause) = (&self.inner.common_time, FIRST_PAUSE);
-        lock(time).is_followed = true;
-        loop {
-            self.read_clocks().await;
-            pause = match lock(time).is_confirmed {
-                true => READ_EVERY,
-                false => READ_EVERY.min(2 * pause),
-            };
-            self.inner.env.sleep(pause).await;
-        }
-    }
-
-    /// Reads the clocks at once if no majority has agreed yet. The nodes may have started after this process, in its pause.
-    pub(crate) async fn confirm_time(&self) {
-        let lacks_majority = |time: &CommonTime| time.is_followed && !time.is_confirmed;
-        if lacks_majority(&lock(&self.inner.common_time)) {
-            let _late = self.inner.env.timeout(CONFIRM_WAIT, self.read_clocks()).await;
-        }
-    }
-
-    async fn read_clocks(&self) {
-        let (env, nodes) = (&self.inner.env, &self.inner.nodes);
-        let read = |node| async move {
-            let mut hosts = nodes.hosts(node).ok()?;
-            let call = hosts.read_clock(v1::ReadClockRequest::default());
-            let answer = nodes.call_if_known(RPC_DEADLINE, call).await.ok()??;
-            Some(lead(WallTime::from_ms(answer.wall_ms), env.now()))
-        };
-        let record = |node| async move {
-            let (clock, own) = (read(node).await, lead(env.wall(), env.now()));
-            lock(&self.inner.common_time).record((node, nodes.len()), clock, own);
-        };
-        join_all((0..nodes.known_count()).map(record)).await;
     }
 }
 

@@ -15,6 +15,7 @@ mod bootstrap;
 mod catalog;
 mod cells;
 mod certificates;
+mod clocks;
 mod common_time;
 mod leader;
 mod member;

@@ -45,14 +45,12 @@ pub(crate) async fn wait_for_shortage(env: &Env) {
 
 /// Returns once almost all of the memory that is free now has been used. With cgroup v2, the kernel may kill a whole container soon after.
 pub(crate) async fn wait_for_exhaustion(env: &Env) {
-    let margin = free_bytes(env).unwrap_or(0) / MARGIN_DIVISOR;
-    while margin > 0 {
+    let Some(margin) = free_bytes(env).map(|free| free / MARGIN_DIVISOR) else {
+        return std::future::pending().await;
+    };
+    while free_bytes(env).is_none_or(|free| free >= margin) {
         env.sleep(CHECK_EVERY / 2).await;
-        if free_bytes(env).is_some_and(|free| free < margin) {
-            return;
-        }
     }
-    std::future::pending().await
 }
 
 /// Returns how many processes the kernel has killed for lack of memory, on the whole host.

@@ -270,6 +270,9 @@ async fn follow_remedies(fault: Fault, situation: Situation, mode: Mode) {
         "{value:?}"
     );
     assert!(case.dump("{t}after", mode).await.is_some());
+    if situation == Situation::MasterIsGone {
+        case.deployment.give_up_saved_files().await;
+    }
     case.deployment.wait_until_well().await;
     let port = case.deployment.cells[case.deployment.serving().await].port;
     if situation == Situation::JournalIsFull {

@@ -65,7 +65,7 @@ pub(super) async fn find(
         let (known, until) = (timeline.crossings(), next.map_or(tail, |next| next.at.min(tail)));
         match open.read(env, client, until, &mut timeline).await {
             Ok(()) if next.is_none() => timeline.end(open.search.position()),
-            Ok(()) if !timeline.is_past() && !(is_optional && skips(index + 1)) => continue,
+            Ok(()) if !(timeline.is_past() || (is_optional && skips(index + 1))) => continue,
             // An archive may lack the stream after the moment.
             Err(_) if is_optional && next.is_some() => {}
             Err(error) if timeline.crossings() == known => return Err(error.into()),

@@ -137,10 +137,12 @@ pub(crate) async fn check_verdict(cluster: &'static Cluster, name: Option<String
             .flatten()
             .filter(|it| it.kind == Kind::Clock)
         {
-            if !name
-                .as_ref()
-                .is_some_and(|name| problem.message.starts_with(&format!("The clock of {name}")))
-            {
+            // Without a majority, the message names both clocks, in either order.
+            let names = |name: &String| {
+                problem.message.starts_with(&format!("The clock of {name}"))
+                    || problem.message.ends_with(&format!("that of {name}."))
+            };
+            if !name.as_ref().is_some_and(names) {
                 fail(&format!("the verdict blames a right clock: {}", problem.message));
             }
             is_due = false;

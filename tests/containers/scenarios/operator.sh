@@ -39,6 +39,7 @@ master = "west"
 rule = "one-site"
 containers = 2
 port = 6379
+secret = "cache-password"
 END
 
 need 'the cluster starts' start_cluster a a b
@@ -47,7 +48,8 @@ need 'the instance is well' settle
 check 'the cells run under the declared user' prints '^20002$' kubectl exec orders-0 -c proxy -- id -u
 check 'one cell is in the second zone' prints node3 kubectl get pods -l team=data -o wide
 service=$(address_of orders)
-check "the backlog suits the server's limit" prints '^16777216$' "$TOOLS/redis/bin/redis-cli" -h "${service%:*}" CONFIG GET repl-backlog-size
+cp cache-password password
+check "the backlog suits the server's limit" prints '^16777216$' client CONFIG GET repl-backlog-size
 background ledger ledger reconnect connections "$service"
 
 echo 'restart = "for a test"' >>declaration.toml

@@ -6,7 +6,7 @@ use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::output;
 use redoubt_archive::{Archive, Focus, Overview};
-use redoubt_client::TailEvent;
+use redoubt_client::{Client, TailEvent};
 use redoubt_env::Env;
 use redoubt_replay::restore::into_live::{MARKER_KEY, Past};
 use redoubt_replay::{Moment, MomentError, ScratchConfig};
@@ -60,20 +60,24 @@ pub(super) async fn choose(
     Ok(choice)
 }
 
+/// Returns a client that reads the start of an archived journal.
+async fn client_of_start(
+    env: &Env,
+    store: &Archive,
+    Overview { last, .. }: &Overview,
+) -> Result<Client, Failure> {
+    let (cluster, journal) = (Some(last.cluster), last.journal.clone());
+    Ok(archive::client_in(env, store, cluster, journal, Focus::Offset(Offset::ZERO)).await?)
+}
+
 /// Whether a deployment got data from elsewhere: by a recovery, as its first base, or by a restore early in its stream. A deployment that
 /// has outlived the start of its archive counts too.
 async fn was_filled(env: &Env, store: &Archive, archives: &[Overview]) -> Result<bool, Failure> {
-    for Overview { last, .. } in archives {
-        let client = archive::client_in(
-            env,
-            store,
-            Some(last.cluster),
-            last.journal.clone(),
-            Focus::Offset(Offset::ZERO),
-        )
-        .await?;
+    for overview in archives {
+        let client = client_of_start(env, store, overview).await?;
         let journal = client.describe(REQUEST_TIMEOUT).await;
         let journal = journal.map_err(|e| Failure::from_client_error("can't read the archive", &e))?;
+        let last = &overview.last;
         if journal.beginning > Offset::ZERO || last.lineage.recovered_in(last.cluster).is_some() {
             return Ok(true);
         }
@@ -96,15 +100,8 @@ async fn was_filled(env: &Env, store: &Archive, archives: &[Overview]) -> Result
 
 /// Returns `true` also if that is unknown. The restore itself reports a damaged archive.
 async fn has_a_write(env: &Env, store: &Archive, archives: &[Overview]) -> Result<bool, Failure> {
-    for Overview { last, .. } in archives {
-        let client = archive::client_in(
-            env,
-            store,
-            Some(last.cluster),
-            last.journal.clone(),
-            Focus::Offset(Offset::ZERO),
-        )
-        .await?;
+    for overview in archives {
+        let client = client_of_start(env, store, overview).await?;
         // The search for the first moment reads the least, and refuses a journal without a write.
         let start = Past::of_journal(env, &client, Moment::Offset(Offset::ZERO)).await;
         if !matches!(start, Err(MomentError::NothingWritten)) {

@@ -37,9 +37,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The reason for a new link after the server has closed the last one.
-const CLOSED: &str = "the server closed the replication link";
-/// The pause between two attempts to attach.
 const ATTACH_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long the server's address may refuse connections before the server counts as gone. One refusal is not enough, because a relay in
 /// front of the server may be restarting.
@@ -254,7 +251,7 @@ impl Capture {
             return Err(EndReason::CaptureLost("the replication link was cut".to_owned()));
         }
         match read {
-            Ok(0) => self.reconnect(CLOSED),
+            Ok(0) => self.replace_link("the server closed the replication link", true),
             Err(e) => self.reconnect(&e.to_string()),
             Ok(_) => {
                 self.last_received_at = self.env.now();
@@ -276,6 +273,11 @@ impl Capture {
     }
 
     fn reconnect(&mut self, why: &str) {
+        self.replace_link(why, false);
+    }
+
+    /// `was_closed` says that the server itself has closed the link.
+    fn replace_link(&mut self, why: &str, was_closed: bool) {
         // Replies wait from the moment at which the log says so.
         let (captured, committed) = (self.buffer.captured(), self.buffer.committed());
         self.session
@@ -289,12 +291,7 @@ impl Capture {
             from: self.buffer.captured(),
             listening_port: self.terms.listening_port,
         };
-        let attaching = attach_again(
-            self.env.clone(),
-            target,
-            self.terms.unreachable_max,
-            why == CLOSED,
-        );
+        let attaching = attach_again(self.env.clone(), target, self.terms.unreachable_max, was_closed);
         self.source = Source::Cut(Box::pin(attaching));
     }
 

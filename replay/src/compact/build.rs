@@ -9,7 +9,9 @@ use super::inspect::inspect;
 use super::live_replica::LiveDataset;
 
 use super::pair::{AskedWitness, NoPair, Pair};
-use crate::config::{COMMIT_DEADLINE, COMPACTION_CONFIRM_DEADLINE, CompactionConfig};
+use crate::config::{
+    COMMIT_DEADLINE, COMPACTION_CONFIRM_DEADLINE, CompactionConfig, LIVE_REPLICA_WAIT, NOTES_PAUSE,
+};
 use crate::master::Shared;
 use crate::scratch::memory::wait_for_exhaustion;
 use crate::scratch::{
@@ -94,8 +96,14 @@ impl<'a> Compaction<'a> {
     /// Uses the standby's RDB if it can, and otherwise a scratch server. It starts none if one `has_run_out` of memory.
     async fn make_base(&self, has_run_out: bool) -> Result<(Base, Cost), CompactionError> {
         let compactor = self.compactor;
+        let env = &self.shared.env;
+        let mut waits_until = env.now().plus(LIVE_REPLICA_WAIT);
         let mut pair = loop {
             let pair = compactor.read_pair(self.progress).await;
+            let lacks_server = matches!(
+                pair,
+                Err(NoPair::NoStandby | NoPair::NoWitness | NoPair::Witness(_))
+            );
             let (pair, why, may_need_reload) = match pair {
                 Ok(pair)
                     if pair.finding == Finding::Proven
@@ -129,6 +137,16 @@ impl<'a> Compaction<'a> {
                 tracing::info!("the compaction uses a scratch server, because {why}");
                 break pair;
             }
+            if lacks_server {
+                // After a takeover or a full sync, a standby needs a moment to come online, and the replays need one to learn of it.
+                if env.now() < waits_until {
+                    env.sleep(NOTES_PAUSE).await;
+                    continue;
+                }
+                if compactor.declines() {
+                    return Err(CompactionError::Declined);
+                }
+            }
             let no_memory = |instead| match shortage {
                 Some(Shortage { needed, free }) => CompactionError::Memory {
                     needed,
@@ -152,6 +170,7 @@ impl<'a> Compaction<'a> {
             }
             drop(pair);
             compactor.reload(self.progress).await.map_err(no_memory)?;
+            waits_until = env.now().plus(LIVE_REPLICA_WAIT);
         };
         let mut stores_live_rdb = false;
         loop {

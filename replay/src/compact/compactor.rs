@@ -31,6 +31,8 @@ pub(super) struct Standby {
     pub(super) needs_scratch: bool,
     /// When the replay last gave it a full sync in order to qualify it.
     pub(super) reloaded_at: Option<BootTime>,
+    /// When the replay declined its last turn for lack of a standby.
+    pub(super) declined_at: Option<BootTime>,
 }
 
 /// A replay that may compact.

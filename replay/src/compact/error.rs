@@ -108,6 +108,8 @@ pub(super) enum CompactionError {
         "the scratch server was killed, because it used up the memory of its host or container, and {instead}"
     )]
     Killed { instead: String },
+    #[error("a scratch server would not fit, and only another replay has a standby")]
+    Declined,
     #[error("can't find the standby's offset in the journal: {0}")]
     Position(#[from] HistoryError),
     #[error(transparent)]

@@ -3,9 +3,9 @@
 use super::compactor::Compactor;
 use super::error::{CompactionError, Shortage};
 use super::inspect::inspect;
-use super::notes::{Offer, Others};
+use super::notes::Offer;
 use super::servers::servers;
-use crate::config::{CATCH_UP_POLL_EVERY, LIVE_REPLICA_WAIT, NOTES_PAUSE, RELOAD_DEADLINE, RELOAD_PAUSE};
+use crate::config::{CATCH_UP_POLL_EVERY, LIVE_REPLICA_WAIT, RELOAD_DEADLINE, RELOAD_PAUSE};
 use crate::scratch::memory::free_bytes;
 use redoubt_client::Description;
 use redoubt_env::simulation;
@@ -31,25 +31,17 @@ impl Compactor {
         (needed > free).then_some(Shortage { needed, free })
     }
 
-    /// Whether this replay has neither a standby nor room for a copy, while another replay has a standby. That replay's note comes a moment
-    /// after a takeover or a full sync, so this function waits briefly for it.
-    pub(super) async fn needs_other_replay(&self) -> bool {
-        let (shared, mut others) = (&self.shared, self.notes.others.subscribe());
-        let has_standby = |notes: &Others| {
-            notes
-                .values()
-                .any(|note| note.offer.is_some_and(|it| it != Offer::Master))
-        };
-        if shared.upstreams().len() < 2 || servers(shared).own_standby().is_some() {
-            return false;
-        }
-        let asking = async {
-            let Ok(journal) = self.describe().await else {
-                return false;
-            };
-            self.shortage(&journal).await.is_some() && others.wait_for(has_standby).await.is_ok()
-        };
-        shared.env.timeout(3 * NOTES_PAUSE, asking).await.unwrap_or(false)
+    /// Whether this replay declines its turn, because only another replay has a standby. It does not decline twice in a row: the leader
+    /// returns the turn only if that replay can't compact.
+    pub(super) fn declines(&self) -> bool {
+        let now = self.shared.env.now();
+        let has_other_standby = (self.notes.offers().iter()).any(|(offer, _)| *offer != Offer::Master);
+        let lacks_standby = servers(&self.shared).own_standby().is_none();
+        let mut standby = self.standby();
+        let has_declined = (standby.declined_at).is_some_and(|at| now.since(at) < 3 * LIVE_REPLICA_WAIT);
+        let declines = lacks_standby && has_other_standby && !has_declined;
+        standby.declined_at = declines.then_some(now);
+        declines
     }
 
     /// Whether a full sync has qualified the standby so recently that another one would not help.

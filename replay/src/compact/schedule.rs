@@ -8,6 +8,7 @@
 use super::build::{Compaction, Cost};
 use super::candidates::LAST_RESORT_LOAD;
 use super::compactor::Compactor;
+use super::error::CompactionError;
 use super::notes::Offer;
 use super::repair::{self, Call};
 use super::servers::servers;
@@ -82,7 +83,6 @@ pub(crate) async fn run_compactions(
     // The first offer waits for the first trial.
     let _tried = obstacle.changed().await;
     let mut retry = env.retry();
-    let mut yields_until = env.now();
     let (mut next_offer, mut rests_until, mut needs_space) = (env.now(), env.now(), false);
     loop {
         let ended = async {
@@ -95,7 +95,7 @@ pub(crate) async fn run_compactions(
             let crashed = || CompactionReport::Failed("the compaction crashed (a bug)".to_owned());
             let (done, rest) = ended.unwrap_or_else(|| (crashed(), Duration::ZERO));
             (running, rests_until) = (None, env.now().plus(rest));
-            if done != CompactionReport::Done {
+            if matches!(done, CompactionReport::Failed(_)) {
                 shared.compaction_counters().failed += 1;
             }
             last_result = Some(done);
@@ -111,7 +111,8 @@ pub(crate) async fn run_compactions(
             (None, None, Some(warning)) => (CompactionReport::Failed(warning.to_string()), Some(warning)),
             (None, None, None) => (CompactionReport::Idle, None),
         };
-        let is_last_resort = is_one_way || env.now() < yields_until;
+        // A replay declines its turn by an idle offer with a higher load.
+        let is_last_resort = is_one_way || last_result == Some(CompactionReport::Idle);
         let current_load = || match is_last_resort {
             true => LAST_RESORT_LOAD,
             false => {
@@ -156,14 +157,10 @@ pub(crate) async fn run_compactions(
                 if last_result.take().is_some() {
                     next_offer = env.now();
                 }
-                let may_start = has_turn && report == CompactionReport::Idle;
-                if may_start && load.0 < LAST_RESORT_LOAD && compactor.needs_other_replay().await {
-                    // The other replay's last offer may be from before it had its standby.
-                    (yields_until, next_offer) = (env.now().plus(2 * COMPACTION_OFFER_EVERY), env.now());
-                } else if has_turn && current_load() > load.0 {
+                if has_turn && current_load() > load.0 {
                     // The leader has chosen by an outdated load. The next offer lets it choose again.
                     next_offer = env.now();
-                } else if may_start {
+                } else if has_turn && report == CompactionReport::Idle {
                     running = Some(RunningCompaction::start(compactor.clone(), is_one_way));
                 }
             }
@@ -206,6 +203,10 @@ impl RunningCompaction {
                         CompactionReport::Done,
                         rest_after(cost, duration, shared.env.cores()),
                     )
+                }
+                Err(e @ CompactionError::Declined) => {
+                    tracing::info!("this replay leaves the compaction to another one: {e}");
+                    (CompactionReport::Idle, Duration::ZERO)
                 }
                 Err(e) => {
                     let why = compactor.explain(&e);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 fn fill_the_memory(cell: &mut CellProcesses) {
     let file = cell.dir().join("meminfo");
-    std::fs::write(&file, "MemTotal: 1000000 kB\nMemAvailable: 100 kB\n").unwrap();
+    std::fs::write(&file, "MemTotal: 1000000 kB\nMemAvailable: 10 kB\n").unwrap();
     let script = format!(
         "mount --bind {} /proc/meminfo && exec \"$0\" \"$@\"",
         file.display()
@@ -34,6 +34,7 @@ async fn a_full_sync_qualifies_a_standby_where_a_scratch_server_would_not_fit() 
     cells.assert_base_is_right().await;
 }
 
+/// This test may take more than 10 s, because a replay waits 4 s for a standby before it declines its turn.
 #[tokio::test]
 async fn the_first_compaction_after_a_full_sync_or_a_handover_goes_to_the_standbys_replay() {
     let cells = Cells::start(2, &on_path(REDIS_SERVER), fill_the_memory).await;

@@ -56,11 +56,12 @@ async fn two_operators_bootstrap_one_journal_and_a_third_finishes_it() {
     tokio::join!(settle(&mut first), settle(&mut second));
     let founders = service::voters(Service::Journal, &first.endpoints()).await;
 
-    // Recreate the state of a bootstrap that was interrupted after its first node.
+    // Recreate the state of a bootstrap that was interrupted after its first node. That node knows its cluster, and has committed nothing.
     for node in nodes {
         node.kill().await;
     }
-    let _nodes = [start(A1, "a1"), start(A2, "a2-empty"), start(A3, "a3-empty")];
+    fs::copy(lab.dir().join("a1/identity"), lab.dir().join("a1-empty/identity")).unwrap();
+    let _nodes = EAST.map(|host| start(host, &format!("{host}-empty")));
     let mut third = fresh();
     assert_eq!(third.perform(&step, Token::NONE).await.unwrap(), Outcome::Skipped);
     assert!(settle(&mut third).await[0].starts_with("finish the bootstrap"));

@@ -139,7 +139,7 @@ pub(crate) async fn check_verdict(cluster: &'static Cluster, name: Option<String
         {
             // Without a majority, the message names both clocks, in either order.
             let names = |name: &String| {
-                problem.message.starts_with(&format!("The clock of {name}"))
+                problem.message.starts_with(&format!("The clock of {name} is"))
                     || problem.message.ends_with(&format!("that of {name}."))
             };
             if !name.as_ref().is_some_and(names) {

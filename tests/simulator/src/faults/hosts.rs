@@ -191,8 +191,8 @@ impl Injection {
         let archiver = archiver.filter(|_| self.random.one_in(4));
         let (name, host) = match (archiver, self.target) {
             (Some(archiver), _) => (None, archiver.host),
-            (_, Target::Cell(cell)) => (Some(format!("cell {} ", cell.name)), self.host),
-            _ => (Some(format!("node {} ", self.service.name)), self.host),
+            (_, Target::Cell(cell)) => (Some(format!("cell {}", cell.name)), self.host),
+            _ => (Some(format!("node {}", self.service.name)), self.host),
         };
         let seconds = match self.random.one_in(4) {
             true => self.random.within(2..=90),

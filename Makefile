@@ -70,14 +70,16 @@ up: servers
 	$(if $(PROGRAMS_DIR),,$(CARGO) build --profile trial $(PROGRAMS))
 	$(call programs_of,trial)/redoubt dev up --cells 2 --front --dir $(DIR) $(if $(PORT_BASE),--port-base $(PORT_BASE))
 
-help.packages = build an archive and a Debian package of all programs, into $(TARGET)/packages (TUNED=1 for faster programs and a longer build)
+help.packages = build an archive and a Debian package of all programs, with their bill and checksums, into $(TARGET)/packages (TUNED=1 for faster programs and a longer build)
 packages: $(if $(TUNED),servers)
-	$(CARGO) build --profile dist $(ALL_PROGRAMS)
+	@$(FETCH) cargo-about jq
+	CARGO="$(CARGO)" packaging/compile $(ALL_PROGRAMS)
+	CARGO="$(CARGO)" packaging/notices $(TARGET)/dist
 ifneq ($(TUNED),)
 	@$(FETCH) llvm-profdata
 	CARGO="$(CARGO)" packaging/build-tuned $(TARGET)/dist $(TARGET)/tuned
 endif
-	packaging/build $(TARGET)/$(if $(TUNED),tuned/bin,dist) $(TARGET)/packages
+	NOTICES=$(TARGET)/dist packaging/build $(TARGET)/$(if $(TUNED),tuned/bin,dist) $(TARGET)/packages
 
 help.down = stop that cluster from another terminal, or stop the processes that a killed `make up` left running
 down:

@@ -6,7 +6,7 @@
 # The benchmarks measure the programs as the packages have them. The last three crates have no program. They only give the dependencies the
 # features that the operator and the agent add.
 bench-build:
-	$(CARGO) build --profile dist $(PROGRAMS) $(addprefix --package redoubt-,benches kubernetes vip schema)
+	CARGO="$(CARGO)" packaging/compile $(PROGRAMS) $(addprefix --package redoubt-,benches kubernetes vip schema)
 
 help.bench = compare with a stock Redis, WAITAOF and twemproxy; counts system calls with perf and instructions with valgrind, if they are there (ARGS="--proxy NAME=HOST:PORT" adds another proxy)
 bench: servers twemproxy versions networks bench-build

@@ -60,6 +60,7 @@ impl PendingProposal {
 pub(crate) struct AppendHistograms {
     /// The time from reading an append to its response.
     pub(crate) durations: Histogram,
+    pub(crate) longest: redoubt_types::RecentPeak,
     pub(crate) sizes: Histogram,
 }
 
@@ -67,6 +68,7 @@ impl Default for AppendHistograms {
     fn default() -> Self {
         AppendHistograms {
             durations: Histogram::of_latencies(),
+            longest: Default::default(),
             sizes: Histogram::of_sizes(),
         }
     }

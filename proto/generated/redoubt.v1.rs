@@ -12025,6 +12025,12 @@ pub struct Vitals {
     /// The node's zone, also if it does not place leaders by zone. Empty if it has none.
     #[prost(string, tag = "19")]
     pub zone: ::prost::alloc::string::String,
+    /// The longest sync of the last few seconds, including one in progress. It is 0 if all were quick.
+    #[prost(uint64, optional, tag = "20")]
+    pub longest_sync_ms: ::core::option::Option<u64>,
+    /// The longest time of the last few seconds from reading an append to its response. It is 0 if all were quick.
+    #[prost(uint64, optional, tag = "21")]
+    pub longest_commit_ms: ::core::option::Option<u64>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -176,6 +176,8 @@ pub fn vitals_to(vitals: Vitals) -> v1::Vitals {
         sync_microseconds: vitals.sync_time.as_micros() as u64,
         wall_ms: vitals.wall.map(WallTime::ms),
         zone: vitals.zone.as_ref().map_or("", Zone::as_str).to_owned(),
+        longest_sync_ms: vitals.longest_sync.map(|it| it.as_millis() as u64),
+        longest_commit_ms: vitals.longest_commit.map(|it| it.as_millis() as u64),
         other_certificates: certificates_to(vitals.other_certificates),
         stalled_members: vitals.stalled_members.iter().map(|node| node.get()).collect(),
     }
@@ -208,6 +210,8 @@ pub fn vitals_from(m: v1::Vitals) -> Result<Vitals, InvalidField> {
     vitals.sync_time = Duration::from_micros(m.sync_microseconds);
     vitals.wall = m.wall_ms.map(WallTime::from_ms);
     vitals.zone = Zone::parse(&m.zone).ok();
+    vitals.longest_sync = m.longest_sync_ms.map(Duration::from_millis);
+    vitals.longest_commit = m.longest_commit_ms.map(Duration::from_millis);
     vitals.other_certificates =
         Vec::from_iter(m.other_certificates.into_iter().map(|it| (it.program, it.cause)));
     vitals.stalled_members = m.stalled_members.into_iter().filter_map(NodeId::new).collect();

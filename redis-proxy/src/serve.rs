@@ -20,6 +20,7 @@ mod metrics;
 mod own_server;
 pub(crate) mod ports;
 mod redirect;
+mod refused_logins;
 pub(crate) mod relay;
 mod replica;
 pub mod rewrite;

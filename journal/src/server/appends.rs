@@ -41,7 +41,9 @@ pub(crate) fn serve_appends(
 ) -> BoxStream<'static, Result<v1::AppendResponse, Status>> {
     let measured = copy.clone();
     let on_commit = move |append: &Unanswered| {
-        let duration = measured.env().now_for_monitoring().since(append.received_at);
+        let now = measured.env().now_for_monitoring();
+        let duration = now.since(append.received_at);
+        measured.appends.longest.record(duration, now);
         measured.appends.durations.record_duration(duration);
         measured.appends.sizes.record_size(append.payload_bytes);
     };

@@ -173,6 +173,11 @@ impl Storage {
         times.usual().max(times.in_progress(self.handle.env.now()))
     }
 
+    /// Returns the duration of the longest sync of the last few seconds, including one in progress.
+    pub fn longest_sync_time(&self) -> std::time::Duration {
+        lock(&self.handle.core.sync_times).longest(self.handle.env.now_for_monitoring())
+    }
+
     /// Whether syncs have been slow for a while.
     pub fn is_slow(&self) -> bool {
         lock(&self.handle.core.sync_times).is_slow(self.handle.env.now())

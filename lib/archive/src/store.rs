@@ -433,6 +433,18 @@ impl JournalArchive {
         }
     }
 
+    /// Writes an object that another writer, or an earlier attempt, may have written already. Google denies an overwrite to a key that may
+    /// not delete, so a stored object with the same bytes counts as written.
+    async fn put_unless_equal(&self, path: &Path, object: &[Bytes]) -> Result<(), ArchiveError> {
+        match self.put(path, object, PutPolicy::Overwrite).await {
+            Err(error) if error.fault() == Some(StoreFault::Denied) => match self.read_object(path).await {
+                Ok(stored) if stored == object.concat() => Ok(()),
+                _ => Err(error),
+            },
+            written => written.map(drop),
+        }
+    }
+
     /// Writes a piece of the span `name`. The piece's first entry begins at `start`. `writer` is a number that is unique to this attempt to
     /// write the span.
     pub(crate) async fn put_piece(
@@ -452,9 +464,8 @@ impl JournalArchive {
     /// Writes a piece whose name is known.
     pub(crate) async fn put_named_piece(&self, piece: &Piece, entries: Bytes) -> Result<(), ArchiveError> {
         let path = self.pieces.clone().join(piece.name.as_str());
-        self.put(&path, &format::seal_piece(piece, entries), PutPolicy::Overwrite)
+        self.put_unless_equal(&path, &format::seal_piece(piece, entries))
             .await
-            .map(drop)
     }
 
     /// Lists the pieces of the spans from `first` on, grouped by span name. Includes pieces whose span was never written.

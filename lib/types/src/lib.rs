@@ -18,6 +18,7 @@ mod lineage;
 mod position;
 mod progress;
 mod quota;
+mod recent_peak;
 mod recovery;
 mod region;
 mod repair;
@@ -41,6 +42,7 @@ pub use lineage::{Lineage, LineageError, LineageStep};
 pub use position::{Db, Epoch, Offset, Txid, WallTime};
 pub use progress::{Position, Session};
 pub use quota::Quota;
+pub use recent_peak::RecentPeak;
 pub use region::{
     RegionCell, RegionCells, RegionMaster, RegionRole, RegionSentinel, RegionState, RegionStatus,
 };

@@ -47,4 +47,8 @@ pub struct Vitals {
     pub other_certificates: Vec<(String, String)>,
     /// The node's zone.
     pub zone: Option<crate::Zone>,
+    /// The longest sync of the last few seconds, including one in progress. An older node reports none.
+    pub longest_sync: Option<Duration>,
+    /// The longest time of the last few seconds from reading an append to its response. An older node reports none.
+    pub longest_commit: Option<Duration>,
 }

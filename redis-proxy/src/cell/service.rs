@@ -9,6 +9,7 @@ pub(crate) mod fault;
 pub(crate) mod meter;
 pub(crate) mod probe;
 pub(crate) mod refusals;
+pub(crate) mod slow_replies;
 pub(crate) mod standbys;
 mod watch;
 

@@ -45,6 +45,13 @@ impl ClientNames {
         self.set(Name::of_client(name));
     }
 
+    /// Returns the client's name, its library's name and that library's version. A value that is not set is empty.
+    pub(crate) fn values(&self) -> [&[u8]; COMMANDS.len()] {
+        self.0
+            .each_ref()
+            .map(|value| value.as_deref().unwrap_or_default())
+    }
+
     /// Returns the commands that restore the names.
     pub(crate) fn commands(&self) -> Vec<Vec<&[u8]>> {
         let known = COMMANDS.iter().zip(&self.0);

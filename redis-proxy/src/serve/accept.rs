@@ -33,6 +33,7 @@ use crate::cell::shard::ShardCell;
 use crate::protocol::port_kind::PortKind;
 use crate::serve::forward::shared::run_workers;
 use crate::serve::keep::Keeper;
+use crate::serve::refused_logins::RefusedLogins;
 use crate::serve::replica::Replica;
 use crate::session::Session;
 use crate::session::upstream::remedy::MORE_OPEN_FILES;
@@ -124,6 +125,7 @@ pub(crate) async fn serve_cell(
     let dedicated_permits = Arc::new(Semaphore::new(options.own_max.min(Semaphore::MAX_PERMITS)));
     let connect_turns = Arc::new(Semaphore::new(CONNECT_TURNS));
     let log = Arc::new(PacedLog::new(&env));
+    let refused_logins = RefusedLogins::new(&env);
     let (mut threads, mut worker_tasks) = (Vec::new(), Vec::new());
     for thread in 0..env.threads() {
         let common = Arc::new(ThreadContext {
@@ -136,6 +138,7 @@ pub(crate) async fn serve_cell(
             dedicated_permits: Arc::clone(&dedicated_permits),
             connect_turns: Arc::clone(&connect_turns),
             log: Arc::clone(&log),
+            refused_logins: refused_logins.clone(),
             shard: parts.shard.clone(),
             may_have_virtual_ip: Arc::clone(&may_have_virtual_ip),
             keeper: parts.keeper.clone(),

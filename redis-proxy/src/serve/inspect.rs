@@ -11,7 +11,7 @@
 //! `docs/reference/semantics.md` lists the refused commands and the reasons.
 
 mod code;
-mod kill;
+pub(crate) mod kill;
 mod options;
 pub mod pause;
 mod unknown;

@@ -1,5 +1,6 @@
 //! Rewrites the replies that would show the proxy's own connections and commands, the cursors of scans, and the replies to mended commands.
 
+pub(crate) mod clients;
 pub(crate) mod cursors;
 pub mod monitor;
 pub(crate) mod prefixes;

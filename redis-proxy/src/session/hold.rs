@@ -135,7 +135,12 @@ impl Hold {
 
     /// Returns a timer for the gate of a shared connection.
     pub(crate) fn new_timer(&self) -> HoldTimer {
-        HoldTimer::new(self.lock().timer.durations.clone())
+        self.lock().timer.for_other_gate()
+    }
+
+    /// Returns the longest time for which any gate has recently held a batch.
+    pub(crate) fn longest_hold(&self, now: BootTime) -> Duration {
+        self.lock().timer.longest.get(now)
     }
 
     /// Returns a new client's handle on the hold. One task at a time may wait on it.

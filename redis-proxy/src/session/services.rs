@@ -9,7 +9,7 @@ use super::upstream::Control;
 use super::upstream::barrier::BarrierResult;
 use super::upstream::conditions::ConditionReader;
 use redoubt_env::net::BoxFuture;
-use redoubt_types::{Epoch, Offset};
+use redoubt_types::{Epoch, Offset, RecentPeak};
 use std::any::Any;
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -41,4 +41,6 @@ pub(crate) struct Services {
     pub(crate) conditions: ConditionReader,
     pub(crate) arrivals: Arrivals,
     pub(crate) departures: Departures,
+    /// The longest time that the server has recently needed for a reply.
+    pub(crate) longest_server_time: RecentPeak,
 }

@@ -7,6 +7,7 @@
 pub mod barrier;
 pub(crate) mod cause;
 mod check_identity;
+pub(crate) mod client_list;
 pub(crate) mod conditions;
 mod control;
 mod fetch_commands;

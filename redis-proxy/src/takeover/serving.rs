@@ -5,6 +5,7 @@ use super::actions::{Event, SessionStart};
 use crate::cell::keep_backlog;
 use crate::cell::service::Service;
 use crate::cell::service::probe::Probe;
+use crate::cell::service::slow_replies::log_slow_replies;
 use crate::cell::settings::apply::ServingGuard;
 use crate::cell::settings::record::Recorder;
 use crate::cell::stopped;
@@ -165,6 +166,9 @@ impl Cell {
             OptionFuture::from(opening).await;
             probe.await;
         });
+        // Another task would change the run of every simulated seed.
+        let _slow_replies = (!redoubt_env::simulation::is_active())
+            .then(|| env.spawn(log_slow_replies(Arc::clone(context), Arc::clone(&session))));
         let mut hand_over = self.signals.hand_over.subscribe();
         let shard_takeover = self.performer.shard.as_mut();
         let mut adopted = shard_takeover.and_then(|shard| shard.adopted.take());

@@ -32,6 +32,14 @@ impl RawClient {
         }
     }
 
+    /// Returns the address of the client's own end.
+    pub fn address(&self) -> String {
+        self.stream
+            .local_addr()
+            .expect("a socket has an address")
+            .to_string()
+    }
+
     /// Sends one command. Returns false if the connection is closed.
     pub async fn send(&mut self, args: &[&[u8]]) -> bool {
         let mut bytes = format!("*{}\r\n", args.len()).into_bytes();

@@ -2,7 +2,7 @@
 
 use redoubt_tests::{
     ClientProgram, DevCluster, Options, Program, REDIS_SERVER, Random, RecordedStream, Server, TokenWriters,
-    assert_restored, connect, env_seed, eventually, flip_bit, format_time, free_address, run_commands,
+    assert_restored, connect, env_seed, eventually, exec, flip_bit, format_time, free_address, run_commands,
     succeeded, summary, tail_of, wait_equal, words_of, write_all_types,
 };
 use std::path::{Path, PathBuf};
@@ -225,6 +225,46 @@ async fn an_archive_in_a_bucket_with_amazons_object_lock_is_written_and_read() {
     let expected = restore(["--endpoints", &endpoints], &path("journal.rdb")).await;
     let restored = restore(["--archive", url], &path("archive.rdb")).await;
     assert_eq!((restored.digest, restored.keys), (expected.digest, expected.keys));
+    succeeded(cluster.redoubt(&["archive", "verify", url]).await);
+    cluster.down().await;
+}
+
+#[tokio::test]
+async fn a_google_bucket_that_keeps_its_objects_passes_each_check_and_a_restarted_replay_goes_on() {
+    let (_store, amazon) = s3(&[]).await;
+    let (url, endpoint) = ("gs://google/redis", amazon[0].1.clone());
+    let env = vec![
+        ("GOOGLE_BASE_URL", endpoint),
+        ("GOOGLE_BEARER_TOKEN", "anything".to_owned()),
+        ("GOOGLE_ALLOW_HTTP", "true".to_owned()),
+    ];
+    let variables = Vec::from_iter(env.iter().map(|(name, value)| (name.to_string(), value.clone())));
+    for _host in 0..3 {
+        let archive = redoubt_archive::Archive::at_with(url, &variables).unwrap();
+        archive.check_access().await.unwrap();
+    }
+    let mut cluster = DevCluster::start(Options { env, ..options(url) }).await;
+    let mut client = cluster.connect("proxy-1").await;
+    exec(&mut client, ("ACL", "SETUSER", "ann", "on", ">secret")).await;
+    for round in 1..=2 {
+        exec(&mut client, ("INCR", "rounds")).await;
+        cluster.compact().await;
+        wait_for_archive(
+            &cluster,
+            url,
+            tail_of(&cluster.journal(), SOON).await.get(),
+            round,
+        )
+        .await;
+        assert!(
+            !cluster.log("replay-1").contains("403"),
+            "{}",
+            cluster.log("replay-1")
+        );
+        if round == 1 {
+            cluster.kill("replay-1");
+        }
+    }
     succeeded(cluster.redoubt(&["archive", "verify", url]).await);
     cluster.down().await;
 }

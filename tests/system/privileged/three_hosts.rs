@@ -28,6 +28,7 @@ async fn three_hosts_are_deployed_and_come_back_from_each_disaster() {
     let old_password = deployment.change_the_password().await;
     recipes::a_key_was_overwritten(&deployment);
     recipes::the_data_was_flushed(&deployment).await;
+    recipes::a_bug_is_reported(&deployment);
     recipes::one_host_is_lost(&mut deployment, "c.example").await;
     recipes::two_hosts_are_lost(&mut deployment, Survivor::StandsBy).await;
     recipes::all_hosts_are_lost(&mut deployment).await;
@@ -248,4 +249,23 @@ async fn a_second_region_takes_over_with_every_write() {
         .await
         .add_a_region()
         .await;
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn the_archive_can_be_a_google_bucket_that_keeps_its_objects() {
+    let site = Site::boot(Naming::Names).await;
+    let keys =
+        "GOOGLE_BASE_URL=http://10.0.0.100:9000\nGOOGLE_BEARER_TOKEN=anything\nGOOGLE_ALLOW_HTTP=true\n";
+    site.admin().write("/root/keys.env", keys);
+    let flags = "--archive gs://google/redis --archive-env keys.env --archive-keep all";
+    let deployment = Deployment::install(site, flags, &HOSTS).await;
+    assert_eq!(deployment.administer("config set maxmemory 1gb"), "OK");
+    deployment.redoubt("compact");
+    deployment.wait_until_archived().await;
+    deployment
+        .site
+        .host("b.example")
+        .run("redoubt archive verify gs://google/redis");
+    deployment.assert_whole().await;
 }

@@ -25,7 +25,7 @@ async fn the_proxy_reaches_its_server_over_a_unix_socket() {
     }
     let client_info: String = query(&mut client, ("CLIENT", "INFO")).await;
     let addr = format!("{socket}:0");
-    assert!(client_info.contains(&format!("addr={addr} ")), "{client_info}");
+    assert!(client_info.contains(&format!("laddr={addr} ")), "{client_info}");
     // All connections on the socket have this address, including the proxy's own. So the proxy must refuse to kill connections by this
     // address.
     for kill in [

@@ -46,6 +46,10 @@ impl Router {
         vitals.is_new_leader = open.is_new_leader() || was_new_leader;
         vitals.cells = open.cells.details();
         vitals.sync_time = open.copy.storage.current_sync_time();
+        if !redoubt_env::simulation::is_active() {
+            vitals.longest_sync = Some(open.copy.storage.longest_sync_time());
+            vitals.longest_commit = Some(open.copy.appends.longest.get(env.now()));
+        }
         vitals.stalled_members = open.copy.member_changes.stalled_members();
         vitals.wall = Some(open.copy.env().wall());
         vitals.zone.clone_from(&host.placement.zone);

@@ -16,7 +16,10 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The size of a slot. It is one page, so that no sector or page holds both slots.
+/// The size of a slot. No sector or block of up to 4 KiB holds both slots.
+///
+/// A larger page of the kernel's cache does. A save then writes the other slot's unchanged bytes too, which harms no sector that is written
+/// whole. But one unreadable sector makes the whole page unreadable, and the node then refuses to start.
 pub(crate) const SLOT_BYTES: usize = 4096;
 /// The maximum size of a slot's payload.
 pub(crate) const SLOT_PAYLOAD_BYTES_MAX: usize = SLOT_BYTES - PAYLOAD_AT - 4;

@@ -2,7 +2,7 @@
 
 use crate::mutex::lock;
 use redoubt_env::Env;
-use redoubt_types::{BootTime, Histogram};
+use redoubt_types::{BootTime, Histogram, RecentPeak};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ pub(crate) struct SyncTimes {
     ended_at: BootTime,
     /// The durations of the last syncs, newest first.
     recent: [Option<Duration>; 3],
+    longest: RecentPeak,
     /// The durations of the editlogs' syncs.
     pub(crate) histogram: Arc<Histogram>,
 }
@@ -36,6 +37,7 @@ impl Default for SyncTimes {
             slow_since: None,
             ended_at: BootTime::default(),
             recent: [None; 3],
+            longest: RecentPeak::default(),
             histogram: Arc::new(Histogram::of_latencies()),
         }
     }
@@ -67,6 +69,7 @@ impl SyncTimes {
         self.ended_at = now;
         self.recent.rotate_right(1);
         self.recent[0] = Some(duration);
+        self.longest.record(duration, now);
         if duration < SLOW_SYNC {
             self.slow_since = None;
         } else {
@@ -82,6 +85,11 @@ impl SyncTimes {
     /// Returns the shortest duration of the last syncs, so that one long sync does not count.
     pub(crate) fn usual(&self) -> Duration {
         self.recent.into_iter().flatten().min().unwrap_or_default()
+    }
+
+    /// Returns the duration of the longest recent sync, including one in progress.
+    pub(crate) fn longest(&self, now: BootTime) -> Duration {
+        self.longest.get(now).max(self.in_progress(now))
     }
 
     /// Returns how long the sync in progress has taken so far.

@@ -1,7 +1,8 @@
 //! Tries a store's credentials before any cluster uses them.
 
 use super::{Archive, ArchiveError, list_error, store_error};
-use object_store::{ObjectStoreExt, PutMode, PutPayload};
+use crate::fault::StoreFault;
+use object_store::{Error, ObjectStoreExt, PutMode, PutPayload};
 
 impl Archive {
     /// Checks that this place can be listed and written. It writes one small object outside every cluster's archive, and removes it.
@@ -12,13 +13,21 @@ impl Archive {
         let listed = self.store.list_with_delimiter(Some(&self.root)).await;
         listed.map_err(list_error(&self.url))?;
         let path = self.root.clone().join("access-test");
-        let written = self
-            .store
-            .put(&path, PutPayload::from_static(b"test"), PutMode::Overwrite)
-            .await;
+        let put = |mode| self.store.put(&path, PutPayload::from_static(b"test"), mode);
+        // A bucket that keeps its objects still has that of an earlier check, and Google denies its overwrite.
+        let written = match put(PutMode::Create).await {
+            Err(error)
+                if matches!(
+                    StoreFault::of(&error),
+                    StoreFault::Unsupported | StoreFault::Denied
+                ) =>
+            {
+                put(PutMode::Overwrite).await
+            }
+            written => written,
+        };
         match written {
-            // An immutable bucket keeps the object of an earlier check.
-            Ok(()) | Err(object_store::Error::AlreadyExists { .. }) => {}
+            Ok(()) | Err(Error::AlreadyExists { .. }) => {}
             Err(error) => return Err(store_error(format!("write {path}"))(error)),
         }
         // Another host may have removed the object already. Archiving also works without the right to delete.

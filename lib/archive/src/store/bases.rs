@@ -1,6 +1,6 @@
 //! Lists, reads and writes an archive's bases. A base's manifest is written after its RDB, so a partial base is never visible.
 
-use super::{ArchiveError, JournalArchive, PutPolicy, format_error, store_error};
+use super::{ArchiveError, JournalArchive, format_error, store_error};
 use crate::format::{self, FormatError};
 use crate::limits::{PART_BYTES, PARTS_AT_ONCE, PARTS_MAX, REQUESTS_AT_ONCE};
 use bytes::Bytes;
@@ -188,12 +188,8 @@ impl JournalArchive {
             self.put_rdb(base, rdb).await?;
         }
         if !listed.manifests.contains(&base.name) || self.base(&base.name).await.is_err() {
-            self.put(
-                &self.base_path(&base.name, MANIFEST),
-                &format::seal_base(base),
-                PutPolicy::Overwrite,
-            )
-            .await?;
+            self.put_unless_equal(&self.base_path(&base.name, MANIFEST), &format::seal_base(base))
+                .await?;
         }
         Ok(())
     }

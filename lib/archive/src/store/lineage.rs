@@ -1,7 +1,7 @@
 //! Reads and writes the objects with the first steps of a long lineage. Each is named after its number of steps, and can replace any
 //! object with a lower number.
 
-use super::{ArchiveError, JournalArchive, PutPolicy, format_error, numbered_path};
+use super::{ArchiveError, JournalArchive, format_error, numbered_path};
 use crate::format::{self, FormatError};
 use crate::span::Span;
 use redoubt_env::blocking::lock;
@@ -105,7 +105,7 @@ impl JournalArchive {
             // All writers have the same steps.
             let object = format::seal_lineage(lineage, steps.count as usize);
             let path = numbered_path(&self.lineages, steps.count);
-            self.put(&path, &object, PutPolicy::Overwrite).await?;
+            self.put_unless_equal(&path, &object).await?;
             intact = Some((steps.count, object.iter().map(|part| part.len() as u64).sum()));
         }
         lock(&self.remembered).intact = intact;

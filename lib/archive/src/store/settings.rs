@@ -1,6 +1,6 @@
 //! Reads and writes the object with a journal's users and parameters. Its name is its revision, so a slow writer replaces no newer object.
 
-use super::{ArchiveError, JournalArchive, PutPolicy, format_error, numbered_path};
+use super::{ArchiveError, JournalArchive, format_error, numbered_path};
 use object_store::path::Path;
 use redoubt_proto::settings::{from_file, to_file};
 use redoubt_types::{Offset, Settings};
@@ -86,7 +86,7 @@ impl JournalArchive {
         revisions.remove(&settings.revision);
         // All writers have the same users and parameters for a revision.
         let (path, object) = (self.settings_path(settings.revision), [to_file(settings).into()]);
-        self.put(&path, &object, PutPolicy::Overwrite).await?;
+        self.put_unless_equal(&path, &object).await?;
         for older in revisions.into_iter().rev().skip(1) {
             // An archive that keeps everything may forbid removals.
             if self.remove(self.settings_path(older)).await.is_err() {

@@ -4,6 +4,7 @@ use super::thread_choice::ThreadSlot;
 use crate::serve::forward::reply_budget::{Budget, BudgetShare};
 use crate::serve::keep::ending::Visit;
 use crate::session::Session;
+use crate::session::upstream::client_list::Listing;
 use redoubt_env::blocking::lock;
 use redoubt_types::limits::REPLY_BYTES_MAX;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -26,6 +27,8 @@ pub(crate) struct ClientPermit {
     session_guard: Option<watch::Receiver<()>>,
     /// The memory that the client's replies use.
     pub(crate) charge: BudgetShare,
+    /// Keeps the client in `CLIENT LIST`, while a session serves it.
+    pub(crate) listing: Option<Listing>,
 }
 
 impl ClientPermit {
@@ -34,6 +37,7 @@ impl ClientPermit {
             charge: BudgetShare::new(Arc::clone(&slot.budget)),
             slot,
             session_guard: None,
+            listing: None,
         }
     }
 
@@ -66,7 +70,12 @@ impl ClientPermit {
 
     /// Lets a handover go on without waiting for this client.
     pub(crate) fn leave_session(&mut self) {
-        self.session_guard = None;
+        (self.session_guard, self.listing) = (None, None);
+    }
+
+    /// Whether `CLIENT KILL` has named the client.
+    pub(crate) fn is_killed(&self) -> bool {
+        self.listing.as_ref().is_some_and(Listing::is_killed)
     }
 }
 

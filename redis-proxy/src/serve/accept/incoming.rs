@@ -7,11 +7,13 @@ use crate::protocol::identity::Identity;
 use crate::protocol::port_kind::PortKind;
 use crate::protocol::resp_version::Protocol;
 use crate::serve::forward::shared::Anchor;
+use crate::session::Session;
 use bytes::BytesMut;
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
 use redoubt_types::BootTime;
 use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN};
+use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The error for a client that exceeds the maximum number of clients. Redis uses the same text.
@@ -79,6 +81,20 @@ impl IncomingClient {
                 self.names.clone(),
             ),
         }
+    }
+
+    /// Counts and lists the client in `session`. Returns `false` if a handover has begun. The client must then run no command.
+    #[must_use]
+    pub(crate) fn enter(&mut self, session: &Arc<Session>, env: &Env) -> bool {
+        let has_entered = self.permit.enter(session);
+        if has_entered && self.permit.listing.is_none() {
+            let listing = session.peers.clients().add(&self.peer, env);
+            if let Some(login) = &self.login {
+                listing.describe(&login.identity, &login.names);
+            }
+            self.permit.listing = Some(listing);
+        }
+        has_entered
     }
 
     /// Returns the subscriptions that the client brings along.

@@ -7,6 +7,7 @@ use crate::cell::peer_tls::PeerPort;
 use crate::cell::serving_cell::{ServingCell, WriterLocation};
 use crate::cell::shard::ShardCell;
 use crate::serve::keep::Keeper;
+use crate::serve::refused_logins::RefusedLogins;
 use crate::session::Session;
 use crate::session::config::Config;
 use crate::session::watched::wait_until;
@@ -81,6 +82,7 @@ pub(crate) struct ThreadContext {
     pub(crate) connect_turns: Arc<Semaphore>,
     /// The rate-limited log for warnings that any client can cause.
     pub(crate) log: Arc<PacedLog>,
+    pub(crate) refused_logins: RefusedLogins,
     pub(crate) shard: Option<Arc<ShardCell>>,
     /// Whether this host may still have the virtual IP of the master.
     pub(crate) may_have_virtual_ip: Arc<AtomicBool>,

@@ -184,12 +184,17 @@ async fn serve_proven(
     let shareable = Arc::clone(&moved.shareable);
     let mut subscriber = arrival.login.take().and_then(|login| login.subscriber);
     let is_in_time = |it: &Subscriber| session.services.arrivals.admit(it.epoch, common.env.now());
-    if !arrival.permit.enter(&session) || !subscriber.as_ref().is_none_or(is_in_time) {
+    if !arrival.enter(&session, &common.env) || !subscriber.as_ref().is_none_or(is_in_time) {
         let client = ClosingClient::new(arrival.conn, &moved.unsent_replies, Ending::Drained);
         common.closing.close(client, arrival.permit);
         return None;
     }
     arrival.permit.visit().lacks_subscriptions = false;
+    arrival
+        .permit
+        .listing
+        .iter()
+        .for_each(|listing| listing.set_connection(client_id, true));
     if subscriber.is_some() {
         // A later subscriber would miss the keyspace event of a read.
         Box::pin(unless_abandoned(
@@ -222,7 +227,10 @@ async fn serve_proven(
         let connection = Connection::new(common, &session, client, upstream, requests, replies, search);
         let connection = connection.with_drain(drain);
         let must_leave = leave_requested(common, &session);
-        let returning = match connection.run(&mut arrival.permit, must_leave).await {
+        let returning = match connection
+            .run((&mut arrival.permit, &arrival.peer), must_leave)
+            .await
+        {
             Outcome::Shares(returning) => *returning,
             Outcome::Closes(client) => {
                 common.closing.close(client, arrival.permit);
@@ -240,6 +248,11 @@ async fn serve_proven(
         arrival.returns = arrival.returns.saturating_add(1);
         (arrival.conn, arrival.input, arrival.names) = (returning.client, returning.input, returning.names);
         arrival.protocol = returning.identity.protocol;
+        if let Some(listing) = &arrival.permit.listing {
+            listing.describe(&returning.identity, &arrival.names);
+            listing.mark_active(&common.env);
+            listing.set_connection(client_id, returning.reservation.is_some());
+        }
         let Some(reservation) = returning.reservation else {
             if returning.sent_hello {
                 arrival.protocol = query_protocol(common, returning.upstream).await?;

@@ -12,12 +12,14 @@ use bytes::Bytes;
 use std::net::SocketAddr;
 
 /// One filter with its values. Newer servers accept several values.
-struct Filter<'a> {
+pub(crate) struct Filter<'a> {
+    /// The name as the client has written it.
+    pub(crate) word: &'a Bytes,
     /// The name in lower case, without the prefix `not-`.
-    name: Vec<u8>,
+    pub(crate) name: Vec<u8>,
     /// Whether the filter is negated.
-    is_negated: bool,
-    values: &'a [Bytes],
+    pub(crate) is_negated: bool,
+    pub(crate) values: &'a [Bytes],
 }
 
 impl Filter<'_> {
@@ -53,10 +55,10 @@ pub(super) fn may_kill_own_connection(args: &[Bytes], peers: &Peers) -> bool {
 }
 
 /// Parses the filters. Returns `None` if a server would refuse them.
-fn parse_filters(mut args: &[Bytes]) -> Option<Vec<Filter<'_>>> {
+pub(crate) fn parse_filters(mut args: &[Bytes]) -> Option<Vec<Filter<'_>>> {
     let mut filters = Vec::new();
-    while let [name, rest @ ..] = args {
-        let name = name.to_ascii_lowercase();
+    while let [word, rest @ ..] = args {
+        let name = word.to_ascii_lowercase();
         let (name, is_negated) = match name.strip_prefix(b"not-") {
             Some(name) => (name.to_vec(), true),
             None => (name, false),
@@ -78,6 +80,7 @@ fn parse_filters(mut args: &[Bytes]) -> Option<Vec<Filter<'_>>> {
         }
         let (values, remaining) = rest.split_at(count);
         filters.push(Filter {
+            word,
             name,
             is_negated,
             values,

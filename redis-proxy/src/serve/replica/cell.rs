@@ -11,6 +11,7 @@ use crate::serve::accept::client_limit::ClientLimit;
 use crate::serve::accept::own_port::OwnPort;
 use crate::serve::accept::thread_state::Options;
 use crate::serve::own_server::connect_as_proxy;
+use crate::serve::refused_logins::RefusedLogins;
 use crate::serve::relay;
 use crate::session::context::CellContext;
 use crate::session::upstream::{Control, fetch_command_table};
@@ -47,6 +48,7 @@ pub(crate) struct ReplicaCell {
     pub(super) shard: Option<Arc<ShardCell>>,
     pub(super) options: Options,
     pub(super) client_limit: ClientLimit,
+    pub(super) refused_logins: RefusedLogins,
     /// Limits the clients' connections to the server and to the master.
     pub(super) link_permits: Arc<Semaphore>,
     pub(super) rounds: Arc<Rounds>,
@@ -69,6 +71,7 @@ impl ReplicaCell {
         links_max: usize,
     ) -> Self {
         ReplicaCell {
+            refused_logins: RefusedLogins::new(&context.env),
             context,
             status,
             shard,

@@ -43,7 +43,7 @@ pub(super) enum NoMaster {
 /// The links of one client.
 pub(super) struct Links<'a> {
     cell: &'a ReplicaCell,
-    peer: &'a str,
+    pub(super) peer: &'a str,
     pub(super) server: Option<Box<ServerLink>>,
     pub(super) master: Option<Link>,
     /// The link on which the client waits at the standby's server. It excludes a link to the master.

@@ -7,6 +7,7 @@
 //! This module does no I/O and does not track connections. It asks [`crate::serve::inspect::protected_connections`] which connections are the
 //! proxy's own.
 
+use super::clients::AwaitedQuery;
 use super::proxy_commands::{OwnCommands, is_marked};
 use crate::protocol::number::parse_number;
 use crate::serve::inspect::wait;
@@ -130,6 +131,8 @@ fn entries(count: &[u8]) -> Option<Redacted> {
 pub struct Redactor {
     /// The replies to redact, with their numbers.
     awaited: VecDeque<(u64, Redacted)>,
+    /// The queries about clients among those replies.
+    pub(crate) queries: VecDeque<AwaitedQuery>,
     /// How many more replies are examined by their content.
     replies_to_examine: u32,
     /// The bytes received so far of a reply that may need redacting.
@@ -176,12 +179,16 @@ impl Redactor {
                 self.is_too_large = false;
                 let is_awaited = self.next_number().is_some_and(|number| number <= answered);
                 let awaited = is_awaited.then(|| self.awaited.pop_front()).flatten();
-                let shown = match awaited {
+                let mut shown = match awaited {
                     Some((_, redacted)) => redacted.show(&partial_reply, peers),
                     None if self.replies_to_examine > 0 => redact_by_content(&partial_reply, peers)
                         .or_else(|| redact_exec_by_content(&partial_reply, peers)),
                     None => None,
                 };
+                let due = self.queries.partition_point(|query| query.number <= answered);
+                for query in self.queries.drain(..due) {
+                    shown = finish_query(&query, shown.as_deref().unwrap_or(&partial_reply), peers).or(shown);
+                }
                 // Don't count `+QUEUED` replies. The awaited reply may be inside the reply to an EXEC, which comes after any number of
                 // `+QUEUED`.
                 let counts = partial_reply != b"+QUEUED\r\n"[..];
@@ -212,6 +219,17 @@ impl Redactor {
             out.put(std::mem::take(&mut self.partial_reply));
         }
     }
+}
+
+/// Returns `frame` with the proxy's part of the reply to a query, or `None` if it stays unchanged.
+fn finish_query(awaited: &AwaitedQuery, frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
+    let Some(position) = awaited.position else {
+        return awaited.query.finish(frame, peers);
+    };
+    let mut replies = elements(frame)?;
+    let reply = awaited.query.finish(replies.get(position)?, peers)?;
+    replies[position] = &reply;
+    Some(array(&replies))
 }
 
 /// Splits an array into its frames.
@@ -268,7 +286,7 @@ fn string(frame: &[u8]) -> Option<&[u8]> {
 }
 
 /// Applies `change` to the text of a bulk or verbatim string. If `change` returns `None`, the text is unchanged and the result is `None`.
-fn text(frame: &[u8], change: impl FnOnce(&str) -> Option<String>) -> Option<Vec<u8>> {
+pub(super) fn text(frame: &[u8], change: impl FnOnce(&str) -> Option<String>) -> Option<Vec<u8>> {
     let kind = char::from(*frame.first().filter(|kind| matches!(kind, b'$' | b'='))?);
     let content = std::str::from_utf8(string(frame)?).ok()?;
     // A verbatim string begins with its format.
@@ -339,8 +357,8 @@ fn redact_info(text: &str, own: &[OwnConnection]) -> Option<String> {
     Some(out)
 }
 
-/// Removes the proxy's own connections from `CLIENT LIST`. Shared connections stay, since they represent clients. Returns `None` if nothing
-/// is removed.
+/// Removes the proxy's own connections from `CLIENT LIST`. Shared connections stay, until [`super::clients`] lists their clients instead.
+/// Returns `None` if nothing is removed.
 fn redact_client_list(text: &str, own: &[OwnConnection]) -> Option<String> {
     let is_own = |line: &&str| {
         let id = line

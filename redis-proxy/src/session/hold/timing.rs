@@ -2,13 +2,14 @@
 
 use super::{BatchId, Released};
 use redoubt_types::limits::HOLD_BATCHES_MAX;
-use redoubt_types::{BootTime, Histogram};
+use redoubt_types::{BootTime, Histogram, RecentPeak};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Times the batches of one gate.
 pub(crate) struct HoldTimer {
-    pub(super) durations: Arc<Histogram>,
+    durations: Arc<Histogram>,
+    pub(super) longest: Arc<RecentPeak>,
     /// The held batches, oldest first, with the time of each barrier's reply.
     held: VecDeque<(BatchId, BootTime)>,
 }
@@ -17,7 +18,16 @@ impl HoldTimer {
     pub(super) fn new(durations: Arc<Histogram>) -> Self {
         HoldTimer {
             durations,
+            longest: Arc::default(),
             held: VecDeque::new(),
+        }
+    }
+
+    /// Returns a timer for another gate, which adds to the same measurements.
+    pub(super) fn for_other_gate(&self) -> Self {
+        HoldTimer {
+            longest: Arc::clone(&self.longest),
+            ..HoldTimer::new(Arc::clone(&self.durations))
         }
     }
 
@@ -36,6 +46,7 @@ impl HoldTimer {
             let now = read_clock();
             for (_, since) in self.held.drain(..count) {
                 self.durations.record_duration(now.since(since));
+                self.longest.record(now.since(since), now);
             }
         }
     }

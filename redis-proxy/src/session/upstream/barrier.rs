@@ -62,7 +62,13 @@ impl BarrierResult {
     pub(crate) fn record(&self, session: &Session, sent_at: Mark, now: BootTime) {
         match self {
             BarrierResult::Busy(says) => session.refused_as_busy(says, sent_at, now),
-            BarrierResult::Offset(_) => session.hold.busy_tracker().on_barrier_offset(sent_at.at),
+            BarrierResult::Offset(_) => {
+                session
+                    .services
+                    .longest_server_time
+                    .record(now.since(sent_at.at), now);
+                session.hold.busy_tracker().on_barrier_offset(sent_at.at);
+            }
             BarrierResult::NoReply | BarrierResult::Failed(_) | BarrierResult::Changed(_) => {
                 session.hold.busy_tracker().on_silent()
             }

@@ -5,6 +5,7 @@
 //! opened is not registered: if a client kills it, the proxy just opens another. A connection that becomes a client's dedicated connection
 //! no longer counts as the proxy's own. Each session has its own registry, since ids are valid only in one server process.
 
+use super::client_list::ClientList;
 use super::server_bugs::{Faults, MendedFaults};
 use super::{DEFAULT_USER, Upstream};
 use crate::protocol::port_kind::PortKind;
@@ -99,6 +100,7 @@ struct Shared {
     /// Whether the server is newer than every tested release.
     is_untested: bool,
     allowed_subcommands: Arc<[String]>,
+    clients: ClientList,
 }
 
 /// A guard. While it exists, its connection counts as the proxy's own.
@@ -262,6 +264,10 @@ impl Peers {
             peers: self.clone(),
             id,
         }
+    }
+
+    pub(crate) fn clients(&self) -> ClientList {
+        lock(&self.shared).clients.clone()
     }
 
     /// Returns the proxy's current connections.

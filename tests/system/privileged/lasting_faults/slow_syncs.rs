@@ -1,6 +1,7 @@
 //! The syncs of all nodes are slow, so no change of the leader or of the writer can help. The nodes preload `slow_syncs.c`.
 
 use super::cluster::{Cluster, SOON};
+use redoubt_tests::{ensure, eventually};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -56,6 +57,15 @@ async fn writes_go_on_with_syncs_of_600_ms_and_resume_after_kills() {
     assert_eq!(cluster.leader().await, leader, "there was an election");
     let writer = cluster.client.describe(SOON).await.unwrap().writer;
     assert_eq!(writer.epoch, epoch, "there was a takeover");
+    let blame = format!(
+        "ms for the disk of node {} (a sync took ",
+        Cluster::name(leader.node)
+    );
+    eventually("the line about slow replies", SOON, || async {
+        let logs = String::from_iter(cluster.cells.iter().map(|cell| cell.proxy.log()));
+        ensure(logs.contains(&blame), logs)
+    })
+    .await;
 
     cluster.nodes[leader.node].kill().await;
     cluster.wait_for_writes(Duration::from_secs(30)).await;

@@ -56,6 +56,23 @@ pub(super) fn a_key_was_overwritten(deployment: &Deployment) {
     deployment.assert_nothing_lost();
 }
 
+/// Call it after [`a_key_was_overwritten`], whose values the report must not have.
+pub(super) fn a_bug_is_reported(deployment: &Deployment) {
+    let ([gather], site) = (
+        Page::read("../run/troubleshooting.md").take("Reporting a bug"),
+        &deployment.site,
+    );
+    site.run_block_on(&gather, &["a.example"]);
+    let report = site.host("a.example").run("cat report.txt");
+    assert_contains(&report, &["Redis server v=", "writer", "redoubt-proxy 0."]);
+    let secrets = site
+        .admin()
+        .run("for file in prod/clients/password prod/admin/password; do cat $file; echo; done");
+    for secret in secrets.split_whitespace().chain(["mistake", "PRIVATE KEY"]) {
+        assert!(!report.contains(secret), "the report has {secret}");
+    }
+}
+
 pub(super) async fn the_data_was_flushed(deployment: &Deployment) {
     let [find, restore] = page().take(FLUSH);
     for command in ["set rewritten old", "flushall", "set rewritten new"] {

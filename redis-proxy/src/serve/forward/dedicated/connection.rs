@@ -29,6 +29,7 @@ use crate::serve::forward::send_permit::SendPermit;
 use crate::serve::forward::shared::{GroupSearch, Reservation};
 use crate::serve::inspect::pause;
 use crate::serve::keep::ending::Ending;
+use crate::serve::refused_logins::RefusedLogins;
 use crate::serve::rewrite::cursors::CursorTag;
 use crate::session::counters::DedicatedCount;
 use crate::session::hold::{Cache, Outbox, Round};
@@ -127,6 +128,9 @@ pub(crate) struct Connection {
     caching: Option<Caching>,
     /// When the client was last read.
     last_read_at: BootTime,
+    /// When the server last got bytes, while it has sent none since.
+    sent_at: Option<BootTime>,
+    refused_logins: RefusedLogins,
     barrier_wait: BarrierWait,
     /// Whether reading from the server is paused, because the memory budget is exceeded.
     waits_for_budget: bool,
@@ -203,6 +207,8 @@ impl Connection {
             settings: None,
             waiting_since: None,
             last_read_at: env.now(),
+            sent_at: None,
+            refused_logins: common.refused_logins.clone(),
             env,
             session: Arc::clone(session),
             release_deadline: common.options.release_deadline,
@@ -235,7 +241,7 @@ impl Connection {
     /// the commands that it has sent so far.
     pub(crate) async fn run(
         mut self,
-        permit: &mut ClientPermit,
+        (permit, peer): (&mut ClientPermit, &str),
         drains: impl Future<Output = ()>,
     ) -> Outcome {
         let session = Arc::clone(&self.session);
@@ -243,6 +249,10 @@ impl Connection {
         let mut session_end = pin!(session.wait_end());
         poll_fn(|cx| {
             permit.charge.wake_with(cx.waker());
+            permit
+                .listing
+                .iter()
+                .for_each(|listing| listing.wake_with(cx.waker()));
             Poll::Ready(())
         })
         .await;
@@ -259,6 +269,9 @@ impl Connection {
             }
             if !self.drain.is_leaving() && drains.as_mut().poll(cx).is_ready() {
                 self.begin_leaving(cx);
+            }
+            if permit.is_killed() {
+                return Poll::Ready(ConnectionEnd::Dropped("CLIENT KILL has named the client"));
             }
             let charge = &mut permit.charge;
             if charge.is_evicted() {
@@ -278,6 +291,9 @@ impl Connection {
                     polled
                 }
             };
+            if self.replies.take_refused_login() {
+                self.refused_logins.log(peer);
+            }
             if self.drain.awaits_last_messages() {
                 permit.leave_session();
             }
@@ -503,6 +519,7 @@ impl Connection {
         let has_space = self.replies.has_space() || self.drain.is_leaving();
         let has_space = (has_space && !self.waits_for_budget) || planted::on("hold_without_bound");
         if !self.upstream_readable || !has_space {
+            self.sent_at = None;
             return Step::Idle;
         }
         let tail = self.replies.tail(self.upstream_read.0);
@@ -510,6 +527,14 @@ impl Connection {
             Poll::Ready(Ok(n)) if n > 0 => {
                 self.upstream_read.adapt(n);
                 let (now, reply_count) = (self.env.now(), self.replies.reply_count());
+                if let Some(sent_at) = self.sent_at.take()
+                    && self.requests.replies_owed(reply_count) > Some(reply_count)
+                {
+                    self.session
+                        .services
+                        .longest_server_time
+                        .record(now.since(sent_at), now);
+                }
                 let observer = self.settings.as_mut().map(|watch| watch.lock_for_replies());
                 let subscriptions = self.requests.subscriptions.as_deref_mut();
                 if self.replies.received_beside(n, now, subscriptions).is_err() {
@@ -560,6 +585,7 @@ impl Connection {
             return match Pin::new(&mut self.upstream).poll_write(cx, &self.outbound) {
                 Poll::Ready(Ok(n)) if n > 0 => {
                     self.outbound.advance(n);
+                    self.sent_at = Some(self.env.now_for_monitoring());
                     Step::Progress
                 }
                 // The server has closed. Its earlier replies must still be read.

@@ -7,6 +7,8 @@
 use crate::protocol::subscriptions::Subscriptions;
 use crate::serve::inspect::RefusalCode;
 use crate::serve::inspect::pause::PauseRequest;
+use crate::serve::refused_logins::is_wrong_password;
+use crate::serve::rewrite::clients::AwaitedQuery;
 use crate::serve::rewrite::monitor::Monitor;
 use crate::serve::rewrite::prefixes::{EditedReply, PrefixEditor};
 use crate::serve::rewrite::server_info::{Redacted, Redactor};
@@ -59,6 +61,8 @@ pub struct Replies {
     has_last_reply: bool,
     /// Whether messages are arrays, as they are over RESP2.
     are_messages_arrays: bool,
+    /// Whether the server has refused a login since the last `take_refused_login`.
+    has_refused_login: bool,
 }
 
 impl Replies {
@@ -83,6 +87,7 @@ impl Replies {
             last_reply: None,
             has_last_reply: false,
             are_messages_arrays: false,
+            has_refused_login: false,
         }
     }
 
@@ -137,6 +142,10 @@ impl Replies {
         std::mem::take(&mut self.pause_requests)
     }
 
+    pub(super) fn take_refused_login(&mut self) -> bool {
+        std::mem::take(&mut self.has_refused_login)
+    }
+
     /// Records that MONITOR was sent, and hides the proxy's own commands from now on. `authenticates` says whether the proxy sends AUTH
     /// too.
     pub fn expect_monitor(&mut self, authenticates: bool) {
@@ -159,6 +168,13 @@ impl Replies {
         }
         for (number, redacted) in replies {
             redactor.expect(number, redacted);
+        }
+    }
+
+    /// Adds the queries about clients, whose replies are marked for redaction already.
+    pub(super) fn expect_queries(&mut self, queries: Vec<AwaitedQuery>) {
+        if let Some((redactor, _)) = &mut self.redactor {
+            redactor.queries.extend(queries);
         }
     }
 
@@ -330,6 +346,7 @@ impl Replies {
             let len = start + frame.end - held;
             let bytes = &self.outbox.incoming()[..len];
             let is_push = frame.is_push() && !self.are_messages_arrays;
+            self.has_refused_login |= !self.is_partly_held && is_wrong_password(bytes);
             let mut class = match is_push {
                 true => ReplyClass::default(),
                 false => self.expected.classify_reply(bytes),

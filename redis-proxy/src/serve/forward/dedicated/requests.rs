@@ -36,6 +36,7 @@ use crate::serve::inspect::pause::WriteCommands;
 use crate::serve::inspect::wait::Wait;
 use crate::serve::inspect::{CodeSearch, RefusalCode};
 use crate::serve::mend::Form;
+use crate::serve::rewrite::clients::AwaitedQuery;
 use crate::serve::rewrite::cursors::CursorTag;
 use crate::serve::rewrite::prefixes::EditedReply;
 use crate::serve::rewrite::server_info::Redacted;
@@ -173,6 +174,8 @@ pub struct Requests {
     shrinking: Option<(u64, u64)>,
     /// The replies with edits that were requested since the last `take_edits`.
     edits: Vec<EditedReply>,
+    /// The queries about clients that the connection has not taken yet.
+    pub(super) queries: Vec<AwaitedQuery>,
     /// Set if the connection mends commands.
     mending: Option<Mending>,
     /// A WAIT that is answered once its pause is over.
@@ -224,6 +227,7 @@ impl Requests {
             backlog: None,
             shrinking: None,
             edits: Vec::new(),
+            queries: Vec::new(),
             mending: None,
             paused: None,
             queued: QueuedCommands::default(),

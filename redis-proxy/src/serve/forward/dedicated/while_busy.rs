@@ -26,6 +26,7 @@ use crate::protocol::transaction::Boundary;
 use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::accept::thread_state::{ThreadContext, leave_requested};
 use crate::serve::forward::moving_client::{MovingClient, RequestPosition};
+use crate::serve::refused_logins::is_wrong_password;
 use crate::session::Session;
 use crate::session::hold::kills_script;
 use crate::session::upstream::remedy;
@@ -246,6 +247,9 @@ impl Client<'_> {
             self.moved.first = Some(head);
             return Some(BusyOutcome::Deferred);
         };
+        if is_wrong_password(&reply) {
+            self.common.refused_logins.log(&self.arrival.peer);
+        }
         let may_be_replaced = self.session.pressure.is_capture_down() || self.session.ended().is_some();
         if may_be_replaced && is_refused_login(&head, &reply) {
             return None;

@@ -136,6 +136,9 @@ impl SharedClient {
         };
         if need == ConnectionNeed::Names {
             self.arrival.names.remember(&head);
+            if let Some(listing) = &self.arrival.permit.listing {
+                listing.set_names(&self.arrival.names);
+            }
             return stand_in("+OK\r\n".to_owned());
         }
         match inspect(&head, || RequestHead::whole(&bytes), peers) {

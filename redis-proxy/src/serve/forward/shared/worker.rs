@@ -227,7 +227,7 @@ impl Worker {
     }
 
     fn admit(&mut self, mut arrival: IncomingClient) {
-        if !arrival.permit.enter(&self.session) {
+        if !arrival.enter(&self.session, &self.common.env) {
             return self.common.closing.close(
                 ClosingClient::new(arrival.conn, b"", Ending::Drained),
                 arrival.permit,

@@ -9,6 +9,7 @@ use super::super::requests::{Request, encode};
 use super::Connection;
 use crate::protocol::login::{hides_option, login_count, name_in_hello};
 use crate::serve::inspect::{CommandAction, inspect};
+use crate::serve::refused_logins::is_wrong_password;
 use crate::serve::relay;
 use crate::serve::rewrite::monitor::Monitor;
 use crate::session::hold::kills_script;
@@ -187,6 +188,9 @@ impl Connection<'_> {
             },
         };
         let links = &mut self.queries.links;
+        if is_wrong_password(&reply) {
+            cell.refused_logins.log(links.peer);
+        }
         if !is_error(&reply) {
             links.identity.record(head);
             if let Some(name) = name_in_hello(head) {
@@ -381,7 +385,7 @@ impl Connection<'_> {
 
 /// Whether a `HELLO` has one login, and the server has refused that.
 fn is_only_login_refused(head: &RequestHead, reply: &[u8]) -> bool {
-    reply.starts_with(b"-WRONGPASS") && login_count(head) == 1
+    is_wrong_password(reply) && login_count(head) == 1
 }
 
 /// Whether a `CLIENT KILL` has an address, or a filter that only one connection can match.

@@ -244,6 +244,8 @@ impl Connection {
         }
         self.replies
             .expect_redacted(passed.redacted, passed.redacts_any, &self.requests.peers);
+        self.replies
+            .expect_queries(std::mem::take(&mut self.requests.queries));
         self.replies.expect_edits(self.requests.take_edits());
         if passed.asked {
             self.pauses.delay = Some(self.env.timer(PAUSE_REPLY_WAIT_MAX));

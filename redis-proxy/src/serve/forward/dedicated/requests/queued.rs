@@ -2,6 +2,7 @@
 
 use crate::protocol::transaction::{Boundary, Phase};
 use crate::serve::inspect::pause::WriteCommands;
+use crate::serve::rewrite::clients::Query;
 use crate::serve::rewrite::prefixes::Edit;
 use crate::serve::rewrite::server_info::Redacted;
 use redoubt_resp::request::RequestHead;
@@ -15,6 +16,8 @@ pub(super) struct QueuedCommands {
     redacted: Vec<(usize, Redacted)>,
     /// The edits of the replies to queued commands, with their positions.
     edits: Vec<(usize, Edit)>,
+    /// The queries about clients, with their positions.
+    pub(super) queries: Vec<(usize, Query)>,
 }
 
 impl QueuedCommands {
@@ -35,6 +38,11 @@ impl QueuedCommands {
     /// Records that the reply to the last queued command must be redacted.
     pub(super) fn redact_last(&mut self, redacted: Redacted) {
         self.redacted.push((self.count - 1, redacted));
+    }
+
+    /// Records that the last queued command is a query about clients.
+    pub(super) fn query_last(&mut self, query: Query) {
+        self.queries.push((self.count - 1, query));
     }
 
     /// Records that the reply to the last queued command must be edited.

@@ -4,6 +4,7 @@ use super::{Passed, Requests, Route};
 use crate::protocol::cluster_commands::{ASKING_REPLACEMENT, is_asking};
 use crate::serve::inspect::{CodeSearch, CommandAction, RefusalCode, inspect};
 use crate::serve::mend::Form;
+use crate::serve::rewrite::clients::{AwaitedQuery, Query};
 use crate::serve::rewrite::server_info::Redacted;
 use crate::session::hold::RequestKind;
 use bytes::{Bytes, BytesMut};
@@ -93,8 +94,18 @@ impl Requests {
     /// Records that the reply to this command must be redacted, if it must. If the redaction needs more data, sends another command in
     /// place of the client's command. For example, `SLOWLOG LEN` becomes `SLOWLOG GET -1`.
     fn redact(&mut self, head: &RequestHead, output: &mut BytesMut, passed: &mut Passed) -> Route {
+        let number = self.counts.commands;
+        let query = Query::of(head, || self.scanner.whole_head(), &self.peers);
         let redacted = if let Some(of_queued) = self.queued.take_redaction(head) {
+            let queries = self.queued.queries.drain(..).filter(|_| !self.counts.uncountable);
+            self.queries.extend(queries.map(|(at, query)| AwaitedQuery {
+                number,
+                position: Some(at),
+                query,
+            }));
             Some(of_queued)
+        } else if query.is_some() {
+            Some(Redacted::ClientList)
         } else if self.facts.has(Fact::DescribesCluster) && self.peers.shard().is_some() {
             Some(Redacted::Info)
         } else {
@@ -107,12 +118,23 @@ impl Requests {
             passed.redacts_any = true;
             return Route::Forward;
         }
-        let replacement = redacted.question(head);
+        let (query, replacement) = query.map_or_else(
+            || (None, redacted.question(head)),
+            |(query, args)| (Some(query), args),
+        );
         if self.may_be_in_transaction() {
             self.queued.redact_last(redacted.clone());
+            query
+                .iter()
+                .for_each(|query| self.queued.query_last(query.clone()));
         }
+        self.queries.extend(query.map(|query| AwaitedQuery {
+            number,
+            position: None,
+            query,
+        }));
         // No redaction changes `+QUEUED`. But the server runs the command at once if it refuses `MULTI`.
-        passed.redacted.push((self.counts.commands, redacted));
+        passed.redacted.push((number, redacted));
         let Some(replacement) = replacement else {
             return Route::Forward;
         };

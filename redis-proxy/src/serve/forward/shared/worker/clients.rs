@@ -96,7 +96,13 @@ impl ClientTable {
             id: self.next_id,
         };
         self.next_id += 1;
-        entry.insert(SharedClient::new(slot, arrival, Arc::clone(&self.ready)));
+        let client = entry.insert(SharedClient::new(slot, arrival, Arc::clone(&self.ready)));
+        client
+            .arrival
+            .permit
+            .listing
+            .iter()
+            .for_each(|listing| listing.wake_with(&client.waker));
         slot.key
     }
 
@@ -124,6 +130,9 @@ impl ClientTable {
         };
         if client.arrival.permit.charge.is_evicted() {
             warn_of_eviction(&self.common.log, &client.arrival.peer);
+            return self.drop_client(slot);
+        }
+        if client.arrival.permit.is_killed() {
             return self.drop_client(slot);
         }
         let cx = &mut Context::from_waker(&client.waker);
@@ -243,6 +252,12 @@ pub(super) fn read_into(client: &mut SharedClient, scratch: &mut [u8], env: &Env
     if let Some(anchor) = &mut client.arrival.anchor {
         anchor.keep_alive(cx, env.now());
     }
+    client
+        .arrival
+        .permit
+        .listing
+        .iter()
+        .for_each(|listing| listing.mark_active(env));
     client.arrival.input.extend_from_slice(buffer.filled());
     Poll::Ready(Some(buffer.filled().len()))
 }

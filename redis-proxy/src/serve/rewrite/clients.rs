@@ -1,0 +1,260 @@
+//! Makes `CLIENT LIST`, `CLIENT INFO` and `CLIENT KILL` apply to the proxy's clients. This module does no I/O.
+//!
+//! The server still gets each command, so it checks the user's rights and the syntax. An id or address that names a client is first replaced
+//! by that client's current id. The server handles the clients that have a connection to it. Once it has accepted the command, the proxy
+//! handles the other clients, and adds them to the reply.
+
+use super::server_info::text;
+use crate::protocol::number::parse_number;
+use crate::serve::inspect::kill::{Filter, parse_filters};
+use crate::session::upstream::client_list::{ClientList, Details, ListedClient};
+use crate::session::upstream::protected_connections::{Peers, SHARED_NAME};
+use bytes::Bytes;
+use redoubt_env::net::host_of;
+use redoubt_resp::request::RequestHead;
+use std::collections::BTreeMap;
+
+/// The fields of a line, if the server's reply has none to copy.
+const FIELDS: &str = "id= addr= laddr= fd= name= age= idle= flags= db= sub= psub= ssub= multi= qbuf= qbuf-free= argv-mem= multi-mem= rbs= \
+                      rbp= obl= oll= omem= tot-mem= events= cmd= user= redir= resp= lib-name= lib-ver=";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    List,
+    Info,
+    Kill,
+    /// `CLIENT KILL ADDRESS`, whose reply is no count.
+    KillAddress,
+}
+
+/// A command about clients.
+#[derive(Clone, Debug)]
+pub(crate) struct Query {
+    kind: Kind,
+    /// The filters that the server gets.
+    filters: Vec<Bytes>,
+}
+
+/// A query that waits for its reply.
+#[derive(Debug)]
+pub(crate) struct AwaitedQuery {
+    /// The reply's number on its connection.
+    pub(crate) number: u64,
+    /// The query's position in the reply to an `EXEC`.
+    pub(crate) position: Option<usize>,
+    pub(crate) query: Query,
+}
+
+impl Query {
+    /// Returns the query, and the command for the server if that differs from the client's.
+    pub(crate) fn of(
+        head: &RequestHead,
+        whole: impl FnOnce() -> Option<RequestHead>,
+        peers: &Peers,
+    ) -> Option<(Query, Option<Vec<Bytes>>)> {
+        let kinds = [("list", Kind::List), ("info", Kind::Info), ("kill", Kind::Kill)];
+        let (_, mut kind) = kinds
+            .into_iter()
+            .find(|(word, _)| head.is(0, "client") && head.is(1, word))?;
+        let args = whole()?.args;
+        let (command, given) = args.split_at_checked(2)?;
+        let filters = match given {
+            [address] if kind == Kind::Kill => {
+                kind = Kind::KillAddress;
+                let filters = ["ADDR".into(), address.clone(), "SKIPME".into(), "no".into()];
+                with_current_ids(&filters, &peers.clients()).filter(|it| it[..] != filters)?
+            }
+            _ => with_current_ids(given, &peers.clients())?,
+        };
+        let replacement = (filters != given).then(|| [command, &filters].concat());
+        Some((Query { kind, filters }, replacement))
+    }
+
+    /// Applies the query to the clients that the server has not handled. Returns the reply for the client, or `None` to keep `frame`.
+    pub(super) fn finish(&self, frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
+        let (filters, list) = (parse_filters(&self.filters)?, peers.clients());
+        if matches!(self.kind, Kind::List | Kind::Info) {
+            return text(frame, |lines| Some(self.list(lines, &filters, &list)));
+        }
+        let mut count: u64 = parse_number(frame.strip_prefix(b":")?.strip_suffix(b"\r\n")?)?;
+        let now = list.now();
+        for client in list.living() {
+            if is_left_to_proxy(&client, &filters, now) {
+                client.kill();
+                count += 1;
+            }
+        }
+        Some(match (self.kind, count) {
+            (Kind::KillAddress, 0) => b"-ERR No such client\r\n".to_vec(),
+            (Kind::KillAddress, _) => b"+OK\r\n".to_vec(),
+            _ => format!(":{count}\r\n").into_bytes(),
+        })
+    }
+
+    fn list(&self, lines: &str, filters: &[Filter<'_>], list: &ClientList) -> String {
+        let (clients, now) = (list.living(), list.now());
+        let mut by_server_id = BTreeMap::from_iter(clients.iter().map(|it| (it.details().server_id, it)));
+        let mut shown = String::with_capacity(lines.len());
+        for line in lines.lines() {
+            let id = field(line, "id").and_then(|id| id.parse().ok());
+            match id.and_then(|id| by_server_id.remove_entry(&id)) {
+                Some((id, client)) => {
+                    client.details().listed_id = id;
+                    push_line(&mut shown, line, |name, value| {
+                        if name == "addr" { &client.address } else { value }.to_owned()
+                    });
+                }
+                None if field(line, "name") == Some(SHARED_NAME) => {}
+                None => push_line(&mut shown, line, |_, value| value.to_owned()),
+            }
+        }
+        let template = lines.lines().next().unwrap_or(FIELDS);
+        for client in clients.iter().filter(|_| self.kind == Kind::List) {
+            let server_id = client.details().server_id;
+            if (server_id == 0 || by_server_id.contains_key(&server_id))
+                && is_left_to_proxy(client, filters, now)
+            {
+                let mut details = client.details();
+                details.listed_id = client.own_id;
+                push_line(&mut shown, template, |name, value| match name {
+                    "laddr" => value.to_owned(),
+                    _ => {
+                        value_of(name, client, &details, now).unwrap_or_else(|| usual_value(name).to_owned())
+                    }
+                });
+            }
+        }
+        shown
+    }
+}
+
+/// Replaces each id or address of a client with its current id. Returns `None` if a server would refuse the filters.
+fn with_current_ids(args: &[Bytes], list: &ClientList) -> Option<Vec<Bytes>> {
+    let (filters, clients) = (parse_filters(args)?, list.living());
+    let current_id = |is_named: &dyn Fn(&ListedClient, &Details) -> bool| {
+        let mut named = clients
+            .iter()
+            .filter(|client| is_named(client, &client.details()));
+        // The clients of a Unix socket have one address.
+        let client = named.next().filter(|_| named.next().is_none())?;
+        let details = client.details();
+        Some(Bytes::from(
+            if details.has_connection && details.server_id > 0 {
+                details.server_id
+            } else {
+                client.own_id
+            }
+            .to_string(),
+        ))
+    };
+    let translate = |filter: &Filter<'_>, value: &Bytes| match &*filter.name {
+        b"id" => {
+            parse_number(value).and_then(|id| current_id(&|client, details| has_id(client, details, id)))
+        }
+        b"addr" if !filter.is_negated => current_id(&|client, _| client.address.as_bytes() == value),
+        _ => None,
+    };
+    let ids = filters.iter().filter(|it| it.name == b"id" && !it.is_negated);
+    let ids =
+        Vec::from_iter(ids.flat_map(|it| it.values.iter().map(|id| translate(it, id).unwrap_or(id.clone()))));
+    let of_address = filters
+        .iter()
+        .rfind(|it| it.name == b"addr")
+        .and_then(|it| translate(it, &it.values[0]));
+    let of_address = of_address.filter(|id| ids.is_empty() || ids.contains(id));
+    let mut replaced = Vec::from_iter(of_address.iter().flat_map(|id| ["ID".into(), id.clone()]));
+    for filter in &filters {
+        if of_address.is_none() || filter.is_negated || !matches!(&*filter.name, b"id" | b"addr") {
+            let value = |value: &Bytes| {
+                translate(filter, value)
+                    .filter(|_| filter.name == b"id")
+                    .unwrap_or(value.clone())
+            };
+            replaced.extend(
+                [filter.word.clone()]
+                    .into_iter()
+                    .chain(filter.values.iter().map(value)),
+            );
+        }
+    }
+    Some(replaced)
+}
+
+fn has_id(client: &ListedClient, details: &Details, id: u64) -> bool {
+    [client.own_id, details.server_id, details.listed_id].contains(&id)
+}
+
+/// Whether the filters match a client that the server can't have matched.
+fn is_left_to_proxy(client: &ListedClient, filters: &[Filter<'_>], now: u32) -> bool {
+    let (details, own_id) = (client.details(), client.own_id.to_string());
+    let has_value = |name: &[u8], value: &Bytes| {
+        let is_at_least = |seconds: u32| parse_number(value).is_some_and(|limit: u32| seconds >= limit);
+        Some(match name {
+            b"id" => has_id(client, &details, parse_number(value)?),
+            b"type" => value.eq_ignore_ascii_case(b"normal"),
+            b"skipme" => true,
+            b"maxage" => is_at_least(now.saturating_sub(client.added_at)),
+            b"idle" => is_at_least(now.saturating_sub(client.active_at())),
+            b"ip" => host_of(&client.address).as_bytes() == value,
+            _ => value_of(str::from_utf8(name).ok()?, client, &details, now)?.as_bytes() == value,
+        })
+    };
+    let matches = |filter: &Filter<'_>| {
+        let results: Option<Vec<_>> = filter
+            .values
+            .iter()
+            .map(|value| has_value(&filter.name, value))
+            .collect();
+        results.is_some_and(|results| results.contains(&true) != filter.is_negated)
+    };
+    // The client may have got its connection after the server got the command.
+    let names_own_id =
+        |filter: &Filter<'_>| filter.name == b"id" && filter.values.iter().any(|it| *it == own_id);
+    (!details.has_connection || filters.iter().any(names_own_id)) && filters.iter().all(matches)
+}
+
+/// Returns a field of a client without a connection, if the proxy tracks that field.
+fn value_of(field: &str, client: &ListedClient, details: &Details, now: u32) -> Option<String> {
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    let [name, library, version] = details.names.values();
+    Some(match field {
+        "id" => client.own_id.to_string(),
+        "addr" => client.address.to_string(),
+        "name" => text(name),
+        "lib-name" => text(library),
+        "lib-ver" => text(version),
+        "user" => text(details.user.as_deref().unwrap_or(b"default")),
+        "db" => details.db.to_string(),
+        "resp" => if details.is_resp3 { "3" } else { "2" }.to_owned(),
+        "age" => now.saturating_sub(client.added_at).to_string(),
+        "idle" => now.saturating_sub(client.active_at()).to_string(),
+        "flags" => "N".to_owned(),
+        _ => return None,
+    })
+}
+
+/// Returns the value that a server shows for a new client.
+fn usual_value(field: &str) -> &'static str {
+    match field {
+        "fd" | "multi" | "redir" => "-1",
+        "events" => "r",
+        "cmd" => "NULL",
+        "capa" => "",
+        _ => "0",
+    }
+}
+
+fn fields(line: &str) -> impl Iterator<Item = (&str, &str)> {
+    line.split(' ').filter_map(|field| field.split_once('='))
+}
+
+fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+    Some(fields(line).find(|(it, _)| *it == name)?.1)
+}
+
+/// Appends a line with the fields of `line`. `value` gets each field's name and value, and returns the new value.
+fn push_line(out: &mut String, line: &str, value: impl Fn(&str, &str) -> String) {
+    let shown = fields(line).map(|(name, old)| format!("{name}={}", value(name, old)));
+    *out += &Vec::from_iter(shown).join(" ");
+    out.push('\n');
+}

@@ -8,8 +8,8 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The placement and identity of all pods. Each of these keys also works under `journal`, `cells` and `admin`. There, a map adds to the common
-# one, and any other value replaces it.
+# The placement and identity of all pods. Each of these keys also works under `journal`, `cells` and `admin`. There, each key of a map
+# replaces that key of the common map, as a whole. A list, or a name that is not empty, replaces the common one. The chart's own labels stay.
 podLabels: {}
 podAnnotations: {}
 nodeSelector: {}

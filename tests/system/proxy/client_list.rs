@@ -3,7 +3,7 @@
 use redoubt_tests::{DevCluster, Options, RawClient, Server, on_path, stock_server};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(10);
 /// The fields that must be equal. The others depend on the time, or on the connection to the server.
@@ -99,7 +99,7 @@ async fn transcript(port: u16) -> Vec<String> {
         "ID {id}",
         "ADDR {addr}",
         "{addr}",
-        "ID {id} ADDR {addr} TYPE {type}",
+        "ID {id} ADDR {addr} LADDR {laddr} TYPE {type}",
         "ID {id} in a transaction",
     ] {
         let mut clients = connect_all(port).await;
@@ -111,14 +111,16 @@ async fn transcript(port: u16) -> Vec<String> {
             let line = lines.iter().find(|line| line["name"] == *name);
             let line = line.unwrap_or_else(|| panic!("{name} is not in {lines:#?}"));
             assert_eq!(line["addr"], client.address(), "{name}");
-            results.push(compared(
-                &call(&mut admin, &format!("CLIENT LIST ID {}", line["id"])).await,
-            ));
+            let alone = lines_of(&call(&mut admin, &format!("CLIENT LIST ID {}", line["id"])).await);
+            assert_eq!(Vec::from_iter(alone.iter().map(|it| &it["name"])), [name]);
             if *name == "shared" && kill == "ID {id}" {
                 // The client changes its connection between the list and the kill.
                 call(client, "WATCH key").await;
             }
-            let filters = kill.replace("{id}", &line["id"]).replace("{addr}", &line["addr"]);
+            let filters = kill
+                .replace("{id}", &line["id"])
+                .replace("{addr}", &line["addr"])
+                .replace("{laddr}", &line["laddr"]);
             let filters = filters.replace("{type}", if line["sub"] == "0" { "normal" } else { "pubsub" });
             let command = format!("CLIENT KILL {}", filters.trim_end_matches(" in a transaction"));
             let misses = format!(
@@ -145,6 +147,21 @@ async fn transcript(port: u16) -> Vec<String> {
             results.push(compared(&call(&mut admin, "CLIENT LIST").await));
             results.push(call(&mut admin, &command).await);
         }
+    }
+    let mut clients = connect_all(port).await;
+    let lines = lines_of(&call(&mut admin, "CLIENT LIST").await);
+    let unblock = format!(
+        "CLIENT UNBLOCK {}",
+        lines.iter().find(|line| line["name"] == "shared").unwrap()["id"]
+    );
+    clients
+        .get_mut("shared")
+        .unwrap()
+        .send(&[b"BLPOP", b"empty", b"0"])
+        .await;
+    let began = Instant::now();
+    while call(&mut admin, &unblock).await != ":1\r\n" {
+        assert!(began.elapsed() < SOON, "the listed id unblocks nobody");
     }
     assert_eq!(
         lines_of(&call(&mut admin, "CLIENT INFO").await)[0]["addr"],

@@ -27,6 +27,7 @@ struct Voter {
 struct Journal {
     leader: Voter,
     longest_commit: Duration,
+    is_new_leader: bool,
     followers: Vec<Voter>,
 }
 
@@ -53,7 +54,7 @@ pub(crate) async fn log_slow_replies(context: Arc<CellContext>, session: Arc<Ses
         } else {
             match Journal::of(&context.client.survey(&context.config.journal).await) {
                 Some(journal) => journal.blame(hold),
-                None => "for the journal, which has no leader, a new one, or an older version".to_owned(),
+                None => "for the journal, whose leader does not answer, or has an older version".to_owned(),
             }
         };
         let ms = wait.as_millis();
@@ -70,14 +71,9 @@ fn explains(part: Duration, whole: Duration) -> bool {
 
 impl Journal {
     fn of(survey: &Survey) -> Option<Journal> {
-        let statuses = survey.responses.iter().flat_map(|(_, status)| status);
-        let leader = statuses
-            .filter(|status| status.confirmed().is_some())
-            .find(|it| !it.standings.is_empty())?;
-        let vitals = survey
-            .vitals
-            .get(&leader.identity.node)
-            .filter(|it| !it.is_new_leader)?;
+        let mut statuses = survey.responses.iter().flat_map(|(_, status)| status);
+        let leader = statuses.find(|status| status.role == "leader")?;
+        let vitals = survey.vitals.get(&leader.identity.node)?;
         let voter = |name: &str, node| Voter {
             name: name.to_owned(),
             longest_sync: survey
@@ -90,6 +86,7 @@ impl Journal {
         Some(Journal {
             leader: voter(&leader.identity.name, leader.identity.node),
             longest_commit: vitals.longest_commit?,
+            is_new_leader: vitals.is_new_leader,
             followers: followers
                 .map(|it| voter(&it.member.name, it.member.node))
                 .collect(),
@@ -100,12 +97,20 @@ impl Journal {
     fn blame(&self, hold: Duration) -> String {
         let (leader, commit) = (&self.leader.name, self.longest_commit);
         if !explains(commit, hold) {
-            return format!("on the way to the leader {leader} and back");
+            return match self.is_new_leader {
+                true => format!("for the election of {leader}"),
+                false => format!("on the way to the leader {leader} and back"),
+            };
         }
         let slow_disk = |voter: &Voter| {
             let sync = voter.longest_sync.filter(|sync| explains(*sync, commit))?;
+            let role = if voter.name == *leader {
+                ", and it leads"
+            } else {
+                ""
+            };
             Some(format!(
-                "the disk of node {} (a sync took {} ms)",
+                "the disk of node {} (a sync took {} ms{role})",
                 voter.name,
                 sync.as_millis()
             ))
@@ -149,6 +154,7 @@ mod tests {
         let journal = Journal {
             leader: voters.next().unwrap(),
             longest_commit: Duration::from_millis(commit_ms),
+            is_new_leader: false,
             followers: voters.collect(),
         };
         journal.blame(Duration::from_millis(300))
@@ -162,7 +168,10 @@ mod tests {
             blame(20, &[slow, quick, quick]),
             "on the way to the leader a and back"
         );
-        assert_eq!(blame(290, &[slow, quick, quick]), format!("for {}", disk("a")));
+        assert_eq!(
+            blame(290, &[slow, quick, quick]),
+            "for the disk of node a (a sync took 280 ms, and it leads)"
+        );
         assert_eq!(
             blame(290, &[quick, slow, slow]),
             format!("for {}, and for {}", disk("b"), disk("c"))

@@ -25,6 +25,8 @@ enum Kind {
     Kill,
     /// `CLIENT KILL ADDRESS`, whose reply is no count.
     KillAddress,
+    /// `CLIENT UNBLOCK`, which needs only the current id.
+    Unblock,
 }
 
 /// A command about clients.
@@ -52,7 +54,12 @@ impl Query {
         whole: impl FnOnce() -> Option<RequestHead>,
         peers: &Peers,
     ) -> Option<(Query, Option<Vec<Bytes>>)> {
-        let kinds = [("list", Kind::List), ("info", Kind::Info), ("kill", Kind::Kill)];
+        let kinds = [
+            ("list", Kind::List),
+            ("info", Kind::Info),
+            ("kill", Kind::Kill),
+            ("unblock", Kind::Unblock),
+        ];
         let (_, mut kind) = kinds
             .into_iter()
             .find(|(word, _)| head.is(0, "client") && head.is(1, word))?;
@@ -64,6 +71,11 @@ impl Query {
                 let filters = ["ADDR".into(), address.clone(), "SKIPME".into(), "no".into()];
                 with_current_ids(&filters, &peers.clients()).filter(|it| it[..] != filters)?
             }
+            [id, options @ ..] if kind == Kind::Unblock => [
+                &with_current_ids(&["ID".into(), id.clone()], &peers.clients())?[1..],
+                options,
+            ]
+            .concat(),
             _ => with_current_ids(given, &peers.clients())?,
         };
         let replacement = (filters != given).then(|| [command, &filters].concat());
@@ -72,7 +84,12 @@ impl Query {
 
     /// Applies the query to the clients that the server has not handled. Returns the reply for the client, or `None` to keep `frame`.
     pub(super) fn finish(&self, frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
-        let (filters, list) = (parse_filters(&self.filters)?, peers.clients());
+        let mut filters = parse_filters(&self.filters).filter(|_| self.kind != Kind::Unblock)?;
+        // Every line shows the server's address.
+        let (own, list) = (peers.own(), peers.clients());
+        filters.retain(|it| {
+            it.name != b"laddr" || it.is_negated || own.iter().all(|own| it.values[0] != own.laddr)
+        });
         if matches!(self.kind, Kind::List | Kind::Info) {
             return text(frame, |lines| Some(self.list(lines, &filters, &list)));
         }

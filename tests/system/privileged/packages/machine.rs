@@ -12,6 +12,8 @@ use tempfile::TempDir;
 
 /// How long a system may take to start on a busy machine.
 const BOOT_DEADLINE: Duration = Duration::from_secs(60);
+/// How long one shell line may take.
+const LINE_DEADLINE: Duration = Duration::from_secs(180);
 
 /// A script that holds the machine's disk in memory, and starts the machine in a new cgroup for each line of input. It prints `off` when
 /// the machine has ended. The disk is freed at the end of the input. $0 is the system's root directory, $1 is the cgroup's name, and $2 is
@@ -196,6 +198,9 @@ impl Machine {
                 "-i",
                 "PATH=/usr/sbin:/usr/bin:/sbin:/bin",
                 "HOME=/root",
+                "timeout",
+                "--kill-after=5",
+                &LINE_DEADLINE.as_secs().to_string(),
                 "bash",
                 "-c",
                 line,
@@ -205,12 +210,15 @@ impl Machine {
     }
 
     /// Runs a shell line on the machine. Returns whether it succeeded, and all its output.
+    ///
+    /// # Panics
+    /// Panics if the line hangs.
     pub(crate) fn try_run(&self, line: &str) -> (bool, String) {
+        let began = Instant::now();
         let output = self.command(&format!("cd; {{ {line}\n}} 2>&1")).output().unwrap();
-        (
-            output.status.success(),
-            String::from_utf8_lossy(&output.stdout).trim().to_owned(),
-        )
+        let printed = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        assert!(began.elapsed() < LINE_DEADLINE, "{line} has not ended: {printed}");
+        (output.status.success(), printed)
     }
 
     /// Runs a shell line on the machine and returns its output.

@@ -249,10 +249,11 @@ async fn follow_remedies(fault: Fault, situation: Situation, mode: Mode) {
         writes.await.unwrap();
     }
     case.start_ended_servers();
-    if situation == Situation::MasterIsGone {
-        case.deployment.give_up_saved_files().await;
+    // The verdict names a saved file a moment after its cell is fit, so it may be `well` in between.
+    match situation {
+        Situation::MasterIsGone => case.deployment.give_up_saved_files().await,
+        _ => case.deployment.wait_until_well().await,
     }
-    case.deployment.wait_until_well().await;
     let events = case
         .deployment
         .run(&format!("redoubt events --journal {journal}"))
@@ -270,10 +271,10 @@ async fn follow_remedies(fault: Fault, situation: Situation, mode: Mode) {
         "{value:?}"
     );
     assert!(case.dump("{t}after", mode).await.is_some());
-    if situation == Situation::MasterIsGone {
-        case.deployment.give_up_saved_files().await;
+    match situation {
+        Situation::MasterIsGone => case.deployment.give_up_saved_files().await,
+        _ => case.deployment.wait_until_well().await,
     }
-    case.deployment.wait_until_well().await;
     let port = case.deployment.cells[case.deployment.serving().await].port;
     if situation == Situation::JournalIsFull {
         let count: u64 = query(&mut client_of(port, mode).await, ("GET", "{t}count")).await;

@@ -1,7 +1,8 @@
 //! A planned event also answers the clients that read late, and those whose commands wait in the proxy.
 
 use super::cells::{SOON, client_of, hand_over, restart, two_cells, wait_for_roles};
-use redoubt_tests::{DevCluster, RawClient, exec, query, wait_for_key};
+use futures_util::future::join_all;
+use redoubt_tests::{DevCluster, RawClient, exec, query, wait_for_key, wait_for_log};
 use std::time::Duration;
 
 #[tokio::test]
@@ -21,20 +22,21 @@ async fn a_client_that_reads_late_and_sends_first_gets_all_replies_after_a_hando
             clients.push((client, size, proxy == standby.proxy));
         }
     }
-    hand_over(&cluster).await;
-    // The clients are late by more than the second for which a standby keeps a silent connection.
-    tokio::time::sleep(Duration::from_millis(1200)).await;
-    for (mut client, size, is_kept) in clients {
+    let read_late = async |(mut client, size, is_kept): (RawClient, usize, bool)| {
+        // The clients are late by more than the second for which a standby keeps a silent connection. But a proxy waits only 5 s for
+        // them, so none waits for another client, or for the end of `redoubt failover`.
+        wait_for_log("serving epoch=", SOON, || cluster.log(standby.proxy)).await;
+        tokio::time::sleep(Duration::from_millis(1200)).await;
         client.send(&[b"PING"]).await;
         if is_kept {
             let replies = format!("${size}\r\n{}x\r\n+OK\r\n+PONG\r\n", "\0".repeat(size - 1));
-            client.expect(&replies, SOON).await;
-            continue;
+            return client.expect(&replies, SOON).await;
         }
         let replies = client.read_until_closed(SOON, "a late client").await;
         let (count, is_whole) = (replies.len(), replies.ends_with(b"x\r\n+OK\r\n"));
         assert!(count > size && is_whole, "{count} of {size} bytes");
-    }
+    };
+    tokio::join!(hand_over(&cluster), join_all(clients.into_iter().map(&read_late)));
     cluster.down().await;
 }
 

@@ -37,6 +37,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The pause between two attempts to attach.
 const ATTACH_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long the server's address may refuse connections before the server counts as gone. One refusal is not enough, because a relay in
 /// front of the server may be restarting.

@@ -45,7 +45,7 @@ NEXTEST = REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" REDOUBT_CLIENTS_DIR="$(ab
 	PROPTEST_RNG_SEED=$(PROPTEST_SEED) RUST_BACKTRACE=0 $(CARGO) nextest
 
 .DEFAULT_GOAL := help
-.PHONY: help help-all up packages down unit test-build test test-system test-long planted upgrade record-release exports lint proto advisories clean
+.PHONY: help help-all up packages packages-arm64 down unit test-build test test-system test-long planted upgrade record-release exports lint proto advisories clean
 
 test test-system test-long planted: export PROXY_THREADS := $(PROXY_THREADS)
 test test-system test-long: export NODE_THREADS := $(NODE_THREADS)
@@ -80,6 +80,16 @@ ifneq ($(TUNED),)
 	CARGO="$(CARGO)" packaging/build-tuned $(TARGET)/dist $(TARGET)/tuned
 endif
 	NOTICES=$(TARGET)/dist packaging/build $(TARGET)/$(if $(TUNED),tuned/bin,dist) $(TARGET)/packages
+
+ARM64 := aarch64-unknown-linux-gnu
+help.packages-arm64 = build the same packages for arm64 on a Debian host with another processor, as root; needs rustup
+packages-arm64:
+	@$(call install,gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user dpkg-dev)
+	@$(FETCH) cargo-about jq
+	rustup target add $(ARM64)
+	CARGO="$(CARGO)" CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc packaging/compile --target $(ARM64) $(ALL_PROGRAMS)
+	CARGO="$(CARGO)" packaging/notices $(TARGET)/$(ARM64)/dist $(ARM64)
+	NOTICES=$(TARGET)/$(ARM64)/dist packaging/build $(TARGET)/$(ARM64)/dist $(TARGET)/packages
 
 help.down = stop that cluster from another terminal, or stop the processes that a killed `make up` left running
 down:

@@ -9,7 +9,7 @@ LONG_RUN = $(NEW_SEEDS) REDOUBT_BIN_DIR="$(abspath $(call programs_of,simulator)
 .PHONY: sentinel-clients replica-readers cluster-clients rolling-clients planned-events three-hosts front-clients from-sentinel examples day regions
 .PHONY: ui-check nightly release checked simulator simulate simulate-planted record-planted compare hunt outages remedies memory-limits
 .PHONY: server-faults calm hosts client-mode folds adoption configurations journals shards operator members handovers kubernetes
-.PHONY: aged containers record-greetings fuzz stores every-command
+.PHONY: aged arm64 containers record-greetings fuzz stores every-command
 
 compare every-command hunt outages hosts journals: export PROXY_THREADS := $(PROXY_THREADS)
 journals shards: export NODE_THREADS := $(NODE_THREADS)
@@ -97,6 +97,17 @@ help.aged = compare a deployment and an archive after one and after ten years of
 aged: servers networks nextest test-build
 	release=$$(CARGO="$(CARGO)" tests/released/build $(LAST_RELEASE) $(TARGET)/releases) && UPGRADE_FROM_BIN_DIR="$$release/bin" \
 		$(NEXTEST) run --workspace --tests $(PLANTED) --profile aged --ignore-default-filter --run-ignored all --no-capture -E 'test(::the_tenth_year_)'
+
+# The upgrade's tests take the arm64 programs for the earlier version. So both kinds of node form one cluster, and open each other's data.
+ARM64_TARBALL ?=
+EMULATED := $(abspath $(TARGET))/emulated/bin
+help.arm64 = run the arm64 packages under qemu-user: the README's tour, the stored formats, and a cluster with this host's nodes (ARM64_TARBALL=FILE skips the build)
+arm64: $(if $(ARM64_TARBALL),,packages-arm64) servers networks nextest test-build
+	@$(call install,gcc-aarch64-linux-gnu qemu-user)
+	tests/emulate-arm64 $(or $(ARM64_TARBALL),$(TARGET)/packages/redoubt-$$($(call version_in,.))-linux-aarch64.tar.gz) $(EMULATED)
+	REDOUBT_BIN_DIR=$(EMULATED) $(CARGO) test --workspace $(PLANTED) --test system -- --test-threads=1 manual::the_tour_ releases::stored::
+	UPGRADE_FROM_BIN_DIR=$(EMULATED) REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" \
+		$(CARGO) test --workspace $(PLANTED) --test system -- --nocapture --test-threads=1 releases::upgrade::
 
 help.ui-check = test the web page in headless Chromium, which it installs; screenshots go to $(TARGET)/ui-check
 ui-check: servers test-build

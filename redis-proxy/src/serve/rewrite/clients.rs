@@ -7,7 +7,7 @@
 use super::server_info::text;
 use crate::protocol::number::parse_number;
 use crate::serve::inspect::kill::{Filter, parse_filters};
-use crate::session::upstream::client_list::{ClientList, Details, ListedClient};
+use crate::session::upstream::client_list::{ClientList, Details, ListedClient, field, fields};
 use crate::session::upstream::protected_connections::{Peers, SHARED_NAME};
 use bytes::Bytes;
 use redoubt_env::net::host_of;
@@ -95,11 +95,9 @@ impl Query {
         }
         let mut count: u64 = parse_number(frame.strip_prefix(b":")?.strip_suffix(b"\r\n")?)?;
         let now = list.now();
-        for client in list.living() {
-            if is_left_to_proxy(&client, &filters, now) {
-                client.kill();
-                count += 1;
-            }
+        for client in list.matching(|client| is_left_to_proxy(client, &filters, now)) {
+            client.kill();
+            count += 1;
         }
         Some(match (self.kind, count) {
             (Kind::KillAddress, 0) => b"-ERR No such client\r\n".to_vec(),
@@ -109,12 +107,13 @@ impl Query {
     }
 
     fn list(&self, lines: &str, filters: &[Filter<'_>], list: &ClientList) -> String {
-        let (clients, now) = (list.living(), list.now());
+        let id_of = |line| field(line, "id").and_then(|id| id.parse().ok());
+        let (own_id, now) = (id_of(lines), list.now());
+        let clients = list.matching(|it| self.kind == Kind::List || Some(it.details().server_id) == own_id);
         let mut by_server_id = BTreeMap::from_iter(clients.iter().map(|it| (it.details().server_id, it)));
         let mut shown = String::with_capacity(lines.len());
         for line in lines.lines() {
-            let id = field(line, "id").and_then(|id| id.parse().ok());
-            match id.and_then(|id| by_server_id.remove_entry(&id)) {
+            match id_of(line).and_then(|id| by_server_id.remove_entry(&id)) {
                 Some((id, client)) => {
                     client.details().listed_id = id;
                     push_line(&mut shown, line, |name, value| {
@@ -147,54 +146,51 @@ impl Query {
 
 /// Replaces each id or address of a client with its current id. Returns `None` if a server would refuse the filters.
 fn with_current_ids(args: &[Bytes], list: &ClientList) -> Option<Vec<Bytes>> {
-    let (filters, clients) = (parse_filters(args)?, list.living());
-    let current_id = |is_named: &dyn Fn(&ListedClient, &Details) -> bool| {
-        let mut named = clients
-            .iter()
-            .filter(|client| is_named(client, &client.details()));
-        // The clients of a Unix socket have one address.
-        let client = named.next().filter(|_| named.next().is_none())?;
-        let details = client.details();
-        Some(Bytes::from(
-            if details.has_connection && details.server_id > 0 {
-                details.server_id
-            } else {
-                client.own_id
+    let filters = parse_filters(args)?;
+    let translate = |id: &Bytes| {
+        current_id(list, |client| {
+            parse_number(id).is_some_and(|id| has_id(client, &client.details(), id))
+        })
+    };
+    // The arguments for all filters, for all but the ids and addresses to match, and the ids to match.
+    let (mut all, mut others, mut ids) = (Vec::new(), Vec::new(), Vec::new());
+    for filter in &filters {
+        let mut words = [std::slice::from_ref(filter.word), filter.values].concat();
+        if filter.name == b"id" {
+            for id in &mut words[1..] {
+                *id = translate(id).unwrap_or(id.clone());
             }
-            .to_string(),
-        ))
-    };
-    let translate = |filter: &Filter<'_>, value: &Bytes| match &*filter.name {
-        b"id" => {
-            parse_number(value).and_then(|id| current_id(&|client, details| has_id(client, details, id)))
         }
-        b"addr" if !filter.is_negated => current_id(&|client, _| client.address.as_bytes() == value),
-        _ => None,
-    };
-    let ids = filters.iter().filter(|it| it.name == b"id" && !it.is_negated);
-    let ids =
-        Vec::from_iter(ids.flat_map(|it| it.values.iter().map(|id| translate(it, id).unwrap_or(id.clone()))));
-    let of_address = filters
+        match (&*filter.name, filter.is_negated) {
+            (b"id", false) => ids.extend_from_slice(&words[1..]),
+            (b"addr", false) => {}
+            _ => others.extend_from_slice(&words),
+        }
+        all.extend(words);
+    }
+    let address = filters
         .iter()
         .rfind(|it| it.name == b"addr")
-        .and_then(|it| translate(it, &it.values[0]));
-    let of_address = of_address.filter(|id| ids.is_empty() || ids.contains(id));
-    let mut replaced = Vec::from_iter(of_address.iter().flat_map(|id| ["ID".into(), id.clone()]));
-    for filter in &filters {
-        if of_address.is_none() || filter.is_negated || !matches!(&*filter.name, b"id" | b"addr") {
-            let value = |value: &Bytes| {
-                translate(filter, value)
-                    .filter(|_| filter.name == b"id")
-                    .unwrap_or(value.clone())
-            };
-            replaced.extend(
-                [filter.word.clone()]
-                    .into_iter()
-                    .chain(filter.values.iter().map(value)),
-            );
-        }
-    }
-    Some(replaced)
+        .filter(|it| !it.is_negated);
+    let of_address =
+        address.and_then(|it| current_id(list, |client| client.address.as_bytes() == it.values[0]));
+    Some(match of_address.filter(|id| ids.is_empty() || ids.contains(id)) {
+        Some(id) => [vec!["ID".into(), id], others].concat(),
+        None => all,
+    })
+}
+
+/// Returns the id of the only client that `is_named`. The clients of a Unix socket have one address, which therefore names none.
+fn current_id(list: &ClientList, is_named: impl Fn(&ListedClient) -> bool) -> Option<Bytes> {
+    let [client] = &list.matching(is_named)[..] else {
+        return None;
+    };
+    let details = client.details();
+    let id = match details.has_connection && details.server_id > 0 {
+        true => details.server_id,
+        false => client.own_id,
+    };
+    Some(id.to_string().into())
 }
 
 fn has_id(client: &ListedClient, details: &Details, id: u64) -> bool {
@@ -259,14 +255,6 @@ fn usual_value(field: &str) -> &'static str {
         "capa" => "",
         _ => "0",
     }
-}
-
-fn fields(line: &str) -> impl Iterator<Item = (&str, &str)> {
-    line.split(' ').filter_map(|field| field.split_once('='))
-}
-
-fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
-    Some(fields(line).find(|(it, _)| *it == name)?.1)
 }
 
 /// Appends a line with the fields of `line`. `value` gets each field's name and value, and returns the new value.

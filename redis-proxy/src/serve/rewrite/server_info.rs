@@ -11,6 +11,7 @@ use super::clients::AwaitedQuery;
 use super::proxy_commands::{OwnCommands, is_marked};
 use crate::protocol::number::parse_number;
 use crate::serve::inspect::wait;
+use crate::session::upstream::client_list;
 use crate::session::upstream::protected_connections::{OwnConnection, Peers, Purpose};
 use bytes::{BufMut, Bytes, BytesMut};
 use redoubt_resp::reply::{FrameEnd, ReplyScanner};
@@ -361,9 +362,7 @@ fn redact_info(text: &str, own: &[OwnConnection]) -> Option<String> {
 /// Returns `None` if nothing is removed.
 fn redact_client_list(text: &str, own: &[OwnConnection]) -> Option<String> {
     let is_own = |line: &&str| {
-        let id = line
-            .split(' ')
-            .find_map(|field| field.strip_prefix("id=")?.parse().ok());
+        let id = client_list::field(line, "id").and_then(|id| id.parse().ok());
         own.iter()
             .any(|own| Some(own.id) == id && own.purpose != Purpose::Shared)
     };

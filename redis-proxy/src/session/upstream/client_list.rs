@@ -74,6 +74,15 @@ impl std::fmt::Debug for Listing {
     }
 }
 
+/// Returns the name and the value of each field in a line of `CLIENT LIST`.
+pub(crate) fn fields(line: &str) -> impl Iterator<Item = (&str, &str)> {
+    line.split([' ', '\n']).filter_map(|field| field.split_once('='))
+}
+
+pub(crate) fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+    Some(fields(line).find(|(it, _)| *it == name)?.1)
+}
+
 fn second(env: &Env) -> u32 {
     env.now_for_monitoring().since(BootTime::default()).as_secs() as u32
 }
@@ -95,10 +104,18 @@ impl ClientList {
         Listing { list, key, client }
     }
 
-    /// Returns the clients that are not killed, oldest first.
-    pub(crate) fn living(&self) -> Vec<Arc<ListedClient>> {
-        let mut all = Vec::from_iter(lock(&self.0).all.iter().map(|(_, client)| Arc::clone(client)));
-        all.retain(|client| !client.is_killed.load(Ordering::Relaxed));
+    /// Returns the clients that are not killed and that `matches` accepts, oldest first. `matches` must not use the list.
+    pub(crate) fn matching(&self, matches: impl Fn(&ListedClient) -> bool) -> Vec<Arc<ListedClient>> {
+        let is_wanted =
+            |client: &&Arc<ListedClient>| !client.is_killed.load(Ordering::Relaxed) && matches(client);
+        let mut all = Vec::from_iter(
+            lock(&self.0)
+                .all
+                .iter()
+                .map(|(_, it)| it)
+                .filter(is_wanted)
+                .cloned(),
+        );
         all.sort_by_key(|client| client.own_id);
         all
     }

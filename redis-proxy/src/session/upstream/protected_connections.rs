@@ -114,10 +114,7 @@ impl OwnConnection {
     /// Parses a connection's reply to `CLIENT INFO`: `id=7 addr=127.0.0.1:5000 laddr=… …`.
     pub fn of(client_info: &Value, purpose: Purpose) -> Option<Self> {
         let text = client_info.as_str()?;
-        let field = |name: &str| {
-            text.split([' ', '\n'])
-                .find_map(|f| f.strip_prefix(name)?.strip_prefix('='))
-        };
+        let field = |name| super::client_list::field(text, name);
         Some(OwnConnection {
             id: field("id")?.parse().ok()?,
             addr: field("addr")?.to_owned(),

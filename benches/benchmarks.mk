@@ -9,8 +9,8 @@ bench-build:
 	CARGO="$(CARGO)" packaging/compile $(PROGRAMS) $(addprefix --package redoubt-,benches kubernetes vip schema)
 
 help.bench = compare with a stock Redis, WAITAOF and twemproxy; counts system calls with perf and instructions with valgrind, if they are there (ARGS="--proxy NAME=HOST:PORT" adds another proxy)
-bench: servers twemproxy versions networks bench-build
-	$(TARGET)/dist/redoubt-bench targets $(ARGS)
+bench: servers twemproxy versions networks clients bench-build
+	REDOUBT_CLIENTS_DIR="$(abspath $(CLIENTS))" $(TARGET)/dist/redoubt-bench targets $(ARGS)
 
 help.bench-stock = the same with mixed loads, appendfsync always and dedicated connections
 bench-stock: servers twemproxy versions bench-build

@@ -46,6 +46,12 @@ pub(crate) enum Test {
     Clean,
     /// One SET to 99 GETs, of the same keys.
     MostlyGet,
+    /// MULTI, INCR, EXPIRE and EXEC.
+    Transaction,
+    /// One such transaction to nine GETs of other keys.
+    Pool,
+    /// Half of the clients add jobs with a transaction, and the others take them with BRPOP.
+    Jobs,
 }
 
 impl Test {
@@ -54,11 +60,11 @@ impl Test {
         let (selector, key) = (random >> 40, random % keys);
         let writes = selector % 10 < WRITES_OF_TEN;
         match self {
-            Test::Set => (true, key),
+            Test::Set | Test::Transaction | Test::Jobs => (true, key),
             Test::Get => (false, key),
             Test::Mix => (writes, key),
             Test::MostlyGet => (selector.is_multiple_of(100), key),
-            Test::Clean => (writes, if writes { key / 2 } else { keys / 2 + key / 2 }),
+            Test::Clean | Test::Pool => (writes, if writes { key / 2 } else { keys / 2 + key / 2 }),
         }
     }
 }
@@ -113,6 +119,9 @@ impl Load {
             Test::Mix => "1 SET : 9 GET",
             Test::MostlyGet => "1 SET : 99 GET",
             Test::Clean => "1 SET : 9 GET of other keys",
+            Test::Transaction => "MULTI, INCR, EXPIRE, EXEC",
+            Test::Pool => "1 transaction : 9 GET of other keys",
+            Test::Jobs => "jobs",
         };
         let rate = self.rate.map_or(String::new(), |rate| format!(", {rate}/s"));
         let (clients, pipeline, bytes) = (self.clients, self.pipeline, self.bytes);

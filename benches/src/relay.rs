@@ -20,7 +20,7 @@ use std::sync::mpsc::sync_channel;
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
-/// The time that the relay adds to a round trip.
+/// The time that the relay adds to a round trip, by default.
 pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The relay prints this line once it listens.
 pub(crate) const READY: &str = "the relay listens";
@@ -38,6 +38,9 @@ pub(crate) struct RelayArgs {
     /// An address to listen on, and the exported address that it leads to.
     #[arg(long, num_args = 2)]
     import: Vec<SocketAddr>,
+    /// The time to add to a round trip.
+    #[arg(long, default_value_t = ROUND_TRIP.as_millis() as u64)]
+    round_trip_ms: u64,
 }
 
 /// Relays connections until the process is killed.
@@ -54,12 +57,13 @@ pub(crate) fn run(args: &RelayArgs) -> io::Result<()> {
             }
         });
     }
+    let delay = Duration::from_millis(args.round_trip_ms) / 2;
     for pair in args.import.chunks(2) {
         let (listener, socket) = (TcpListener::bind(pair[0])?, socket_of(pair[1]));
         spawn(move || {
             for caller in listener.incoming().flatten() {
                 if let Ok(zone) = UnixStream::connect(&socket) {
-                    join(caller, zone, ROUND_TRIP / 2);
+                    join(caller, zone, delay);
                 }
             }
         });

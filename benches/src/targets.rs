@@ -3,6 +3,7 @@
 //! The benchmark has several parts. Each part starts its own systems and prints its own tables. The last table compares the figures with
 //! their goals. The run does not fail if a figure misses its goal. It does fail if a system gives a wrong reply.
 
+mod applications;
 mod costs;
 pub(crate) mod goals;
 mod instructions;
@@ -53,6 +54,8 @@ enum Part {
     Throughput,
     /// The same loads from redis-benchmark. This part runs only if it is named.
     RedisBenchmark,
+    /// Transactions, jobs and a pool's reads, also with 2 ms between hosts, and BullMQ's jobs.
+    Applications,
     /// SETs of 4 KB beside twemproxy.
     Large,
     /// Each thread's CPU time at 1,000 clients, and which thread is full first.
@@ -138,6 +141,7 @@ impl TargetsArgs {
             Part::Logins => (&[Test::Get, Test::Set], &[50], &[1]),
             Part::Users => (&[Test::Get], &[50, 1000], &[1]),
             Part::RoundTrips | Part::Costs => (&[Test::Set], &[1, 50], &[1]),
+            Part::Applications => (&applications::TESTS, &[50], &[1]),
             Part::Large => (&[Test::Set], &[50, 1000], &[1, 16]),
             Part::Threads => (&[Test::Get, Test::Set], &[1000], &[1]),
             Part::OneClient | Part::Steps | Part::Instructions => (&[Test::Set], &[1], &[1]),
@@ -189,6 +193,7 @@ pub(crate) async fn run(args: TargetsArgs) -> Result<(), String> {
             Part::Instructions => instructions::run(&args).await?,
             Part::Throughput => throughput::small(&args, &mut goals).await?,
             Part::RedisBenchmark => throughput::by_redis_benchmark(&args).await?,
+            Part::Applications => applications::run(&args, &mut goals).await?,
             Part::Large => throughput::large(&args).await?,
             Part::Threads => saturation::run(&args).await?,
             Part::OneClient => latency::one_client(&args, &mut goals).await?,

@@ -2,7 +2,7 @@
 
 use super::commands::Requests;
 use super::login::{Command, Login};
-use super::{LatencyRecorder, Load, Target};
+use super::{LatencyRecorder, Load, Target, Test};
 use bytes::BytesMut;
 use redoubt_env::Env;
 use redoubt_env::net::{Conn, Net};
@@ -31,6 +31,8 @@ pub(super) struct SendSchedule {
 pub(super) struct Client {
     stream: Box<dyn Conn>,
     random: u64,
+    /// Whether the client takes the jobs that other clients add.
+    is_worker: bool,
     input: Vec<u8>,
     out: Vec<u8>,
 }
@@ -64,6 +66,7 @@ impl Client {
             stream,
             // The state must not be zero, because xorshift would stay at zero.
             random: (seed + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15),
+            is_worker: seed % 2 == 1,
             input: Vec::new(),
             out: Vec::new(),
         }
@@ -108,6 +111,11 @@ impl Client {
             }
             for _ in 0..load.pipeline {
                 match load.test.draw(self.random(), target.keys + target.missing_keys) {
+                    _ if load.test == Test::Jobs && self.is_worker => requests.take_job(&mut self.out),
+                    (_, key) if load.test == Test::Jobs => requests.add_job(key, &mut self.out),
+                    (true, key) if matches!(load.test, Test::Transaction | Test::Pool) => {
+                        requests.count(key, &mut self.out);
+                    }
                     (true, key) => requests.set(target.key_number(key), &mut self.out),
                     (false, key) if key >= target.keys => requests.get_missing(key, &mut self.out),
                     (false, key) => requests.get(target.key_number(key), &mut self.out),

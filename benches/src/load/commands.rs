@@ -2,7 +2,9 @@
 //!
 //! This module does no I/O. Every value begins with its key's number, so the client can check that the reply to a GET is for the right key.
 
+use redoubt_resp::reply::{Value, parse_frame};
 use std::collections::VecDeque;
+use std::io::Write;
 
 /// The number of digits in a key's number.
 const DIGITS: usize = 12;
@@ -11,6 +13,11 @@ pub(super) const PREFIX: &str = "row:";
 
 /// `WAITAOF 1 1`, which returns once the server and one replica have synced the preceding writes. It gives up after 2 s.
 const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$4\r\n2000\r\n";
+
+/// The prefix of the transactions' keys.
+const COUNTER_PREFIX: &[u8] = b"row:count:";
+/// The key of the list of jobs.
+const JOBS: &[u8] = b"row:jobs";
 
 /// Returns the name of the key with this number.
 pub(crate) fn key_name(number: u64) -> String {
@@ -35,6 +42,10 @@ enum Expected {
     Nil,
     /// The reply to the WAITAOF after this many SETs. It completes them, unless it has timed out.
     Synced(usize),
+    /// The replies to a transaction of two commands, each of which returns a number.
+    Executed,
+    /// The reply to a BRPOP. It completes a read, unless it has timed out.
+    Job,
 }
 
 /// The requests that a client has in flight.
@@ -82,6 +93,32 @@ impl Requests {
         let counts = self.unsynced.is_none();
         self.expected.push_back(Expected::Stored { counts });
         self.unsynced = self.unsynced.map(|sets| sets + 1);
+    }
+
+    /// Adds a transaction that counts an event and renews the counter's lifetime.
+    pub(crate) fn count(&mut self, key: u64, out: &mut Vec<u8>) {
+        let key = &[COUNTER_PREFIX, &digits(key)].concat();
+        self.transaction([&[b"INCR", key], &[b"EXPIRE", key, b"600"]], out);
+    }
+
+    /// Adds a transaction that queues a job, as Sidekiq does.
+    pub(crate) fn add_job(&mut self, number: u64, out: &mut Vec<u8>) {
+        let mut job = digits(number).to_vec();
+        job.resize(self.bytes, b'x');
+        self.transaction([&[b"SADD", b"row:queues", JOBS], &[b"LPUSH", JOBS, &job]], out);
+    }
+
+    /// Adds a blocking pop of a job.
+    pub(crate) fn take_job(&mut self, out: &mut Vec<u8>) {
+        encode(&[b"BRPOP", JOBS, b"0.1"], out);
+        self.expected.push_back(Expected::Job);
+    }
+
+    fn transaction(&mut self, [first, second]: [&[&[u8]]; 2], out: &mut Vec<u8>) {
+        for command in [&[&b"MULTI"[..]][..], first, second, &[b"EXEC"]] {
+            encode(command, out);
+        }
+        self.expected.push_back(Expected::Executed);
     }
 
     /// Adds a WAITAOF to `out`, if writes wait for one.
@@ -139,6 +176,13 @@ impl Requests {
                     Some((length, is_synced)) => (Some(length), Kind::Set, if is_synced { *sets } else { 0 }),
                     None => break,
                 },
+                Expected::Executed => (check_executed(rest)?, Kind::Set, 1),
+                Expected::Job => match parse_frame(rest).map_err(|e| e.to_string())? {
+                    Some((Value::Array(_), length)) => (Some(length), Kind::Get, 1),
+                    Some((Value::Null, length)) => (Some(length), Kind::Get, 0),
+                    Some(_) => return Err(format!("BRPOP was answered with {}", format_excerpt(rest))),
+                    None => break,
+                },
                 Expected::Value(key) => (self.check_value(rest, *key)?, Kind::Get, 1),
                 Expected::Nil => (check_prefix(rest, b"$-1\r\n")?, Kind::Get, 1),
             };
@@ -176,6 +220,30 @@ fn check_prefix(input: &[u8], wanted: &[u8]) -> Result<Option<usize>, String> {
         return Err(format!("{found} instead of {wanted}"));
     }
     Ok((available == wanted.len()).then_some(available))
+}
+
+fn encode(args: &[&[u8]], out: &mut Vec<u8>) {
+    write!(out, "*{}\r\n", args.len()).expect("a vector takes all bytes");
+    for arg in args {
+        write!(out, "${}\r\n", arg.len()).expect("a vector takes all bytes");
+        out.extend_from_slice(arg);
+        out.extend_from_slice(b"\r\n");
+    }
+}
+
+/// Checks the replies to a transaction of two commands. Returns their length once they are complete.
+fn check_executed(input: &[u8]) -> Result<Option<usize>, String> {
+    let Some(mut at) = check_prefix(input, b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n")? else {
+        return Ok(None);
+    };
+    for _ in 0..2 {
+        check_prefix(&input[at..], b":")?;
+        match input[at..].iter().position(|byte| *byte == b'\n') {
+            Some(end) => at += end + 1,
+            None => return Ok(None),
+        }
+    }
+    Ok(Some(at))
 }
 
 /// Checks the reply to a WAITAOF. Once it is complete, returns its length and whether the server and a replica have synced.
@@ -260,6 +328,20 @@ mod tests {
             assert_eq!(all(&mut requests, b"+OK\r\n+OK\r\n*2").unwrap(), (10, vec![]));
             let result = all(&mut requests, reply.as_bytes());
             assert_eq!(result.ok().map(|(_, kinds)| kinds.len()), completed);
+        }
+    }
+
+    #[test]
+    fn a_transaction_counts_once_and_a_pop_only_with_a_job() {
+        let replies = b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:17\r\n:1\r\n*-1\r\n*2\r\n$1\r\nl\r\n$1\r\nj\r\n";
+        for cut in 0..=replies.len() {
+            let (mut requests, mut out) = (Requests::new(14, false), Vec::new());
+            requests.count(1, &mut out);
+            requests.take_job(&mut out);
+            requests.take_job(&mut out);
+            let (taken, kinds) = all(&mut requests, &replies[..cut]).unwrap();
+            let (_, more) = all(&mut requests, &replies[taken..]).unwrap();
+            assert_eq!([kinds, more].concat(), [Kind::Set, Kind::Get]);
         }
     }
 

@@ -28,7 +28,7 @@ pub(super) async fn run(args: &StandbyReadsArgs, goals: &mut Goals) -> Result<()
     );
     for system in args.selected(&[System::Cells, System::Shard]) {
         eprintln!("measuring round trips: {}", system.name());
-        match Network::with_far_leader(false).await {
+        match Network::with_far_leader(false, crate::relay::ROUND_TRIP).await {
             Ok(network) => add_rows(args, system, &network, &mut table, goals).await?,
             Err(why) => {
                 println!("Round trips are not measured: {why}.\n");

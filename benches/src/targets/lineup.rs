@@ -118,6 +118,8 @@ fn is_measured(kind: Kind, load: Load) -> bool {
     match load.test {
         Test::Get | Test::Clean => !kind.reads_as_stock(),
         Test::Set | Test::Mix | Test::MostlyGet => true,
+        // The generator sends no `WAITAOF` behind a transaction.
+        Test::Transaction | Test::Pool | Test::Jobs => kind != Kind::Wait,
     }
 }
 

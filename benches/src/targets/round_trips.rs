@@ -5,6 +5,7 @@ pub(crate) mod zones;
 use super::goals::Goals;
 use super::{Part, TargetsArgs, markdown};
 use crate::load::{ClientSet, Timing, ms};
+use crate::relay::ROUND_TRIP;
 use std::time::{Duration, Instant};
 use zones::Zones;
 
@@ -66,7 +67,7 @@ pub(super) async fn run(args: &TargetsArgs, goals: &mut Goals) -> Result<(), Str
 
 /// Starts a cluster with a far leader. With `is_near`, waits until the product has moved the leader.
 async fn start(is_near: bool) -> Result<Zones, String> {
-    let (cluster, began) = (Zones::start(is_near).await?, Instant::now());
+    let (cluster, began) = (Zones::start(is_near, ROUND_TRIP).await?, Instant::now());
     while is_near && !cluster.is_leader_near().await {
         if began.elapsed() > PLACEMENT_MAX {
             return Err(format!(

@@ -26,7 +26,7 @@ const PINGS: usize = 25;
 const WITH_LOOPBACK: &str = r#"PATH=$PATH:/usr/sbin:/sbin ip link set lo up && exec "$0" "$@""#;
 
 /// A running cluster. Dropping this value kills its processes, which removes the namespaces.
-pub(super) struct Zones {
+pub(in crate::targets) struct Zones {
     cell: CellProcesses,
     network: Network,
 }
@@ -36,8 +36,8 @@ impl Zones {
     ///
     /// # Errors
     /// When this machine does not let the user create a network namespace.
-    pub(super) async fn start(names_zones: bool) -> Result<Zones, String> {
-        let network = Network::with_far_leader(names_zones).await?;
+    pub(in crate::targets) async fn start(names_zones: bool, round_trip: Duration) -> Result<Zones, String> {
+        let network = Network::with_far_leader(names_zones, round_trip).await?;
         let mut cell = plain_cell(CellPlan::new("cell", &network.addresses.join(",")));
         cell.proxy.add_flags(&network.zone_flag(HOME));
         cell.start().await;
@@ -46,7 +46,7 @@ impl Zones {
         Ok(Zones { cell, network })
     }
 
-    pub(super) fn target(&self) -> Target {
+    pub(in crate::targets) fn target(&self) -> Target {
         Target::local(self.cell.port, KEYS)
             .logged_in()
             .with_greeting(true)
@@ -94,8 +94,8 @@ impl Network {
     ///
     /// # Errors
     /// When this machine does not let the user create a network namespace.
-    pub(crate) async fn with_far_leader(names_zones: bool) -> Result<Network, String> {
-        let mut network = Network::start(names_zones).await?;
+    pub(crate) async fn with_far_leader(names_zones: bool, round_trip: Duration) -> Result<Network, String> {
+        let mut network = Network::start(names_zones, round_trip).await?;
         network.nodes = Vec::from_iter((0..3).map(|zone| network.node(zone)));
         network.nodes.iter_mut().for_each(Process::start);
         // The home node comes last, so it seldom leads at first.
@@ -113,13 +113,13 @@ impl Network {
     }
 
     /// Creates the zones and starts their relays.
-    async fn start(names_zones: bool) -> Result<Network, String> {
+    async fn start(names_zones: bool, round_trip: Duration) -> Result<Network, String> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         // Each node has its own IP address, so that the product does not take any node's host for the cell's host.
         let addresses = [11, 12, 13].map(|host| format!("127.0.0.{host}:{}", free_port()));
         let mut relays = Vec::new();
         for (zone, own) in addresses.iter().enumerate() {
-            let mut flags = format!("--export {own}");
+            let mut flags = format!("--round-trip-ms {} --export {own}", round_trip.as_millis());
             for other in addresses.iter().filter(|other| *other != own) {
                 flags += &format!(" --import {other} {other}");
             }

@@ -166,6 +166,7 @@ compare: servers versions checked
 		proxy::same_as_redis::clients_with_users_and_databases_are_answered_as_by_a_plain_server \
 		proxy::same_as_redis::during_handovers_kept_clients_are_answered_as_by_a_plain_server \
 		proxy::same_as_redis::while_a_script_runs_every_command_is_answered_as_by_a_plain_server
+	COMPARE_COMMANDS=$(COMPARE_COMMANDS) $(LONG_RUN) --test system -- --nocapture --test-threads=1 proxy::pools::a_pool_
 	COMPARE_COMMANDS=$(COMPARE_COMMANDS) $(LONG_RUN) --test system -- --include-ignored --nocapture --test-threads=1 proxy::same_as_replica::
 
 # Each round sends every command on data in each way, and every tenth round sends the others too. `redis-server` is the server on the PATH.

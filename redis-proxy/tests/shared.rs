@@ -67,9 +67,9 @@ async fn commands_stay_in_order_when_a_client_changes_connections() {
     let (mut commands, mut replies) = (String::new(), String::new());
     let mut count = 0;
     for round in 0..40 {
-        commands += "MULTI\r\nINCR n\r\nEXEC\r\n";
+        commands += "WATCH w\r\nMULTI\r\nINCR n\r\nEXEC\r\n";
         count += 1;
-        replies += &format!("+OK\r\n+QUEUED\r\n*1\r\n:{count}\r\n");
+        replies += &format!("+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n:{count}\r\n");
         for _ in 0..round {
             commands += "INCR n\r\n";
             count += 1;
@@ -81,7 +81,7 @@ async fn commands_stay_in_order_when_a_client_changes_connections() {
             client.expect(std::mem::take(&mut replies)).await;
         }
     }
-    client.exchange("MULTI\r\nEXEC\r\n", "+OK\r\n*0\r\n").await;
+    client.exchange("UNWATCH\r\n", "+OK\r\n").await;
     lab.env.sleep(Duration::from_millis(50)).await;
     let before = connections(&lab).await;
     return_to_shared(&mut client).await;

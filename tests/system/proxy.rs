@@ -14,6 +14,7 @@ mod greetings;
 mod large_writes;
 mod log_lines;
 mod memory;
+mod pools;
 mod real_clients;
 mod redis_crate;
 mod refused_multi;

@@ -267,6 +267,7 @@ impl Capture {
                     .map_or_else(|| self.env.wall(), Client::common_time);
                 let buffer = &mut self.buffer;
                 let filled = self.session.clean.index(|index| buffer.filled(wall, index));
+                self.session.hold.on_indexed(self.session.clean.indexed_end());
                 return filled.map_err(|e| EndReason::BadStream(e.to_string()));
             }
         }

@@ -69,6 +69,9 @@ struct SharedHold {
     state: Mutex<HoldState>,
     /// A copy of the gate's `released_end`, so that a woken client takes no lock.
     released_end: AtomicU64,
+    /// Copies of the gate's values for clean reads.
+    reads_end: AtomicU64,
+    committed: AtomicU64,
     /// Notified when the open batch gets its first reply.
     joined: Notify,
     /// A copy of the gate's release point, for the gates of shared connections.
@@ -86,14 +89,18 @@ struct SharedHold {
     departed_changes_end: AtomicU64,
 }
 
+/// The clients that wait for each batch, oldest batch first. A client appears at most once per batch.
+type WaitingClients = VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>;
+
 struct HoldState {
     gate: Gate,
     timer: HoldTimer,
-    /// The clients that wait for each batch, oldest batch first. A client appears at most once per batch.
-    waiting: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
+    waiting: WaitingClients,
+    /// The clients in `waiting` whose reads may turn out to be clean.
+    reading: WaitingClients,
     /// The clients whose batch waits only for the caching clients. Such a batch is committed, and the proxy knows that it was still the
     /// only writer after the batch's barrier.
-    waiting_for_caches: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
+    waiting_for_caches: WaitingClients,
 }
 
 impl Hold {
@@ -114,6 +121,7 @@ impl Hold {
             gate: Gate::before(release_point),
             timer: HoldTimer::new(durations),
             waiting: VecDeque::new(),
+            reading: VecDeque::new(),
             waiting_for_caches: VecDeque::new(),
         };
         Hold {
@@ -122,6 +130,8 @@ impl Hold {
                 env,
                 state: Mutex::new(state),
                 released_end: AtomicU64::new(0),
+                reads_end: AtomicU64::new(0),
+                committed: AtomicU64::new(0),
                 joined: Notify::new(),
                 release_point: watch::Sender::new(release_point),
                 barrier_replied_at: watch::Sender::default(),
@@ -297,6 +307,11 @@ impl Hold {
         self.change(|gate| gate.round(sent_at));
     }
 
+    /// Records that the keys of all effects before `end` are indexed.
+    pub(crate) fn on_indexed(&self, end: Offset) {
+        self.change(|gate| gate.indexed(end));
+    }
+
     /// Returns the committed end, as far as the hold knows.
     pub fn committed(&self) -> Offset {
         self.lock().gate.committed_end()
@@ -358,7 +373,10 @@ impl Hold {
             .timer
             .finish(progress, || self.shared.env.now_for_monitoring());
         let Released {
-            end, invalidated_end, ..
+            end,
+            invalidated_end,
+            reads_end,
+            committed,
         } = progress;
         let is_invalidated = |(batch, _): &(BatchId, _)| batch.get() < invalidated_end;
         while state.waiting_for_caches.front().is_some_and(is_invalidated) {
@@ -369,8 +387,17 @@ impl Hold {
         }
         let not_invalidated = released.iter().filter(|waiters| !is_invalidated(waiters));
         state.waiting_for_caches.extend(not_invalidated.cloned());
+        while state
+            .reading
+            .front()
+            .is_some_and(|(batch, _)| batch.get() < reads_end)
+        {
+            released.extend(state.reading.pop_front());
+        }
         // Store before waking, and under the lock, so that two changes can't store in the wrong order.
         self.shared.released_end.store(end, Ordering::Release);
+        self.shared.committed.store(committed.get(), Ordering::Release);
+        self.shared.reads_end.store(reads_end, Ordering::Release);
         self.shared
             .invalidated_end
             .store(invalidated_end, Ordering::Release);
@@ -419,6 +446,27 @@ mod tests {
         assert!(!task.is_finished());
         other.on_appended(Offset::new(10), env.now(), false, LEASE, MARGIN);
         assert!(task.await.is_some());
+    }
+
+    #[tokio::test]
+    async fn h21_a_reader_is_woken_once_its_batch_is_indexed() {
+        let (hold, env) = hold(0);
+        let mut waiter = hold.waiter();
+        let ticket = waiter.join(true);
+        let batch = hold.next_batch().await;
+        hold.on_barrier_reply(batch, Offset::new(10)).unwrap();
+        let task = env.spawn(std::future::poll_fn(move |cx| {
+            waiter.register(cx.waker());
+            match waiter.progress().clean_reads(ticket) {
+                true => std::task::Poll::Ready(waiter.is_released(ticket)),
+                false => std::task::Poll::Pending,
+            }
+        }));
+        hold.on_indexed(Offset::new(9));
+        tokio::task::yield_now().await;
+        assert!(!task.is_finished());
+        hold.on_indexed(Offset::new(10));
+        assert_eq!(task.await, Some(false));
     }
 
     #[tokio::test]
@@ -471,8 +519,9 @@ mod tests {
             goes.ticket();
             let batch = hold.next_batch().await;
             hold.on_barrier_reply(batch, Offset::new(n)).unwrap();
-            goes.ticket();
+            goes.join(true);
         }
+        assert!(hold.lock().reading.is_empty());
         let ticket = stays.ticket();
         let wakers: usize = hold.lock().waiting.iter().map(|(_, wakers)| wakers.len()).sum();
         assert_eq!(wakers, 100, "one per batch for the client that stays");

@@ -47,8 +47,8 @@ async fn a_half_closed_client_gets_every_reply_of_its_pipeline() {
         let (mut client, n) = (lab.client().await, 5_000);
         let (mut commands, mut replies) = ("DEL n\r\n".to_owned(), ":".to_owned());
         if is_dedicated {
-            commands = "MULTI\r\nDEL n\r\nEXEC\r\n".to_owned();
-            replies = "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n".to_owned();
+            commands = "UNWATCH\r\nDEL n\r\n".to_owned();
+            replies = "+OK\r\n:1\r\n".to_owned();
         } else {
             replies += "0\r\n";
         }

@@ -73,6 +73,13 @@ impl ClientPermit {
         (self.session_guard, self.listing) = (None, None);
     }
 
+    /// Changes the client's entry in the session's list, if it has one.
+    pub(crate) fn update_listing(&self, update: impl FnOnce(&Listing)) {
+        if let Some(listing) = &self.listing {
+            update(listing);
+        }
+    }
+
     /// Whether `CLIENT KILL` has named the client.
     pub(crate) fn is_killed(&self) -> bool {
         self.listing.as_ref().is_some_and(Listing::is_killed)

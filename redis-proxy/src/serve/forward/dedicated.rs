@@ -192,9 +192,7 @@ async fn serve_proven(
     arrival.permit.visit().lacks_subscriptions = false;
     arrival
         .permit
-        .listing
-        .iter()
-        .for_each(|listing| listing.set_connection(client_id, true));
+        .update_listing(|listing| listing.set_connection(client_id, true));
     if subscriber.is_some() {
         // A later subscriber would miss the keyspace event of a read.
         Box::pin(unless_abandoned(

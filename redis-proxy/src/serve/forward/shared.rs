@@ -9,8 +9,8 @@
 //! connection. The client returns to the shared connection when it no longer needs the dedicated one. Each thread has one worker for each
 //! version of RESP. Clients that have logged in or selected a database get further workers, which `groups` starts.
 //!
-//! `pipeline` matches replies to clients. `client` decides which of a client's bytes may go to the shared connection. [`shareable`] decides
-//! which commands may go there, and `in_flight_limit` decides how many may be in flight at once. `worker` moves the bytes, and
+//! `pipeline` matches replies to clients. `client` decides which of a client's bytes may go to the shared connection. [`shareable`]
+//! and `transaction` decide which commands may go there, and `in_flight_limit` decides how many may be in flight at once. `worker` moves the bytes, and
 //! [`crate::session::hold`] decides when replies may be sent to clients.
 
 mod anchor;
@@ -21,6 +21,7 @@ mod link;
 mod pipeline;
 mod ready;
 pub mod shareable;
+mod transaction;
 mod worker;
 
 pub(crate) use anchor::{Anchor, AnchorConnection};

@@ -75,6 +75,11 @@ impl CleanReads {
         self.indexed.subscribe()
     }
 
+    /// Returns the offset up to which the stream is indexed.
+    pub(crate) fn indexed_end(&self) -> Offset {
+        *self.indexed.borrow()
+    }
+
     /// Whether these keys are clean. They are not clean if any indexed effect beyond `committed` may have touched them.
     pub fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool {
         self.lock().are_clean(keys, committed)

@@ -229,6 +229,12 @@ impl Gate {
         self.advance();
     }
 
+    /// Records that the keys of all effects before `end` are indexed.
+    pub(super) fn indexed(&mut self, end: Offset) {
+        self.indexed_end = end;
+        self.advance();
+    }
+
     /// Copies the session's progress: its release point, the end of the indexed stream, and the last round that caching clients confirmed.
     pub fn follow(&mut self, release_point: ReleasePoint, indexed_end: Offset, confirmed_round: Round) {
         (self.release_point, self.indexed_end, self.confirmed_round) =

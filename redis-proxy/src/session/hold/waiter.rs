@@ -1,6 +1,6 @@
 //! Tracks the batches that one client's replies wait for, and wakes the client when they are released.
 
-use super::{BatchId, EarlyRelease, Hold, Outbox, ReadKeys, Released, Round, Ticket};
+use super::{BatchId, EarlyRelease, Hold, Outbox, ReadKeys, Released, Round, Ticket, WaitingClients};
 use futures_util::task::AtomicWaker;
 use redoubt_types::Offset;
 use std::future::poll_fn;
@@ -15,6 +15,8 @@ pub struct Waiter {
     /// The first and the last batch that the client has joined. Once all batches in this range are released, the client's next reply starts
     /// a new range.
     joined: Option<(BatchId, BatchId)>,
+    /// The last batch that the client has joined with reads.
+    last_read: Option<BatchId>,
 }
 
 impl Waiter {
@@ -24,11 +26,17 @@ impl Waiter {
             hold,
             waker: Arc::new(AtomicWaker::new()),
             joined: None,
+            last_read: None,
         }
     }
 
     /// Adds a reply that was just received to the open batch, and notifies the barrier task.
     pub fn ticket(&mut self) -> Ticket {
+        self.join(false)
+    }
+
+    /// Works like [`Waiter::ticket`]. If the client `has_reads`, it is also woken when the batch's clean reads may leave.
+    pub(crate) fn join(&mut self, has_reads: bool) -> Ticket {
         let shared = &self.hold.shared;
         let mut state = self.hold.lock();
         let is_first_reply = state.gate.open_is_empty();
@@ -36,11 +44,10 @@ impl Waiter {
         let batch = ticket.batch();
         let unreleased = self.joined.filter(|(_, last)| *last >= state.gate.released_end());
         if unreleased.is_none_or(|(_, last)| last != batch) {
-            let waker = Arc::clone(&self.waker);
-            match state.waiting.back_mut() {
-                Some((last, wakers)) if *last == batch => wakers.push(waker),
-                _ => state.waiting.push_back((batch, vec![waker])),
-            }
+            self.wait_in(&mut state.waiting, batch);
+        }
+        if has_reads && self.last_read.replace(batch) != Some(batch) {
+            self.wait_in(&mut state.reading, batch);
         }
         drop(state);
         self.joined = Some((unreleased.map_or(batch, |(first, _)| first), batch));
@@ -50,15 +57,22 @@ impl Waiter {
         ticket
     }
 
-    /// Returns how far the session's gate has released replies. The returned value never allows a clean read (a read that is released
-    /// before a commit), because dedicated connections don't support clean reads.
+    fn wait_in(&self, list: &mut WaitingClients, batch: BatchId) {
+        let waker = Arc::clone(&self.waker);
+        match list.back_mut() {
+            Some((last, wakers)) if *last == batch => wakers.push(waker),
+            _ => list.push_back((batch, vec![waker])),
+        }
+    }
+
+    /// Returns how far the session's gate has released replies.
     pub fn progress(&self) -> Released {
-        // Both counters only rise, so the order of these loads does not matter.
+        // All counters only rise, so the order of these loads does not matter.
         Released {
             end: self.hold.shared.released_end.load(Ordering::Acquire),
             invalidated_end: self.hold.shared.invalidated_end.load(Ordering::Acquire),
-            reads_end: 0,
-            committed: Offset::ZERO,
+            reads_end: self.hold.shared.reads_end.load(Ordering::Acquire),
+            committed: Offset::new(self.hold.shared.committed.load(Ordering::Acquire)),
         }
     }
 
@@ -133,14 +147,14 @@ impl Drop for Waiter {
         let Some((first, last)) = self.joined.filter(|(_, last)| *last >= state.gate.released_end()) else {
             return;
         };
-        let begin = state.waiting.partition_point(|(batch, _)| *batch < first);
-        let later = state.waiting.range_mut(begin..);
-        for (_, wakers) in later.take_while(|(batch, _)| *batch <= last) {
-            wakers.retain(|w| !Arc::ptr_eq(w, &self.waker));
+        let state = &mut *state;
+        for list in [&mut state.waiting, &mut state.reading] {
+            let begin = list.partition_point(|(batch, _)| *batch < first);
+            for (_, wakers) in list.range_mut(begin..).take_while(|(batch, _)| *batch <= last) {
+                wakers.retain(|w| !Arc::ptr_eq(w, &self.waker));
+            }
+            // Remove batches without clients too, or they would pile up in the same way.
+            list.retain(|(batch, wakers)| *batch < first || !wakers.is_empty());
         }
-        // Remove batches without clients too, or they would pile up in the same way.
-        state
-            .waiting
-            .retain(|(batch, wakers)| *batch < first || !wakers.is_empty());
     }
 }

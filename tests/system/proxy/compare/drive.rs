@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One connection to one server.
-struct Connection {
+pub(crate) struct Connection {
     stream: TcpStream,
     received: Vec<u8>,
     is_closed: bool,
@@ -25,7 +25,7 @@ struct Connection {
 }
 
 impl Connection {
-    fn open(port: u16, asks_id: bool) -> Connection {
+    pub(crate) fn open(port: u16, asks_id: bool) -> Connection {
         let stream = TcpStream::connect(("127.0.0.1", port)).unwrap_or_else(|e| panic!("port {port}: {e}"));
         stream.set_nodelay(true).expect("a socket takes its options");
         let mut connection = Connection {
@@ -40,7 +40,7 @@ impl Connection {
         connection
     }
 
-    fn call(&mut self, words: &[&str]) -> Frame {
+    pub(crate) fn call(&mut self, words: &[&str]) -> Frame {
         let args: Vec<Vec<u8>> = words.iter().map(|w| w.as_bytes().to_vec()).collect();
         self.call_bytes(&args)
     }
@@ -52,7 +52,7 @@ impl Connection {
     }
 
     /// Sends bytes and ignores errors. If the server has closed the connection, the caller notices it when it reads the last replies.
-    fn send(&mut self, bytes: &[u8]) {
+    pub(crate) fn send(&mut self, bytes: &[u8]) {
         let _ = self.stream.write_all(bytes);
     }
 
@@ -78,7 +78,7 @@ impl Connection {
     }
 
     /// Returns the next frame, if all of it arrives before `end`.
-    fn read_frame(&mut self, end: Instant) -> Option<Frame> {
+    pub(crate) fn read_frame(&mut self, end: Instant) -> Option<Frame> {
         loop {
             if let Some((frame, len)) = (!self.received.is_empty())
                 .then(|| frame::parse(&self.received))

@@ -10,7 +10,7 @@
 //! | `shapes` | Defines the registers and their writes |
 //! | `reads` | Defines the ways to read a register |
 //! | `shared_state` | Decides which versions a read may return |
-//! | `clients`, `listeners`, `wire` | Write, read and subscribe |
+//! | `clients`, `listeners`, `pool`, `wire` | Write, read and subscribe |
 //! | `standby` | Counts the reads that standbys answer |
 //! | `chaos` | Injects faults |
 //! | `journal` | Checks the final journal |
@@ -25,6 +25,7 @@ mod chaos;
 mod clients;
 mod journal;
 mod listeners;
+mod pool;
 mod reads;
 mod shapes;
 mod shared_state;
@@ -94,6 +95,7 @@ pub async fn hunt(plan: Plan) {
     let reads = if plan.shared { "lease" } else { "quorum" };
     let proxy = format!("--shared-upstream={} --reads={reads}", plan.shared);
     let server = format!("--databases {DATABASES} --notify-keyspace-events Kg$x");
+    let server = server + &pool::user_flags();
     let mut options = Options::default().restart("300ms").flags("proxy", &proxy);
     if plan.has_standby {
         // The standby's server takes the replica's place.
@@ -200,6 +202,10 @@ fn start(state: &Arc<SharedState>, ports: &[u16], plan: Plan) -> Vec<JoinHandle<
         tasks.push(tokio::spawn(reader.read_after_each_write(n < 2, false)));
         let plain = client(format!("plain reader at once {n}"));
         tasks.push(tokio::spawn(plain.read_after_each_write(n < 2, true)));
+    }
+    for denied in pool::DENIED_COMMANDS {
+        let pooled = client(format!("pooled reader without {denied}"));
+        tasks.push(tokio::spawn(pooled.read_in_pool(denied)));
     }
     for resp3 in [false, true] {
         let listener = client(format!("listener, RESP3 {resp3}"));

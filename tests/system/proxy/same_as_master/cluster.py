@@ -85,7 +85,7 @@ class Cluster:
         self.proxy_port: int = components[f"proxy-{serving}"]["port"]
         # The proxy has separate code for clients that share a connection to the server, and for those that don't.
         self.shared, self.dedicated = Connection(self.proxy_port), Connection(self.proxy_port)
-        self.dedicated.pipeline([("MULTI",), ("EXEC",)])
+        self.dedicated.call("CLIENT", "ID")
         info = self.master.info("server")
         product = "valkey" if "valkey_version" in info else "redis"
         self.release = Release(product, tuple(map(int, info[f"{product}_version"].split("."))))

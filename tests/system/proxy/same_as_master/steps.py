@@ -94,7 +94,7 @@ def send(cluster: Cluster, steps: Sequence[Step]) -> list[bool]:
     time.sleep(0.003)
     succeeded = [False] * len(steps)
     for client, is_dedicated in ((cluster.shared, False), (cluster.dedicated, True)):
-        own = {at: step.requests() for at, step in enumerate(steps) if is_dedicated == (step.is_dedicated or step.way is Way.MULTI)}
+        own = {at: step.requests() for at, step in enumerate(steps) if is_dedicated == step.is_dedicated}
         client.send([request for requests in own.values() for request in (*requests, ("ECHO", END_OF_STEP))])
         for at in own:
             succeeded[at] = steps[at].has_succeeded(list(iter(client.read, END_OF_STEP)))

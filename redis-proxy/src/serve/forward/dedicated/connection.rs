@@ -7,6 +7,7 @@
 //! Each round checks for the session's end, writes released replies, reads the server, writes to the server and reads the client, in that
 //! order. So the task finishes work in progress before it accepts new work.
 
+mod answering;
 mod conditions;
 mod drain;
 mod last_messages;
@@ -27,8 +28,6 @@ use crate::serve::accept::thread_state::ThreadContext;
 use crate::serve::forward::reply_budget::BudgetShare;
 use crate::serve::forward::send_permit::SendPermit;
 use crate::serve::forward::shared::{GroupSearch, Reservation};
-use crate::serve::inspect::pause;
-use crate::serve::keep::ending::Ending;
 use crate::serve::refused_logins::RefusedLogins;
 use crate::serve::rewrite::cursors::CursorTag;
 use crate::session::counters::DedicatedCount;
@@ -193,6 +192,7 @@ impl Connection {
         let env = common.env.clone();
         requests.unanswered = session.shard().map(|shard| shard.track_connection());
         requests.holds_behind_blocked = true;
+        requests.allows_clean_reads = common.options.clean_reads;
         requests.backlog = Some(Arc::clone(&session.services.backlog));
         requests.cursor_tag = Some(CursorTag::of(session.epoch));
         requests.repeats_removals = session.shard().is_some();
@@ -249,10 +249,7 @@ impl Connection {
         let mut session_end = pin!(session.wait_end());
         poll_fn(|cx| {
             permit.charge.wake_with(cx.waker());
-            permit
-                .listing
-                .iter()
-                .for_each(|listing| listing.wake_with(cx.waker()));
+            permit.update_listing(|listing| listing.wake_with(cx.waker()));
             Poll::Ready(())
         })
         .await;
@@ -456,124 +453,6 @@ impl Connection {
             && self.replies.is_empty();
         let small_replies = self.replies.small_reply_streak();
         quiet && self.requests.replies_owed_before_sharing(small_replies) == Some(self.replies.reply_count())
-    }
-
-    /// Writes released replies to the client.
-    fn write_client(&mut self, cx: &mut Context<'_>) -> Step {
-        if let Some(propagation) = &mut self.pauses.propagation {
-            if propagation.as_mut().poll(cx).is_pending() {
-                return Step::Idle;
-            }
-            self.pauses.propagation = None;
-        }
-        let released = self.replies.released();
-        if !released.is_empty() {
-            return match Pin::new(&mut self.client).poll_write(cx, released) {
-                Poll::Ready(Ok(n)) if n > 0 => {
-                    self.replies.written(n);
-                    self.note_written();
-                    Step::Progress
-                }
-                Poll::Ready(_) => Step::Close(ConnectionEnd::Dropped("the client is gone")),
-                // A shard delays this reply while its slot moves. Invalidations must not wait behind it (S13).
-                Poll::Pending
-                    if self.caching.as_ref().is_some_and(Caching::is_in_shard)
-                        && released.starts_with(b"-MOVED ") =>
-                {
-                    Step::Close(ConnectionEnd::Dropped(
-                        "the client uses CLIENT TRACKING, and has used a slot that is moving to another shard",
-                    ))
-                }
-                // A handover does not wait until the client has read its replies.
-                Poll::Pending
-                    if self.drain.is_leaving() && !self.upstream_readable && !self.replies.has_held() =>
-                {
-                    Step::Close(ConnectionEnd::Delivered)
-                }
-                Poll::Pending => Step::Idle,
-            };
-        }
-        if self.upstream_readable || !self.replies.is_empty() {
-            return Step::Idle;
-        }
-        Step::Close(ConnectionEnd::Delivered)
-    }
-
-    /// Updates the state after replies were written to the client.
-    fn note_written(&mut self) {
-        if self.listening_since.is_none() && self.is_listening() {
-            self.listening_since = Some(self.env.now());
-        }
-        if self.changes_functions
-            && self.replies.is_empty()
-            && self.requests.is_settled(self.replies.reply_count())
-        {
-            self.changes_functions = false;
-            self.session.hold.end_function_change();
-        }
-    }
-
-    /// Reads the server's replies and holds them.
-    fn read_upstream(&mut self, cx: &mut Context<'_>) -> Step {
-        // The replies of a leaving client can't wait in the server.
-        let has_space = self.replies.has_space() || self.drain.is_leaving();
-        let has_space = (has_space && !self.waits_for_budget) || planted::on("hold_without_bound");
-        if !self.upstream_readable || !has_space {
-            self.sent_at = None;
-            return Step::Idle;
-        }
-        let tail = self.replies.tail(self.upstream_read.0);
-        match poll_read(&mut self.upstream, tail, cx) {
-            Poll::Ready(Ok(n)) if n > 0 => {
-                self.upstream_read.adapt(n);
-                let (now, reply_count) = (self.env.now(), self.replies.reply_count());
-                if let Some(sent_at) = self.sent_at.take()
-                    && self.requests.replies_owed(reply_count) > Some(reply_count)
-                {
-                    self.session
-                        .services
-                        .longest_server_time
-                        .record(now.since(sent_at), now);
-                }
-                let observer = self.settings.as_mut().map(|watch| watch.lock_for_replies());
-                let subscriptions = self.requests.subscriptions.as_deref_mut();
-                if self.replies.received_beside(n, now, subscriptions).is_err() {
-                    return Step::Close(ConnectionEnd::Dropped("the server's replies are not valid RESP"));
-                }
-                let frames = self.replies.last_frames();
-                if let Some(bytes) = self.requests.record_replies(reply_count, frames, observer) {
-                    self.session.pressure.on_backlog_shrunk(bytes);
-                }
-                for pause_request in self.replies.take_asked() {
-                    self.session.pause.apply(pause_request, now);
-                    let propagation = pause::propagate_pause(Arc::clone(&self.session), self.env.clone());
-                    self.pauses.propagation = Some(Box::pin(propagation));
-                    self.pauses.delay = None;
-                }
-                self.drain.on_replies();
-                if self.replies.has_last_reply() {
-                    self.drain.ending = Ending::Drained;
-                    self.end_upstream();
-                }
-                Step::Progress
-            }
-            // Treat an error like a close: the replies before it stay valid.
-            Poll::Ready(_) => {
-                self.end_upstream();
-                Step::Progress
-            }
-            Poll::Pending => Step::Idle,
-        }
-    }
-
-    /// Takes no more bytes from the server, and sends it none.
-    fn end_upstream(&mut self) {
-        self.upstream_readable = false;
-        self.replies.end_begun(self.env.now());
-        self.stop_requests(UpstreamWrite::Closed);
-        if let Some(line) = self.last_line.take() {
-            self.replies.append_line(&line, self.env.now());
-        }
     }
 
     /// Writes pending requests to the server, and then closes the write side if that is due.

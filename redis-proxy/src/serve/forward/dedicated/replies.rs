@@ -13,13 +13,16 @@ use crate::serve::rewrite::monitor::Monitor;
 use crate::serve::rewrite::prefixes::{EditedReply, PrefixEditor};
 use crate::serve::rewrite::server_info::{Redacted, Redactor};
 use crate::session::hold::{
-    ExpectedReplies, Invalidates, Outbox, ReplyClass, ReplyKind, RequestKind, Round, Waiter,
+    EarlyRelease, ExpectedReplies, Invalidates, Outbox, ReadKeys, ReplyClass, ReplyKind, RequestKind, Round,
+    Waiter,
 };
 use crate::session::upstream::protected_connections::Peers;
 use bytes::{BufMut, Bytes, BytesMut};
+use redoubt_env::planted;
 use redoubt_resp::reply::{FrameEnd, ReplyError, ReplyRewriter};
 use redoubt_types::BootTime;
 use redoubt_types::limits::{CLIENT_HELD_BYTES_MAX, CLIENT_HELD_PIECES_MAX, SHARED_CLIENT_REPLY_BYTES_MAX};
+use std::collections::VecDeque;
 
 /// An incomplete reply up to this size stays unclassified until the rest arrives, so that the proxy can see whether the reply reveals data.
 /// Every refusal is shorter than this size.
@@ -49,6 +52,8 @@ pub struct Replies {
     last_large_reply: u64,
     /// The commands that the next replies belong to.
     expected: ExpectedReplies,
+    /// The keys of the unanswered reads, each with the number of its reply.
+    reads: VecDeque<(u64, ReadKeys)>,
     /// The ends of the replies in the last read.
     frames: Vec<FrameEnd>,
     /// Whether the start of the incoming reply is already held in the outbox.
@@ -81,6 +86,7 @@ impl Replies {
             partial_len: 0,
             last_large_reply: 0,
             expected: ExpectedReplies::default(),
+            reads: VecDeque::new(),
             frames: Vec::new(),
             is_partly_held: false,
             partial_invalidates: None,
@@ -102,6 +108,20 @@ impl Replies {
             Some(kinds) => kinds.for_each(|kind| self.expected.ask(kind)),
             None => self.expected.lose_count(),
         }
+    }
+
+    /// Records reads that were sent. A read that finds no room waits for all earlier writes.
+    pub(super) fn expect_reads(&mut self, reads: impl Iterator<Item = (u64, ReadKeys)>) {
+        self.reads
+            .extend(reads.take(CLIENT_HELD_PIECES_MAX - self.reads.len()));
+    }
+
+    /// Returns the keys that the reply with this number shows, if it shows nothing else. Forgets all earlier reads.
+    fn keys_of(&mut self, number: u64) -> Option<ReadKeys> {
+        self.reads
+            .drain(..self.reads.partition_point(|(read, _)| *read < number));
+        let (read, keys) = *self.reads.front()?;
+        (read == number || planted::on("h21_reply_takes_keys_of_next_read")).then_some(keys)
     }
 
     /// Puts `unsent` in front of all replies. These bytes were released while the client used a shared connection, but were not yet written
@@ -261,7 +281,7 @@ impl Replies {
                     redactor.show(all, &mut frames, replies_before, peers, out)
                 });
             }
-            self.hold_replies(start, &frames, now);
+            self.hold_replies(start, &frames, replies_before, now);
         }
         self.frames = frames;
         Ok(())
@@ -333,16 +353,19 @@ impl Replies {
     }
 
     /// Holds the incoming replies. `start` is the position at which the new bytes begin. `frames` gives the end of each reply, relative to
-    /// `start`.
-    fn hold_replies(&mut self, start: usize, frames: &[FrameEnd], now: BootTime) {
+    /// `start`. `number` is that of the last earlier reply.
+    fn hold_replies(&mut self, start: usize, frames: &[FrameEnd], mut number: u64, now: BootTime) {
         if self.outbox.incoming().len() == start {
             return;
         }
         // One ticket (a place in the release order) covers all these replies, since they were received together.
-        let ticket = self.waiter.ticket();
+        let has_reads = self.reads.back().is_some_and(|(read, _)| *read > number);
+        let ticket = self.waiter.join(has_reads);
         let has_caches = self.waiter.has_caches();
         let mut held = 0;
         for frame in frames {
+            number += u64::from(!frame.is_push());
+            let reads = self.keys_of(number).filter(|_| !frame.is_push());
             let len = start + frame.end - held;
             let bytes = &self.outbox.incoming()[..len];
             let is_push = frame.is_push() && !self.are_messages_arrays;
@@ -365,12 +388,13 @@ impl Replies {
             }
             let kind = ReplyKind {
                 answered: class,
-                reads: None,
+                reads,
                 invalidates,
             };
             self.outbox.hold(len, ticket, kind, now);
             held += len;
         }
+        let reads = self.keys_of(number + 1);
         let rest = self.outbox.incoming();
         if (self.is_partly_held && !rest.is_empty()) || rest.len() > PARTIAL_BYTES_MAX {
             if !std::mem::replace(&mut self.is_partly_held, true) {
@@ -380,7 +404,7 @@ impl Replies {
             class.changes &= self.partial_invalidates.is_none();
             let kind = ReplyKind {
                 answered: class,
-                reads: None,
+                reads,
                 invalidates: self.partial_invalidates,
             };
             self.outbox.hold(rest.len(), ticket, kind, now);
@@ -435,6 +459,11 @@ impl Replies {
     /// Returns the bytes that may be written to the client now.
     pub fn released(&mut self) -> &[u8] {
         self.outbox.release(&self.waiter.progress(), &self.waiter)
+    }
+
+    /// Works like [`Replies::released`], and also releases the reads that `index` finds clean.
+    pub(super) fn release(&mut self, index: &impl EarlyRelease) -> &[u8] {
+        self.outbox.release(&self.waiter.progress(), index)
     }
 
     /// Records that the client has taken the first `n` released bytes.

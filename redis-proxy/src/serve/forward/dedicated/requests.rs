@@ -28,6 +28,7 @@ pub(crate) use mending::MendingWait;
 use super::sharing_rules::SharingRules;
 use crate::cell::settings::changes::Forwarded;
 use crate::cell::shard::UnansweredCommands;
+use crate::protocol::command_keys::reads_only_named;
 use crate::protocol::command_kind::{begins_to_cache, changes_functions, may_block};
 use crate::protocol::subscriptions::Subscriptions;
 use crate::protocol::transaction::Phase;
@@ -41,7 +42,7 @@ use crate::serve::rewrite::cursors::CursorTag;
 use crate::serve::rewrite::prefixes::EditedReply;
 use crate::serve::rewrite::server_info::Redacted;
 use crate::session::backlog::Backlog;
-use crate::session::hold::{BusyState, RequestKind, ServerCommands};
+use crate::session::hold::{BusyState, ReadKeys, RequestKind, ServerCommands};
 use crate::session::upstream::protected_connections::Peers;
 use bytes::BytesMut;
 use error_trigger::append_error_trigger;
@@ -176,6 +177,10 @@ pub struct Requests {
     edits: Vec<EditedReply>,
     /// The queries about clients that the connection has not taken yet.
     pub(super) queries: Vec<AwaitedQuery>,
+    /// Whether a read may leave before writes to other keys are committed.
+    pub(super) allows_clean_reads: bool,
+    /// The reads that the connection has not taken yet, each with the number of its command.
+    pub(super) reads: Vec<(u64, ReadKeys)>,
     /// Set if the connection mends commands.
     mending: Option<Mending>,
     /// A WAIT that is answered once its pause is over.
@@ -228,6 +233,8 @@ impl Requests {
             shrinking: None,
             edits: Vec::new(),
             queries: Vec::new(),
+            allows_clean_reads: false,
+            reads: Vec::new(),
             mending: None,
             paused: None,
             queued: QueuedCommands::default(),
@@ -341,7 +348,10 @@ impl Requests {
                         self.counts.last_whole_command = self.counts.commands;
                     }
                 }
-                Ok(None) => break,
+                Ok(None) => {
+                    self.sharing.on_input_end();
+                    break;
+                }
                 Err(error) => {
                     self.failed = true;
                     passed.error = Some(self.handle_protocol_error(error, output));
@@ -382,6 +392,16 @@ impl Requests {
         // The proxy answers a WAIT itself.
         if may_block(head, self.facts, commands) && !head.is(0, "wait") && !head.is(0, "waitaof") {
             self.counts.last_blocking_command = self.counts.commands;
+        }
+        // A caching client's reads keep their order with its invalidations.
+        self.allows_clean_reads &= !passed.caches;
+        if self.allows_clean_reads
+            && self.has_only_replies()
+            && let Some(command) = commands.and_then(|table| table.find(head.name(), head.arg(1)))
+            && reads_only_named(command)
+        {
+            self.reads
+                .extend(ReadKeys::of(head).map(|keys| (self.counts.commands, keys)));
         }
         self.track_counting(head, phase);
         if let Some(unanswered) = &mut self.unanswered {

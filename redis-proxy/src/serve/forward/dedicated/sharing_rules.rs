@@ -2,12 +2,15 @@
 //!
 //! A *plain* command is a command that a shared connection accepts. The client may return to a shared connection when two conditions hold.
 //! Its commands have left no state on the dedicated connection, and it has sent only plain commands for a while. A client that
-//! has only *greeted* the server, as libraries do when they connect, need not wait that long.
+//! has only *greeted* the server, as libraries do when they connect, need not wait that long. A transaction of plain commands counts as one
+//! plain command if it has arrived in one piece.
 
 use crate::protocol::client_state::ClientState;
 use crate::protocol::command_kind::may_block;
+use crate::protocol::transaction::{Boundary, Phase};
 use crate::serve::forward::shared::shareable::ConnectionNeed;
 use crate::session::counters::DedicatedReason;
+use crate::session::hold::runs_script;
 use redoubt_resp::command_table::{CommandTable, Fact};
 use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::{IDENTITY_CHANGES_MAX, REQUEST_HEAD_ARG_BYTES_MAX};
@@ -35,6 +38,8 @@ pub(crate) struct SharingRules {
     has_greeted: bool,
     /// Whether the client has needed a dedicated connection for more than its greeting.
     is_past_greeting: bool,
+    /// `plain_streak` and `is_past_greeting` before the open transaction, while a shared connection would still accept that transaction.
+    before_transaction: Option<(u32, bool)>,
 }
 
 impl SharingRules {
@@ -57,6 +62,7 @@ impl SharingRules {
         (need, is_whole_array): (ConnectionNeed, bool),
         commands: Option<&CommandTable>,
     ) {
+        let is_closed = self.state.phase() == Phase::Closed;
         // `READONLY` has no effect on a master, so it must not divide a group.
         if !head.is(0, "readonly") {
             // The server could split an inline command differently, and the head may hold only the start of an argument.
@@ -65,7 +71,20 @@ impl SharingRules {
             self.state
                 .on_command(number, head, is_exact || need == ConnectionNeed::Names);
         }
-        if need == ConnectionNeed::Plain && is_whole_array {
+        let (is_plain, before) = (need == ConnectionNeed::Plain, self.before_transaction.take());
+        match (Boundary::of(head), before) {
+            _ if !is_whole_array => {}
+            (Some(Boundary::Multi), _) if is_closed => {
+                self.before_transaction = Some((self.plain_streak, self.is_past_greeting));
+            }
+            (Some(Boundary::Exec), Some((streak, is_past_greeting))) => {
+                (self.plain_streak, self.is_past_greeting) = (streak.saturating_add(1), is_past_greeting);
+                return;
+            }
+            (None, Some(_)) if is_plain && !runs_script(head) => self.before_transaction = before,
+            _ => {}
+        }
+        if is_plain && is_whole_array {
             self.plain_streak = self.plain_streak.saturating_add(1);
             return;
         }
@@ -93,6 +112,11 @@ impl SharingRules {
                 && !head.is(0, "reset") => {}
             () => self.keep_dedicated(DedicatedReason::OtherState),
         }
+    }
+
+    /// Records that the client's next command has not arrived yet.
+    pub(super) fn on_input_end(&mut self) {
+        self.before_transaction = None;
     }
 
     fn record_client_command(&mut self, number: u64, head: &RequestHead) {
@@ -267,6 +291,36 @@ mod tests {
         }
         (0..PLAIN_STREAK).for_each(|_| state.on_command(0, &head, (ConnectionNeed::Plain, true), None));
         assert!(state.may_share_again());
+    }
+
+    #[test]
+    fn a_transaction_counts_as_one_plain_command_if_it_is_plain_and_arrives_in_one_piece() {
+        let shares_after = |count, transaction: &[&str]| {
+            let mut rules = SharingRules::default();
+            for words in (0..count).flat_map(|_| transaction) {
+                match *words {
+                    "…" => rules.on_input_end(),
+                    words => pass(&mut rules, words),
+                }
+            }
+            rules.may_share_again()
+        };
+        assert!(shares_after(
+            PLAIN_STREAK,
+            &["MULTI", "GET k", "GET k", "EXEC", "…"]
+        ));
+        assert!(!shares_after(
+            PLAIN_STREAK - 1,
+            &["MULTI", "GET k", "GET k", "EXEC"]
+        ));
+        for transaction in [
+            &["MULTI", "…", "GET k", "EXEC"][..],
+            &["MULTI", "BLPOP l 1", "GET k", "EXEC"],
+            &["MULTI", "GET k", "DISCARD"],
+            &["WATCH k", "MULTI", "GET k", "EXEC"],
+        ] {
+            assert!(!shares_after(100, transaction), "{transaction:?}");
+        }
     }
 
     #[test]

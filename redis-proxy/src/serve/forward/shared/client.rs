@@ -1,9 +1,10 @@
 //! Decides which bytes of one shared client may go to the shared connection. A *shared client* uses one server connection together with
 //! other clients.
 //!
-//! Only two things go to the shared connection:
+//! Only these things go to the shared connection:
 //!
 //! - Whole *plain* commands, unchanged. A plain command needs no state on the connection.
+//! - Whole [transactions](super::transaction) of such commands.
 //! - A stand-in command for each command that the proxy answers itself.
 //!
 //! The proxy never sends an incomplete command there, or bytes that a server could parse differently than the proxy does. This module must
@@ -13,7 +14,9 @@ use super::in_flight_limit::InFlightLimit;
 use super::pipeline::{ClientKey, Piece};
 use super::ready::{ClientWaker, ReadyList};
 use super::shareable::{ConnectionNeed, ShareableCommands};
+use super::transaction::Transaction;
 use crate::protocol::command_keys::KeyedCommands;
+use crate::protocol::transaction::Boundary;
 use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::inspect::pause::WriteCommands;
 use crate::serve::inspect::{CommandAction, inspect, names_set_repl};
@@ -21,7 +24,7 @@ use crate::serve::keep::ending::Ending;
 use crate::serve::mend::Form;
 use crate::session::hold::{Outbox, ReadKeys, runs_script};
 use crate::session::upstream::protected_connections::Peers;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use redoubt_types::BootTime;
@@ -53,6 +56,10 @@ pub(super) enum ParseOutcome {
     Command(Bytes, Option<Bytes>, bool),
     /// A read command for the server. Its reply depends only on these keys.
     Read(Bytes, ReadKeys),
+    /// A transaction for the server: `MULTI`, the bytes after it, and the number of queued commands.
+    Transaction(Bytes, BytesMut, usize),
+    /// A transaction has begun. The client must move, unless the rest has arrived too. It may wait for the reply to `MULTI`.
+    OpenTransaction,
     /// More bytes are needed.
     Incomplete,
     /// The client sends no more commands to the shared connection: see [`SharedClient::after_replies`].
@@ -125,6 +132,11 @@ impl SharedClient {
         if !matches!(self.after_replies, AfterReplies::Stays) {
             return ParseOutcome::Stopped;
         }
+        if held_writes.is_none()
+            && let Some(outcome) = self.take_transaction(plain, peers)
+        {
+            return outcome;
+        }
         // Only a dedicated connection waits for the end of a pause, and mends commands.
         let must_move = |head: &RequestHead, scanner: &RequestScanner| {
             held_writes.is_some_and(|writes| writes.may_write(head))
@@ -152,6 +164,31 @@ impl SharedClient {
             },
             _ => ParseOutcome::Command(bytes, None, runs_script(&head)),
         }
+    }
+
+    /// Takes the next commands if they are a transaction that may share the connection. Returns `None` for any other input.
+    fn take_transaction(&mut self, plain: &ShareableCommands, peers: &Peers) -> Option<ParseOutcome> {
+        self.scan_ahead();
+        if !self.multi_is_next() {
+            return None;
+        }
+        let input = &mut self.arrival.input;
+        match Transaction::scan(input, plain, peers) {
+            Transaction::Whole { len, queued } => {
+                let Ok(Some(RequestEvent::Body { bytes, .. })) = self.scanner.next(input) else {
+                    return None;
+                };
+                self.next = None;
+                Some(ParseOutcome::Transaction(bytes, input.split_to(len), queued))
+            }
+            Transaction::Open => Some(ParseOutcome::OpenTransaction),
+            Transaction::Unshareable => None,
+        }
+    }
+
+    fn multi_is_next(&self) -> bool {
+        let is_multi = self.next.as_ref().and_then(Boundary::of) == Some(Boundary::Multi);
+        is_multi && self.scanner.holds_whole_multibulk() && self.arrival.login.is_none()
     }
 
     /// Answers the client's commands with `error`, which is the error of a busy server. None of the commands goes to the server. Returns
@@ -208,14 +245,12 @@ impl SharedClient {
         if !matches!(self.after_replies, AfterReplies::Stays) {
             return;
         }
-        // Ignore a protocol error here. It is found again when the command is taken.
-        if let Ok(Some(head)) = self.next_head() {
-            match self.connection_need(plain, &head) {
-                ConnectionNeed::Needs => self.after_replies = AfterReplies::Moves(Some(head)),
-                ConnectionNeed::Plain | ConnectionNeed::Names | ConnectionNeed::Quits => {
-                    self.next = Some(head)
-                }
-            }
+        self.scan_ahead();
+        // A transaction that may be whole can't end a stall, so it waits like a plain command.
+        let may_be_whole = self.multi_is_next() && !self.arrival.input.is_empty();
+        let need = self.next.as_ref().map(|head| self.connection_need(plain, head));
+        if need == Some(ConnectionNeed::Needs) && !may_be_whole {
+            self.after_replies = AfterReplies::Moves(self.next.take());
         }
     }
 
@@ -224,11 +259,15 @@ impl SharedClient {
         if !matches!(self.after_replies, AfterReplies::Stays) {
             return false;
         }
-        // Ignore a protocol error here. It is found again when the command is taken.
-        self.next = self.next_head().ok().flatten();
+        self.scan_ahead();
         self.next.as_ref().is_some_and(|head| {
             runs_script(head) && self.connection_need(plain, head) == ConnectionNeed::Plain
         })
+    }
+
+    /// Puts the next command's head into `next`. A protocol error is found again when the command is taken.
+    fn scan_ahead(&mut self) {
+        self.next = self.next_head().ok().flatten();
     }
 
     fn next_head(&mut self) -> Result<Option<RequestHead>, RequestError> {

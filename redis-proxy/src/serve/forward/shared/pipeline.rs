@@ -97,8 +97,13 @@ impl Piece<'_> {
         let (sent, reply) = (self.sent, outbox.incoming());
         let kind = ReplyKind {
             answered: ReplyClass {
-                // A shared connection carries no MULTI.
-                reveals_nothing: sent.kind == RequestKind::NoData || is_certain_refusal(sent.kind, reply),
+                reveals_nothing: match sent.kind {
+                    RequestKind::NoData | RequestKind::Multi => true,
+                    // The replies of executed commands come inside an array.
+                    RequestKind::Exec => reply.starts_with(b"-"),
+                    RequestKind::Command if reply == b"+QUEUED\r\n" => true,
+                    kind => is_certain_refusal(kind, reply),
+                },
                 changes: true,
             },
             reads: sent.reads,
@@ -178,6 +183,13 @@ impl Pipeline {
     /// Records that a read from the client `slot` is sent next. The read's reply depends only on `keys`.
     pub(super) fn send_read(&mut self, slot: ClientKey, keys: ReadKeys) {
         self.expect(slot, None, Some(keys), RequestKind::Command);
+    }
+
+    /// Records that `MULTI`, this many `queued` commands and `EXEC` from the client `slot` are sent next. None of them runs a script.
+    pub(super) fn send_transaction(&mut self, slot: ClientKey, queued: usize) {
+        self.expect(slot, None, None, RequestKind::Multi);
+        (0..queued).for_each(|_| self.send(slot, None));
+        self.expect(slot, None, None, RequestKind::Exec);
     }
 
     fn expect(

@@ -242,6 +242,16 @@ impl Client {
         known: &mut KnownVersions,
     ) -> Result<(), Closed> {
         conn.send(&mut reads.out).await?;
+        self.check_replies(conn, reads, known).await
+    }
+
+    /// Receives and checks the replies to `reads`.
+    pub async fn check_replies(
+        &self,
+        conn: &mut Connection,
+        reads: &Reads,
+        known: &mut KnownVersions,
+    ) -> Result<(), Closed> {
         let mut reply = Reply::default();
         for sent_read in &reads.sent_reads {
             for n in 0..=sent_read.before + sent_read.after {
@@ -306,13 +316,13 @@ async fn hello(conn: &mut Connection) -> Result<(), Closed> {
 
 /// A pipeline of reads.
 #[derive(Default)]
-struct Reads {
-    out: BytesMut,
+pub struct Reads {
+    pub out: BytesMut,
     sent_reads: Vec<SentRead>,
 }
 
 impl Reads {
-    fn builder(&mut self, allows_transactions: bool) -> ReadBuilder<'_> {
+    pub fn builder(&mut self, allows_transactions: bool) -> ReadBuilder<'_> {
         ReadBuilder {
             out: &mut self.out,
             sent_reads: &mut self.sent_reads,
@@ -323,7 +333,7 @@ impl Reads {
 
 /// The latest version that a client has read itself, by register.
 #[derive(Default)]
-struct KnownVersions(Vec<u64>);
+pub struct KnownVersions(Vec<u64>);
 
 impl KnownVersions {
     fn version_mut(&mut self, id: usize) -> &mut u64 {

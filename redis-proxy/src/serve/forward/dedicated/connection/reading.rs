@@ -226,6 +226,7 @@ impl Connection {
         self.session.pressure.passed(self.outbound.len() - before.1);
         self.replies.expect_markers(passed.markers);
         self.replies.expect(self.requests.take_asked());
+        self.replies.expect_reads(self.requests.reads.drain(..));
         if passed.caches && self.caching.is_none() {
             self.caching = Some(Caching::begin(&self.session));
         }

@@ -100,9 +100,7 @@ impl ClientTable {
         client
             .arrival
             .permit
-            .listing
-            .iter()
-            .for_each(|listing| listing.wake_with(&client.waker));
+            .update_listing(|listing| listing.wake_with(&client.waker));
         slot.key
     }
 
@@ -255,9 +253,7 @@ pub(super) fn read_into(client: &mut SharedClient, scratch: &mut [u8], env: &Env
     client
         .arrival
         .permit
-        .listing
-        .iter()
-        .for_each(|listing| listing.mark_active(env));
+        .update_listing(|listing| listing.mark_active(env));
     client.arrival.input.extend_from_slice(buffer.filled());
     Poll::Ready(Some(buffer.filled().len()))
 }

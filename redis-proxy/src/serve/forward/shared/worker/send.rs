@@ -208,6 +208,18 @@ impl BatchSender {
                     client.unanswered += 1;
                     server.pipeline.send_read(slot, keys);
                 }
+                ParseOutcome::Transaction(multi, rest, queued) => {
+                    server.outbound.extend_from_slice(&multi);
+                    server.outbound.extend_from_slice(&rest);
+                    client.unanswered += queued + 2;
+                    server.pipeline.send_transaction(slot, queued);
+                }
+                ParseOutcome::OpenTransaction => {
+                    let mut read = || read_into(client, &mut clients.scratch, &self.common.env);
+                    if clients.draining || !matches!(read(), Poll::Ready(Some(1..))) {
+                        client.after_replies = AfterReplies::Moves(None);
+                    }
+                }
                 ParseOutcome::Stopped if client.may_detach(clients.draining) => {
                     return clients.close_or_move(slot);
                 }

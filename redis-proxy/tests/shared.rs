@@ -89,6 +89,30 @@ async fn commands_stay_in_order_when_a_client_changes_connections() {
     assert!(connections(&lab).await < before, "it has kept its connection");
 }
 
+#[tokio::test]
+async fn a_pipeline_of_scripts_shares_its_batches_and_keeps_its_order() {
+    let lab = Lab::committing().await;
+    let mut client = lab.client().await;
+    let scripts = "EVAL return(redis.call('INCR',KEYS[1])) 1 n\r\n".repeat(50);
+    client
+        .send(format!(
+            "{scripts}EVAL redis.set_repl(0) 0\r\n{scripts}INCR n\r\n{scripts}"
+        ))
+        .await;
+    for n in 1..=151 {
+        if n == 51 {
+            assert!(client.read_line().await.starts_with('-'));
+        }
+        client.expect(format!(":{n}\r\n")).await;
+    }
+    // Each batch ends with one `ECHO`.
+    let mut control = lab.server.control(&lab.env).await;
+    let stats = call(&mut control, "INFO commandstats").await;
+    let (_, echo) = stats.as_str().unwrap().split_once("cmdstat_echo:calls=").unwrap();
+    let batches: u32 = echo.split(',').next().unwrap().parse().unwrap();
+    assert!(batches < 50, "{batches} batches");
+}
+
 /// Sends a HELLO. Returns the RESP version and the connection id from its reply.
 pub(crate) async fn hello(client: &mut Client, words: &str) -> (u32, String) {
     client.send(format!("{words}\r\n")).await;

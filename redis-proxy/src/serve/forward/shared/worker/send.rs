@@ -25,8 +25,8 @@ use std::task::{Context, Poll};
 pub(super) struct BatchSender {
     common: Arc<ThreadContext>,
     session: Arc<Session>,
-    /// The scripts of the batch that is being filled, with their clients.
-    scripts: Vec<(ClientKey, Bytes)>,
+    /// The scripts of the batch that is being filled, with their clients. A refused script has the reply that replaces its stand-in's.
+    scripts: Vec<(ClientKey, Bytes, Option<Bytes>)>,
     /// Whether the last batch had scripts.
     last_batch_had_scripts: bool,
     /// Whether the last batch was a probe: a batch during which a script was kept waiting. The reply to the probe's barrier shows whether
@@ -121,7 +121,7 @@ impl BatchSender {
             let known = self.scripts.len();
             self.read(server, clients, slot, (!is_free).then_some(&mut waiting));
             let added = self.scripts[known..].iter();
-            script_bytes += added.map(|(_, script)| script.len()).sum::<usize>();
+            script_bytes += added.map(|(_, script, _)| script.len()).sum::<usize>();
         }
         self.send_scripts(server, clients);
         self.probed = !waiting.is_empty();
@@ -140,9 +140,12 @@ impl BatchSender {
         if !server.outbound.is_empty() || !self.scripts.is_empty() {
             self.last_batch_had_scripts = !self.scripts.is_empty();
         }
-        for (slot, script) in std::mem::take(&mut self.scripts) {
+        for (slot, script, replacement) in std::mem::take(&mut self.scripts) {
             server.outbound.extend_from_slice(&script);
-            server.pipeline.send_script(slot);
+            match replacement {
+                Some(_) => server.pipeline.send(slot, replacement),
+                None => server.pipeline.send_script(slot),
+            }
             clients.queue_for_reading(slot);
         }
     }
@@ -178,14 +181,19 @@ impl BatchSender {
         client.waiting_since = None;
         let clean_reads = self.common.options.clean_reads;
         let keyed = self.session.clean.command_table().filter(|_| clean_reads);
-        let held_writes = self.held_writes.as_deref();
+        let (held_writes, scripts_before) = (self.held_writes.as_deref(), self.scripts.len());
         loop {
+            // Scripts end the batch, so only further scripts may follow a client's script.
+            let has_script = self.scripts.len() > scripts_before;
+            if has_script && !client.script_is_next(&clients.plain) {
+                return;
+            }
             client.is_full = !client.has_space();
             if client.is_full {
                 // The client is queued again when a reply arrives for it, or when replies are written to it.
                 return;
             }
-            if server.outbound.len() >= self.session.pressure.batch_bytes_max() {
+            if !has_script && server.outbound.len() >= self.session.pressure.batch_bytes_max() {
                 return clients.queue_for_reading(slot);
             }
             if let Some(waiting) = &mut scripts_wait
@@ -194,11 +202,11 @@ impl BatchSender {
                 return waiting.push(slot);
             }
             match client.take_command(&clients.plain, &self.session.peers, keyed, held_writes) {
-                ParseOutcome::Command(bytes, _, true) => {
+                ParseOutcome::Command(bytes, replacement, is_script) if is_script || has_script => {
                     client.unanswered += 1;
-                    return self.scripts.push((slot, bytes));
+                    self.scripts.push((slot, bytes, replacement));
                 }
-                ParseOutcome::Command(bytes, replacement, false) => {
+                ParseOutcome::Command(bytes, replacement, _) => {
                     server.outbound.extend_from_slice(&bytes);
                     client.unanswered += 1;
                     server.pipeline.send(slot, replacement);

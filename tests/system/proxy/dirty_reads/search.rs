@@ -122,7 +122,7 @@ pub async fn hunt(plan: Plan) {
     while chaos.count() < plan.faults || state.reads.load(Ordering::SeqCst) < plan.reads {
         let fault = chaos.next();
         let at = Instant::now();
-        chaos.inject(fault, &cluster).await;
+        chaos.inject(fault, &cluster, &state).await;
         wait_for_service().await;
         if plan.reads > 1_000_000 {
             let reads = state.reads.load(Ordering::SeqCst);

@@ -1,6 +1,7 @@
 //! Injects faults into the cluster during the search for dirty reads. The seed determines each fault.
 
-use redoubt_tests::{DevCluster, Random};
+use super::shared_state::SharedState;
+use redoubt_tests::{DevCluster, Random, exec};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,6 +27,8 @@ pub enum Fault {
     ProxyPaused,
     /// The master is suspended.
     MasterPaused,
+    /// The master reaches `maxmemory` while two nodes are suspended, and stays there after they continue.
+    MemoryFull,
     /// The standby's replay is suspended, so its server falls behind and does not notice.
     StandbyBehind,
     /// The standby's server, proxy or replay is killed.
@@ -34,8 +37,13 @@ pub enum Fault {
 
 /// The first faults of every run. `Disaster` comes first, because it reveals at once whether a client has read data that was not yet
 /// durable.
-const FIRST_FAULTS: [Fault; 3] = [Fault::Disaster, Fault::NodesPaused, Fault::StandbyBehind];
-const LATER_FAULTS: [Fault; 14] = [
+const FIRST_FAULTS: [Fault; 4] = [
+    Fault::Disaster,
+    Fault::NodesPaused,
+    Fault::StandbyBehind,
+    Fault::MemoryFull,
+];
+const LATER_FAULTS: [Fault; 15] = [
     Fault::Disaster,
     Fault::MasterAhead,
     Fault::NodesKilled,
@@ -48,6 +56,7 @@ const LATER_FAULTS: [Fault; 14] = [
     Fault::ProxyKilled,
     Fault::ProxyPaused,
     Fault::MasterPaused,
+    Fault::MemoryFull,
     Fault::StandbyBehind,
     Fault::StandbyKilled,
 ];
@@ -95,7 +104,7 @@ impl Chaos {
 
     /// Injects a fault, and afterwards resumes any process that the fault suspended. The supervisor restarts any process that the fault
     /// killed.
-    pub async fn inject(&mut self, fault: Fault, cluster: &DevCluster) {
+    pub async fn inject(&mut self, fault: Fault, cluster: &DevCluster, state: &SharedState) {
         let writer = cluster.describe(DESCRIBE_TIMEOUT).await.writer.holder_name;
         let (serving, standby) = if writer == "proxy-2" { (2, 1) } else { (1, 2) };
         let (master, proxy) = (format!("master-{serving}"), format!("proxy-{serving}"));
@@ -130,6 +139,19 @@ impl Chaos {
             Fault::ProxyKilled => cluster.kill_all(&[&*proxy]).await,
             Fault::ProxyPaused => self.suspend_for_a_while(cluster, &[proxy], 4000).await,
             Fault::MasterPaused => self.suspend_for_a_while(cluster, &[master], 2000).await,
+            Fault::MemoryFull => {
+                let _full = state.memory.write().await;
+                let (leader, other) = self.leader_and_another(cluster).await;
+                let mut master = cluster.connect(&master).await;
+                for (signal, limit) in [(Signal::STOP, 1), (Signal::CONT, 0)] {
+                    for node in [&leader, &other] {
+                        cluster.signal(node, signal);
+                    }
+                    self.rng.pause(200, 600).await;
+                    exec(&mut master, ("CONFIG", "SET", "maxmemory", limit)).await;
+                    self.rng.pause(0, 300).await;
+                }
+            }
             Fault::StandbyBehind => {
                 let replay = format!("replay-{standby}");
                 self.suspend_for_a_while(cluster, &[replay], 2000).await;

@@ -92,10 +92,23 @@ impl Client {
         // Each pair is a number of replies and a version. The version is acknowledged once that many replies have arrived.
         let mut sent: Vec<(usize, u64)> = Vec::new();
         let mut reply = Reply::default();
+        // Each write of these shapes is one command, so it can be repeated after a refusal.
+        let writes_when_full = registers
+            .iter()
+            .all(|it| matches!(it.shape, Shape::Stream | Shape::Count));
+        let state = Arc::clone(&self.state);
         while !self.state.ended() {
+            let has_memory = match writes_when_full && reply_count == 0 {
+                true => state.memory.try_read().ok(),
+                false => Some(state.memory.read().await),
+            };
             let index = self.rng.below(registers.len() as u64) as usize;
             let register = &registers[index];
-            let write_count = if is_busy_writer { 1 + self.rng.below(12) } else { 1 };
+            let write_count = if is_busy_writer && has_memory.is_some() {
+                1 + self.rng.below(12)
+            } else {
+                1
+            };
             let mut expiring = false;
             for _ in 0..write_count {
                 versions[index] += 1;
@@ -114,6 +127,10 @@ impl Client {
             let mut ended = sent.drain(..).peekable();
             for reply_number in 1..=reply_count {
                 conn.read_reply(&mut reply).await?;
+                if has_memory.is_none() && reply.is_out_of_memory() {
+                    versions[index] -= 1;
+                    break;
+                }
                 if let Some(error) = &reply.error {
                     self.report_failure(register, "a write", error);
                     return Ok(());
@@ -123,7 +140,7 @@ impl Client {
                     count(&self.state.writes);
                 }
             }
-            drop(ended);
+            drop((ended, has_memory));
             reply_count = 0;
             if expiring {
                 versions[index] += 1;
@@ -258,6 +275,10 @@ impl Client {
                 conn.read_reply(&mut reply).await?;
                 if self.is_standby_reader && reply.error.as_ref().is_some_and(|e| e.starts_with("STALE ")) {
                     // After a refused SELECT, the next replies would come from the wrong database.
+                    return Err(Closed);
+                }
+                // A full server refuses to queue even a read. The other replies of that transaction show no data.
+                if reply.is_out_of_memory() && sent_read.before > 0 {
                     return Err(Closed);
                 }
                 if n == sent_read.before {

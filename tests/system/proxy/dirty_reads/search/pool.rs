@@ -76,7 +76,7 @@ impl Client {
         let mut reply = Reply::default();
         for is_error in are_errors {
             conn.read_reply(&mut reply).await?;
-            if reply.error.is_some() != *is_error {
+            if reply.error.is_some() != *is_error && !reply.is_out_of_memory() {
                 let (name, error) = (&self.name, &reply.error);
                 self.state
                     .fail(format!("{name} got {} and the error {error:?}", reply.show()));

@@ -99,6 +99,8 @@ pub struct SharedState {
     written: [Notify; 2],
     stop: AtomicBool,
     failure: Mutex<Option<String>>,
+    /// Locked while the master is at `maxmemory`. A writer shares the lock while a refusal could leave half of its writes.
+    pub memory: tokio::sync::RwLock<()>,
     /// The number of read commands that got a reply.
     pub reads: AtomicU64,
     /// The number of register versions that those replies showed.

@@ -37,6 +37,11 @@ impl Reply {
         self.leaves[n].map(|(start, end)| &self.bytes[start..end])
     }
 
+    /// Whether the server has refused the command because it is at `maxmemory`.
+    pub fn is_out_of_memory(&self) -> bool {
+        self.error.as_ref().is_some_and(|error| error.contains("OOM "))
+    }
+
     /// Formats the reply for display.
     pub fn show(&self) -> String {
         let leaves = (0..self.len()).map(|n| match self.leaf(n) {

@@ -9,6 +9,9 @@ use bytes::BytesMut;
 /// Each of these commands is denied to a user of the same name.
 pub const DENIED_COMMANDS: [&str; 3] = ["multi", "exec", "time"];
 
+/// Commands, each with whether the server refuses it.
+type Commands = &'static [(&'static str, bool)];
+
 /// Returns the flags that create the users on a server.
 pub fn user_flags() -> String {
     String::from_iter(DENIED_COMMANDS.map(|denied| format!(" --user {denied} on nopass ~* +@all -{denied}")))
@@ -39,8 +42,8 @@ impl Client {
             let Some(register) = self.state.next_write(true).await else {
                 continue;
             };
-            // The commands before and after the reads, each with whether the server refuses it.
-            let (before, after): (&[(&str, bool)], &[(&str, bool)]) = match (self.rng.below(100), denied) {
+            // The commands before and after the reads.
+            let (before, after): (Commands, Commands) = match (self.rng.below(100), denied) {
                 (0, _) => (&[("BLPOP no-list 0.001", false)], &[]),
                 (30.., _) => (&[], &[]),
                 // The server runs the reads at once.
@@ -48,7 +51,7 @@ impl Client {
                 (_, "exec") => (&[("MULTI", false), ("TIME", false), ("EXEC", true)], &[]),
                 _ => (&[("MULTI", false), ("TIME", true), ("EXEC", true)], &[]),
             };
-            let encode = |commands: &[(&str, bool)], out: &mut BytesMut| {
+            let encode = |commands: Commands, out: &mut BytesMut| {
                 for (line, _) in commands {
                     encode_args(&Vec::from_iter(line.split(' ')), out);
                 }

@@ -44,7 +44,7 @@ pub struct Pressure {
     passed: AtomicU64,
     /// The value of `passed` when the newest answered barrier was sent.
     passed_at_barrier: AtomicU64,
-    /// The value of `passed` after the newest batch of a shared connection.
+    /// The newest value of `passed` that a barrier is certain to follow.
     passed_at_batch: AtomicU64,
     /// Notified at each barrier.
     barrier_replied: Notify,
@@ -200,10 +200,15 @@ impl Pressure {
     /// Works like [`Pressure::passed`], for a batch that ends with a barrier.
     pub(crate) fn passed_batch(&self, bytes: usize) {
         self.passed(bytes);
+        self.expect_barrier();
+    }
+
+    /// Records that a barrier will follow the requests that were forwarded so far.
+    pub(crate) fn expect_barrier(&self) {
         self.passed_at_batch.fetch_max(self.mark().0, Ordering::Relaxed);
     }
 
-    /// Waits until a barrier after the batches that were forwarded so far is answered. Returns the server's offset. Cancel-safe.
+    /// Waits until the barriers that are expected now are answered. Returns the server's offset. Cancel-safe.
     pub(crate) async fn written_after_batches(&self) -> Offset {
         let mark = self.passed_at_batch.load(Ordering::Relaxed);
         loop {

@@ -185,7 +185,7 @@ impl Capture {
                     if !std::mem::replace(&mut ack_is_due, true) {
                         ack_timer.set(env.sleep(ACK_PAUSE));
                     }
-                    self.gather_writes().await
+                    Ok(())
                 }
                 WakeReason::Appended(Err(reason)) => Err(reason),
                 WakeReason::AckTimer => {
@@ -200,13 +200,16 @@ impl Capture {
             if let Err(reason) = done {
                 return reason;
             }
+            if let Err(reason) = self.gather_writes().await {
+                return reason;
+            }
             let down = matches!(self.source, Source::Cut(_)) && !planted::on("h12_forward_while_down");
             let (captured, committed) = (self.buffer.captured(), self.buffer.committed());
             session.pressure.capture(captured, committed, down);
         }
     }
 
-    /// Call this after a commit. If writes have waited for that commit, it reads the effects that should share their append.
+    /// If an append is due and no other is in flight, reads the effects that should share it.
     async fn gather_writes(&mut self) -> Result<(), EndReason> {
         let start = self.buffer.committed();
         let is_pipelined = self.pacing.next_append_at().is_some();

@@ -325,6 +325,11 @@ impl Hold {
         wakers.map(Arc::as_ptr).collect::<BTreeSet<_>>().len() as u64
     }
 
+    /// Whether a reply on a dedicated connection is held.
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.lock().waiting.is_empty()
+    }
+
     /// Subscribes to the release point, for the gates of shared connections.
     pub fn release_point(&self) -> watch::Receiver<ReleasePoint> {
         self.shared.release_point.subscribe()

@@ -1,11 +1,14 @@
-//! Decides how long a small append waits for the writes that the server is about to stream.
+//! Decides how long an append waits for the writes that the server is about to stream.
 //!
-//! Clients that wait for their replies fall into two groups. One group writes while the other group's append is in flight. An append costs
-//! nearly as much for one write as for fifty, so it is cheaper if both groups share it. A commit releases the first group's replies, and
-//! its next commands often reach the server a moment later. The second group's append waits for their effects.
+//! An append costs nearly as much for one write as for fifty, so it is cheaper if all clients share it. A commit releases many replies
+//! together, and the next commands of those clients reach the server within a moment. If the first effect left at once, the other clients
+//! would wait for its commit and then for their own.
 //!
-//! The append waits only for commands that the proxy has already sent on a shared connection. It never waits for a client. A lone client's
-//! write does not wait, because no other client's command is at the server.
+//! The append waits only for barriers that are certain to come. A shared connection sends one with each batch. On dedicated connections,
+//! the barrier follows the replies, so its offset includes the writes in between. If the append lacked those writes, the replies would wait
+//! for a second commit.
+//!
+//! The append never waits for a client, or for a blocked command. A lone client's write does not wait for a further round trip.
 //!
 //! This module has no part in what counts as committed.
 
@@ -18,7 +21,7 @@ pub(super) const WAIT_MAX: Duration = Duration::from_millis(2);
 /// How many round trips to the server an append may wait for.
 const ROUND_TRIPS_MAX: u32 = 3;
 /// An append of this size does not wait, because its fixed cost is already small beside the cost of its writes.
-const BYTES_MAX: u64 = 8 * 1024;
+const BYTES_MAX: u64 = 256 * 1024;
 
 /// The wait of one append.
 pub(super) struct Gathering {
@@ -113,6 +116,17 @@ mod tests {
         pressure.passed_batch(10);
         assert_eq!(decide_alone(&mut gathering, &pressure, BYTES_MAX), Some(false));
         assert_eq!(decide_alone(&mut gathering, &pressure, BYTES_MAX - 1), None);
+    }
+
+    #[test]
+    fn an_append_includes_the_writes_that_the_barrier_of_dedicated_replies_covers() {
+        let (mut gathering, pressure) = start();
+        pressure.passed(10);
+        pressure.expect_barrier();
+        let mut decision = Box::pin(gathering.expects_more(&pressure, offset(100)));
+        assert_eq!((0..2).find_map(|_| decision.as_mut().now_or_never()), None);
+        pressure.on_barrier_offset(offset(150), pressure.mark());
+        assert_eq!(decision.now_or_never(), Some(true));
     }
 
     #[test]

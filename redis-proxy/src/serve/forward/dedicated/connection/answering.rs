@@ -88,6 +88,10 @@ impl Connection {
                         .longest_server_time
                         .record(now.since(sent_at), now);
                 }
+                // The next append waits for the barrier of these replies. That would only delay a lone client.
+                if self.session.hold.has_waiting() {
+                    self.session.pressure.expect_barrier();
+                }
                 let observer = self.settings.as_mut().map(|watch| watch.lock_for_replies());
                 let subscriptions = self.requests.subscriptions.as_deref_mut();
                 if self.replies.received_beside(n, now, subscriptions).is_err() {

@@ -200,6 +200,11 @@ fn every_command_of_the_install_page_is_run_or_has_a_reason() {
             "a release build takes minutes; the tests run its script on the tested programs",
         ),
         (
+            "Arm",
+            "make packages-arm64",
+            "a release build takes minutes; `make arm64` runs it",
+        ),
+        (
             "Container image",
             "docker build --file packaging/container/Containerfile --tag redoubt .",
             "it needs a container engine",

@@ -236,7 +236,7 @@ fn an_archiver_does_not_wait_for_former_members() {
 #[test]
 fn an_archiver_does_not_wait_for_a_removed_base() {
     let log = "redoubt_archive=debug";
-    let trace = simulator(&["trace", "37", "--focus", "object-store", "--log", log]);
+    let trace = simulator(&["trace", "1", "--focus", "object-store", "--log", log]);
     assert!(
         trace.contains("the nodes removed a base during its copy"),
         "{trace}"

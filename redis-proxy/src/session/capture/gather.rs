@@ -8,7 +8,8 @@
 //! the barrier follows the replies, so its offset includes the writes in between. If the append lacked those writes, the replies would wait
 //! for a second commit.
 //!
-//! The append never waits for a client, or for a blocked command. A lone client's write does not wait for a further round trip.
+//! The append never waits for a client, or for a blocked command. If a lone client sends one request at a time, its write
+//! waits for no further round trip.
 //!
 //! This module has no part in what counts as committed.
 

@@ -1,5 +1,5 @@
 //! The readers that act like a connection of a pool. Each mixes reads with transactions and blocking pops, so it keeps moving between a
-//! shared and a dedicated connection. Its user lacks the right to one command of a transaction.
+//! shared and a dedicated connection. Most of their users lack the right to one command of a transaction.
 
 use super::clients::{Client, KnownVersions, Reads};
 use super::shapes::Shape;
@@ -72,6 +72,33 @@ impl Client {
             self.expect_errors(conn, &after).await?;
         }
         Ok(())
+    }
+
+    /// Keeps reading more keys than a clean read may name, each time before a clean read. `WATCH` keeps the client on a dedicated connection.
+    pub async fn read_before_clean_reads(mut self) {
+        let mut known = KnownVersions::default();
+        while let Some(mut conn) = self.connect().await {
+            while !self.state.ended() && self.read_before_clean_read(&mut conn, &mut known).await.is_ok() {}
+            self.on_closed().await;
+        }
+    }
+
+    async fn read_before_clean_read(
+        &self,
+        conn: &mut Connection,
+        known: &mut KnownVersions,
+    ) -> Result<(), Closed> {
+        let mut registers = self.state.current();
+        registers.retain(|register| matches!(register.shape, Shape::Text | Shape::Count));
+        registers.extend_from_within(..);
+        let mut reads = Reads::default();
+        encode_args(&["WATCH", "no-key"], &mut reads.out);
+        reads.builder(false).read_several(&registers, false);
+        encode_args(&["GET", "no-key"], &mut reads.out);
+        conn.send(&mut reads.out).await?;
+        self.expect_errors(conn, &[false]).await?;
+        self.check_replies(conn, &reads, known).await?;
+        self.expect_errors(conn, &[false]).await
     }
 
     /// Receives one reply for each flag. The flag says whether that reply must be an error.

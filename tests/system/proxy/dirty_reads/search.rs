@@ -207,8 +207,8 @@ fn start(state: &Arc<SharedState>, ports: &[u16], plan: Plan) -> Vec<JoinHandle<
         let pooled = client(format!("pooled reader without {denied}"));
         tasks.push(tokio::spawn(pooled.read_in_pool(denied)));
     }
-    let scanning = client("pooled reader with scans".to_owned());
-    tasks.push(tokio::spawn(scanning.read_before_clean_reads()));
+    let watching = client("pooled reader with WATCH".to_owned());
+    tasks.push(tokio::spawn(watching.read_before_clean_reads()));
     for resp3 in [false, true] {
         let listener = client(format!("listener, RESP3 {resp3}"));
         tasks.push(tokio::spawn(listener.listen(resp3)));

@@ -95,6 +95,11 @@ impl Redacted {
                 entries.truncate(max.unwrap_or(usize::MAX));
                 Some(array(&entries))
             }
+            // A refusal names the command that the server got.
+            Redacted::SlowLogLength if frame.starts_with(b"-") => {
+                let error = str::from_utf8(frame).ok()?;
+                Some(error.replacen("log|get'", "log|len'", 1).into_bytes())
+            }
             Redacted::SlowLogLength => {
                 let count = redact_slow_log(frame, &peers.own())?.len();
                 Some(format!(":{count}\r\n").into_bytes())

@@ -133,6 +133,10 @@ fn slow_log_shows_only_client_commands() {
     assert_eq!(shown("SLOWLOG GET 2", &all), log(&want[..2]));
     assert_eq!(shown("SLOWLOG GET -1", &all), log(&want));
     assert_eq!(shown("SLOWLOG LEN", &all), ":4\r\n");
+    assert_eq!(
+        shown("SLOWLOG LEN", "-ERR Can't execute 'slowlog|get'\r\n"),
+        "-ERR Can't execute 'slowlog|len'\r\n"
+    );
     for wrong in [
         "SLOWLOG GET x",
         "SLOWLOG GET -2",

@@ -296,8 +296,6 @@ fn compare_kept_clients(
     both.call_both(&[b"FLUSHALL".to_vec()]);
     both.call_both(&[b"FUNCTION".to_vec(), b"FLUSH".to_vec()]);
     prepare_servers(&mut generator, &mut both);
-    // A client that has loaded scripts is closed if its later user may not load them again.
-    both.call_both(&[b"SCRIPT".to_vec(), b"FLUSH".to_vec()]);
     let mut started = Some(started);
     while !is_over.load(Ordering::Relaxed) {
         started.take_if(|_| covered.total() > 0);
@@ -323,9 +321,10 @@ async fn during_handovers_kept_clients_are_answered_as_by_a_plain_server() {
     let handovers = (env_number("COMPARE_COMMANDS").unwrap_or(COMMANDS) / 25_000).max(1);
     let (plain, mut cluster) = (Server::start(&[]).await, DevCluster::start(keeping_cells()).await);
     let (mut plain_conn, mut front) = (plain.connect().await, cluster.connect("front-1").await);
+    // A client that has sent scripts is closed if its user may not load them again.
     for user in USERS {
-        exec(&mut plain_conn, ("ACL", "SETUSER", words_of(user))).await;
-        exec(&mut front, ("ACL", "SETUSER", words_of(user))).await;
+        exec(&mut plain_conn, ("ACL", "SETUSER", words_of(user), "+script")).await;
+        exec(&mut front, ("ACL", "SETUSER", words_of(user), "+script")).await;
     }
     let docs: redis::Value = query(&mut plain_conn, ("COMMAND", "DOCS")).await;
     let info: redis::Value = query(&mut plain_conn, ("COMMAND", "INFO")).await;

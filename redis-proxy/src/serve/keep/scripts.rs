@@ -23,6 +23,12 @@ const STORE_BYTES_MAX: usize = 16 * 1024 * 1024;
 const ENTRY_BYTES: usize = 256;
 /// The scripts of one client. From Redis 7.4 on, a server keeps as many scripts of `EVAL`.
 const CLIENT_SCRIPTS_MAX: usize = 500;
+/// A script may return any error, so only these show that the server has not stored it.
+const NOT_STORED: [&str; 3] = [
+    "-ERR Error compiling script",
+    "-ERR EVAL of this script is refused",
+    "-ERR EVAL_RO of this script is refused",
+];
 
 /// The SHA-1 of a script, as lower-case hexadecimal digits.
 type Sha = [u8; 40];
@@ -111,8 +117,7 @@ impl ClientScripts {
     pub(super) fn record(&mut self, head: &RequestHead, reply: &[u8], in_transaction: bool) {
         let is_accepted = !reply.starts_with(b"-");
         if is_any(head, 0, &["eval", "eval_ro"]) {
-            // A script may return any error, so only this one shows that the server has not stored it.
-            if !reply.starts_with(b"-ERR Error compiling script") {
+            if !NOT_STORED.iter().any(|error| reply.starts_with(error.as_bytes())) {
                 self.add_sent(head.arg(1));
             }
         } else if !head.is(0, "script") {
@@ -202,6 +207,24 @@ impl ClientScripts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::serve::inspect::{CommandAction, inspect};
+    use crate::session::upstream::protected_connections::Peers;
+    use crate::test_support::head;
+
+    #[test]
+    fn the_next_master_gets_no_script_that_the_proxy_has_refused() {
+        let mut scripts = ClientScripts::new(Arc::default());
+        for command in ["EVAL redis.set_repl(0) 0", "EVAL_RO redis.set_repl(0) 0"].map(head) {
+            let action = inspect(&command, || Some(command.clone()), &Peers::default());
+            let CommandAction::Refuse(refusal) = action else {
+                panic!("{action:?}");
+            };
+            scripts.record(&command, format!("-{}", refusal.text()).as_bytes(), false);
+        }
+        assert!(scripts.question().is_none());
+        scripts.record(&head("EVAL error() 0"), b"-ERR nil", false);
+        assert!(scripts.question().is_some());
+    }
 
     #[test]
     fn the_store_drops_its_oldest_scripts() {

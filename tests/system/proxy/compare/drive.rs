@@ -307,7 +307,6 @@ impl Comparison {
                 .as_ref()
                 .is_none_or(|view| step_sentinel.is_some() && !view.blocked)
             {
-                self.blocked[other] = None;
                 self.finish_step(other, &step_sentinel.unwrap_or_default(), false, covered)?;
             }
         }
@@ -322,12 +321,18 @@ impl Comparison {
         covered: &mut super::table::Coverage,
     ) -> Result<(), String> {
         let outcome = wait_for_outcome(&mut self.plain, c, step_sentinel, wait_through)?;
-        let plain = self.plain.connections[c].take_frames();
+        let mut plain = self.plain.connections[c].take_frames();
         let (mut proxied, end) = (Vec::new(), Instant::now() + REPLY_TIMEOUT);
         while (proxied.len() < plain.len() || outcome == StepOutcome::Closed)
             && let Some(frame) = self.proxied.connections[c].read_frame(end)
         {
             proxied.push(frame);
+        }
+        // A server runs an unblocked client's sentinel between two reads of the other client's pipeline. So pushes may come on either side.
+        if self.blocked[c].take().is_some() {
+            for frames in [&mut plain, &mut proxied] {
+                frames.sort_by_key(|frame| frame.has_text(&step_sentinel.token));
+            }
         }
         let compared = self.matchers[c].compare(&plain, &proxied, &*self.is_allowed, covered);
         compared.map_err(|difference| match self.proxied.connections[c].is_closed {

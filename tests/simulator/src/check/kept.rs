@@ -9,6 +9,8 @@
 //! | the serving server dies | subscribers, and the clients with a write in flight |
 //! | the serving proxy dies | all these kinds |
 //!
+//! Subscribers may also be closed if no standby takes over in time.
+//!
 //! A client that the server has killed must stay closed. A client whose password has changed must not outlast its master. [`giving_up`] has
 //! the clients that close and retry. [`silence`] then takes the serving cell away from the front.
 
@@ -38,6 +40,8 @@ pub(crate) const AT_CRASHES: &str = "a crash keeps the clients without a write";
 const AFTER_EVENT: Duration = Duration::from_millis(300);
 /// The delay between a distant front and the standbys. Its subscriber comes too late for the next master.
 const DISTANCE: Duration = Duration::from_millis(400);
+/// A longer takeover closes the subscribers.
+const TAKEOVER_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Event {
@@ -196,6 +200,10 @@ async fn check_event(cluster: &'static Cluster, journal: &'static Journal, event
     for (front, standby) in standbys.filter_map(|cell| distant.zip(Some(cell))) {
         network::change_link(front.host, standby.host, |link| link.extra_delay += DISTANCE);
     }
+    let lacks_timely_standby = || {
+        let new_grant = facts::newest_grant(journal.id).filter(|it| Some(it) != grant.as_ref());
+        new_grant.is_some_and(|(at, cell)| cell == serving.name || clock::now() >= at + TAKEOVER_MAX)
+    };
     let news = News::new("kept");
     let subscribers = join_all(proxies.iter().copied().chain(distant).map(async |proxy| {
         administer(cluster, proxy, "PING").await;
@@ -203,7 +211,8 @@ async fn check_event(cluster: &'static Cluster, journal: &'static Journal, event
         let listened = news
             .listen(env, connection, || *started.lock() += 1, || is_over.get())
             .await;
-        if listened.is_none() && !may_close(proxy, true) && distant.is_none_or(|it| it.name != proxy.name) {
+        let is_distant = distant.is_some_and(|it| it.name == proxy.name);
+        if listened.is_none() && !may_close(proxy, true) && !is_distant && !lacks_timely_standby() {
             not_kept("a subscriber", proxy);
         }
     }));

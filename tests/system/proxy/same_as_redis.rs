@@ -285,6 +285,18 @@ fn differs_after_a_handover(command: &grammar::Command) -> bool {
     ["cluster", "connection", "pubsub", "server"].contains(&category) || names.contains(&name)
 }
 
+/// Whether the command has a script that the next master may refuse to load. Another error, such as `NOPERM`, may hide that from the proxy.
+fn has_bad_script(sent: &SentCommand) -> bool {
+    let mut good = SCRIPTS
+        .iter()
+        .filter(|it| !it.contains("set_repl") && !it.contains("syntax error"));
+    sent.name.starts_with("eval")
+        && sent
+            .args
+            .get(1)
+            .is_some_and(|body| !good.any(|it| it.as_bytes() == body))
+}
+
 /// Compares replies at the proxy's `port` until `is_over`, and returns their number. Drops `started` after the first replies.
 fn compare_kept_clients(
     mut generator: Generator,
@@ -301,7 +313,11 @@ fn compare_kept_clients(
         started.take_if(|_| covered.total() > 0);
         // These connections block only with a timeout.
         let mut step = generator.step(&both.states(), |connection| connection < 4);
-        if step.commands.iter().any(|sent| sent.silent) {
+        if step
+            .commands
+            .iter()
+            .any(|sent| sent.silent || has_bad_script(sent))
+        {
             continue;
         }
         if generator.rng.percent(10) && !both.states()[step.connection].in_multi {

@@ -228,7 +228,7 @@ pub(crate) fn markdown(header: &str) -> Table {
 
 fn table_with_columns<'a>(header: impl IntoIterator<Item = &'a str>) -> Table {
     let mut table = Table::new();
-    table.load_preset(ASCII_MARKDOWN);
+    table.load_style(ASCII_MARKDOWN);
     table.set_header(header);
     table
 }

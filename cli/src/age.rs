@@ -69,7 +69,7 @@ pub(crate) async fn watch(env: &Env, client: &Client) -> Infallible {
     let mut was_old = None;
     loop {
         match client.describe_with_region(REQUEST_TIMEOUT).await {
-            Ok((_, None)) => return std::future::pending().await,
+            Ok((_, None)) => std::future::pending().await,
             Ok((journal, Some(status))) => {
                 let age = Age::of(&status);
                 if was_old.replace(age.is_old()) == Some(!age.is_old()) {

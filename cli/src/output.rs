@@ -52,7 +52,7 @@ pub(crate) fn note(text: &str) {
 /// Returns a table without borders.
 pub(crate) fn borderless_table() -> Table {
     let mut table = Table::new();
-    table.load_preset(NOTHING);
+    table.load_style(NOTHING);
     table
 }
 

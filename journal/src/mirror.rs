@@ -104,7 +104,7 @@ async fn act(
         };
         let jobs = async {
             if term.is_none() {
-                return bases::fetch_wanted(copy).await;
+                bases::fetch_wanted(copy).await;
             }
             tracing::info!(%role, rank = copier.record.rank, "this node leads one journal of a pair of regions");
             tokio::select! {

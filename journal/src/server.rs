@@ -46,7 +46,6 @@ use redoubt_env::{Env, ServiceState, Task};
 use redoubt_metrics::MetricsPort;
 use redoubt_security::ClusterTls;
 use route::Router;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -243,13 +242,12 @@ async fn serve(router: &Router, listen: String, copies: &mut CopyTasks) -> Resul
     let _other_cluster = env.spawn(async move { other_cluster::run(&own_host).await });
     let own_host = host.clone();
     let _links = env.spawn(async move { tokio::join!(appeals::run(&own_host), links::run(&own_host)) });
-    let never: Infallible = tokio::select! {
+    tokio::select! {
         biased; // only one of them ends
         never = reporting => never,
         never = copies.follow_catalog() => never,
-        served = port::serve(router, listener) => return served.map_err(|e| NodeError::Server(e.to_string())),
-    };
-    match never {}
+        served = port::serve(router, listener) => served.map_err(|e| NodeError::Server(e.to_string())),
+    }
 }
 
 /// Reports the state of `default` to the log and the service manager.

@@ -179,8 +179,8 @@ async fn h19_a_commit_needs_a_true_manifest_and_a_majority() {
         let result = client.commit_base(base, previous, DEADLINE).await;
         assert_eq!(describe(&client, &trio.nodes[leader]).await.base, None);
         // The nodes keep the uploaded base, although the commit was refused.
-        for i in 0..3 {
-            let path = trio.dirs[i].path().join("bases");
+        for dir in &trio.dirs {
+            let path = dir.path().join("bases");
             assert!(std::fs::read_dir(path).unwrap().count() > 0);
         }
         result

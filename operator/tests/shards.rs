@@ -56,7 +56,7 @@ async fn check_keys(lab: &Lab, shards: usize) {
     let mut sizes = Vec::<usize>::new();
     for instance in &plan.instances {
         let size = send(instance["address"].as_str().unwrap(), &redis::cmd("DBSIZE")).await;
-        sizes.push(redis::from_redis_value(&size.unwrap()).unwrap());
+        sizes.push(redis::from_redis_value_ref(&size.unwrap()).unwrap());
     }
     assert_eq!(
         (sizes.len(), sizes.iter().sum(), sizes.contains(&0)),

@@ -139,7 +139,7 @@ async fn a_rebuild_ignores_writes_made_after_it_began() {
     let redis = Redis::start(&[]).await;
     let counts = Mutex::new(BTreeMap::new());
     let writing = async {
-        for n in 1.. {
+        for n in 1..u64::MAX {
             let tail = journal.append(&[&["INCR", "count"]]);
             counts.lock().unwrap().insert(tail, n);
             tokio::time::sleep(Duration::from_millis(1)).await;

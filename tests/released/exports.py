@@ -62,7 +62,7 @@ def describe_crates(messages: list[Json], out: Path) -> None:
     def describe(package: Json, target: Json) -> None:
         command = ["rustdoc", target["src_path"], "--crate-name", target["name"], "--crate-type=lib", "--edition", target["edition"]]
         command += ["-Zunstable-options", "--output-format=json", "--document-hidden-items", "--cap-lints=allow", "-o", str(out)]
-        command += ["-L", f"dependency={libraries[package['id']].parent}"]
+        command += [f"-Ldependency={folder}" for folder in {library.parent for library in libraries.values()}]
         for dependency in dependencies[package["id"]]:
             if dependency["pkg"] in libraries and any(use["kind"] is None for use in dependency["dep_kinds"]):
                 command += ["--extern", f"{dependency['name']}={libraries[dependency['pkg']]}"]
@@ -323,6 +323,9 @@ class Describer:
                 return self.path(path)
             case "generic", "Self":
                 return self.self_type
+            # `Infallible` is an alias of `!`.
+            case "primitive", "never":
+                return "Infallible"
             case "generic" | "primitive", name:
                 return str(name)
             case "borrowed_ref", to:

@@ -129,7 +129,7 @@ async fn read(env: &Env, control: &mut Control, sources: &[Lines]) -> io::Result
     let pairs = listed
         .iter()
         .filter_map(|it| it.as_array())
-        .flat_map(|it| it.chunks_exact(2));
+        .flat_map(|it| it.as_chunks::<2>().0);
     let parameters = BTreeMap::from_iter(pairs.filter_map(|pair| pair[0].as_str().zip(pair[1].as_str())));
     let modules = parse_info(info.as_bytes()).modules();
     Ok(Some(Found {

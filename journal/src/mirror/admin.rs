@@ -192,7 +192,7 @@ async fn prepare_promotion(
         };
         if !is_removed || knows_names {
             // Only an administrator who could see the removal wants two independent journals (R15).
-            let note = RegionChange::Remember(Some(source).filter(|_| !is_removed));
+            let note = RegionChange::Remember((!is_removed).then_some(source));
             return Ok(vec![
                 note,
                 RegionChange::Force(ReplId::from_random(env.random_bytes())),

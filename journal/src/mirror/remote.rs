@@ -23,7 +23,7 @@ impl Remote {
     pub(super) fn client(&self, copy: &JournalCopy, cluster: ClusterId) -> Client {
         self.client_of(
             copy,
-            Some(cluster).filter(|_| !redoubt_env::planted::on("r03_reads_any_journal")),
+            (!redoubt_env::planted::on("r03_reads_any_journal")).then_some(cluster),
         )
     }
 

@@ -289,7 +289,7 @@ impl Checkpoint {
             Some(record) => wire::record_from(record)?,
         };
         let region = region.record.filter(|record| record.revision > 0);
-        let boundaries = m.boundaries.chunks_exact(2);
+        let boundaries = m.boundaries.as_chunks::<2>().0.iter();
         Some(Checkpoint {
             applied: log_id_from_wire(&m.applied?),
             membership: StoredMembership::new(

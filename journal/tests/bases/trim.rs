@@ -124,8 +124,8 @@ async fn nodes_trim_below_a_base_and_keep_the_rest_across_restarts() {
     write_large(&mut trio, &mut stream, 2).await;
     put_all(&client, &trio, &first, &bytes).await;
     client.commit_base(&first, None, DEADLINE).await.unwrap();
-    for i in 0..3 {
-        let begins = wait_for_trim(&client, &trio.nodes[i]).await;
+    for node in &trio.nodes {
+        let begins = wait_for_trim(&client, node).await;
         assert!(
             begins <= at && begins > at - 2 * LARGE_BYTES as u64,
             "{begins} of {at}"

@@ -135,6 +135,7 @@ pub(crate) fn store_at(
     connector: TimeoutConnector,
 ) -> Result<Arc<dyn ObjectStore>, String> {
     // Installing fails if the process already has a TLS crypto provider. That provider is then used.
+    #[expect(deprecated, reason = "the other provider needs more than a C compiler")]
     let _already_installed = rustls::crypto::ring::default_provider().install_default();
     let store = match scheme {
         ObjectStoreScheme::AmazonS3 => store!(AmazonS3Builder, url, variables, connector),

@@ -31,7 +31,7 @@ fn program(name: &str) -> PathBuf {
     }
     let (kind, _) = name.split_once('-').unwrap();
     let relative_path = Path::new("servers").join(name).join(format!("{kind}-server"));
-    // A test binary is in TARGET/PROFILE/deps, and the fetched servers are in TARGET/servers.
+    // A test binary is below TARGET, and the fetched servers are in TARGET/servers.
     let exe = std::env::current_exe().unwrap();
     let mut candidates = exe.ancestors().map(|dir| dir.join(&relative_path));
     let found = candidates.find(|path| path.is_file());

@@ -55,7 +55,7 @@ impl Slots {
 
     /// Returns the ranges in rising order. No two ranges touch.
     pub fn ranges(&self) -> impl DoubleEndedIterator<Item = Range<u16>> + Send {
-        self.bounds.chunks_exact(2).map(|pair| pair[0]..pair[1])
+        self.bounds.as_chunks::<2>().0.iter().map(|pair| pair[0]..pair[1])
     }
 
     /// Returns the slots in rising order.

@@ -243,7 +243,7 @@ impl Record {
             }
             RecordChange::Deployed(site) => drop(self.condemned.remove(&site)),
             RecordChange::Removed(site) => drop(self.sites.remove(&site)),
-            RecordChange::Exported(base) => self.base = Some(base).filter(|_| self.instance.delete),
+            RecordChange::Exported(base) => self.base = self.instance.delete.then_some(base),
             RecordChange::WritesAllowed(container) => drop(self.frozen.remove(&container)),
             // The user may have corrected the source during the task.
             RecordChange::Restored(source) => self.awaits_restore &= self.instance.restore != Some(source),

@@ -16,6 +16,7 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(url: String, ca: &[u8], token: &str) -> Client {
+        #[expect(deprecated, reason = "the other provider needs more than a C compiler")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let http = reqwest::Client::builder()
             .no_proxy()

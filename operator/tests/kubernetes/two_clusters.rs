@@ -325,7 +325,7 @@ impl Test {
         })
         .await;
         let client = redis::Client::open(format!("redis://{}", found[0])).unwrap();
-        let mut connection = client.get_multiplexed_async_connection().await.unwrap();
+        let mut connection = redoubt_tests::connect_client(&client).await.unwrap();
         if let Ok(password) = fs::read_to_string(self.dir.join(format!("{instance}-password"))) {
             exec(&mut connection, ("AUTH", password.trim())).await;
         }

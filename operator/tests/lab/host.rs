@@ -104,7 +104,7 @@ impl Host {
     pub(crate) async fn connect(self, address: &str) -> redis::RedisResult<MultiplexedConnection> {
         let stream = self.tcp(address).await?;
         let login = redis::RedisConnectionInfo::default();
-        let config = redis::AsyncConnectionConfig::new().set_response_timeout(WAIT_TIMEOUT / 3);
+        let config = redis::AsyncConnectionConfig::new().set_response_timeout(Some(WAIT_TIMEOUT / 3));
         let (connection, driver) = MultiplexedConnection::new_with_config(&login, stream, config).await?;
         tokio::spawn(driver);
         Ok(connection)

@@ -160,6 +160,7 @@ fn journal(endpoints: &[String], name: &str) -> Client {
 }
 
 async fn etcd(endpoint: &str, method: &str, body: Value) -> reqwest::Result<Value> {
+    #[expect(deprecated, reason = "the other provider needs more than a C compiler")]
     drop(rustls::crypto::ring::default_provider().install_default());
     let client = reqwest::Client::builder()
         .no_proxy()

@@ -23,12 +23,12 @@ use tokio::sync::watch;
 /// The pause between two inspections. It is also the time limit of the requests to the journal.
 pub(super) const OBSERVE_EVERY: Duration = Duration::from_millis(500);
 /// The proxy checks the server's settings and replication stream once in this many inspections. The results rarely change.
-const SETTINGS_EVERY: u32 = 10;
+const SETTINGS_EVERY: u64 = 10;
 /// A client's change reaches the cells one after another. So a cell reports its settings as unsettled for this long after any change, and
 /// the verdict does not compare them meanwhile.
 const CHANGE_SPREADS_FOR: Duration = Duration::from_secs(2);
 /// A standby rehearses once in this many inspections, and in each inspection while the rehearsal fails.
-const REHEARSE_EVERY: u32 = 2;
+const REHEARSE_EVERY: u64 = 2;
 
 /// The last observation of the cell's server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -141,7 +141,7 @@ impl Observer {
     /// Inspects the server for ever, and publishes each observation in `observations`.
     pub(crate) async fn run(mut self, observations: watch::Sender<ServerObservation>) {
         let mut checks = Checks::default();
-        for round in 0_u32.. {
+        for round in 0..u64::MAX {
             let writer = self.status.writer_location.borrow().writer().cloned();
             let tail = self.status.leader.borrow().tail;
             let began = self.context.env.now();
@@ -205,7 +205,7 @@ impl Observer {
         state: &ServerState,
         writer: Option<&Writer>,
         tail: Option<Offset>,
-        round: u32,
+        round: u64,
     ) -> ServerObservation {
         let (run_id, is_due) = (state.server.run_id, round.is_multiple_of(SETTINGS_EVERY));
         let (offset, read) = (state.replication.offset, self.server.read_offset);
@@ -343,7 +343,7 @@ impl Observer {
         checks: &mut Checks,
         state: &ServerState,
         has_stalled: bool,
-        round: u32,
+        round: u64,
     ) -> Option<String> {
         let mut loops = self.context.env.failing_loops().into_iter();
         if let Some(replay) = loops.find(|warning| warning.topic == Topic::Replay) {

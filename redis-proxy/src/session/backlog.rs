@@ -238,7 +238,7 @@ impl Backlog {
     /// Extends a client's `CONFIG SET` if its `maxmemory` needs a smaller backlog. A later command would come too late, because the server
     /// evicts keys at once. The server sets all parameters of a command or none, and checks the client's rights. Also returns the new size.
     pub(crate) fn extend_config_set(&self, mut args: Vec<Bytes>) -> Option<(Vec<Bytes>, u64)> {
-        let mut pairs = args.get(2..)?.chunks_exact(2);
+        let mut pairs = args.get(2..)?.as_chunks::<2>().0.iter();
         let limit = pairs.find(|pair| pair[0].eq_ignore_ascii_case(LIMIT.as_bytes()))?;
         let limit = Some(parse_memory(&limit[1])?).filter(|limit| *limit > 0);
         let fitted = Backlog { limit, ..*self }.fitted();

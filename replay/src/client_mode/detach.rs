@@ -125,7 +125,7 @@ async fn restore_db(target: &mut Target, db: Db, report: &mut DetachReport) -> R
         let queries = |key| [vec![&b"PEXPIRETIME"[..], key], vec![&b"TYPE"[..], key]];
         let request: Vec<_> = keys.iter().copied().flat_map(queries).collect();
         let replies = target.call_many(&request).await?;
-        for (key, pair) in keys.iter().zip(replies.chunks_exact(2)) {
+        for (key, pair) in keys.iter().zip(replies.as_chunks::<2>().0) {
             if pair[1].as_str() == Some("hash") {
                 restore_fields(target, key, report).await?;
             }
@@ -156,7 +156,7 @@ async fn restore_fields(
             .call(&[b"HSCAN", key, &cursor, b"COUNT", SCAN_COUNT])
             .await?;
         let (next, pairs) = parse_scan_reply(&reply).ok_or_else(|| unreadable_reply("HSCAN"))?;
-        let names: Vec<&[u8]> = pairs.chunks_exact(2).map(|pair| pair[0]).collect();
+        let names: Vec<&[u8]> = pairs.as_chunks::<2>().0.iter().map(|pair| pair[0]).collect();
         if !names.is_empty() {
             let count = names.len().to_string();
             let mut request: Vec<&[u8]> = vec![b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];

@@ -15,8 +15,11 @@ fn installed_path(relative_path: &str) -> PathBuf {
     let dir = std::env::var_os("REDOUBT_CLIENTS_DIR").map_or_else(
         || {
             let exe = std::env::current_exe().expect("the test's own path");
-            let target = exe.ancestors().nth(3).expect("target/PROFILE/deps/TEST");
-            target.join("clients")
+            let found = exe
+                .ancestors()
+                .map(|dir| dir.join("clients"))
+                .find(|dir| dir.is_dir());
+            found.expect("TARGET/clients, which `make clients` installs")
         },
         PathBuf::from,
     );

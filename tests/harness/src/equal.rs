@@ -49,8 +49,8 @@ async fn take_snapshot(conn: &mut MultiplexedConnection) -> RedisResult<DatasetS
             }
             let replies: Vec<Value> = request.query_async(conn).await?;
             for (name, key_replies) in chunk.iter().zip(replies.chunks(3)) {
-                let expires: i64 = redis::from_redis_value(&key_replies[0])?;
-                let kind: String = redis::from_redis_value(&key_replies[1])?;
+                let expires: i64 = redis::from_redis_value_ref(&key_replies[0])?;
+                let kind: String = redis::from_redis_value_ref(&key_replies[1])?;
                 let stream = if kind == "stream" {
                     try_query(conn, ("XINFO", "STREAM", name, "FULL", "COUNT", 0)).await?
                 } else {
@@ -90,7 +90,7 @@ fn without_local_fields(value: Value) -> Value {
         "idle",
     ];
     let is_local_field = |key: &Value| {
-        redis::from_redis_value::<String>(key).is_ok_and(|k| LOCAL_FIELDS.contains(&k.as_str()))
+        redis::from_redis_value_ref::<String>(key).is_ok_and(|k| LOCAL_FIELDS.contains(&k.as_str()))
     };
     match value {
         Value::Array(items) => {

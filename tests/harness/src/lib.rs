@@ -73,7 +73,9 @@ pub use redoubt_env::ports::{free_address, free_base, free_port};
 pub use redoubt_test_server::{REDIS_SERVER, ensure, eventually};
 pub use restore::{assert_any_moment_is_restored, assert_restored, restore};
 pub use scrape::Scrape;
-pub use server::{Server, config_set, connect, info_field, master_offset, try_connect, try_connect_as};
+pub use server::{
+    Server, config_set, connect, connect_client, info_field, master_offset, try_connect, try_connect_as,
+};
 pub use signal::send_signal;
 pub use usage::Usage;
 pub use versions::{bloom_module, next_server, stock_server};

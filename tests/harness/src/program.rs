@@ -13,14 +13,10 @@ pub fn binary(name: &str) -> PathBuf {
         return Path::new(&dir).join(name);
     }
     let exe = std::env::current_exe().expect("the test's own path");
-    // A test is in target/PROFILE/deps. The benchmark is in the same directory as the programs.
-    let sibling = exe.with_file_name(name);
-    if sibling.exists() {
-        return sibling;
-    }
-    exe.parent()
-        .and_then(Path::parent)
-        .expect("target/PROFILE/deps")
+    // A test is below the directory of the programs, and the benchmark is inside it.
+    let programs = exe.ancestors().find(|dir| dir.join("redoubt").is_file());
+    programs
+        .expect("the programs, which `make test-build` builds")
         .join(name)
 }
 

@@ -313,7 +313,5 @@ impl Region {
 /// # Errors
 /// When the connection or the login fails.
 pub async fn connect_to(address: &str) -> redis::RedisResult<MultiplexedConnection> {
-    redis::Client::open(format!("redis://{address}"))?
-        .get_multiplexed_async_connection()
-        .await
+    crate::connect_client(&redis::Client::open(format!("redis://{address}"))?).await
 }

@@ -101,9 +101,17 @@ pub async fn try_connect_as(
         password => format!("{user}:{password}@"),
     };
     let client = redis::Client::open(format!("redis://{login}127.0.0.1:{port}/"))?;
+    connect_client(&client).await
+}
+
+/// Connects with timeouts that outlast a failover. The crate's own timeouts are a second at most.
+///
+/// # Errors
+/// When the server refuses the connection or the login.
+pub async fn connect_client(client: &redis::Client) -> redis::RedisResult<MultiplexedConnection> {
     let config = redis::AsyncConnectionConfig::new()
-        .set_response_timeout(Duration::from_secs(100))
-        .set_connection_timeout(Duration::from_secs(20));
+        .set_response_timeout(Some(Duration::from_secs(100)))
+        .set_connection_timeout(Some(Duration::from_secs(20)));
     client.get_multiplexed_async_connection_with_config(&config).await
 }
 

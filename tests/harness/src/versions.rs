@@ -30,7 +30,7 @@ pub fn bloom_module() -> PathBuf {
 fn fetched_path(path: &Path) -> PathBuf {
     let exe = std::env::current_exe().expect("the test's own path");
     let relative_path = Path::new("servers").join(path);
-    // A test is in TARGET/PROFILE/deps, and the fetched files are in TARGET/servers.
+    // A test is below TARGET, and the fetched files are in TARGET/servers.
     let found = exe
         .ancestors()
         .map(|dir| dir.join(&relative_path))

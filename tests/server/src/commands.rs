@@ -12,7 +12,7 @@ const WORDS_MAX: usize = 10;
 /// Starts the default server, and then each supported server that `make versions` has fetched. Returns each with its program's path.
 pub fn tested_servers() -> impl Iterator<Item = (String, ServerProcess)> {
     let exe = std::env::current_exe().expect("the test's own path");
-    // A test is in TARGET/PROFILE/deps, and the fetched servers are in TARGET/servers.
+    // A test is below TARGET, and the fetched servers are in TARGET/servers.
     let folders = exe
         .ancestors()
         .find_map(|dir| dir.join("servers").read_dir().ok());

@@ -51,8 +51,7 @@ async fn rusts_sentinel_client_finds_the_cell_that_serves() {
                         .async_master_for("mymaster", None)
                         .await
                         .map_err(|e| e.to_string())?;
-                    let mut conn = master
-                        .get_multiplexed_async_connection()
+                    let mut conn = redoubt_tests::connect_client(&master)
                         .await
                         .map_err(|e| e.to_string())?;
                     let mut count = redis::cmd("INCR");
@@ -87,7 +86,7 @@ async fn rusts_sentinel_client_finds_the_cell_that_serves() {
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     };
-    let address = replica.get_connection_info().addr.to_string();
+    let address = replica.get_connection_info().addr().to_string();
     assert!(address.starts_with("127.0.0.1:"), "{address}");
     cluster.down().await;
 }

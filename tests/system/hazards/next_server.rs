@@ -461,7 +461,7 @@ async fn upgraded_shards_move_slots_compact_and_export() {
     let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
     exec(&mut dataset.connect(1).await, ("FUNCTION", "LOAD", library)).await;
     let load_forever = async {
-        for number in 0_u64.. {
+        for number in 0_u64..u64::MAX {
             // Each sorted set stays small enough for the unknown type.
             let key = format!("{}:{}", keys[number as usize % 2], number / 100);
             if client

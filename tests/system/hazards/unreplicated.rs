@@ -46,7 +46,7 @@ async fn wait_until_well(cells: &Cells) {
 async fn wait_for_key(port: u16, key: &str, expected: bool) {
     eventually(key, SOON, || async {
         let exists: bool = try_query(&mut try_connect(port).await?, ("EXISTS", key)).await?;
-        let wrong = redis::RedisError::from((redis::ErrorKind::ClientError, "the key's state differs"));
+        let wrong = redis::RedisError::from((redis::ErrorKind::Client, "the key's state differs"));
         (exists == expected).then_some(()).ok_or(wrong)
     })
     .await;

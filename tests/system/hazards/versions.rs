@@ -232,7 +232,7 @@ async fn h24_every_server_reads_the_base_that_a_full_sync_begins_with() {
                 }
                 let detail = format!("{program}: {values:?}");
                 Err(redis::RedisError::from((
-                    redis::ErrorKind::ClientError,
+                    redis::ErrorKind::Client,
                     "not yet",
                     detail,
                 )))

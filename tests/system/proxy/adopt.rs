@@ -516,7 +516,7 @@ async fn info_role(conn: &mut MultiplexedConnection) -> String {
     let redis::Value::Array(role) = role else {
         panic!("{role:?}")
     };
-    redis::from_redis_value(&role[0]).unwrap()
+    redis::from_redis_value_ref(&role[0]).unwrap()
 }
 
 #[test]

@@ -49,7 +49,10 @@ async fn check_errors(conn: &mut MultiplexedConnection) {
     assert_eq!(wrong.unwrap_err().code(), Some("WRONGTYPE"));
     let refused: RedisResult<Value> = redis::cmd("SHUTDOWN").query_async(conn).await;
     let refused = refused.unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::ResponseError);
+    assert_eq!(
+        refused.kind(),
+        ErrorKind::Server(redis::ServerErrorKind::ResponseError)
+    );
     assert!(refused.to_string().contains("refused by Redoubt"), "{refused}");
     assert_eq!(conn.get::<_, String>("text").await.unwrap(), "x");
 }
@@ -142,7 +145,10 @@ async fn push(pushes: &mut UnboundedReceiver<PushInfo>, kind: PushKind) -> Vec<V
 /// Checks that messages and invalidations arrive as pushes between the replies of one connection.
 async fn pushes(port: u16, writer: &mut MultiplexedConnection) {
     let (sender, mut received) = unbounded_channel();
-    let config = redis::AsyncConnectionConfig::new().set_push_sender(sender);
+    let config = redis::AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(SOON))
+        .set_response_timeout(Some(SOON))
+        .set_push_sender(sender);
     let mut conn = client(port, true)
         .get_multiplexed_async_connection_with_config(&config)
         .await
@@ -173,8 +179,9 @@ async fn check_manager_survives_kill(cluster: &DevCluster) {
         .set_automatic_resubscription()
         // Limit the delay between retries. By default, the manager waits a minute if its first retry fails because the proxy has not
         // restarted yet.
-        .set_max_delay(1000)
-        .set_response_timeout(Duration::from_secs(30));
+        .set_max_delay(Duration::from_secs(1))
+        .set_connection_timeout(Some(SOON))
+        .set_response_timeout(Some(Duration::from_secs(30)));
     let mut manager = ConnectionManager::new_with_config(client(port, true), config)
         .await
         .unwrap();

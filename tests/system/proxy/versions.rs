@@ -245,10 +245,7 @@ async fn h23_hincrbyfloat(cluster: &DevCluster) {
         let value: Option<String> = try_query(&mut replica, ("HGET", "float", "f")).await?;
         match value.as_deref() {
             Some("2.5") => Ok(()),
-            _ => Err(redis::RedisError::from((
-                redis::ErrorKind::ClientError,
-                "not yet",
-            ))),
+            _ => Err(redis::RedisError::from((redis::ErrorKind::Client, "not yet"))),
         }
     })
     .await;

@@ -276,7 +276,7 @@ async fn each_command_that_reads_a_mirror_says_how_old_its_data_is() {
 }
 
 async fn keep_changing_users(source: &Region) {
-    for number in 0_u64.. {
+    for number in 0_u64..u64::MAX {
         if let Ok(mut master) = connect_to(&source.address(CLIENTS)).await {
             let _may_fail = try_exec(&mut master, ("ACL", "SETUSER", format!("user-{number}"))).await;
         }

@@ -187,8 +187,8 @@ async fn assert_login_required(cell: &Cell) {
                 .iter()
                 .filter_map(|c| {
                     Some((
-                        redis::from_redis_value(c.first()?).ok()?,
-                        redis::from_redis_value(c.get(1)?).ok()?,
+                        redis::from_redis_value_ref(c.first()?).ok()?,
+                        redis::from_redis_value_ref(c.get(1)?).ok()?,
                     ))
                 })
                 .collect();

@@ -130,7 +130,7 @@ async fn a_standby_and_a_former_master_refuse_writes_but_keep_changed_settings()
 async fn first_owner(mut node: MultiplexedConnection) -> u16 {
     let ranges: Vec<Vec<Value>> = query(&mut node, ("CLUSTER", "SLOTS")).await;
     assert_eq!(ranges[0][0], Value::Int(0), "{ranges:?}");
-    redis::from_redis_value(&ranges[0][2].as_sequence().unwrap()[1]).unwrap()
+    redis::from_redis_value_ref(&ranges[0][2].as_sequence().unwrap()[1]).unwrap()
 }
 
 /// Returns the first bytes of the reply on a new connection. The result is empty if none arrive in time.

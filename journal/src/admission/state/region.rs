@@ -229,7 +229,7 @@ impl Admission {
         self.session.clone_from(&source.session);
         if let Some(writer) = &mut self.writer {
             // A source that has yielded names the final time. Any other reading may be older than the copied appends.
-            let known = Some(writer.renewed_wall).filter(|_| !source.lease.is_zero());
+            let known = (!source.lease.is_zero()).then_some(writer.renewed_wall);
             (writer.renewed_wall, writer.lease) =
                 (source.renewed_wall.max(known.unwrap_or_default()), source.lease);
         }

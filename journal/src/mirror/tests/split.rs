@@ -101,7 +101,7 @@ fn r15_only_a_mirror_that_has_seen_its_removal_becomes_independent_without_a_fla
         a.remove(None);
         assert!(!a.sees_rival(&b) && !has_parted(&a.0, &b.reading()));
         assert!(b.force() && a.sees_rival(&b));
-        b.remove(Some(&a).filter(|_| answers));
+        b.remove(answers.then_some(&a));
         assert_eq!(has_parted(&a.0, &b.reading()), answers);
         assert_eq!(
             (a.sees_rival(&b), b.0.region().former_partner.is_some()),

@@ -58,7 +58,7 @@ impl Summary {
         if crc32fast::hash(b) != u32::from_le_bytes(*crc) && !crate::ignores_checksums() {
             return None;
         }
-        let mut numbers = b.chunks_exact(8).map(|c| get_u64(c, 0));
+        let mut numbers = b.as_chunks::<8>().0.iter().map(|c| get_u64(c, 0));
         let mut next = || numbers.next();
         if next()? != u64::from(FORMAT_VERSION) {
             return None;
@@ -70,7 +70,7 @@ impl Summary {
             next_generation: next()?,
         };
         let removes = next()? == 1;
-        let removes_from = Some(next()?).filter(|_| removes);
+        let removes_from = removes.then_some(next()?);
         let committed_end = next()?;
         let ids_end = next()?;
         let (runs, places) = (next()?, next()?);

@@ -84,11 +84,8 @@ fn registers(bytes: &[u8]) -> Option<Digest> {
 
 /// Decodes the dense form, which packs four registers into three bytes, lowest bits first.
 fn dense(bytes: &[u8]) -> Vec<u8> {
-    let four = |b: &[u8]| {
-        let [a, b, c] = [b[0], b[1], b[2]];
-        [a & 63, (a >> 6 | b << 2) & 63, (b >> 4 | c << 4) & 63, c >> 2]
-    };
-    bytes.chunks_exact(3).flat_map(four).collect()
+    let four = |&[a, b, c]: &[u8; 3]| [a & 63, (a >> 6 | b << 2) & 63, (b >> 4 | c << 4) & 63, c >> 2];
+    bytes.as_chunks::<3>().0.iter().flat_map(four).collect()
 }
 
 /// Decodes the sparse form. `00nnnnnn` and `01nnnnnn nnnnnnnn` mean n + 1 zeros, and `1vvvvvnn` means n + 1 registers of value v + 1.
@@ -119,7 +116,7 @@ mod tests {
     /// Encodes the registers `all` in the dense form, with a cached count.
     fn encode_dense(all: &[u8], cached: u64) -> Vec<u8> {
         let mut bytes = [&MAGIC[..], &[0; 4], &cached.to_le_bytes()].concat();
-        for four in all.chunks_exact(4) {
+        for four in all.as_chunks::<4>().0 {
             let bits = four.iter().rev().fold(0_u32, |bits, r| bits << 6 | u32::from(*r));
             bytes.extend_from_slice(&bits.to_le_bytes()[..3]);
         }

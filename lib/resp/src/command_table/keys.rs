@@ -67,8 +67,7 @@ impl KeyPositions {
             let flags = spec.field("flags").and_then(Value::as_array);
             has_flag(flags.unwrap_or_default(), flag)
         };
-        let parse =
-            |spec| Some((KeySpec::parse(spec)?, !has(spec, "RO"))).filter(|_| !has(spec, "incomplete"));
+        let parse = |spec| (!has(spec, "incomplete")).then_some((KeySpec::parse(spec)?, !has(spec, "RO")));
         let all: Option<_> = specs
             .iter()
             .filter(|spec| !has(spec, "not_key"))

@@ -144,7 +144,7 @@ impl MasterHandshake {
         if args.is_empty() || args.len() % 2 == 1 {
             return Err(b"-ERR syntax error\r\n");
         }
-        for pair in args.chunks_exact(2) {
+        for pair in args.as_chunks::<2>().0 {
             let text = || Some(String::from_utf8_lossy(&pair[1]).into_owned());
             match pair[0].to_ascii_lowercase().as_slice() {
                 b"listening-port" => {
@@ -241,7 +241,7 @@ impl ReplicaAcks {
                 return Err(HandshakeError::Unexpected);
             }
             let option = |want: &str| {
-                let mut pairs = args[1..].chunks_exact(2);
+                let mut pairs = args[1..].as_chunks::<2>().0.iter();
                 let pair = pairs.find(|pair| pair[0].eq_ignore_ascii_case(want.as_bytes()))?;
                 // A replica that never had a master can report the offset -1. That value does not parse, and is treated as absent.
                 parse_unsigned(&pair[1]).map(Offset::new)

@@ -75,7 +75,12 @@ impl Value {
         let is_name = |key: &Value| key.as_str() == Some(name);
         match self {
             Value::Map(pairs) => pairs.iter().find(|(key, _)| is_name(key)).map(|(_, value)| value),
-            Value::Array(items) => items.chunks_exact(2).find(|p| is_name(&p[0])).map(|p| &p[1]),
+            Value::Array(items) => items
+                .as_chunks::<2>()
+                .0
+                .iter()
+                .find(|p| is_name(&p[0]))
+                .map(|p| &p[1]),
             _ => None,
         }
     }

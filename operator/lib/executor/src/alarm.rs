@@ -199,6 +199,7 @@ impl AlarmRoute {
             .filter(|url| matches!(url.scheme(), "http" | "https"))
             .ok_or("the file must hold an http or https URL")?;
         // An error means that a provider is installed already.
+        #[expect(deprecated, reason = "the other provider needs more than a C compiler")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut client = reqwest::Client::builder()
             .no_proxy()

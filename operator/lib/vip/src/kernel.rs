@@ -7,15 +7,15 @@
 use crate::limits::LIFETIME_SECONDS;
 use crate::network::{InterfaceAddress, Link, Network};
 use crate::{connections, frames};
-use futures_util::TryStreamExt;
+use futures_util::{FutureExt, TryStreamExt};
 use nix::libc::{ARPHRD_ETHER, EADDRNOTAVAIL};
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, sendto, socket};
 use redoubt_env::{Env, Task};
 use rtnetlink::packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo,
+    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope,
 };
-use rtnetlink::{AddressAddRequest, Handle};
+use rtnetlink::{AddressMessageBuilder, Handle};
 use rustix::thread::{CapabilitySet, capabilities};
 use std::collections::BTreeMap;
 use std::io;
@@ -52,7 +52,7 @@ impl Kernel {
         Ok(Kernel {
             mark,
             netlink,
-            _connection: env.spawn(connection),
+            _connection: env.spawn(connection.map(drop)),
             ethernet: BTreeMap::new(),
             packets: None,
         })
@@ -63,7 +63,7 @@ impl Kernel {
             links: self.read_links()?,
             ..Network::default()
         };
-        let mut messages = self.netlink.address().get().execute();
+        let mut messages = self.netlink.address().dump().execute();
         let mark = AddressAttribute::RoutePriority(self.mark.0);
         while let Some(message) = messages.try_next().await.map_err(io_error)? {
             if message.attributes.contains(&mark) {
@@ -98,18 +98,33 @@ impl Kernel {
     /// Adds an address. If another program has just added the same address, this call fails, and the address does not get this keeper's
     /// mark.
     pub(crate) async fn add(&self, link: u32, ip: IpAddr) -> io::Result<()> {
-        let request = self.request(link, ip, LIFETIME_SECONDS);
-        request.execute().await.map_err(io_error)
+        let message = self.message(link, ip, LIFETIME_SECONDS);
+        self.netlink
+            .address()
+            .add(message)
+            .execute()
+            .await
+            .map_err(io_error)
     }
 
     pub(crate) async fn renew(&self, link: u32, ip: IpAddr) -> io::Result<()> {
-        let request = self.request(link, ip, LIFETIME_SECONDS);
-        request.replace().execute().await.map_err(io_error)
+        let message = self.message(link, ip, LIFETIME_SECONDS);
+        self.netlink
+            .address()
+            .replace(message)
+            .execute()
+            .await
+            .map_err(io_error)
     }
 
     pub(crate) async fn make_permanent(&self, link: u32, ip: IpAddr) -> io::Result<()> {
-        let request = self.request(link, ip, u32::MAX);
-        request.replace().execute().await.map_err(io_error)
+        let message = self.message(link, ip, u32::MAX);
+        self.netlink
+            .address()
+            .replace(message)
+            .execute()
+            .await
+            .map_err(io_error)
     }
 
     /// Resets the connections on a marked address, and then removes the address. The order matters, because the kernel can't send resets
@@ -136,7 +151,7 @@ impl Kernel {
     }
 
     pub(crate) async fn remove(&self, link: u32, ip: IpAddr) -> io::Result<()> {
-        let message = self.request(link, ip, LIFETIME_SECONDS).message_mut().clone();
+        let message = self.message(link, ip, LIFETIME_SECONDS);
         let removed = self.netlink.address().del(message).execute().await;
         match removed.map_err(io_error) {
             // The address has just expired.
@@ -145,22 +160,20 @@ impl Kernel {
         }
     }
 
-    fn request(&self, link: u32, ip: IpAddr, lifetime_seconds: u32) -> AddressAddRequest {
+    fn message(&self, link: u32, ip: IpAddr, lifetime_seconds: u32) -> AddressMessage {
         let (prefix, flags) = match ip {
-            IpAddr::V4(_) => (32, AddressFlags::Noprefixroute),
+            IpAddr::V4(_) => (32, AddressFlags::NoPrefixRoute),
             // Skip duplicate address detection: it takes a second, and fails permanently if the previous holder still answers.
-            IpAddr::V6(_) => (128, AddressFlags::Noprefixroute | AddressFlags::Nodad),
+            IpAddr::V6(_) => (128, AddressFlags::NoPrefixRoute | AddressFlags::NoDad),
         };
-        // The preferred lifetime stays zero, which deprecates the address.
-        let mut lifetimes = CacheInfo::default();
-        lifetimes.ifa_valid = lifetime_seconds;
-        let mut request = self.netlink.address().add(link, ip, prefix);
-        request.message_mut().attributes.extend([
-            AddressAttribute::Flags(flags),
-            AddressAttribute::CacheInfo(lifetimes),
-            AddressAttribute::RoutePriority(self.mark.0),
-        ]);
-        request
+        AddressMessageBuilder::<IpAddr>::new()
+            .ifindex(link)
+            .address(ip, prefix)
+            .flags(flags)
+            // A preferred lifetime of zero deprecates the address.
+            .lifetimes(0, lifetime_seconds)
+            .route_priority(self.mark.0)
+            .build()
     }
 
     /// Announces an address, if its interface is Ethernet.

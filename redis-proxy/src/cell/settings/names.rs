@@ -58,7 +58,9 @@ pub(crate) fn changed_by(head: &RequestHead, whole: impl FnOnce() -> Option<Requ
             .chain(dropped)
     };
     let filter = |name: &str| {
-        args.chunks_exact(2)
+        args.as_chunks::<2>()
+            .0
+            .iter()
             .rfind(|pair| pair[0].eq_ignore_ascii_case(name.as_bytes()))
     };
     match () {

@@ -13,7 +13,7 @@ use redoubt_resp::reply::Value;
 /// Returns the listing for a reply to `ACL GETUSER`, or `None` if the reply has a field that this version does not know.
 pub(super) fn listing(user: &[Value]) -> Option<Vec<u8>> {
     let (mut words, mut root, mut selectors) = (Vec::new(), Vec::new(), Vec::new());
-    for field in user.chunks_exact(2) {
+    for field in user.as_chunks::<2>().0 {
         let items = field[1].as_array().map(<[Value]>::iter);
         match field[0].as_bytes()? {
             b"flags" => {
@@ -40,7 +40,7 @@ pub(super) fn listing(user: &[Value]) -> Option<Vec<u8>> {
 
 fn selector_listing(fields: &[Value]) -> Option<Vec<u8>> {
     let mut parts: [&[u8]; 5] = [b"", b"resetchannels", b"", b"", b""];
-    for field in fields.chunks_exact(2) {
+    for field in fields.as_chunks::<2>().0 {
         match (field[0].as_bytes()?, field[1].as_bytes()?) {
             (b"keys", keys) => parts[0] = keys,
             (b"channels", b"&*") => parts[1] = b"&*",
@@ -90,7 +90,7 @@ fn quoted(rule: &[u8]) -> Vec<u8> {
     let escaped = rule
         .iter()
         .flat_map(|&b| b"\"\\".contains(&b).then_some(b'\\').into_iter().chain([b]));
-    [b'"'].into_iter().chain(escaped).chain([b'"']).collect()
+    b"\"".iter().copied().chain(escaped).chain(*b"\"").collect()
 }
 
 #[cfg(test)]

@@ -209,7 +209,7 @@ pub(super) async fn read_parameters(
 ) -> Result<Option<Values>, CallError> {
     let command: Vec<&[u8]> = [&[&b"CONFIG"[..], b"GET"], patterns].concat();
     let reply = call_one(control, &command).await?;
-    let pair = |pair: &[Value]| {
+    let pair = |pair: &[Value; 2]| {
         let name = parameter(pair[0].as_bytes()?).filter(|name| !name.is_user())?;
         let value = match name.as_bytes() {
             b"client-output-buffer-limit" => without_replica_class(pair[1].as_bytes()?),
@@ -218,7 +218,7 @@ pub(super) async fn read_parameters(
         Some((name, value))
     };
     let words = reply.as_array();
-    Ok(words.map(|words| words.chunks_exact(2).filter_map(pair).collect()))
+    Ok(words.map(|words| words.as_chunks::<2>().0.iter().filter_map(pair).collect()))
 }
 
 /// Reads all parameters except the local ones. The result is empty if the server refuses.

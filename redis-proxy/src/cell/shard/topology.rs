@@ -52,7 +52,7 @@ impl Group {
             shard.map_or(Offset::ZERO, |it| it.tail),
         );
         let (health, is_own) = (routes.health(journal), *journal == routes.own);
-        let own_address = Some(routes.own_addresses.announced()).filter(|_| is_own);
+        let own_address = is_own.then(|| routes.own_addresses.announced());
         let node = |announced: &str| {
             let known = health.and_then(|health| health.cells.get(announced)).cloned();
             let mut cell = known.unwrap_or_else(|| KnownCell::recorded(announced, tail));

@@ -49,7 +49,7 @@ impl Share {
             (all <= *bytes_max && wanted <= bytes_max / CLIENT_DIVISOR).then_some(all)
         };
         let fits = used
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, change)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, change)
             .is_ok();
         if fits {
             self.charged = wanted;

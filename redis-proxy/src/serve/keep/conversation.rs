@@ -185,7 +185,7 @@ impl Conversation {
         let subscriber = subscriptions.map(|subscriptions| Subscriber { epoch, subscriptions });
         let login = self.state.login(subscriber).filter(|_| !self.has_scripts())?;
         (self.own_commands, self.login_taken_at) = (None, Some(self.replies));
-        Some(login).filter(|_| !planted::on("kept_without_login"))
+        (!planted::on("kept_without_login")).then_some(login)
     }
 
     /// Gives up on keeping the client.

@@ -180,7 +180,7 @@ async fn remove_replica_output_limit(control: &mut Control) -> io::Result<()> {
 /// 60`.
 fn replicas_are_unlimited(limits: &str) -> bool {
     let words: Vec<&str> = limits.split_whitespace().collect();
-    let mut classes = words.chunks_exact(4);
+    let mut classes = words.as_chunks::<4>().0.iter();
     classes.any(|class| matches!(class, ["slave" | "replica", "0", "0", _]))
 }
 

@@ -51,7 +51,7 @@ impl ClusterClient {
     pub async fn load_slots(&mut self) {
         for range in self.query::<Vec<Vec<Value>>>(("CLUSTER", "SLOTS")).await {
             let master = range[2].as_sequence().expect("a node");
-            let number = |value| u16::from_redis_value(value).expect("a number");
+            let number = |value| u16::from_redis_value_ref(value).expect("a number");
             let [first, last, port] = [&range[0], &range[1], &master[1]].map(number);
             self.owners.extend((first..=last).map(|slot| (slot, port)));
         }
@@ -85,7 +85,7 @@ impl ClusterClient {
                 return Err(error);
             };
             self.redirections += 1;
-            asked_port = (error.kind() == ErrorKind::Ask).then_some(next);
+            asked_port = (error.kind() == ErrorKind::Server(redis::ServerErrorKind::Ask)).then_some(next);
             if asked_port.is_none() {
                 self.owners.insert(slot, next);
             }

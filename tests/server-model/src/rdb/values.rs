@@ -14,7 +14,9 @@ pub(super) fn decode(dump: &[u8]) -> Option<Value> {
     let mut input = Input(dump);
     let hash = |items: Vec<Bytes>| {
         let pairs = items
-            .chunks_exact(2)
+            .as_chunks::<2>()
+            .0
+            .iter()
             .map(|pair| (pair[0].clone(), pair[1].clone()));
         Value::Hash(pairs.collect())
     };

@@ -77,7 +77,7 @@ struct Prober {
 
 impl Prober {
     async fn run(mut self) {
-        for number in 0_u64.. {
+        for number in 0..u64::MAX {
             if self.random.one_in(2) {
                 self.read_after_write().await;
             } else {

@@ -20,7 +20,7 @@ impl Disks {
         let disks = Disks(tempfile::tempdir().unwrap());
         let library = disks.path("slow_syncs.so");
         let compiled = Command::new("cc")
-            .args(["-shared", "-fPIC", "-o", &library, SOURCE])
+            .args(["-std=c23", "-shared", "-fPIC", "-o", &library, SOURCE])
             .status();
         assert!(
             compiled.expect("cc is on the PATH").success(),

@@ -30,8 +30,8 @@ pub(crate) fn commands_with_arity(info: &redis::Value) -> Vec<(String, usize)> {
         };
         let subcommands = fields.get(9).map(commands_with_arity).unwrap_or_default();
         if subcommands.is_empty() {
-            let name: String = redis::from_redis_value(&fields[0]).unwrap();
-            let arity: i64 = redis::from_redis_value(&fields[1]).unwrap();
+            let name: String = redis::from_redis_value_ref(&fields[0]).unwrap();
+            let arity: i64 = redis::from_redis_value_ref(&fields[1]).unwrap();
             all.push((name, arity.unsigned_abs() as usize));
         }
         all.extend(subcommands);

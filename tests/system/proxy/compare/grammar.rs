@@ -144,5 +144,5 @@ fn pairs(value: &Value) -> Vec<(String, &Value)> {
 }
 
 fn text(value: &Value) -> String {
-    redis::from_redis_value(value).unwrap_or_else(|e| panic!("{value:?} is no text: {e}"))
+    redis::from_redis_value_ref(value).unwrap_or_else(|e| panic!("{value:?} is no text: {e}"))
 }

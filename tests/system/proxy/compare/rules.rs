@@ -285,7 +285,9 @@ fn is_protected_parameter(parameter: &[Vec<u8>]) -> bool {
 /// arguments that the test's command generator uses.
 fn may_kill_proxy_connections(args: &[Vec<u8>]) -> bool {
     let pairs: Vec<(String, String)> = args
-        .chunks_exact(2)
+        .as_chunks::<2>()
+        .0
+        .iter()
         .map(|pair| {
             let [name, value] = [&pair[0], &pair[1]].map(|w| String::from_utf8_lossy(w).to_ascii_lowercase());
             (name, value)

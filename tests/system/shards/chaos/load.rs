@@ -170,7 +170,7 @@ impl Load {
     fn count<T>(&self, kind: &str, reply: redis::RedisResult<T>) -> Option<T> {
         let outcome = match &reply {
             Ok(_) => kind,
-            Err(error) if error.kind() == ErrorKind::TypeError => {
+            Err(error) if matches!(error.kind(), ErrorKind::UnexpectedReturnType | ErrorKind::Parse) => {
                 panic!("a reply of the wrong type: {error}")
             }
             Err(error) => error.code().unwrap_or("no reply"),

@@ -56,7 +56,7 @@ async fn shapes_at(port: u16) -> BTreeSet<String> {
     let mut shapes = BTreeSet::new();
     for protocol in ["resp2", "resp3"] {
         let client = redis::Client::open(format!("redis://127.0.0.1:{port}/?protocol={protocol}")).unwrap();
-        let mut conn = client.get_multiplexed_async_connection().await.unwrap();
+        let mut conn = redoubt_tests::connect_client(&client).await.unwrap();
         for name in ["SLOTS", "SHARDS", "NODES", "INFO", "MYID"] {
             let reply = query(&mut conn, ("CLUSTER", name)).await;
             add_shapes(&format!("{protocol} {name}"), &reply, &mut shapes);

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerifier};
-use tokio_rustls::rustls::crypto::ring::default_provider;
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -60,8 +60,13 @@ impl<C> LoadedConfig<C> {
     }
 }
 
+#[expect(deprecated, reason = "the other provider needs more than a C compiler")]
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
 pub(super) fn server(files: &PemFiles) -> io::Result<LoadedConfig<ServerConfig>> {
-    let provider = Arc::new(default_provider());
+    let provider = provider();
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?;
@@ -94,7 +99,7 @@ pub(super) fn grpc_server(files: &PemFiles) -> io::Result<LoadedConfig<ServerCon
 }
 
 pub(super) fn client(files: &PemFiles) -> io::Result<LoadedConfig<ClientConfig>> {
-    let provider = Arc::new(default_provider());
+    let provider = provider();
     let ca = files.ca.as_ref().ok_or(io::ErrorKind::InvalidInput)?;
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(ca.roots()?), Arc::clone(&provider))
         .build()

@@ -187,7 +187,7 @@ mod tests {
         let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
         let mut roots = RootCertStore::empty();
         roots.add(made.cert.der().clone()).unwrap();
-        let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
+        let provider = crate::net::tls::config::provider();
         let server =
             ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
         let server = server.unwrap().with_no_client_auth();

@@ -151,6 +151,7 @@ impl Gateway {
 
 fn client([ca, cert, key]: &Pems) -> Result<Client, Box<dyn Error>> {
     // An error means that a provider is installed already.
+    #[expect(deprecated, reason = "the other provider needs more than a C compiler")]
     drop(rustls::crypto::ring::default_provider().install_default());
     let roots = Certificate::from_pem_bundle(ca.as_deref().unwrap_or_default())?;
     if ca.is_some() && roots.is_empty() {

@@ -29,7 +29,7 @@ impl Recorder {
         session.peers.limit_users(Arc::clone(&recorder) as _);
         async move {
             let mut retry = recorder.env.retry();
-            for check in 0_u64.. {
+            for check in 0..u64::MAX {
                 match recorder.try_commit(session.epoch, &SettingsEdit::default()).await {
                     Ok(None) => retry.succeeded(),
                     Ok(Some(why)) => {

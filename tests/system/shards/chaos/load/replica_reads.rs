@@ -31,7 +31,7 @@ impl Load {
             random.pause(1, 12).await;
             let (key, called_at) = (key_in_slot(self.random_slot(random), "register"), self.tick());
             match try_query::<Option<u64>>(&mut conn, ("GET", &key)).await {
-                Err(error) if error.kind() == ErrorKind::Moved => {}
+                Err(error) if error.kind() == ErrorKind::Server(redis::ServerErrorKind::Moved) => {}
                 Err(error) if error.is_io_error() => return Err(error),
                 reply => {
                     if let Some(value) = self.count("READONLY reads", reply) {

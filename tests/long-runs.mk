@@ -20,7 +20,7 @@ sentinel-clients: servers nextest test-build
 	go build -C tests/clients/go -buildvcs=false -o "$(abspath $(CLIENTS))/go/sentinel" .
 	rm -rf $(CLIENTS)/java
 	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
-		org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
+		org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
 	SENTINEL_CLIENTS='go/sentinel.go go/sentinel.go,tls java/Sentinel.java' \
 		$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter -E 'test(failover::sentinel::libraries::)'
 
@@ -28,7 +28,7 @@ help.replica-readers = Redisson and Lettuce read from replicas through ten hando
 replica-readers: servers nextest test-build
 	rm -rf $(CLIENTS)/java
 	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
-		org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
+		org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
 	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all --no-capture -E 'test(failover::replica_readers::)'
 
 help.cluster-clients = run the cluster client of go-redis against shards; needs Go
@@ -44,7 +44,7 @@ rolling-clients: servers clients nextest test-build
 	go build -C tests/clients/go -buildvcs=false -o "$(abspath $(CLIENTS))/go/rolling" ./rolling
 	rm -rf $(CLIENTS)/java
 	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
-		org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
+		org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
 	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all --no-capture -E 'test(shards::clients::rolling::)'
 
 # The output ends with the counts of each queue.
@@ -66,7 +66,7 @@ front-clients: system-tools test-build
 	go build -C tests/clients/go -buildvcs=false -o "$(abspath $(CLIENTS))/go/front" ./front
 	rm -rf $(CLIENTS)/java
 	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
-		org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
+		org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
 	$(HOST_TESTS) 'test(privileged::three_hosts::front::)'
 
 help.from-sentinel = the move from three real Sentinels, with the old master killed at each step; prints the longest pauses

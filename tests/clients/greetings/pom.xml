@@ -6,6 +6,12 @@
   <artifactId>greetings</artifactId>
   <version>0</version>
   <packaging>pom</packaging>
+  <prerequisites>
+    <maven>3.10</maven>
+  </prerequisites>
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+  </properties>
   <dependencies>
     <!-- Redisson comes first, so both it and Lettuce get its newer Netty. -->
     <dependency>

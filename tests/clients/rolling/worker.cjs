@@ -12,7 +12,7 @@ function ignore() {}
 
 // Version 5 ignores the `sunsubscribe` of a moved slot, so its subscribers stay deaf on a stock cluster too.
 async function ioredis() {
-  const { Cluster } = require("ioredis6");
+  const { Cluster } = require("ioredis");
   const client = new Cluster(seeds, { scaleReads: "slave" }).on("error", ignore);
   // The subscriber sends no other commands, so no MOVED tells it of a change.
   const subscriber = new Cluster(seeds, { shardedSubscribers: true }).on("error", ignore);
@@ -44,7 +44,7 @@ async function nodeRedis(name) {
   };
 }
 
-const connect = { ioredis, "node-redis-4": () => nodeRedis("redis4"), "node-redis-5": () => nodeRedis("redis") };
+const connect = { ioredis, "node-redis-4": () => nodeRedis("redis4"), "node-redis-5": () => nodeRedis("redis5") };
 const connected = connect[library]();
 const lines = readline.createInterface({ input: process.stdin }).on("close", () => process.exit(0));
 lines.on("line", async (line) => {

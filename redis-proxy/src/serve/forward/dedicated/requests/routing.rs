@@ -118,6 +118,10 @@ impl Requests {
             passed.redacts_any = true;
             return Route::Forward;
         }
+        // A later command can end the count of a subscriber's replies. The client would then get the reply to the replacement.
+        if matches!(redacted, Redacted::SlowLog(_) | Redacted::SlowLogLength) && !self.has_only_replies() {
+            return Route::Forward;
+        }
         let (query, replacement) = query.map_or_else(
             || (None, redacted.question(head)),
             |(query, args)| (Some(query), args),

@@ -66,6 +66,16 @@ fn a_refused_command_becomes_a_marker_in_its_place() {
 }
 
 #[test]
+fn slowlog_is_replaced_only_until_the_first_subscription() {
+    let rest = ["SUBSCRIBE a b", "UNSUBSCRIBE", "SLOWLOG LEN", "HELLO 3"]
+        .map(encoded)
+        .concat();
+    let bytes = [encoded("SLOWLOG LEN"), rest.clone()].concat();
+    let (sent, _) = pass_cut(&bytes, bytes.len(), NO_BOUND);
+    assert_eq!(sent, [encoded("SLOWLOG GET -1"), rest].concat());
+}
+
+#[test]
 fn wait_becomes_a_script_and_may_delay_later_commands() {
     let wait_script = |asked: [&[u8]; 3]| {
         let script: [&[u8]; 3] = [b"EVAL_RO", b"return 1 -- Redoubt: WAIT", b"0"];

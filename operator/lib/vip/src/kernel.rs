@@ -99,32 +99,21 @@ impl Kernel {
     /// mark.
     pub(crate) async fn add(&self, link: u32, ip: IpAddr) -> io::Result<()> {
         let message = self.message(link, ip, LIFETIME_SECONDS);
-        self.netlink
-            .address()
-            .add(message)
-            .execute()
-            .await
-            .map_err(io_error)
+        let request = self.netlink.address().add(message);
+        request.execute().await.map_err(io_error)
     }
 
     pub(crate) async fn renew(&self, link: u32, ip: IpAddr) -> io::Result<()> {
-        let message = self.message(link, ip, LIFETIME_SECONDS);
-        self.netlink
-            .address()
-            .replace(message)
-            .execute()
-            .await
-            .map_err(io_error)
+        self.set_lifetime(link, ip, LIFETIME_SECONDS).await
     }
 
     pub(crate) async fn make_permanent(&self, link: u32, ip: IpAddr) -> io::Result<()> {
-        let message = self.message(link, ip, u32::MAX);
-        self.netlink
-            .address()
-            .replace(message)
-            .execute()
-            .await
-            .map_err(io_error)
+        self.set_lifetime(link, ip, u32::MAX).await
+    }
+
+    async fn set_lifetime(&self, link: u32, ip: IpAddr, seconds: u32) -> io::Result<()> {
+        let request = self.netlink.address().replace(self.message(link, ip, seconds));
+        request.execute().await.map_err(io_error)
     }
 
     /// Resets the connections on a marked address, and then removes the address. The order matters, because the kernel can't send resets

@@ -16,19 +16,13 @@ journals shards: export NODE_THREADS := $(NODE_THREADS)
 
 # The system test of Sentinel clients, with the libraries for Go and Java.
 help.sentinel-clients = run the Sentinel clients of go-redis, Jedis and Lettuce through failovers; needs Go, a JDK and Maven
-sentinel-clients: servers nextest test-build
+sentinel-clients: servers nextest test-build java-clients
 	go build -C tests/clients/go -buildvcs=false -o "$(abspath $(CLIENTS))/go/sentinel" .
-	rm -rf $(CLIENTS)/java
-	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
-		org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
 	SENTINEL_CLIENTS='go/sentinel.go go/sentinel.go,tls java/Sentinel.java' \
 		$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter -E 'test(failover::sentinel::libraries::)'
 
 help.replica-readers = Redisson and Lettuce read from replicas through ten handovers; needs a JDK and Maven
-replica-readers: servers nextest test-build
-	rm -rf $(CLIENTS)/java
-	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
-		org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
+replica-readers: servers nextest test-build java-clients
 	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all --no-capture -E 'test(failover::replica_readers::)'
 
 help.cluster-clients = run the cluster client of go-redis against shards; needs Go
@@ -40,11 +34,8 @@ cluster-clients: servers versions nextest test-build
 
 # The output ends with a table of what each library noticed, on Redoubt and on a stock cluster.
 help.rolling-clients = seven cluster clients through a rolling restart and a rebalance, beside a stock cluster; needs Go, a JDK and Maven
-rolling-clients: servers clients nextest test-build
+rolling-clients: servers clients nextest test-build java-clients
 	go build -C tests/clients/go -buildvcs=false -o "$(abspath $(CLIENTS))/go/rolling" ./rolling
-	rm -rf $(CLIENTS)/java
-	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
-		org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
 	$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter --run-ignored all --no-capture -E 'test(shards::clients::rolling::)'
 
 # The output ends with the counts of each queue.
@@ -61,12 +52,9 @@ three-hosts: system-tools test-build
 	$(HOST_TESTS) 'test(privileged::three_hosts::) & not test(/::(from_sentinel|front)::/)'
 
 help.front-clients = six libraries behind a front, while every server is upgraded and every host reboots; needs Go, a JDK, Maven and phpredis
-front-clients: system-tools test-build
+front-clients: system-tools test-build java-clients
 	@php --ri redis >/dev/null || { echo 'Install PHP with phpredis: apt-get install --no-install-recommends php-cli php-redis' >&2; exit 1; }
 	go build -C tests/clients/go -buildvcs=false -o "$(abspath $(CLIENTS))/go/front" ./front
-	rm -rf $(CLIENTS)/java
-	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
-		org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
 	$(HOST_TESTS) 'test(privileged::three_hosts::front::)'
 
 help.from-sentinel = the move from three real Sentinels, with the old master killed at each step; prints the longest pauses

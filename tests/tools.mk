@@ -1,7 +1,7 @@
 # Fetches or installs the programs that other targets need. The Makefile includes this file.
 
 .PHONY: system-tools system-packages nextest ruff cxx twemproxy servers networks etcd prometheus api-server versions debian schemas
-.PHONY: clients minio
+.PHONY: clients java-clients minio
 
 # Installs the missing system packages of $(1). A package that starts a service must be unpacked with $(FETCH) instead.
 install = tests/install-packages $(1)
@@ -97,3 +97,9 @@ clients:
 		(cd $(CLIENTS)/node && npm ci --ignore-scripts --no-audit --no-fund); \
 		cp tests/clients/package-lock.json $(CLIENTS)/node/installed; \
 	}
+
+# The client libraries for Java. Needs Maven.
+java-clients:
+	rm -rf $(CLIENTS)/java
+	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
+		org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"

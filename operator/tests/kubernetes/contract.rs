@@ -104,8 +104,7 @@ fn remove(name: &str) -> Value {
 }
 
 async fn run_command(container: &Container, line: &str) -> redis::RedisResult<redis::Value> {
-    let client = redis::Client::open(format!("redis://{}", container.address.as_ref().unwrap()))?;
-    let mut connection = redoubt_tests::connect_client(&client).await?;
+    let mut connection = redoubt_tests::regions::connect_to(container.address.as_ref().unwrap()).await?;
     try_exec(&mut connection, ("AUTH", PASSWORD)).await?;
     redis::Cmd::new()
         .arg(Vec::from_iter(line.split(' ')))

@@ -324,8 +324,7 @@ impl Test {
             found.len() == 1 && found[0].starts_with(&host)
         })
         .await;
-        let client = redis::Client::open(format!("redis://{}", found[0])).unwrap();
-        let mut connection = redoubt_tests::connect_client(&client).await.unwrap();
+        let mut connection = redoubt_tests::regions::connect_to(&found[0]).await.unwrap();
         if let Ok(password) = fs::read_to_string(self.dir.join(format!("{instance}-password"))) {
             exec(&mut connection, ("AUTH", password.trim())).await;
         }

@@ -268,8 +268,7 @@ impl Clients {
 
 /// Returns a server's `DEBUG DIGEST`.
 async fn digest(address: &str) -> String {
-    let client = redis::Client::open(format!("redis://{address}/")).unwrap();
-    let mut conn = redoubt_tests::connect_client(&client).await.unwrap();
+    let mut conn = redoubt_tests::regions::connect_to(address).await.unwrap();
     query(&mut conn, ("DEBUG", "DIGEST")).await
 }
 

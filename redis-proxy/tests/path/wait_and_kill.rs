@@ -74,12 +74,11 @@ async fn h11_a_client_may_kill_any_connection_except_the_proxys() {
 
     // The barrier connection exists by now.
     let own = lab.session.peers.own();
-    let (own_id, own_addr) = (own[0].id, own[0].addr.clone());
+    let own_id = own[0].id;
     for refused in [
         format!("CLIENT KILL ID {own_id}"),
-        format!("CLIENT KILL {own_addr}"),
         format!(
-            "CLIENT KILL TYPE normal ADDR {own_addr} SKIPME no LADDR {} USER default",
+            "CLIENT KILL TYPE normal SKIPME no LADDR {} USER default",
             own[0].laddr
         ),
         "CLIENT KILL TYPE normal".to_owned(),

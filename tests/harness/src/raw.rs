@@ -26,6 +26,18 @@ impl RawClient {
         socket
             .set_recv_buffer_size(4096)
             .expect("a socket takes its options");
+        RawClient::connect_socket(socket, port).await
+    }
+
+    /// Connects from an address that no other connection has. Otherwise the kernel may give the same port to a connection with another
+    /// destination.
+    pub async fn connect_from_unique_address(port: u16) -> RawClient {
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        RawClient::connect_socket(socket, port).await
+    }
+
+    async fn connect_socket(socket: TcpSocket, port: u16) -> RawClient {
         let stream = socket.connect(([127, 0, 0, 1], port).into()).await;
         RawClient {
             stream: stream.unwrap_or_else(|e| panic!("can't connect to port {port}: {e}")),

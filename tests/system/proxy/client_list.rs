@@ -72,7 +72,8 @@ fn compared(reply: &str) -> String {
 async fn connect_all(port: u16) -> BTreeMap<&'static str, RawClient> {
     let mut clients = BTreeMap::new();
     for (name, commands) in CLIENTS {
-        let mut client = RawClient::connect(port).await;
+        // The test kills each address twice. A direct client of the server with the same address would rightly end the second time.
+        let mut client = RawClient::connect_from_unique_address(port).await;
         let greeting = format!(
             "CLIENT SETNAME {name}|CLIENT SETINFO LIB-NAME tests|CLIENT SETINFO LIB-VER 1.2|{commands}"
         );
@@ -86,7 +87,8 @@ async fn connect_all(port: u16) -> BTreeMap<&'static str, RawClient> {
 
 /// Lists and kills the clients at `port` in every way. Returns each step with its result.
 async fn transcript(port: u16) -> Vec<String> {
-    let (mut admin, mut stranger) = (RawClient::connect(port).await, RawClient::connect(port).await);
+    let mut admin = RawClient::connect_from_unique_address(port).await;
+    let mut stranger = RawClient::connect_from_unique_address(port).await;
     call(&mut admin, "CLIENT SETNAME admin").await;
     call(
         &mut admin,
@@ -175,6 +177,34 @@ async fn transcript(port: u16) -> Vec<String> {
     results
 }
 
+/// Kills the addresses that the server sees for a shared and for a dedicated connection. A client that has left may have had either one.
+async fn assert_no_connection_from_the_proxy_is_named(cluster: &DevCluster) {
+    let mut clients = connect_all(cluster.port("proxy-1")).await;
+    let mut admin = RawClient::connect_from_unique_address(cluster.port("proxy-1")).await;
+    let mut direct = RawClient::connect(cluster.port("master-1")).await;
+    let lines = lines_of(&call(&mut direct, "CLIENT LIST").await);
+    for name in ["redoubt-shared", "pinned"] {
+        let address = &lines.iter().find(|line| line["name"] == name).unwrap()["addr"];
+        let (by_filter, by_address) = (
+            format!("CLIENT KILL ADDR {address}"),
+            format!("CLIENT KILL {address}"),
+        );
+        assert_eq!(call(&mut admin, &by_filter).await, ":0\r\n", "{name}");
+        assert_eq!(
+            call(&mut admin, &by_address).await,
+            "-ERR No such client\r\n",
+            "{name}"
+        );
+    }
+    assert_eq!(
+        call(clients.get_mut("pinned").unwrap(), "PING").await,
+        "+PONG\r\n"
+    );
+    let command = format!("CLIENT KILL ADDR {}", direct.address());
+    assert_eq!(call(&mut admin, &command).await, ":1\r\n");
+    direct.assert_closed_without_data(SOON, "the direct client").await;
+}
+
 async fn compare(program: &Path) {
     let mut cluster = DevCluster::start(Options::default().replicas(0).server(program)).await;
     let plain = Server::start_program(program, &[]).await;
@@ -185,6 +215,7 @@ async fn compare(program: &Path) {
     for (step, (expected, found)) in expected.iter().zip(&found).enumerate() {
         assert_eq!(found, expected, "step {step}");
     }
+    assert_no_connection_from_the_proxy_is_named(&cluster).await;
     cluster.down().await;
 }
 

@@ -173,7 +173,8 @@ async fn serve_proven(
     mut moved: RequestPosition,
     groups: Option<Arc<Groups>>,
 ) -> Option<IncomingClient> {
-    let client_id = proven.control.client_id();
+    let at_server = proven.control.at_server();
+    let client_id = at_server.as_ref().map(|it| it.id);
     let mut upstream = match proven.control.into_idle_conn() {
         Ok(upstream) => upstream,
         Err(error) => {
@@ -190,9 +191,9 @@ async fn serve_proven(
         return None;
     }
     arrival.permit.visit().lacks_subscriptions = false;
-    arrival
-        .permit
-        .update_listing(|listing| listing.set_connection(client_id, true));
+    if let (Some(listing), Some(at_server)) = (&arrival.permit.listing, at_server) {
+        listing.set_connection(at_server.id, &at_server.addr);
+    }
     if subscriber.is_some() {
         // A later subscriber would miss the keyspace event of a read.
         Box::pin(unless_abandoned(
@@ -249,7 +250,9 @@ async fn serve_proven(
         if let Some(listing) = &arrival.permit.listing {
             listing.describe(&returning.identity, &arrival.names);
             listing.mark_active(&common.env);
-            listing.set_connection(client_id, returning.reservation.is_some());
+            if returning.reservation.is_none() {
+                listing.end_connection();
+            }
         }
         let Some(reservation) = returning.reservation else {
             if returning.sent_hello {

@@ -3,6 +3,10 @@
 //! The server still gets each command, so it checks the user's rights and the syntax. An id or address that names a client is first replaced
 //! by that client's current id. The server handles the clients that have a connection to it. Once it has accepted the command, the proxy
 //! handles the other clients, and adds them to the reply.
+//!
+//! A client on the proxy's host can have the same address as one of the proxy's connections to the server, because the kernel gives one
+//! port to connections with different destinations. So the server never gets the address of such a connection in a filter. It would match
+//! another client than the one that the list has shown at that address.
 
 use super::server_info::text;
 use crate::protocol::number::parse_number;
@@ -17,6 +21,9 @@ use std::collections::BTreeMap;
 /// The fields of a line, if the server's reply has none to copy.
 const FIELDS: &str = "id= addr= laddr= fd= name= age= idle= flags= db= sub= psub= ssub= multi= qbuf= qbuf-free= argv-mem= multi-mem= rbs= \
                       rbp= obl= oll= omem= tot-mem= events= cmd= user= redir= resp= lib-name= lib-ver=";
+
+/// No connection has this address.
+const NO_ADDRESS: &str = "none";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -69,14 +76,14 @@ impl Query {
             [address] if kind == Kind::Kill => {
                 kind = Kind::KillAddress;
                 let filters = ["ADDR".into(), address.clone(), "SKIPME".into(), "no".into()];
-                with_current_ids(&filters, &peers.clients()).filter(|it| it[..] != filters)?
+                with_current_ids(&filters, peers).filter(|it| it[..] != filters)?
             }
             [id, options @ ..] if kind == Kind::Unblock => [
-                &with_current_ids(&["ID".into(), id.clone()], &peers.clients())?[1..],
+                &with_current_ids(&["ID".into(), id.clone()], peers)?[1..],
                 options,
             ]
             .concat(),
-            _ => with_current_ids(given, &peers.clients())?,
+            _ => with_current_ids(given, peers)?,
         };
         let replacement = (filters != given).then(|| [command, &filters].concat());
         Some((Query { kind, filters }, replacement))
@@ -144,9 +151,11 @@ impl Query {
     }
 }
 
-/// Replaces each id or address of a client with its current id. Returns `None` if a server would refuse the filters.
-fn with_current_ids(args: &[Bytes], list: &ClientList) -> Option<Vec<Bytes>> {
-    let filters = parse_filters(args)?;
+/// Replaces each id or address of a client with its current id, and the address of a connection from the proxy with [`NO_ADDRESS`]. Returns
+/// `None` if a server would refuse the filters.
+fn with_current_ids(args: &[Bytes], peers: &Peers) -> Option<Vec<Bytes>> {
+    let (filters, list) = (parse_filters(args)?, &peers.clients());
+    let id_at = |address: &Bytes| current_id(list, |client| client.address.as_bytes() == address);
     let translate = |id: &Bytes| {
         current_id(list, |client| {
             parse_number(id).is_some_and(|id| has_id(client, &client.details(), id))
@@ -156,10 +165,20 @@ fn with_current_ids(args: &[Bytes], list: &ClientList) -> Option<Vec<Bytes>> {
     let (mut all, mut others, mut ids) = (Vec::new(), Vec::new(), Vec::new());
     for filter in &filters {
         let mut words = [std::slice::from_ref(filter.word), filter.values].concat();
-        if filter.name == b"id" {
-            for id in &mut words[1..] {
-                *id = translate(id).unwrap_or(id.clone());
+        match &*filter.name {
+            b"id" => {
+                for id in &mut words[1..] {
+                    *id = translate(id).unwrap_or(id.clone());
+                }
             }
+            b"addr"
+                if filter.is_negated
+                    && let Some(id) = id_at(&words[1]) =>
+            {
+                words = vec!["NOT-ID".into(), id]
+            }
+            b"addr" if peers.is_connected_from(&words[1]) => words[1] = NO_ADDRESS.into(),
+            _ => {}
         }
         match (&*filter.name, filter.is_negated) {
             (b"id", false) => ids.extend_from_slice(&words[1..]),
@@ -168,12 +187,8 @@ fn with_current_ids(args: &[Bytes], list: &ClientList) -> Option<Vec<Bytes>> {
         }
         all.extend(words);
     }
-    let address = filters
-        .iter()
-        .rfind(|it| it.name == b"addr")
-        .filter(|it| !it.is_negated);
-    let of_address =
-        address.and_then(|it| current_id(list, |client| client.address.as_bytes() == it.values[0]));
+    let address = filters.iter().rfind(|it| it.name == b"addr" && !it.is_negated);
+    let of_address = address.and_then(|it| id_at(&it.values[0]));
     Some(match of_address.filter(|id| ids.is_empty() || ids.contains(id)) {
         Some(id) => [vec!["ID".into(), id], others].concat(),
         None => all,
@@ -186,9 +201,9 @@ fn current_id(list: &ClientList, is_named: impl Fn(&ListedClient) -> bool) -> Op
         return None;
     };
     let details = client.details();
-    let id = match details.has_connection && details.server_id > 0 {
-        true => details.server_id,
-        false => client.own_id,
+    let id = match details.address_at_server {
+        Some(_) => details.server_id,
+        None => client.own_id,
     };
     Some(id.to_string().into())
 }
@@ -223,7 +238,7 @@ fn is_left_to_proxy(client: &ListedClient, filters: &[Filter<'_>], now: u32) -> 
     // The client may have got its connection after the server got the command.
     let names_own_id =
         |filter: &Filter<'_>| filter.name == b"id" && filter.values.iter().any(|it| *it == own_id);
-    (!details.has_connection || filters.iter().any(names_own_id)) && filters.iter().all(matches)
+    (details.address_at_server.is_none() || filters.iter().any(names_own_id)) && filters.iter().all(matches)
 }
 
 /// Returns a field of a client without a connection, if the proxy tracks that field.

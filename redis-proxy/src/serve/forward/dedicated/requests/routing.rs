@@ -23,7 +23,19 @@ impl Requests {
         output: &mut BytesMut,
         passed: &mut Passed,
     ) -> Route {
-        match inspect(head, || self.scanner.whole_head(), &self.peers) {
+        let query = Query::of(head, || self.scanner.whole_head(), &self.peers);
+        let action = match &query {
+            // The server gets the replacement, so only the replacement can hit one of the proxy's own connections.
+            Some((_, Some(args))) if !self.counts.uncountable => {
+                let sent = RequestHead {
+                    args: args.clone(),
+                    arg_count: args.len(),
+                };
+                inspect(&sent, || Some(sent.clone()), &self.peers)
+            }
+            _ => inspect(head, || self.scanner.whole_head(), &self.peers),
+        };
+        match action {
             CommandAction::Forward if is_asking(head) && self.peers.shard().is_some() => {
                 encode_command(ASKING_REPLACEMENT, output);
                 Route::Drop
@@ -42,7 +54,7 @@ impl Requests {
                             encode_command(&Vec::from_iter(args.iter().map(|arg| &arg[..])), output);
                             Route::Drop
                         }
-                        None => form.map_or_else(|| self.redact(head, output, passed), Route::Mend),
+                        None => form.map_or_else(|| self.redact(head, query, output, passed), Route::Mend),
                     },
                     Err(code) => self.refuse(code, output, passed),
                 }
@@ -93,9 +105,14 @@ impl Requests {
 
     /// Records that the reply to this command must be redacted, if it must. If the redaction needs more data, sends another command in
     /// place of the client's command. For example, `SLOWLOG LEN` becomes `SLOWLOG GET -1`.
-    fn redact(&mut self, head: &RequestHead, output: &mut BytesMut, passed: &mut Passed) -> Route {
+    fn redact(
+        &mut self,
+        head: &RequestHead,
+        query: Option<(Query, Option<Vec<Bytes>>)>,
+        output: &mut BytesMut,
+        passed: &mut Passed,
+    ) -> Route {
         let number = self.counts.commands;
-        let query = Query::of(head, || self.scanner.whole_head(), &self.peers);
         let redacted = if let Some(of_queued) = self.queued.take_redaction(head) {
             let queries = self.queued.queries.drain(..).filter(|_| !self.counts.uncountable);
             self.queries.extend(queries.map(|(at, query)| AwaitedQuery {

@@ -1,6 +1,8 @@
 use super::*;
+use crate::session::upstream::protected_connections::{OwnConnection, Purpose};
 use crate::test_support::{command, encoded};
 use proptest::prelude::*;
+use redoubt_env::Env;
 use redoubt_resp::reply::Value;
 
 const PREFIX: &str = "REDOUBT-REFUSED-0123456789abcdef-";
@@ -73,6 +75,61 @@ fn slowlog_is_replaced_only_until_the_first_subscription() {
     let bytes = [encoded("SLOWLOG LEN"), rest.clone()].concat();
     let (sent, _) = pass_cut(&bytes, bytes.len(), NO_BOUND);
     assert_eq!(sent, [encoded("SLOWLOG GET -1"), rest].concat());
+}
+
+#[tokio::test]
+async fn an_address_names_a_client_and_never_a_connection_from_the_proxy() {
+    let (peers, env) = (Peers::default(), Env::real());
+    let _own = [1, 2].map(|id| {
+        peers.register(OwnConnection {
+            id,
+            addr: format!("127.0.0.1:500{id}"),
+            laddr: "127.0.0.1:6379".to_owned(),
+            purpose: Purpose::Shared,
+        })
+    });
+    // The first client has the address of a shared connection, and the second has that of the first client's dedicated connection.
+    let clients = ["127.0.0.1:5001", "127.0.0.1:5003"].map(|address| peers.clients().add(address, &env));
+    clients[0].set_connection(3, "127.0.0.1:5003");
+    clients[1].set_connection(4, "127.0.0.1:5004");
+    let sent = |commands: &[&str]| {
+        let input = Vec::from_iter(commands.iter().flat_map(|line| encoded(line)));
+        let mut output = BytesMut::new();
+        Requests::new(peers.clone(), PREFIX.into()).pass(&mut input[..].into(), &mut output, NO_BOUND);
+        output.to_vec()
+    };
+    for (asked, expected) in [
+        ("KILL ADDR 127.0.0.1:5001", "KILL ID 3"),
+        ("KILL 127.0.0.1:5001", "KILL ID 3 SKIPME no"),
+        ("KILL ADDR 127.0.0.1:5003", "KILL ID 4"),
+        ("KILL ID 3 ADDR 127.0.0.1:5003", "KILL ID 3 ADDR none"),
+        ("KILL ADDR 127.0.0.1:5002", "KILL ADDR none"),
+        ("KILL 127.0.0.1:5004", "KILL ADDR none SKIPME no"),
+        ("LIST ADDR 127.0.0.1:5004", "LIST ADDR none"),
+        ("KILL USER app NOT-ADDR 127.0.0.1:5003", "KILL USER app NOT-ID 4"),
+        (
+            "KILL USER app NOT-ADDR 127.0.0.1:5004",
+            "KILL USER app NOT-ADDR none",
+        ),
+        // A direct client of the server may have this address.
+        ("KILL ADDR 127.0.0.1:5005", "KILL ADDR 127.0.0.1:5005"),
+    ] {
+        assert_eq!(
+            sent(&[&format!("CLIENT {asked}")]),
+            encoded(&format!("CLIENT {expected}")),
+            "{asked}"
+        );
+    }
+    // After MONITOR the proxy replaces no address, so it must refuse this one.
+    let refused = sent(&["MONITOR", "CLIENT KILL ADDR 127.0.0.1:5001"]);
+    let refused = String::from_utf8(refused).unwrap();
+    assert!(refused.contains(PREFIX) && !refused.contains("KILL"), "{refused}");
+
+    clients[1].end_connection();
+    assert_eq!(
+        sent(&["CLIENT KILL 127.0.0.1:5004"]),
+        encoded("CLIENT KILL 127.0.0.1:5004")
+    );
 }
 
 #[test]

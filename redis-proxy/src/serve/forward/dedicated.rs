@@ -173,8 +173,7 @@ async fn serve_proven(
     mut moved: RequestPosition,
     groups: Option<Arc<Groups>>,
 ) -> Option<IncomingClient> {
-    let at_server = proven.control.at_server();
-    let client_id = at_server.as_ref().map(|it| it.id);
+    let client_id = proven.control.client_id();
     let mut upstream = match proven.control.into_idle_conn() {
         Ok(upstream) => upstream,
         Err(error) => {
@@ -191,9 +190,9 @@ async fn serve_proven(
         return None;
     }
     arrival.permit.visit().lacks_subscriptions = false;
-    if let (Some(listing), Some(at_server)) = (&arrival.permit.listing, at_server) {
-        listing.set_connection(at_server.id, &at_server.addr);
-    }
+    arrival
+        .permit
+        .update_listing(|listing| listing.set_connection(client_id, true));
     if subscriber.is_some() {
         // A later subscriber would miss the keyspace event of a read.
         Box::pin(unless_abandoned(
@@ -250,9 +249,7 @@ async fn serve_proven(
         if let Some(listing) = &arrival.permit.listing {
             listing.describe(&returning.identity, &arrival.names);
             listing.mark_active(&common.env);
-            if returning.reservation.is_none() {
-                listing.end_connection();
-            }
+            listing.set_connection(client_id, returning.reservation.is_some());
         }
         let Some(reservation) = returning.reservation else {
             if returning.sent_hello {

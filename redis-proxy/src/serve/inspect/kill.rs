@@ -122,16 +122,15 @@ fn has_value(name: &[u8], value: &[u8], own: &OwnConnection, peers: &Peers) -> O
         }
         b"type" => Some(false),
         b"user" => Some(peers.guards(value)),
-        b"name" => {
-            let is_shared = own.purpose == Purpose::Shared;
-            Some(value == if is_shared { SHARED_NAME.as_bytes() } else { b"" })
-        }
+        // A server may or may not take a missing name for an empty one.
+        b"name" | b"lib-name" | b"lib-ver" if value.is_empty() => None,
+        b"name" => Some(own.purpose == Purpose::Shared && value == SHARED_NAME.as_bytes()),
         b"ip" => {
             let own_addr: SocketAddr = own.addr.parse().ok()?;
             Some(own_addr.ip().to_string().as_bytes() == value)
         }
         // The proxy sets no library name or version, and never selects another database.
-        b"lib-name" | b"lib-ver" => Some(value.is_empty()),
+        b"lib-name" | b"lib-ver" => Some(false),
         b"db" => Some(value == b"0"),
         _ => None,
     }

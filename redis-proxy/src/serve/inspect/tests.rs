@@ -108,6 +108,10 @@ fn unsafe_commands_are_refused_in_any_letter_case() {
         "CLIENT KILL NOT-ID 42 43",
         "CLIENT KILL NOT-TYPE pubsub",
         "CLIENT KILL NOT-NAME worker",
+        // The word between the two spaces is an empty name.
+        "CLIENT KILL NOT-NAME  TYPE replica",
+        "CLIENT KILL NOT-LIB-NAME  TYPE normal",
+        "CLIENT KILL NOT-LIB-VER  ID 43",
         "CLIENT KILL DB 0",
         "CLIENT KILL IP 127.0.0.1",
         "CLIENT KILL FLAGS N",

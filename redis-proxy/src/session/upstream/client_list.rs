@@ -55,8 +55,7 @@ pub(crate) struct Details {
     pub(crate) is_resp3: bool,
     /// The id of the client's current or last connection to the server, or 0.
     pub(crate) server_id: u64,
-    /// The address at which the server sees the client's connection. `None` while the client has no connection.
-    pub(crate) address_at_server: Option<Box<str>>,
+    pub(crate) has_connection: bool,
     /// The id in the last list. It names the client even after the client has changed its connection.
     pub(crate) listed_id: u64,
     waker: Option<Waker>,
@@ -157,14 +156,10 @@ impl Listing {
         self.client.details().names.clone_from(names);
     }
 
-    /// Records the client's new connection to the server, with the id and the address that the server has reported.
-    pub(crate) fn set_connection(&self, id: u64, address: &str) {
+    /// Records the `id` of the client's latest connection to the server, if the server has told it.
+    pub(crate) fn set_connection(&self, id: Option<u64>, is_open: bool) {
         let mut details = self.client.details();
-        (details.server_id, details.address_at_server) = (id, Some(address.into()));
-    }
-
-    pub(crate) fn end_connection(&self) {
-        self.client.details().address_at_server = None;
+        (details.server_id, details.has_connection) = (id.unwrap_or(0), is_open);
     }
 
     pub(crate) fn mark_active(&self, env: &Env) {

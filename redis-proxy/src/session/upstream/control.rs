@@ -3,7 +3,7 @@
 use super::OWN;
 use super::cause::Diagnosis;
 use super::login::{Login, Upstream};
-use super::protected_connections::{OwnConnection, Purpose, Registered};
+use super::protected_connections::{Purpose, Registered};
 use crate::protocol::client_state::{ClientState, Repeated};
 use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
@@ -174,9 +174,9 @@ impl Control {
         self.registered = Some(registered);
     }
 
-    /// Returns the connection as the server sees it, if the connection is proven.
-    pub(crate) fn at_server(&self) -> Option<OwnConnection> {
-        self.registered.as_ref()?.connection()
+    /// Returns the connection's id at the server, if the connection is proven.
+    pub(crate) fn client_id(&self) -> Option<u64> {
+        self.registered.as_ref().map(|registered| registered.id)
     }
 
     /// Whether the connection is still open and has received nothing. `cx` is woken when that changes.

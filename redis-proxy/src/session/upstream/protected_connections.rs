@@ -107,7 +107,7 @@ struct Shared {
 #[derive(Debug)]
 pub struct Registered {
     peers: Peers,
-    id: u64,
+    pub(super) id: u64,
 }
 
 impl OwnConnection {
@@ -126,7 +126,8 @@ impl OwnConnection {
     /// Whether `addr` is the address of this connection and of no other. This is never true for a unix socket, because all its connections
     /// share one address.
     pub fn is_all_from(&self, addr: &[u8]) -> bool {
-        self.addr.as_bytes() == addr && names_one_connection(&self.addr)
+        let is_alone = self.addr.parse().is_ok_and(|addr: SocketAddr| addr.port() != 0);
+        is_alone && self.addr.as_bytes() == addr
     }
 
     /// Whether the server shows this connection as the replica at this address.
@@ -141,10 +142,6 @@ impl OwnConnection {
         };
         own_ip && port.parse() == Ok(own_port)
     }
-}
-
-fn names_one_connection(addr: &str) -> bool {
-    addr.parse().is_ok_and(|addr: SocketAddr| addr.port() != 0)
 }
 
 impl Peers {
@@ -274,17 +271,6 @@ impl Peers {
     pub fn own(&self) -> Vec<OwnConnection> {
         lock(&self.shared).own.values().cloned().collect()
     }
-
-    /// Whether the server sees one of the proxy's own connections, or a client's dedicated connection, at the TCP address `addr`.
-    pub(crate) fn is_connected_from(&self, addr: &[u8]) -> bool {
-        let Some(addr) = str::from_utf8(addr).ok().filter(|it| names_one_connection(it)) else {
-            return false;
-        };
-        let dedicated = self
-            .clients()
-            .matching(|it| it.details().address_at_server.as_deref() == Some(addr));
-        !dedicated.is_empty() || self.own().iter().any(|own| own.addr == addr)
-    }
 }
 
 impl Default for Peers {
@@ -294,10 +280,6 @@ impl Default for Peers {
 }
 
 impl Registered {
-    pub(super) fn connection(&self) -> Option<OwnConnection> {
-        lock(&self.peers.shared).own.get(&self.id).cloned()
-    }
-
     /// Changes the connection's purpose.
     pub fn set_purpose(&self, purpose: Purpose) {
         if let Some(own) = lock(&self.peers.shared).own.get_mut(&self.id) {

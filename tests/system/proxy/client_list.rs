@@ -150,6 +150,13 @@ async fn transcript(port: u16) -> Vec<String> {
             results.push(call(&mut admin, &command).await);
         }
     }
+    let mut nameless = RawClient::connect_from_unique_address(port).await;
+    call(&mut nameless, "PING").await;
+    for filter in ["NAME", "LIB-NAME", "NOT-LIB-VER"] {
+        // The last argument is empty.
+        let command = format!("CLIENT KILL ADDR {} {filter} ", nameless.address());
+        results.push(call(&mut admin, &command).await);
+    }
     let mut clients = connect_all(port).await;
     let lines = lines_of(&call(&mut admin, "CLIENT LIST").await);
     let unblock = format!(
@@ -177,14 +184,18 @@ async fn transcript(port: u16) -> Vec<String> {
     results
 }
 
-/// Kills the addresses that the server sees for a shared and for a dedicated connection. A client that has left may have had either one.
+/// Kills the addresses that the server sees for the shared and the dedicated connections. A client that has left may have had any of them.
 async fn assert_no_connection_from_the_proxy_is_named(cluster: &DevCluster) {
     let mut clients = connect_all(cluster.port("proxy-1")).await;
     let mut admin = RawClient::connect_from_unique_address(cluster.port("proxy-1")).await;
     let mut direct = RawClient::connect(cluster.port("master-1")).await;
     let lines = lines_of(&call(&mut direct, "CLIENT LIST").await);
-    for name in ["redoubt-shared", "pinned"] {
-        let address = &lines.iter().find(|line| line["name"] == name).unwrap()["addr"];
+    let named = Vec::from_iter(lines.iter().filter(|line| !line["name"].is_empty()));
+    assert!(
+        named.iter().any(|line| line["name"] == "redoubt-shared"),
+        "{lines:#?}"
+    );
+    for (name, address) in named.iter().map(|line| (&line["name"], &line["addr"])) {
         let (by_filter, by_address) = (
             format!("CLIENT KILL ADDR {address}"),
             format!("CLIENT KILL {address}"),

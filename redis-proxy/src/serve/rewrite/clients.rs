@@ -201,9 +201,9 @@ fn current_id(list: &ClientList, is_named: impl Fn(&ListedClient) -> bool) -> Op
         return None;
     };
     let details = client.details();
-    let id = match details.address_at_server {
-        Some(_) => details.server_id,
-        None => client.own_id,
+    let id = match details.has_connection && details.server_id > 0 {
+        true => details.server_id,
+        false => client.own_id,
     };
     Some(id.to_string().into())
 }
@@ -221,6 +221,8 @@ fn is_left_to_proxy(client: &ListedClient, filters: &[Filter<'_>], now: u32) -> 
             b"id" => has_id(client, &details, parse_number(value)?),
             b"type" => value.eq_ignore_ascii_case(b"normal"),
             b"skipme" => true,
+            // Valkey matches a missing name with no value, not even with an empty one.
+            b"name" | b"lib-name" | b"lib-ver" if value.is_empty() => false,
             b"maxage" => is_at_least(now.saturating_sub(client.added_at)),
             b"idle" => is_at_least(now.saturating_sub(client.active_at())),
             b"ip" => host_of(&client.address).as_bytes() == value,
@@ -238,7 +240,7 @@ fn is_left_to_proxy(client: &ListedClient, filters: &[Filter<'_>], now: u32) -> 
     // The client may have got its connection after the server got the command.
     let names_own_id =
         |filter: &Filter<'_>| filter.name == b"id" && filter.values.iter().any(|it| *it == own_id);
-    (details.address_at_server.is_none() || filters.iter().any(names_own_id)) && filters.iter().all(matches)
+    (!details.has_connection || filters.iter().any(names_own_id)) && filters.iter().all(matches)
 }
 
 /// Returns a field of a client without a connection, if the proxy tracks that field.

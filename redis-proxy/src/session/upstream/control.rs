@@ -140,33 +140,29 @@ impl Control {
         Ok((self.server.connection.conn, self.server.connection.input))
     }
 
-    /// Returns the bare connection.
+    /// Returns the connection, which no longer counts as the proxy's own.
     ///
     /// # Errors
     /// As [`Control::into_conn`], and when the server has sent bytes that no command asked for.
     pub(crate) fn into_idle_conn(self) -> io::Result<Box<dyn Conn>> {
-        self.check_idle()?;
-        Ok(self.server.connection.conn)
+        self.into_registered_conn(Registered::release)
     }
 
     /// Like [`Control::into_idle_conn`], for a connection that clients share. It stays registered as the proxy's own.
     pub(crate) fn into_shared_conn(self) -> io::Result<Box<dyn Conn>> {
-        self.check_idle()?;
-        if let Some(registered) = &self.registered {
-            registered.set_purpose(Purpose::Shared);
-        }
-        Ok(Box::new(RegisteredConn {
-            _registered: self.registered,
-            conn: self.server.connection.conn,
-        }))
+        self.into_registered_conn(|registered| registered.set_purpose(Purpose::Shared))
     }
 
-    fn check_idle(&self) -> io::Result<()> {
+    fn into_registered_conn(self, update: fn(&Registered)) -> io::Result<Box<dyn Conn>> {
         self.check_in_step()?;
         if !self.server.connection.input.is_empty() {
             return Err(io::Error::other("the server sent an unrequested reply"));
         }
-        Ok(())
+        self.registered.iter().for_each(update);
+        Ok(Box::new(RegisteredConn {
+            _registered: self.registered,
+            conn: self.server.connection.conn,
+        }))
     }
 
     /// Marks the connection as the proxy's own, until a client gets it or it is closed.
@@ -293,7 +289,7 @@ impl Control {
     }
 }
 
-/// A connection that stays registered as the proxy's own until it is dropped.
+/// A connection that stays registered until it is dropped.
 struct RegisteredConn {
     /// This field is declared before `conn`, so that the registration is dropped before the connection closes.
     _registered: Option<Registered>,

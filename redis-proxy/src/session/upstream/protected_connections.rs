@@ -3,7 +3,8 @@
 //!
 //! A connection is registered when the server reports its id, and stays registered until it is closed. A connection that is still being
 //! opened is not registered: if a client kills it, the proxy just opens another. A connection that becomes a client's dedicated connection
-//! no longer counts as the proxy's own. Each session has its own registry, since ids are valid only in one server process.
+//! is *released*: it no longer counts as the proxy's own, but its address stays known. Each session has its own registry, since ids are
+//! valid only in one server process.
 
 use super::client_list::ClientList;
 use super::server_bugs::{Faults, MendedFaults};
@@ -91,6 +92,8 @@ pub struct Peers {
 #[derive(Debug, Default)]
 struct Shared {
     own: BTreeMap<u64, OwnConnection>,
+    /// The open connections that the proxy has made, and that a client may kill.
+    released: BTreeMap<u64, OwnConnection>,
     protected_users: BTreeSet<Vec<u8>>,
     user_space: Option<Arc<dyn UserSpace>>,
     shard: Option<Arc<dyn DatasetView>>,
@@ -126,8 +129,7 @@ impl OwnConnection {
     /// Whether `addr` is the address of this connection and of no other. This is never true for a unix socket, because all its connections
     /// share one address.
     pub fn is_all_from(&self, addr: &[u8]) -> bool {
-        let is_alone = self.addr.parse().is_ok_and(|addr: SocketAddr| addr.port() != 0);
-        is_alone && self.addr.as_bytes() == addr
+        self.addr.as_bytes() == addr && self.addr.parse().is_ok_and(|addr: SocketAddr| addr.port() != 0)
     }
 
     /// Whether the server shows this connection as the replica at this address.
@@ -271,6 +273,13 @@ impl Peers {
     pub fn own(&self) -> Vec<OwnConnection> {
         lock(&self.shared).own.values().cloned().collect()
     }
+
+    /// Whether the server sees an own or a released connection at the TCP address `addr`.
+    pub(crate) fn is_connected_from(&self, addr: &[u8]) -> bool {
+        let shared = lock(&self.shared);
+        let mut all = shared.own.values().chain(shared.released.values());
+        all.any(|it| it.is_all_from(addr))
+    }
 }
 
 impl Default for Peers {
@@ -280,6 +289,14 @@ impl Default for Peers {
 }
 
 impl Registered {
+    /// Ends the connection's protection.
+    pub(crate) fn release(&self) {
+        let mut shared = lock(&self.peers.shared);
+        if let Some(connection) = shared.own.remove(&self.id) {
+            shared.released.insert(self.id, connection);
+        }
+    }
+
     /// Changes the connection's purpose.
     pub fn set_purpose(&self, purpose: Purpose) {
         if let Some(own) = lock(&self.peers.shared).own.get_mut(&self.id) {
@@ -290,7 +307,9 @@ impl Registered {
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        lock(&self.peers.shared).own.remove(&self.id);
+        let mut shared = lock(&self.peers.shared);
+        shared.own.remove(&self.id);
+        shared.released.remove(&self.id);
     }
 }
 

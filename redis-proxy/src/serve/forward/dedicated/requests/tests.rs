@@ -80,7 +80,7 @@ fn slowlog_is_replaced_only_until_the_first_subscription() {
 #[tokio::test]
 async fn an_address_names_a_client_and_never_a_connection_from_the_proxy() {
     let (peers, env) = (Peers::default(), Env::real());
-    let _own = [1, 2].map(|id| {
+    let connections = [1, 2, 3, 4].map(|id| {
         peers.register(OwnConnection {
             id,
             addr: format!("127.0.0.1:500{id}"),
@@ -90,8 +90,10 @@ async fn an_address_names_a_client_and_never_a_connection_from_the_proxy() {
     });
     // The first client has the address of a shared connection, and the second has that of the first client's dedicated connection.
     let clients = ["127.0.0.1:5001", "127.0.0.1:5003"].map(|address| peers.clients().add(address, &env));
-    clients[0].set_connection(3, "127.0.0.1:5003");
-    clients[1].set_connection(4, "127.0.0.1:5004");
+    for (client, id) in clients.iter().zip([3, 4]) {
+        connections[id as usize - 1].release();
+        client.set_connection(Some(id), true);
+    }
     let sent = |commands: &[&str]| {
         let input = Vec::from_iter(commands.iter().flat_map(|line| encoded(line)));
         let mut output = BytesMut::new();
@@ -125,7 +127,7 @@ async fn an_address_names_a_client_and_never_a_connection_from_the_proxy() {
     let refused = String::from_utf8(refused).unwrap();
     assert!(refused.contains(PREFIX) && !refused.contains("KILL"), "{refused}");
 
-    clients[1].end_connection();
+    drop(connections);
     assert_eq!(
         sent(&["CLIENT KILL 127.0.0.1:5004"]),
         encoded("CLIENT KILL 127.0.0.1:5004")

@@ -104,8 +104,10 @@ async fn archive_and_restore(store: &mut Store, url: &str, env: Variables, wrong
 
     store.kill().await;
     exec(&mut client, ("SET", "during", "outage")).await;
-    let problem = wait_for_problem(&cluster, "archive_fails", "the store is unreachable").await;
-    assert_contains(&problem, &["Connection refused", "Start the store"]);
+    // The kill may reset an upload, and the verdict names that cause until the next request fails.
+    let cause = "the store is unreachable (Connection refused";
+    let problem = wait_for_problem(&cluster, "archive_fails", cause).await;
+    assert_contains(&problem, &["Start the store"]);
     cluster.kill_all(&["replay-1"]).await;
     store.resume().await;
     wait_for_archive(&cluster, url, tail().await, 1).await;

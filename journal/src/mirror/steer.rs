@@ -29,9 +29,9 @@ pub(super) fn decide(own: &Admission, remote: &Reading) -> Option<Step> {
         .rank_over(own)
         .filter(|_| !planted::on("r16_yielded_ignores_a_removal"));
     let (record, rank, lineage) = (own.region(), remote.leading_rank().or(higher)?, own.lineage()?);
+    let has_own_steps = lineage.steps().eq(remote.lineage.steps().take(lineage.len()));
     if rank > record.rank {
-        let is_prefix = lineage.steps().eq(remote.lineage.steps().take(lineage.len()))
-            && remote.shared_end(own) == Some(own.position().tail);
+        let is_prefix = has_own_steps && remote.shared_end(own) == Some(own.position().tail);
         // An adoption gives the source another first replid.
         let loses_nothing = is_prefix || own.is_untouched();
         return match (matches!(record.role, Mirror | Yielded) && loses_nothing) || own.awaits_first_base() {
@@ -43,10 +43,13 @@ pub(super) fn decide(own: &Admission, remote: &Reading) -> Option<Step> {
         return None;
     }
     let has_yielded = remote.state.role == Yielded;
+    // A reading without a copied step is too old, or comes from a snapshot. It also lacks the session that made that step (R18).
+    let is_outdated =
+        record.role == Mirror && !has_own_steps && !planted::on("r18_copies_an_earlier_session");
     if let Some(writer) = remote
         .writer
         .as_ref()
-        .filter(|writer| lacks(own, writer, has_yielded))
+        .filter(|writer| !is_outdated && lacks(own, writer, has_yielded))
     {
         return commit(RegionChange::Writer(writer.clone()));
     }

@@ -333,4 +333,8 @@ fn catches_the_planted_bugs() {
         "r08_the_lag_counts_from_the_request_for_the_last_reached_tail",
         "r08_lag_ignores_the_tail",
     );
+    assert_catches(
+        "mirror::tests::guards::r18_a_reading_from_before_a_copied_step_does_not_replace_the_session",
+        "r18_copies_an_earlier_session",
+    );
 }

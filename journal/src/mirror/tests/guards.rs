@@ -101,6 +101,29 @@ fn r12_a_source_from_a_snapshot_lacks_its_mirrors_stream_whatever_it_writes_next
 }
 
 #[test]
+fn r18_a_reading_from_before_a_copied_step_does_not_replace_the_session() {
+    let (mut a, mut b) = pair();
+    // The first reading has no session, and the second has the former master's.
+    for index in 1..=2 {
+        let earlier = a.reading();
+        a.record_session();
+        let step = LineageStep {
+            replid: ReplId::from_random([10 + index; 20]),
+            from: a.0.position().tail,
+            epoch: Some(a.epoch()),
+        };
+        a.0.apply(&Command::Lineage(step));
+        b.read(&a);
+        let index = index.into();
+        assert!(b.commit(RegionChange::Step { index, step }) && b.copy(&a.write(PING).unwrap()));
+        assert_eq!(b.0.session(), a.0.session());
+        assert_eq!(decide(&b.0, &earlier), None);
+        a.release();
+        assert!(a.acquire());
+    }
+}
+
+#[test]
 fn r12_a_mirror_that_is_beyond_its_source_has_no_lag_and_copies_no_settings() {
     let ((a, b), mut link) = (pair(), Link::default());
     let mut reading = Reading::clone(&a.reading());

@@ -60,8 +60,9 @@ impl Stream {
         let is_prefix = (mirror.lineage.steps()).eq(self.lineage.steps().take(mirror.lineage.len()))
             && mirror.lineage.shared_end(mirror.tail, (&self.lineage, self.tail)) == mirror.tail
             && (mirror.tail < self.tail || mirror.chain == self.chain);
-        // An adoption gives an empty source another first replid.
-        follows && mirror.tail > Offset::ZERO && !is_prefix
+        // An adoption gives an unused source another first replid.
+        let is_used = mirror.tail > Offset::ZERO || mirror.lineage.len() > 1;
+        follows && is_used && !is_prefix
     }
 }
 

@@ -43,13 +43,16 @@ pub(super) fn decide(own: &Admission, remote: &Reading) -> Option<Step> {
         return None;
     }
     let has_yielded = remote.state.role == Yielded;
-    // A reading without a copied step is too old, or comes from a snapshot. It also lacks the session that made that step (R18).
-    let is_outdated =
-        record.role == Mirror && !has_own_steps && !planted::on("r18_copies_an_earlier_session");
+    // A reading that lacks a copied step or session is too old, or comes from a snapshot (R18). An adopted server's session makes no step.
+    let is_outdated = |writer: &SourceWriter| {
+        record.role == Mirror
+            && (!has_own_steps || (writer.session.is_none() && own.session().is_some()))
+            && !planted::on("r18_copies_an_earlier_session")
+    };
     if let Some(writer) = remote
         .writer
         .as_ref()
-        .filter(|writer| !is_outdated && lacks(own, writer, has_yielded))
+        .filter(|writer| !is_outdated(writer) && lacks(own, writer, has_yielded))
     {
         return commit(RegionChange::Writer(writer.clone()));
     }

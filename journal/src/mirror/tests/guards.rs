@@ -26,6 +26,18 @@ impl Journal {
         assert_eq!(self.0.session().map(|it| it.epoch), Some(self.epoch()));
     }
 
+    /// Begins a new replid at the tail, and lets the `mirror` copy that step.
+    fn add_step(&mut self, mirror: &mut Journal) {
+        let index = self.0.lineage().unwrap().len() as u64;
+        let step = LineageStep {
+            replid: ReplId::from_random([10 + index as u8; 20]),
+            from: self.0.position().tail,
+            epoch: Some(self.epoch()),
+        };
+        self.0.apply(&Command::Lineage(step));
+        assert!(mirror.commit(RegionChange::Step { index, step }));
+    }
+
     fn release(&mut self) {
         let (epoch, holder) = (self.epoch(), HolderId::new(1).unwrap());
         self.0.apply(&Command::Release { epoch, holder });
@@ -101,21 +113,36 @@ fn r12_a_source_from_a_snapshot_lacks_its_mirrors_stream_whatever_it_writes_next
 }
 
 #[test]
+fn r12_a_source_from_a_snapshot_lacks_a_step_that_has_no_writes() {
+    let (mut a, mut b) = pair();
+    let restored = a.0.clone();
+    a.add_step(&mut b);
+    let mirror = b.with_cells(&[]);
+    assert_eq!(admin::check_switch(&a.0, &mirror), Ok(()));
+    assert_refused(admin::check_switch(&restored, &mirror), "lacks writes");
+}
+
+#[test]
+fn r18_a_reading_from_before_an_adopted_servers_session_does_not_remove_it() {
+    let (mut a, mut b) = pair();
+    assert!(b.copy(&a.write(PING).unwrap()));
+    let earlier = a.reading();
+    a.record_session();
+    b.read(&a);
+    assert_eq!(b.0.session(), a.0.session());
+    assert_eq!(decide(&b.0, &earlier), None);
+}
+
+#[test]
 fn r18_a_reading_from_before_a_copied_step_does_not_replace_the_session() {
     let (mut a, mut b) = pair();
     // The first reading has no session, and the second has the former master's.
-    for index in 1..=2 {
+    for _ in 0..2 {
         let earlier = a.reading();
         a.record_session();
-        let step = LineageStep {
-            replid: ReplId::from_random([10 + index; 20]),
-            from: a.0.position().tail,
-            epoch: Some(a.epoch()),
-        };
-        a.0.apply(&Command::Lineage(step));
         b.read(&a);
-        let index = index.into();
-        assert!(b.commit(RegionChange::Step { index, step }) && b.copy(&a.write(PING).unwrap()));
+        a.add_step(&mut b);
+        assert!(b.copy(&a.write(PING).unwrap()));
         assert_eq!(b.0.session(), a.0.session());
         assert_eq!(decide(&b.0, &earlier), None);
         a.release();

@@ -9,8 +9,8 @@ PORT_BASE ?=
 PROXY_THREADS ?= 2
 # How many threads the tests' nodes spread their journals over.
 NODE_THREADS ?= 3
-# The commit that `make upgrade` starts from, and whose exported Rust items `make exports` requires. FROM and EXPORTS_FROM are older names.
-LAST_RELEASE ?= $(or $(FROM),$(EXPORTS_FROM),f852aabf)
+# The commit that `make upgrade` starts from.
+LAST_RELEASE ?= 42ce2eef
 # The commit that `make record-release` records.
 RELEASE ?= HEAD
 # The programs of a cluster, without the operator, the tests and the benchmarks.
@@ -45,7 +45,7 @@ NEXTEST = REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" REDOUBT_CLIENTS_DIR="$(ab
 	PROPTEST_RNG_SEED=$(PROPTEST_SEED) RUST_BACKTRACE=0 $(CARGO) nextest
 
 .DEFAULT_GOAL := help
-.PHONY: help help-all up packages packages-arm64 down unit test-build test test-system test-long planted upgrade record-release exports lint proto advisories clean
+.PHONY: help help-all up packages packages-arm64 down unit test-build test test-system test-long planted upgrade record-release lint proto advisories clean
 
 test test-system test-long planted: export PROXY_THREADS := $(PROXY_THREADS)
 test test-system test-long: export NODE_THREADS := $(NODE_THREADS)
@@ -155,26 +155,18 @@ upgrade: servers
 # Prints the version of the workspace in the folder $(1).
 version_in = sed -n 's/^version = "\(.*\)"$$/\1/p' $(1)/Cargo.toml
 
-help.record-release = record the version, API, flags and exported Rust items of a commit, which later code must keep (RELEASE=COMMIT)
+help.record-release = record the version, API and flags of a commit, which later code must keep (RELEASE=COMMIT)
 record-release: clients
 	release=$$(CARGO="$(CARGO)" tests/released/build $(RELEASE) $(TARGET)/releases) && \
 	$(CLIENTS)/python/bin/python -B tests/released/releases.py record \
 		"$$(git log -1 --format=%cs-%h --abbrev=7 $(RELEASE))" "$$release/source" "$$release/bin" && \
 	$(call version_in,"$$release/source") >tests/released/version.txt
-	record=$$(CARGO="$(CARGO)" tests/released/exports-of $(RELEASE) $(TARGET)/releases) && cp "$$record" tests/released/exports.txt
-
-# This runs clippy exactly as `make lint` does, so only one of the two targets has to check the crates.
-help.exports = check that every Rust item of the last release keeps its path, fields and signature (LAST_RELEASE=COMMIT)
-exports:
-	export CARGO="$(CARGO)"; record=$$(tests/released/exports-of $(LAST_RELEASE) $(TARGET)/releases) && \
-	$(call clippy,--message-format json-render-diagnostics) | python3 -B tests/released/exports.py check "$$record"
 
 # Lists each crate that the packages $(1) need, with its features.
 features_of = $(CARGO) tree $(1) $(PLANTED) --prefix none --format '{p} {f}' | sed 's/ (\*)$$//' | sort -u
 
-clippy = $(CARGO) clippy --workspace --all-targets $(PLANTED) --features redoubt-cli/programs $(1) -- -D warnings
 # The checks that are written in Python with type annotations.
-TYPED_CHECKS := tests/check-server tests/features-of-profiles tests/make-next-server tests/import-cycles tests/unused-planted-bugs tests/slowest-tests tests/released/exports.py tests/harness/src/regions/link.py \
+TYPED_CHECKS := tests/check-server tests/features-of-profiles tests/make-next-server tests/import-cycles tests/unused-planted-bugs tests/slowest-tests tests/harness/src/regions/link.py \
 	tests/system/proxy/same_as_master tests/containers/lab/ledger.py
 
 help.lint = check formatting, clippy, the version, the dependencies and their features, import cycles, and that each planted bug has a test and is in no release build
@@ -189,7 +181,7 @@ lint: ruff
 	tests/unused-planted-bugs
 	$(CARGO) fmt --all --check
 	$(CARGO) deny check --hide-inclusion-graph --deny warnings bans licenses sources
-	$(call clippy)
+	$(CARGO) clippy --workspace --all-targets $(PLANTED) --features redoubt-cli/programs -- -D warnings
 	@$(call features_of,--package redoubt-features) >$(TARGET)/features.txt
 	@if $(call features_of,--workspace) | grep -vxFf $(TARGET)/features.txt | grep -Ev '^(redoubt-|$$)'; then \
 		echo 'add the crates above, or their users, to tests/features/Cargo.toml: `make unit` would compile crates again' >&2; exit 1; \

@@ -28,7 +28,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: redoubt:0.1.3
+          image: redoubt:0.2.0
           # Write [::]:9131 if a Pod's first address is an IPv6 one.
           command: [redoubt-operator, "--metrics=0.0.0.0:9131"]
           # These are variables, so that `kubectl exec ... redoubt-operator plan` has them too.

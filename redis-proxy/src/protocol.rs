@@ -10,6 +10,7 @@ pub(crate) mod identity;
 pub(crate) mod login;
 pub(crate) mod number;
 pub(crate) mod port_kind;
+pub(crate) mod receipt;
 pub(crate) mod reply;
 pub(crate) mod resp_version;
 pub(crate) mod rights;

@@ -17,6 +17,7 @@ pub(crate) mod counters;
 mod end_reason;
 pub mod hold;
 pub(crate) mod limits;
+pub(crate) mod outage;
 pub(crate) mod pause;
 pub(crate) mod services;
 pub(crate) mod subscribers;
@@ -31,6 +32,7 @@ use crate::session::upstream::Upstream;
 use crate::session::upstream::protected_connections::Peers;
 use backpressure::{Mark as Passed, Pressure};
 use counters::Counters;
+use outage::Outage;
 use pause::Pause;
 use redoubt_resp::command_table::CommandTable;
 use redoubt_types::{BootTime, Epoch, ReplId, RunId};
@@ -76,6 +78,8 @@ pub struct Session {
     pub clean: CleanReads,
     /// Decides whether requests may be forwarded.
     pub pressure: Pressure,
+    /// Decides whether writes may be forwarded.
+    pub(crate) outage: Outage,
     /// The state of `CLIENT PAUSE`.
     pub pause: Pause,
     /// The proxy's own connections to the server.
@@ -116,6 +120,7 @@ impl Session {
             pressure: Pressure::new(uncommitted_max, hold.committed()),
             clean: CleanReads::new(hold.committed()),
             hold,
+            outage: Outage::default(),
             pause: Pause::default(),
             services: Services::default(),
             counters: Counters::default(),

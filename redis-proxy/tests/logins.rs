@@ -46,14 +46,15 @@ pub(crate) async fn listed(admin: &mut Control, words: &[&str]) -> Vec<String> {
         .collect()
 }
 
-/// Sends plain commands until the client uses a shared connection. The server then no longer sees them on the client's own connection.
+/// Sends plain commands until the client uses a shared connection. The server then gets no `PING` as their receipt.
 async fn join(lab: &Lab, admin: &mut Control, client: &mut Client) {
     let joined = async {
         loop {
             client.exchange("CLIENT SETNAME joining\r\n", OK).await;
             ping(client, 20).await;
+            let before = ping_count(admin).await;
             client.exchange("ECHO x\r\n", "$1\r\nx\r\n").await;
-            if !listed(admin, &["name=joining", "cmd=ping"]).await.is_empty() {
+            if ping_count(admin).await == before {
                 break;
             }
         }
@@ -61,6 +62,12 @@ async fn join(lab: &Lab, admin: &mut Control, client: &mut Client) {
         ping(client, 20).await;
     };
     lab.env.timeout(TIMEOUT, joined).await.unwrap();
+}
+
+async fn ping_count(admin: &mut Control) -> u64 {
+    let stats = call(admin, "INFO commandstats").await;
+    let (_, calls) = stats.as_str().unwrap().split_once("cmdstat_ping:calls=").unwrap();
+    calls.split(',').next().unwrap().parse().unwrap()
 }
 
 async fn ping(client: &mut Client, times: usize) {
@@ -200,7 +207,7 @@ async fn a_user_without_the_barriers_commands_stays_dedicated() {
     let mut a = client_after(&lab, "AUTH a pw\r\n").await;
     ping_past_refusal(&lab, &mut admin, &mut a).await;
     a.exchange("SET a 1\r\n", OK).await;
-    assert_eq!(listed(&mut admin, &["user=a", "cmd=set"]).await.len(), 1);
+    assert_eq!(listed(&mut admin, &["user=a"]).await.len(), 1);
 }
 
 #[tokio::test]

@@ -105,11 +105,11 @@ async fn a_pipeline_of_scripts_shares_its_batches_and_keeps_its_order() {
         }
         client.expect(format!(":{n}\r\n")).await;
     }
-    // Each batch ends with one `ECHO`.
+    // Each batch ends with one `INFO`.
     let mut control = lab.server.control(&lab.env).await;
     let stats = call(&mut control, "INFO commandstats").await;
-    let (_, echo) = stats.as_str().unwrap().split_once("cmdstat_echo:calls=").unwrap();
-    let batches: u32 = echo.split(',').next().unwrap().parse().unwrap();
+    let (_, info) = stats.as_str().unwrap().split_once("cmdstat_info:calls=").unwrap();
+    let batches: u32 = info.split(',').next().unwrap().parse().unwrap();
     assert!(batches < 50, "{batches} batches");
 }
 

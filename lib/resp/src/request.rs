@@ -191,6 +191,11 @@ impl RequestScanner {
         matches!(&self.pending, Some((bytes, true)) if bytes.first() == Some(&b'*'))
     }
 
+    /// Whether the head that was just returned belongs to a complete command, which may be an inline one.
+    pub fn holds_whole_command(&self) -> bool {
+        matches!(&self.pending, Some((_, true)))
+    }
+
     /// Returns all arguments of the command whose head was just returned, as [`RequestHead::whole`] does, if the command is complete.
     pub fn whole_head(&self) -> Option<RequestHead> {
         match &self.pending {

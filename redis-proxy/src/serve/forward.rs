@@ -4,6 +4,7 @@
 //! later moves back. `resp_version` and `identity` track the client's RESP version, login and database across these moves. On both kinds of
 //! connection, `send_permit` limits how much clients may send, and `reply_budget` limits the memory for their replies.
 
+mod bad_replies;
 pub mod dedicated;
 mod moving_client;
 pub(crate) mod reply_budget;

@@ -206,6 +206,8 @@ impl Capture {
             let down = matches!(self.source, Source::Cut(_)) && !planted::on("h12_forward_while_down");
             let (captured, committed) = (self.buffer.captured(), self.buffer.committed());
             session.pressure.capture(captured, committed, down);
+            let is_waiting = down || session.pressure.uncommitted() > 0;
+            session.outage.on_stream(is_waiting, env.now());
         }
     }
 
@@ -312,7 +314,8 @@ impl Capture {
     fn record_commit(&mut self, end: Offset) {
         self.buffer.committed_to(end);
         let now = self.env.now();
-        self.pacing.committed(end, now);
+        let took = self.pacing.committed(end, now);
+        self.session.outage.on_appended(took, now);
         self.acks.committed(end >= self.buffer.captured(), now);
         self.session.record_commit(now);
     }

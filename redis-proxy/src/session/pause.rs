@@ -69,9 +69,17 @@ impl Pause {
             return;
         }
         self.writes
-            .get_or_init(|| Arc::new(WriteCommands(commands.clone())));
+            .get_or_init(|| Arc::new(WriteCommands::in_table(commands.clone())));
         // Wake the waiting clients, so that they check again.
         self.paused.send_modify(|_| {});
+    }
+
+    /// Returns the commands that an outage holds back. Until the server's commands are known, those are all.
+    pub(crate) fn possible_writes(&self) -> Arc<WriteCommands> {
+        Arc::new(WriteCommands {
+            table: self.writes().map(|it| it.table.clone()).unwrap_or_default(),
+            includes_unlisted: true,
+        })
     }
 
     /// Returns the commands that may write, once they are known.

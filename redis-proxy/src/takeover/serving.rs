@@ -20,7 +20,7 @@ use crate::session::limits::{RELEASE_LEASE_DEADLINE, SUBSCRIBER_COUNT_DEADLINE};
 use crate::session::subscribers::{LAST_MESSAGES_MAX, Silence};
 use crate::session::upstream::{DEFAULT_USER, barrier, kill_scripts, pause_writes, unblock};
 use crate::session::watched::wait_until;
-use crate::session::{EndReason, Session};
+use crate::session::{EndReason, Session, outage};
 use futures_util::future::OptionFuture;
 use redoubt_client::AppendStart;
 use redoubt_env::{Env, planted};
@@ -111,6 +111,7 @@ impl Cell {
                 Arc::clone(&session),
                 keeper.lease(),
             )),
+            env.spawn(outage::run(Arc::clone(&session), env.clone())),
             env.spawn(stopped::run(Arc::clone(context), Arc::clone(&session), seen)),
         ];
         let start = AppendStart {

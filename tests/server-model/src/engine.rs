@@ -26,7 +26,7 @@ mod master;
 mod replica;
 
 pub(crate) use client::{ClientId, Flow};
-pub use faults::{Damage, Fault};
+pub use faults::{Damage, Fault, NAME_WITHOUT_PING};
 pub use script::{BUSY_SCRIPT, SPIN_SCRIPT};
 pub use unreplicated::UNREPLICATED_SCRIPT;
 
@@ -84,6 +84,8 @@ pub(crate) struct Engine {
     pub(crate) woken: BTreeSet<ClientId>,
     /// The faults that have begun and not ended. A fault that has begun twice is listed twice.
     pub(crate) faults: Vec<Fault>,
+    /// The number of commands that [`Fault::Miscounts`] could have hit.
+    miscount_chances: u64,
 
     clients: BTreeMap<ClientId, Client>,
     last_client: ClientId,
@@ -151,6 +153,7 @@ impl Engine {
             woken: BTreeSet::new(),
             users: BTreeMap::new(),
             faults: Vec::new(),
+            miscount_chances: 0,
             clients: BTreeMap::new(),
             last_client: ClientId::default(),
             waiting: Vec::new(),

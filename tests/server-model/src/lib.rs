@@ -17,5 +17,5 @@ mod tests;
 
 pub use config::Config;
 pub use dataset::Dataset;
-pub use engine::{BUSY_SCRIPT, Damage, Fault, SPIN_SCRIPT, UNREPLICATED_SCRIPT};
+pub use engine::{BUSY_SCRIPT, Damage, Fault, NAME_WITHOUT_PING, SPIN_SCRIPT, UNREPLICATED_SCRIPT};
 pub use server::Server;

@@ -10,6 +10,7 @@ mod disks;
 mod hosts;
 mod lasting;
 mod links;
+mod miscounts;
 mod people;
 mod programs;
 mod regions;
@@ -214,7 +215,7 @@ impl Injection {
             Kind::BadMerge => self.garble_merges().await,
             Kind::NoRoomForBases => self.refuse_bases().await,
             Kind::CopyDisk => self.copy_disk().await,
-            Kind::ExtraReply => self.add_extra_reply(),
+            Kind::Miscount => self.miscount_replies().await,
             Kind::PauseLeaders => self.pause_leaders().await,
             Kind::CutRegions => self.cut_regions().await,
             Kind::CutNode => self.cut_node_from_other_region().await,

@@ -238,7 +238,7 @@ pub(crate) enum Kind {
     BadMerge,
     PauseLeaders,
     NoRoomForBases,
-    ExtraReply,
+    Miscount,
     CopyDisk,
     CutRegions,
     RegionDown,
@@ -383,12 +383,11 @@ fn draw_faults(random: &mut Random, setup: &Setup, focus: &[Kind]) -> Vec<Fault>
             | Kind::FailedSnapshot
             | Kind::FailedAof
             | Kind::ForeignServer
+            | Kind::Miscount
             | Kind::UnfitServer => {
                 random.pick(&[Place::ServingCell, Place::ServingCell, Place::Standby(number)])
             }
-            Kind::Eviction | Kind::ExtraReply | Kind::StallStream | Kind::OverrunBacklog => {
-                Place::ServingCell
-            }
+            Kind::Eviction | Kind::StallStream | Kind::OverrunBacklog => Place::ServingCell,
             Kind::Lag | Kind::Strand | Kind::PauseDuringMove | Kind::StrayWrite => Place::Standby(number),
             _ => draw_place(random, kind.hits_only_nodes()),
         };

@@ -276,9 +276,12 @@ fn capture_resumes_while_the_aof_fails() {
 }
 
 #[test]
-fn an_extra_reply_reaches_no_client() {
-    let trace = simulator(&["trace", "0", "--focus", "extra-reply@server"]);
-    assert!(trace.contains("no longer match its commands"), "{trace}");
+fn h37_a_miscounted_reply_reaches_no_other_client() {
+    let trace = simulator(&["trace", "0", "--focus", "miscount@server"]);
+    assert!(
+        trace.contains("the server has sent too few or too many replies"),
+        "{trace}"
+    );
 }
 
 /// A session that ends after only these faults fails the seed.

@@ -5,7 +5,7 @@
 //! - **The server has accepted a command for it.** The value may be unchanged here, and still differ on a standby.
 //! - **It is watched, and its value has changed.** Another client can see a change before the proxy has read the command's reply.
 //!
-//! The proxy can't always see a command's reply: the connection may close, or its replies can't be counted. If the command closes
+//! The proxy can't always see a command's reply: the connection may close, or its replies can't be proven. If the command closes
 //! connections, or changes a user whose earlier rules are unknown, no value shows its effect. It then counts as accepted once the server's
 //! count of such commands changes. A client without the right to those commands can't change that count.
 //!
@@ -387,6 +387,30 @@ impl ConnectionChanges {
             }
         }
         self.finish(changes, all, None);
+    }
+
+    /// Works like [`ConnectionChanges::on_reply`], for a reply that may belong to another command (H37). The command may still run, so its
+    /// names stay watched. It closes a user's connections only if the server's count says so.
+    pub(crate) fn on_unproven_reply(
+        &mut self,
+        changes: &mut Changes,
+        number: u64,
+        is_error: bool,
+        now: BootTime,
+    ) {
+        let executes =
+            |(awaited, _, effect): &mut (u64, _, _)| *awaited == number && *effect == Effect::Executes;
+        let Some((_, all, _)) = self.unanswered.pop_front_if(executes) else {
+            return self.on_reply(changes, number, is_error);
+        };
+        for change in &all {
+            match change {
+                Change::Closes(_) => changes.doubt(change),
+                _ if is_error => {}
+                _ => changes.accept(std::slice::from_ref(change)),
+            }
+        }
+        self.finish(changes, all, Some(now.plus(WATCH_AFTER_CLOSE)));
     }
 
     pub(crate) fn on_close(&mut self, changes: &mut Changes, now: BootTime) {

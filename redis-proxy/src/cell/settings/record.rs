@@ -308,12 +308,16 @@ impl ChangeWatch {
         self.connection.is_overloaded()
     }
 
-    /// Returns a function that takes each reply's number, and whether the reply is an error. No check begins until the function is dropped.
-    /// Call this *before* the replies join a batch. Otherwise another thread could seal and check that batch without knowing that the
-    /// server has accepted a command.
-    pub(crate) fn lock_for_replies(&mut self) -> impl FnMut(u64, bool) {
-        let (mut changes, connection) = (self.recorder.changes(), &mut self.connection);
-        move |number, is_error| connection.on_reply(&mut changes, number, is_error)
+    /// Returns a function that takes each reply's number, whether the reply is an error, and whether it is proven. No check begins until
+    /// the function is dropped. Call this *before* the replies join a batch. Otherwise another thread could seal and check that batch
+    /// without knowing that the server has accepted a command.
+    pub(crate) fn lock_for_replies(&mut self) -> impl FnMut(u64, bool, bool) {
+        let (mut changes, connection, env) =
+            (self.recorder.changes(), &mut self.connection, &self.recorder.env);
+        move |number, is_error, is_proven| match is_proven {
+            true => connection.on_reply(&mut changes, number, is_error),
+            false => connection.on_unproven_reply(&mut changes, number, is_error, env.now()),
+        }
     }
 }
 

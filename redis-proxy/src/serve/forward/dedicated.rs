@@ -5,18 +5,20 @@
 //! client keeps its RESP version and its *names*, which are the values that it set with `CLIENT SETNAME` and `CLIENT SETINFO`. If no
 //! connection is available, the client gets an error, and none of its pending commands has been executed.
 //!
-//! `connection` moves the bytes. [`requests`] decides what the server gets for each command, and [`replies`] holds the replies. A client
-//! stays on its dedicated connection for as long as `sharing_rules` says. The proxy cannot prove a connection while
-//! a script keeps the server busy, so `while_busy` serves the client during that time. `resumed` postpones the dedicated connection of a
-//! client that comes from another master.
+//! `connection` moves the bytes. [`requests`] decides what the server gets for each command, and [`replies`] holds the replies.
+//! `pairing` proves which command a reply belongs to. A client stays on its dedicated connection for as long as `sharing_rules` says.
+//! The proxy cannot prove a connection while a script keeps the server busy, so `while_busy` serves the client during that time.
+//! `resumed` postpones the dedicated connection of a client that comes from another master.
 
 pub(crate) mod connection;
+mod pairing;
 pub mod replies;
 pub mod requests;
 mod resumed;
 mod sharing_rules;
 mod while_busy;
 
+use super::bad_replies::warn_of_bad_replies;
 use super::moving_client::{MovingClient, RequestPosition};
 use super::reply_budget::warn_of_eviction;
 use super::shared::{AnchorConnection, GroupSearch, Groups};
@@ -236,6 +238,10 @@ async fn serve_proven(
             }
             Outcome::Dropped(why) => {
                 tracing::debug!(arrival.peer, why, "closed a client's connection");
+                return None;
+            }
+            Outcome::OutOfStep(why) => {
+                warn_of_bad_replies(&common.log, &arrival.peer, why);
                 return None;
             }
             Outcome::Evicted => {

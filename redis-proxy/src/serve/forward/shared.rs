@@ -9,7 +9,7 @@
 //! connection. The client returns to the shared connection when it no longer needs the dedicated one. Each thread has one worker for each
 //! version of RESP. Clients that have logged in or selected a database get further workers, which `groups` starts.
 //!
-//! `pipeline` matches replies to clients. `client` decides which of a client's bytes may go to the shared connection. [`shareable`]
+//! `pipeline` matches replies to clients, and proves that match. `client` decides which of a client's bytes may go to the shared connection. [`shareable`]
 //! and `transaction` decide which commands may go there, and `in_flight_limit` decides how many may be in flight at once. `worker` moves the bytes, and
 //! [`crate::session::hold`] decides when replies may be sent to clients.
 

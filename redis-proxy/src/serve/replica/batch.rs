@@ -2,10 +2,13 @@
 //!
 //! Each client lends its link. The reads of all clients with the same identity travel on one of their links, so the server gets few large
 //! pipelines, and the proxy repeats no login. A client gets the replies to its first reads, and never a later reply without an earlier one.
+//!
+//! A [receipt](crate::protocol::receipt) ends each pipeline, and no reply counts without it (H37). A script travels on its own client's link.
 
-use super::commands::{Query, QueryKind};
+use super::commands::{Query, QueryKind, ScriptUse};
 use super::expiry::{Evidence, Probed, decode_probed, encode_probed, is_error, probe_length};
 use super::link::{LinkState, ServerLink, UNUSED_MAX};
+use crate::protocol::receipt::Form;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::{planted, simulation};
 use redoubt_types::BootTime;
@@ -77,18 +80,31 @@ pub(super) async fn run(jobs: &mut [Job], may_probe: bool, now: BootTime) {
                 }
             }
         }
-        for (carrier, pipeline) in &pipelines {
+        for (carrier, pipeline) in &mut pipelines {
             let server = &mut jobs[*carrier].reads.server;
             (server.used_at, server.state) = (now, LinkState::OutOfStep);
+            if !server.refuses_ping {
+                server.receipts.ask(Form::Ping, pipeline);
+            }
             // After a failure, the link's first read fails too.
             drop(server.link.send(pipeline).await);
         }
-        for (job, carrier) in carriers {
+        let proven_replies = Vec::from_iter(jobs.iter().map(|job| job.reads.replies.len()));
+        for &(job, carrier) in &carriers {
             receive(jobs, (job, carrier), is_probed, &mut bytes_left).await;
         }
         for carrier in pipelines.into_keys() {
-            jobs[carrier].reads.server.state = LinkState::Ready;
-            jobs[carrier].reads.server.link.shrink();
+            let server = &mut jobs[carrier].reads.server;
+            let is_proven = server.refuses_ping || server.ends_with_receipt().await;
+            server.state = LinkState::Ready;
+            server.link.shrink();
+            if !is_proven && !planted::on("h37_standby_needs_no_receipt") {
+                for &(job, _) in carriers.iter().filter(|(_, it)| *it == carrier) {
+                    jobs[job].reads.replies.truncate(proven_replies[job]);
+                }
+                // The other clients' reads run again in the next batch.
+                bytes_left = 0;
+            }
         }
     }
 }
@@ -99,7 +115,15 @@ fn choose_carriers(jobs: &[Job], now: BootTime) -> Vec<(usize, usize)> {
     let reads = jobs.iter().map(|job| &job.reads).enumerate();
     let due = reads.filter(|(_, reads)| reads.replies.len() < reads.end);
     Vec::from_iter(due.map(|(job, reads)| {
-        let is_alone = now.since(reads.server.used_at) >= UNUSED_MAX || reads.server.link.is_closed;
+        let has_script = reads
+            .queries
+            .iter()
+            .any(|query| query.script_use != ScriptUse::Other);
+        let server = &reads.server;
+        let is_alone = now.since(server.used_at) >= UNUSED_MAX
+            || server.link.is_closed
+            || server.refuses_ping
+            || has_script;
         (
             job,
             if is_alone {
@@ -144,6 +168,8 @@ async fn receive(
                 reads.replies.push(reply);
             }
             Ok(Some(_)) => {}
+            // The read runs again on another link.
+            Err(_) if job != carrier => {}
             Ok(None) | Err(_) => reads.end = at,
         }
     }
@@ -152,9 +178,9 @@ async fn receive(
 /// Returns the last of `frame_count` frames, or else the first error. The client has got `QUEUED` from this cell, so the reply to its `EXEC`
 /// must bring it that error.
 async fn receive_plain(server: &mut ServerLink, frame_count: usize) -> io::Result<Bytes> {
-    let mut reply = server.link.frame().await?;
+    let mut reply = server.reply().await?;
     for _ in 1..frame_count {
-        let next = server.link.frame().await?;
+        let next = server.reply().await?;
         if !is_error(&reply) {
             reply = next;
         }
@@ -171,7 +197,7 @@ async fn receive_probed(
     let command_count = transaction.unwrap_or(1);
     let (mut refuses_read, mut refuses_probe) = (false, false);
     for at in 0..=command_count + probe_length {
-        let is_refused = server.link.frame().await?.starts_with(b"-NOPERM");
+        let is_refused = server.reply().await?.starts_with(b"-NOPERM");
         match (1..=command_count).contains(&at) {
             true => refuses_read |= is_refused,
             false => refuses_probe |= is_refused,
@@ -179,10 +205,7 @@ async fn receive_probed(
     }
     server.refuses_probes |= refuses_probe && !refuses_read;
     Ok(
-        match (
-            decode_probed(&server.link.frame().await?, command_count),
-            transaction,
-        ) {
+        match (decode_probed(&server.reply().await?, command_count), transaction) {
             (Some(Probed::Stands(reply)), None) => Some(reply),
             (Some(Probed::Stands(replies)), Some(count)) => {
                 Some([format!("*{count}\r\n").as_bytes(), &replies].concat().into())

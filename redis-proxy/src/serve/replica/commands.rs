@@ -43,6 +43,8 @@ pub(super) enum ScriptUse {
     Loads,
     /// The command is `SCRIPT EXISTS`.
     Asks,
+    /// The command or its transaction runs a script.
+    Runs,
     Other,
 }
 
@@ -53,7 +55,7 @@ impl Query {
         match self.script_use {
             ScriptUse::Loads => true,
             ScriptUse::Asks => standbys_reply.windows(2).any(|bytes| bytes == b":0"),
-            ScriptUse::Other => standbys_reply.starts_with(b"-NOSCRIPT"),
+            ScriptUse::Runs | ScriptUse::Other => standbys_reply.starts_with(b"-NOSCRIPT"),
         }
     }
 
@@ -348,6 +350,7 @@ impl Commands {
             script_use: match head.is(0, "script") {
                 true if head.is(1, "load") => ScriptUse::Loads,
                 true if head.is(1, "exists") => ScriptUse::Asks,
+                _ if head.facts().has(Fact::RunsScript) => ScriptUse::Runs,
                 _ => ScriptUse::Other,
             },
             reads_fields: head

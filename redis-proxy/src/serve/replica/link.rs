@@ -4,6 +4,7 @@ use super::expiry::is_error;
 use crate::protocol::client_names::ClientNames;
 use crate::protocol::client_state::{Repeated, greeting};
 use crate::protocol::identity::Identity;
+use crate::protocol::receipt::{Form, Receipts};
 use bytes::{Bytes, BytesMut};
 use redoubt_env::net::{BoxFuture, Conn};
 use redoubt_resp::reply::ReplyScanner;
@@ -49,6 +50,9 @@ pub(super) struct ServerLink {
     pub(super) state: LinkState,
     /// Whether the user lacks the rights for a probe. A link learns this while it is out of step, and keeps it afterwards.
     pub(super) refuses_probes: bool,
+    pub(super) receipts: Receipts,
+    /// Whether the user may not send `PING`. The link then asks for no receipts, and carries only its own client's reads.
+    pub(super) refuses_ping: bool,
 }
 
 /// Says which commands a [`ServerLink`] may carry while its connection is open.
@@ -62,6 +66,38 @@ pub(super) enum LinkState {
 }
 
 impl ServerLink {
+    /// Waits for a frame of a batch's replies. Fails if the batch's receipt comes instead.
+    pub(super) async fn reply(&mut self) -> io::Result<Bytes> {
+        let frame = self.link.frame().await?;
+        self.link.is_closed |= self.receipts.find(&frame).is_some();
+        match self.link.is_closed {
+            true => Err(io::ErrorKind::InvalidData.into()),
+            false => Ok(frame),
+        }
+    }
+
+    /// Returns whether the batch's receipt is the next frame (H37). Otherwise the link closes.
+    pub(super) async fn ends_with_receipt(&mut self) -> bool {
+        let check = async {
+            let mut frame = self.link.frame().await.ok()?;
+            if is_error(&frame) {
+                self.refuses_ping = frame.starts_with(b"-NOPERM");
+                let mut command = BytesMut::new();
+                let number = self.receipts.ask(Form::Unknown, &mut command);
+                self.link.send(&command).await.ok()?;
+                frame = self.link.frame().await.ok()?;
+                return self
+                    .receipts
+                    .find(&frame)
+                    .filter(|receipt| receipt.number == number);
+            }
+            self.receipts.find(&frame)
+        };
+        let is_proven = check.await.is_some();
+        self.link.is_closed |= !is_proven;
+        !self.link.is_closed
+    }
+
     /// Whether the next frame belongs to the next command.
     pub(super) fn is_in_step(&self) -> bool {
         self.state != LinkState::OutOfStep

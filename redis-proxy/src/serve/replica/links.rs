@@ -12,6 +12,7 @@ use super::link::{Link, LinkState, LoginResult, ServerLink, UNUSED_MAX};
 use super::subscriptions::Subscriptions;
 use crate::protocol::client_names::ClientNames;
 use crate::protocol::identity::Identity;
+use crate::protocol::receipt::Receipts;
 use crate::serve::accept::incoming::TOO_MANY_CLIENTS;
 use crate::serve::own_server::connect_for_client;
 use crate::serve::relay;
@@ -221,6 +222,8 @@ impl<'a> Links<'a> {
                 false => LinkState::Ready,
             },
             refuses_probes: false,
+            receipts: Receipts::new(cell.context.env.random_bytes()),
+            refuses_ping: false,
         })))
     }
 

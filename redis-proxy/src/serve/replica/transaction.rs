@@ -91,6 +91,9 @@ impl Transaction {
             all.keys.extend(query.keys);
             all.slot = all.slot.or(query.slot);
             all.reads_fields |= query.reads_fields;
+            if query.script_use != ScriptUse::Other {
+                all.script_use = ScriptUse::Runs;
+            }
         }
         all.bytes = bytes.into();
         Execution::Query(all)

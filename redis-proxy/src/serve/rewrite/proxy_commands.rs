@@ -91,8 +91,7 @@ impl OwnCommands {
 pub(crate) fn is_marked(command: &[u8]) -> bool {
     let has_marker =
         command.ends_with(MARKED_SUFFIX) && MARKED_PREFIXES.iter().any(|begin| command.starts_with(begin));
-    // This `ECHO` carries the number of a pipeline batch.
-    has_marker
-        || command.starts_with(PROBE_PREFIX)
-        || (command.starts_with(b"\"ECHO\" \"") && command.ends_with(b" redoubt\""))
+    // These commands ask for a receipt, and take only one argument.
+    let repeats_argument = command.starts_with(b"\"ECHO\" \"") || command.starts_with(b"\"PING\" \"");
+    has_marker || command.starts_with(PROBE_PREFIX) || (repeats_argument && command.ends_with(b" redoubt\""))
 }

@@ -107,6 +107,9 @@ async fn renew_until_fenced(env: Env, client: Client, epoch: Epoch, holder: Hold
         while planted::held("pause_before_renewal") {
             env.sleep(RETRY_PAUSE).await;
         }
+        if let Some(session) = shared.session.get() {
+            session.outage.on_renewing(env.now());
+        }
         let renewed = client
             .renew_within(epoch, holder, node_timeout, RPC_DEADLINE)
             .await;
@@ -124,6 +127,7 @@ async fn renew_until_fenced(env: Env, client: Client, epoch: Epoch, holder: Hold
                 if let Some(session) = shared.session.get() {
                     let LeaseTerms { duration, margin, .. } = shared.terms;
                     session.hold.on_renewed(renewed.sent_at, duration, margin);
+                    session.outage.on_renewed(renewed.sent_at, env.now());
                 }
             }
             Err(WriterError::Fenced(why)) => {

@@ -41,17 +41,16 @@ impl Pacing {
         self.timed.get_or_insert((end, now));
     }
 
-    /// Records that the journal has committed everything up to `end`.
-    pub(super) fn committed(&mut self, end: Offset, now: BootTime) {
-        let Some((_, sent_at)) = self.timed.take_if(|(timed_end, _)| *timed_end <= end) else {
-            return;
-        };
+    /// Records that the journal has committed everything up to `end`. Returns how long that took, if the append was timed.
+    pub(super) fn committed(&mut self, end: Offset, now: BootTime) -> Option<Duration> {
+        let (_, sent_at) = self.timed.take_if(|(timed_end, _)| *timed_end <= end)?;
         if now >= self.period_end {
             self.fastest = [None, self.fastest[0]];
             self.period_end = now.plus(PERIOD);
         }
         let took = now.since(sent_at);
         self.fastest[0] = Some(self.fastest[0].map_or(took, |fastest| fastest.min(took)));
+        Some(took)
     }
 
     /// Returns when the next append may be sent beside those in flight. `None` means that it waits for their commit.

@@ -27,6 +27,8 @@
 //! | reveals nothing, and a script keeps the server busy | none | It depends on no data ([`ExpectedReplies`](super::ExpectedReplies)). |
 //! | invalidation | none | It shows no value ([`Cache`](super::Cache)). |
 //!
+//! The rows between the first and the last depend on the reply's command. They apply only once that command is no longer a guess (H37).
+//!
 //! The outbox must not parse RESP, do I/O or read a clock.
 
 use super::{ReadKeys, Released, ReplyClass, Ticket};
@@ -44,6 +46,8 @@ pub struct ReplyKind {
     pub reads: Option<ReadKeys>,
     /// Set if the reply is an invalidation for a caching client.
     pub invalidates: Option<Invalidates>,
+    /// Whether `answered` and `reads` may describe another command's reply.
+    pub is_guess: bool,
 }
 
 /// How certain it is that a reply is only an invalidation.
@@ -79,15 +83,26 @@ impl Piece {
     fn may_leave(&self, released: &Released, early: &impl EarlyRelease) -> bool {
         let (ticket, kind) = (self.ticket, &self.kind);
         let is_clean = |keys| early.are_clean(keys, released.committed);
+        let may_leave_early = || {
+            (!kind.answered.changes && released.allows_unchanging(ticket))
+                || (released.clean_reads(ticket) && kind.reads.as_ref().is_some_and(is_clean))
+                || (kind.answered.reveals_nothing && early.server_is_busy())
+        };
         released.all(ticket)
-            || (!kind.answered.changes && released.allows_unchanging(ticket))
-            || (released.clean_reads(ticket) && kind.reads.as_ref().is_some_and(is_clean))
-            || (kind.answered.reveals_nothing && early.server_is_busy())
+            || (!kind.is_guess && may_leave_early())
             || kind.invalidates == Some(Invalidates::Surely)
     }
 }
 
 impl ReplyKind {
+    /// The kind of a reply whose command is unknown.
+    pub(crate) const ANYTHING: ReplyKind = ReplyKind {
+        answered: ReplyClass::ANYTHING,
+        reads: None,
+        invalidates: None,
+        is_guess: false,
+    };
+
     /// Returns a kind that waits at least as long as `self` and at least as long as `other`.
     fn merged(self, other: Self) -> Self {
         ReplyKind {
@@ -97,6 +112,7 @@ impl ReplyKind {
             },
             reads: None,
             invalidates: self.invalidates.or(other.invalidates).map(|_| Invalidates::Maybe),
+            is_guess: self.is_guess || other.is_guess,
         }
     }
 }
@@ -141,6 +157,27 @@ impl Outbox {
     /// Returns the bytes that are not held yet.
     pub fn incoming(&self) -> &[u8] {
         &self.bytes[self.held_end..]
+    }
+
+    /// Works like [`Outbox::incoming`].
+    pub(crate) fn incoming_mut(&mut self) -> &mut [u8] {
+        &mut self.bytes[self.held_end..]
+    }
+
+    /// Keeps only the first `len` incoming bytes.
+    pub(crate) fn truncate_incoming(&mut self, len: usize) {
+        self.bytes.truncate(self.held_end + len);
+        self.incoming_since.take_if(|_| len == 0);
+    }
+
+    /// Ends the guesses about the held replies. Unless they `are_right`, those replies count as the replies to any command.
+    pub(crate) fn settle_guesses(&mut self, are_right: bool) {
+        for piece in self.held.iter_mut().filter(|piece| piece.kind.is_guess) {
+            if !are_right {
+                piece.kind = piece.kind.merged(ReplyKind::ANYTHING);
+            }
+            piece.kind.is_guess = false;
+        }
     }
 
     /// Replaces the incoming bytes from `start` on with the output of `rewrite`.

@@ -57,6 +57,8 @@ pub(super) struct Client {
     /// A command that a pause has delayed. It runs before the client's other input.
     pub(super) postponed: Option<Args>,
     pub(super) announced: Announced,
+    /// Whether a command has got too few or too many replies since the last `PING` or `ECHO`.
+    pub(super) has_miscount: bool,
     /// Whether the last command was `ASKING`.
     pub(super) is_asking: bool,
     /// Whether the client has sent `READONLY`.

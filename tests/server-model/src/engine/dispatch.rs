@@ -2,6 +2,7 @@
 //!
 //! A *unit* is one command, transaction or script. A unit's effects enter the replication stream together, when the unit ends.
 
+use super::faults::NAME_WITHOUT_PING;
 use super::table::{self, Command, Handler, flag};
 use super::waiting::Wait;
 use super::{ClientId, Engine, Flow};
@@ -95,8 +96,11 @@ impl Engine {
             transaction.queued.push_back((command, args));
             return self.reply(id, Reply::Status("QUEUED"));
         }
-        self.send_extra_reply(id, command.name);
+        let (may_miscount, start) = (self.may_miscount(id, command.name), self.client(id).output.len());
         self.execute(id, command, &args);
+        if may_miscount {
+            self.miscount(id, command.name, start);
+        }
         if self.script.is_none() {
             self.finish_unit();
         }
@@ -108,7 +112,9 @@ impl Engine {
             return Some("NOAUTH Authentication required.".to_owned());
         }
         let user = client.user.as_ref().and_then(|name| self.users.get(name));
-        if user.is_some_and(|user| !user.has_commands) && flags & flag::NO_AUTH == 0 {
+        let is_ping_refused =
+            command.name == "ping" && client.name.as_ref().is_some_and(|name| name == NAME_WITHOUT_PING);
+        if (is_ping_refused || user.is_some_and(|user| !user.has_commands)) && flags & flag::NO_AUTH == 0 {
             return Some(format!(
                 "NOPERM this user has no permissions to run the '{}' command",
                 command.name

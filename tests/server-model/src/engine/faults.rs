@@ -2,7 +2,6 @@
 
 use super::{ClientId, Engine};
 use crate::dataset::Expiry;
-use crate::wire::Reply;
 use bytes::BytesMut;
 use redoubt_resp::stream::encode_command;
 
@@ -12,6 +11,11 @@ const SNAPSHOT_ERROR: &str = "MISCONF Redis is configured to save RDB snapshots,
                               details about the RDB error.";
 const AOF_ERROR: &str = "MISCONF Errors writing to the AOF file: No space left on device";
 const MEMORY_ERROR: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
+/// A client with this name may not send `PING`. The model's users have no rights for single commands.
+pub const NAME_WITHOUT_PING: &str = "without-ping";
+/// With [`Fault::Miscounts`], one of this many commands has the fault.
+const MISCOUNT_EVERY: u64 = 7;
 
 /// A fault of one server process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,8 +32,9 @@ pub enum Fault {
     Eviction,
     /// The server neither writes to its replicas nor reads from them.
     StalledReplicas,
-    /// The next `LINDEX` of a client with a name gets two replies, as a faulty module could cause. The fault then ends.
-    ExtraReply,
+    /// Some commands on lists get no reply, or two. That happens at most once between two `PING`s or `ECHO`s of a connection. Some scripts
+    /// get further replies at any time, as a line break in their error causes.
+    Miscounts,
 }
 
 /// A cause for which a replica's data differs from its master's. Each leaves its own trace in `INFO`.
@@ -90,12 +95,34 @@ impl Engine {
         }
     }
 
-    pub(super) fn send_extra_reply(&mut self, id: ClientId, command: &str) {
-        if command == "lindex" && self.clients[&id].name.is_some() && self.faults.contains(&Fault::ExtraReply)
-        {
-            self.faults.retain(|fault| *fault != Fault::ExtraReply);
-            self.reply(id, Reply::Int(0));
-        }
+    /// Whether the reply to the client's next `command` may suffer from [`Fault::Miscounts`].
+    pub(super) fn may_miscount(&mut self, id: ClientId, command: &str) -> bool {
+        let is_on = self.faults.contains(&Fault::Miscounts) && self.master_client() != Some(id);
+        let client = self.client(id);
+        client.has_miscount &= !["ping", "echo"].contains(&command);
+        let uses_list = |command: &str| ["lindex", "llen", "rpush"].contains(&command);
+        let mut queued = client.transaction.iter().flat_map(|open| &open.queued);
+        let is_affected =
+            uses_list(command) || (command == "exec" && queued.any(|(it, _)| uses_list(it.name)));
+        is_on && (command == "eval" || (is_affected && !client.has_miscount))
+    }
+
+    /// Changes some of the replies that begin at `start` in the client's output.
+    pub(super) fn miscount(&mut self, id: ClientId, command: &str, start: usize) {
+        self.miscount_chances += 1;
+        let (chance, client) = (self.miscount_chances, self.client(id));
+        let reply = client.output.split_off(start);
+        let parts: [&[u8]; 2] = match (chance % MISCOUNT_EVERY, chance % 3) {
+            // A script that still runs has no reply yet.
+            _ if reply.is_empty() => return,
+            (_, 0) if command == "eval" => [&reply, b"-BUSY imitated\r\n:0\r\n"],
+            (0, 0) => [b":0\r\n", &reply],
+            (0, 1) => [&reply, b"-ERR second reply\r\n"],
+            (0, _) => [b"", b""],
+            _ => return client.output.unsplit(reply),
+        };
+        client.has_miscount = true;
+        client.output.extend(parts.concat());
     }
 
     pub(super) fn memory_refusal(&self) -> Option<&'static str> {

@@ -85,16 +85,6 @@ impl Injection {
         }
     }
 
-    /// Shifts the replies on one shared connection. No client may get a reply that is meant for another client.
-    pub(super) fn add_extra_reply(&self) {
-        if let Target::Cell(cell) = self.target
-            && let Some(server) = cell.model.get()
-        {
-            self.begin(&format!("{} sends an extra reply", cell.server.name));
-            server.begin_fault(Fault::ExtraReply);
-        }
-    }
-
     /// Holds the master's stream back for a moment, as if the proxy's capture were slower than its clients.
     pub(super) async fn stall_stream(&mut self) {
         if let Target::Cell(cell) = self.target

@@ -81,7 +81,7 @@ fn add_faults(random: &mut Random, setup: &mut Setup, faults: &mut Vec<Fault>) {
         Kind::WrongBase,
         Kind::BadMerge,
         Kind::NoRoomForBases,
-        Kind::ExtraReply,
+        Kind::Miscount,
         Kind::PauseLeaders,
     ]);
     if setup.has_archiver {

@@ -126,7 +126,7 @@ impl Focus {
             Focus::Setting(Setting::Archiver) | Focus::Kind(ObjectStore) => setup.has_archiver = true,
             Focus::Setting(Setting::QuorumReads) => setup.quorum_reads = true,
             Focus::Setting(Setting::DedicatedConnections) => setup.shared_upstream = false,
-            Focus::Kind(ExtraReply) => setup.shared_upstream = true,
+            Focus::Kind(Miscount) => setup.shared_upstream = true,
             Focus::Setting(Setting::Shards) | Focus::Kind(LateCopies | ResetLinks | PauseDuringMove) => {
                 setup.is_sharded = true;
             }

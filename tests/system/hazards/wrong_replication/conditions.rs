@@ -2,7 +2,7 @@
 
 use super::lab::{Lab, SOON, replies, send};
 use super::{FAILING_BITFIELD, VECTOR_READS, VECTOR_UPDATE, VECTORS};
-use redoubt_tests::{RawClient, assert_contains, wait_for_key};
+use redoubt_tests::{RawClient, assert_contains, query};
 
 const SETUP: &str = "DEL k x y z s|SADD s a|ZADD z 1 a 2 b 3 c";
 /// Commands that a script replaces. Their results do not depend on chance.
@@ -61,14 +61,15 @@ async fn h23_a_restricted_user_with_the_rights_is_mended() {
 }
 
 #[tokio::test]
-async fn h23_a_login_without_a_reply_does_not_stop_the_next_command() {
+async fn h37_a_login_without_a_reply_closes_its_client_before_a_command_that_depends_on_it() {
     let lab = Lab::start("redis-8.8.0").await;
     let mut client = lab.clients().await.proxied;
     // The server omits the error if it has not sent the reply to `INFO` yet.
     let commands = format!("INFO none|AUTH app wrong|{FAILING_BITFIELD}");
     send(&mut client, &commands).await;
-    let server = lab.cluster.connect("master-1").await;
-    wait_for_key(&server, "k", SOON).await;
+    client.read_until_closed(SOON, "the client").await;
+    let mut server = lab.cluster.connect("master-1").await;
+    assert_eq!(query::<i64>(&mut server, ("EXISTS", "k")).await, 0);
 }
 
 #[tokio::test]

@@ -72,6 +72,25 @@ fn a_refused_command_records_nothing() {
 }
 
 #[test]
+fn h37_a_change_that_runs_after_its_supposed_reply_is_recorded() {
+    let (mut changes, mut connection) = forwarded([Step::Changes(hz())]);
+    connection.on_unproven_reply(&mut changes, 1, true, BootTime::default());
+    assert!(!commits(&mut changes, 0, "10"));
+    assert!(commits(&mut changes, 1, "20"));
+}
+
+#[test]
+fn h37_an_unproven_reply_closes_a_users_connections_only_if_the_servers_count_has_changed() {
+    for (is_error, executed) in [(false, 0), (true, 1)] {
+        let (mut changes, mut connection) = forwarded([Step::Changes(vec![Change::Closes("app".into())])]);
+        connection.on_unproven_reply(&mut changes, 1, is_error, BootTime::default());
+        changes.on_count(executed);
+        changes.begin_check(BootTime::default());
+        assert_eq!(changes.compare(None, None).closed_users.len() as u64, executed);
+    }
+}
+
+#[test]
 fn h32_a_change_is_recorded_before_its_reply_is_read() {
     let (mut changes, _connection) = forwarded([Step::Changes(hz())]);
     assert!(commits(&mut changes, 0, "20"));

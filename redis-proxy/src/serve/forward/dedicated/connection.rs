@@ -11,6 +11,7 @@ mod answering;
 mod conditions;
 mod drain;
 mod last_messages;
+mod outage;
 mod parts;
 mod reading;
 mod waiting;
@@ -25,6 +26,7 @@ use crate::protocol::identity::Identity;
 use crate::serve::accept::client_limit::ClientPermit;
 use crate::serve::accept::closing::{ClosingClient, close_and_discard};
 use crate::serve::accept::thread_state::ThreadContext;
+use crate::serve::forward::bad_replies::BadReplies;
 use crate::serve::forward::reply_budget::BudgetShare;
 use crate::serve::forward::send_permit::SendPermit;
 use crate::serve::forward::shared::{GroupSearch, Reservation};
@@ -35,6 +37,7 @@ use crate::session::hold::{Cache, Outbox, Round};
 use crate::session::watched::Watched;
 use crate::session::{Lapse, Session};
 use bytes::{Buf, BufMut, BytesMut};
+use outage::OutageWatch;
 use parts::{BarrierWait, Caching, Pauses};
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, Timer, planted};
@@ -59,6 +62,8 @@ enum ConnectionEnd {
     Dropped(&'static str),
     /// The client's unread replies exceeded the memory budget.
     Evicted,
+    /// The server's replies don't match the client's commands.
+    OutOfStep(BadReplies),
     /// The client has all its replies and no longer needs a dedicated connection. It has a place in a group unless it is anonymous.
     MayShare(Identity, Option<Reservation>),
 }
@@ -72,6 +77,8 @@ pub(crate) enum Outcome {
     Dropped(&'static str),
     /// The client was dropped, because its unread replies exceeded the memory budget.
     Evicted,
+    /// The client was dropped, because the server's replies don't match its commands.
+    OutOfStep(BadReplies),
 }
 
 /// A client that no longer needs a dedicated connection.
@@ -119,6 +126,7 @@ pub(crate) struct Connection {
     last_line: Option<String>,
     send_permit: SendPermit,
     pauses: Pauses,
+    outage: OutageWatch,
     /// When the client's requests began to wait.
     waiting_since: Option<BootTime>,
     deadline: Option<Timer>,
@@ -197,9 +205,11 @@ impl Connection {
         requests.cursor_tag = Some(CursorTag::of(session.epoch));
         requests.repeats_removals = session.shard().is_some();
         requests.begin_mending();
+        requests.begin_pairing(env.random_bytes());
         Connection {
             send_permit: SendPermit::new(Arc::clone(session)),
             pauses: Pauses::new(Arc::clone(session), env.clone()),
+            outage: OutageWatch::new(common, session),
             lapse: Watched::new(session.lapse.subscribe()),
             waits_for_budget: false,
             listening_since: requests.has_subscribed().then(|| env.now()),
@@ -323,6 +333,7 @@ impl Connection {
             }
             ConnectionEnd::Dropped(why) => Outcome::Dropped(why),
             ConnectionEnd::Evicted => Outcome::Evicted,
+            ConnectionEnd::OutOfStep(why) => Outcome::OutOfStep(why),
         };
         // The server may still execute the change, so wait until it has closed the connection. After a drain the session ends anyway.
         if self.changes_functions && !self.drain.is_leaving() {
@@ -384,6 +395,7 @@ impl Connection {
                 if let Some(ended) = self.report_invalidation_round(invalidation_round, cx) {
                     return Poll::Ready(ended);
                 }
+                self.end_function_change();
                 self.replies.shrink(IDLE_BUFFER_BYTES_MAX);
                 if let Some((identity, reservation)) = self.find_destination() {
                     return Poll::Ready(ConnectionEnd::MayShare(identity, reservation));
@@ -460,6 +472,7 @@ impl Connection {
         if self.upstream_write_side == UpstreamWrite::Closed {
             return Step::Idle;
         }
+        self.requests.end_batch(&mut self.outbound);
         if !self.outbound.is_empty() {
             return match Pin::new(&mut self.upstream).poll_write(cx, &self.outbound) {
                 Poll::Ready(Ok(n)) if n > 0 => {

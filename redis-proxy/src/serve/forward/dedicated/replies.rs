@@ -4,7 +4,9 @@
 //! command that the proxy sent in place of a refused command. This module replaces the server's error for a marker with the refusal's text.
 //! It does not decide when a reply is released to the client. It must not do I/O or read a clock.
 
+use super::pairing::{Pairing, Proof};
 use crate::protocol::subscriptions::Subscriptions;
+use crate::serve::forward::bad_replies::BadReplies;
 use crate::serve::inspect::RefusalCode;
 use crate::serve::inspect::pause::PauseRequest;
 use crate::serve::refused_logins::is_wrong_password;
@@ -19,7 +21,7 @@ use crate::session::hold::{
 use crate::session::upstream::protected_connections::Peers;
 use bytes::{BufMut, Bytes, BytesMut};
 use redoubt_env::planted;
-use redoubt_resp::reply::{FrameEnd, ReplyError, ReplyRewriter};
+use redoubt_resp::reply::{FrameEnd, ReplyRewriter};
 use redoubt_types::BootTime;
 use redoubt_types::limits::{CLIENT_HELD_BYTES_MAX, CLIENT_HELD_PIECES_MAX, SHARED_CLIENT_REPLY_BYTES_MAX};
 use std::collections::VecDeque;
@@ -169,7 +171,7 @@ impl Replies {
     /// Records that MONITOR was sent, and hides the proxy's own commands from now on. `authenticates` says whether the proxy sends AUTH
     /// too.
     pub fn expect_monitor(&mut self, authenticates: bool) {
-        let at_boundary = self.rewriter.at_boundary();
+        let at_boundary = self.partial_len == 0;
         self.monitor
             .get_or_insert_with(|| Monitor::new(at_boundary, authenticates));
     }
@@ -215,24 +217,21 @@ impl Replies {
         self.outbox.tail(at_least)
     }
 
-    /// Holds the `n` bytes that were just appended to the buffer from `tail`. They were received at or before `now`.
+    /// Holds the `n` bytes that were just appended to the buffer from `tail`. They were received at or before `now`. If the connection
+    /// has `subscriptions`, each frame that completes no reply counts as a push.
     ///
     /// # Errors
-    /// When the bytes are not valid replies. In that case, none of these bytes is ever released.
-    pub fn received(&mut self, n: usize, now: BootTime) -> Result<(), ReplyError> {
-        self.received_beside(n, now, None)
-    }
-
-    /// Works like [`Replies::received`], for a connection with `subscriptions`. Each frame that completes no reply then counts as a push.
-    pub(super) fn received_beside(
+    /// When the bytes are not the replies to the commands. The caller MUST then release nothing more.
+    pub(super) fn received(
         &mut self,
         n: usize,
         now: BootTime,
+        pairing: &mut Pairing,
         subscriptions: Option<&mut Subscriptions>,
-    ) -> Result<(), ReplyError> {
+    ) -> Result<(), BadReplies> {
         let (start, mut frames) = (self.outbox.incoming().len() - n, std::mem::take(&mut self.frames));
         frames.clear();
-        let (replies_before, at_boundary) = (self.reply_count, self.rewriter.at_boundary());
+        let (replies_before, at_boundary) = (self.reply_count, self.partial_len == 0);
         let mut count = |frame: FrameEnd| frames.push(frame);
         if self.markers == 0 && !self.rewriter.is_holding() {
             self.rewriter.pass(&self.outbox.incoming()[start..], &mut count)?;
@@ -253,7 +252,12 @@ impl Replies {
                 self.rewriter.rewrite(raw, out, replacement, count)
             })?;
         }
-        self.count_replies(start, &mut frames, subscriptions);
+        let counted = pairing.counted();
+        self.count_replies(start, &mut frames, pairing, subscriptions)?;
+        if pairing.counted() > counted {
+            self.outbox
+                .settle_guesses(pairing.proof(counted + 1) == Proof::Given);
+        }
         if let Some((number, reply)) = self.last_reply
             && number == self.reply_count
             && self.cut_last_reply(reply, start, &mut frames)
@@ -281,40 +285,63 @@ impl Replies {
                     redactor.show(all, &mut frames, replies_before, peers, out)
                 });
             }
-            self.hold_replies(start, &frames, replies_before, now);
+            self.hold_replies(start, &frames, replies_before, pairing, now);
         }
         self.frames = frames;
         Ok(())
     }
 
-    /// Counts the replies among `frames`, whose ends are relative to `start`.
+    /// Counts the replies among `frames`, whose ends are relative to `start`. Removes the receipts from the frames and their bytes.
     fn count_replies(
         &mut self,
         start: usize,
-        frames: &mut [FrameEnd],
+        frames: &mut Vec<FrameEnd>,
+        pairing: &mut Pairing,
         mut subscriptions: Option<&mut Subscriptions>,
-    ) {
-        let (bytes, mut counted) = (&self.outbox.incoming()[start..], 0);
-        for frame in frames {
+    ) -> Result<(), BadReplies> {
+        let bytes = &mut self.outbox.incoming_mut()[start..];
+        let (mut read, mut kept_bytes, mut kept_frames) = (0, 0, 0);
+        // The last piece is the start of an incomplete frame.
+        for at in 0..=frames.len() {
+            let frame = frames.get(at).copied();
+            let piece = read..frame.map_or(bytes.len(), |frame| frame.end);
+            read = piece.end;
+            if piece.is_empty() || pairing.take(&bytes[piece.clone()], frame.is_some(), self.reply_count)? {
+                continue;
+            }
             if let Some(subscriptions) = &mut subscriptions {
-                subscriptions.on_bytes(&bytes[counted..frame.end]);
-                frame.kind = match subscriptions.on_frame(self.reply_count + 1, frame.kind) {
-                    true if frame.is_push() => b'*',
-                    true => frame.kind,
+                subscriptions.on_bytes(&bytes[piece.clone()]);
+            }
+            if piece.start > kept_bytes {
+                bytes.copy_within(piece.clone(), kept_bytes);
+            }
+            kept_bytes += piece.len();
+            self.partial_len += piece.len();
+            let Some(FrameEnd { mut kind, .. }) = frame else {
+                break;
+            };
+            if let Some(subscriptions) = &mut subscriptions {
+                kind = match subscriptions.on_frame(self.reply_count + 1, kind) {
+                    true if kind == b'>' => b'*',
+                    true => kind,
                     false => b'>',
                 };
                 self.are_messages_arrays = subscriptions.uses_arrays;
             }
-            self.reply_count += u64::from(!frame.is_push());
-            if self.partial_len + frame.end - counted > SHARED_CLIENT_REPLY_BYTES_MAX {
+            frames[kept_frames] = FrameEnd {
+                end: kept_bytes,
+                kind,
+            };
+            self.reply_count += u64::from(!frames[kept_frames].is_push());
+            kept_frames += 1;
+            pairing.check(self.reply_count)?;
+            if std::mem::take(&mut self.partial_len) > SHARED_CLIENT_REPLY_BYTES_MAX {
                 self.last_large_reply = self.reply_count;
             }
-            (self.partial_len, counted) = (0, frame.end);
         }
-        subscriptions
-            .into_iter()
-            .for_each(|it| it.on_bytes(&bytes[counted..]));
-        self.partial_len += bytes.len() - counted;
+        frames.truncate(kept_frames);
+        self.outbox.truncate_incoming(start + kept_bytes);
+        Ok(())
     }
 
     /// Removes the last reply and the bytes after it, if that reply begins with `expected`. Returns whether it does.
@@ -354,7 +381,14 @@ impl Replies {
 
     /// Holds the incoming replies. `start` is the position at which the new bytes begin. `frames` gives the end of each reply, relative to
     /// `start`. `number` is that of the last earlier reply.
-    fn hold_replies(&mut self, start: usize, frames: &[FrameEnd], mut number: u64, now: BootTime) {
+    fn hold_replies(
+        &mut self,
+        start: usize,
+        frames: &[FrameEnd],
+        mut number: u64,
+        pairing: &mut Pairing,
+        now: BootTime,
+    ) {
         if self.outbox.incoming().len() == start {
             return;
         }
@@ -390,7 +424,14 @@ impl Replies {
                 answered: class,
                 reads,
                 invalidates,
+                is_guess: false,
             };
+            let kind = if is_push {
+                kind
+            } else {
+                with_proof(kind, pairing.proof(number))
+            };
+            pairing.has_met_busy |= kind.is_guess && bytes.starts_with(b"-BUSY ");
             self.outbox.hold(len, ticket, kind, now);
             held += len;
         }
@@ -406,7 +447,9 @@ impl Replies {
                 answered: class,
                 reads,
                 invalidates: self.partial_invalidates,
+                is_guess: false,
             };
+            let kind = with_proof(kind, pairing.proof(number + 1));
             self.outbox.hold(rest.len(), ticket, kind, now);
         }
     }
@@ -489,6 +532,19 @@ impl Replies {
     /// Whether everything received has been written.
     pub fn is_empty(&self) -> bool {
         self.outbox.is_empty()
+    }
+}
+
+/// Returns the kind that a reply has with this `proof` of its command. An invalidation is known by its text alone.
+fn with_proof(kind: ReplyKind, proof: Proof) -> ReplyKind {
+    match proof {
+        _ if kind.invalidates.is_some() => kind,
+        Proof::Given => kind,
+        Proof::Awaited => ReplyKind {
+            is_guess: true,
+            ..kind
+        },
+        Proof::Lost => ReplyKind::ANYTHING,
     }
 }
 

@@ -19,12 +19,14 @@ mod long_code;
 mod mending;
 mod owed_replies;
 mod queued;
+mod receipts;
 mod routing;
 mod setting_changes;
 mod sharing;
 
 pub(crate) use mending::MendingWait;
 
+use super::pairing::Pairing;
 use super::sharing_rules::SharingRules;
 use crate::cell::settings::changes::Forwarded;
 use crate::cell::shard::UnansweredCommands;
@@ -48,6 +50,7 @@ use bytes::BytesMut;
 use error_trigger::append_error_trigger;
 use mending::Mending;
 use queued::QueuedCommands;
+use receipts::Placement;
 use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use setting_changes::SettingChanges;
@@ -124,7 +127,7 @@ struct CommandCounts {
     uncountable: bool,
 }
 
-/// The effect of `CLIENT PAUSE … WRITE` on one connection.
+/// The effect of `CLIENT PAUSE … WRITE` or an outage on one connection.
 #[derive(Debug, Default)]
 struct WritePause {
     /// Set while commands that may write are held back.
@@ -163,6 +166,9 @@ pub struct Requests {
     plain: Option<Arc<ShareableCommands>>,
     sharing: SharingRules,
     counts: CommandCounts,
+    /// Set if the connection asks for receipts.
+    pub(super) pairing: Option<Pairing>,
+    placement: Placement,
     /// Set for a shard, while replies can be matched to commands.
     pub(super) unanswered: Option<UnansweredCommands>,
     /// The tag for the cursors of scans.
@@ -226,6 +232,8 @@ impl Requests {
             plain: None,
             sharing: SharingRules::default(),
             counts: CommandCounts::default(),
+            pairing: None,
+            placement: Placement::default(),
             unanswered: None,
             cursor_tag: None,
             repeats_removals: false,
@@ -328,6 +336,7 @@ impl Requests {
                         break;
                     }
                     self.body_due = true;
+                    self.separate(&head, output);
                     self.track_command(&head, form, &mut passed);
                     self.route = self.route_command((&head, form), output, &mut passed);
                 }

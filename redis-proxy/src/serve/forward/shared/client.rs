@@ -11,12 +11,13 @@
 //! not access the state of other clients.
 
 use super::in_flight_limit::InFlightLimit;
-use super::pipeline::{ClientKey, Piece};
+use super::pipeline::{ClientKey, ProvenReply};
 use super::ready::{ClientWaker, ReadyList};
 use super::shareable::{ConnectionNeed, ShareableCommands};
 use super::transaction::Transaction;
 use crate::protocol::command_keys::KeyedCommands;
 use crate::protocol::transaction::Boundary;
+use crate::serve::accept::abandoned::InputWatch;
 use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::inspect::pause::WriteCommands;
 use crate::serve::inspect::{CommandAction, inspect, names_set_repl};
@@ -29,7 +30,7 @@ use redoubt_env::Env;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use redoubt_types::BootTime;
 use std::sync::Arc;
-use std::task::Waker;
+use std::task::{Context, Waker};
 
 /// The server gets this command in place of a command that the proxy answers itself. The server sends exactly one reply, which the proxy
 /// replaces with its own. MONITOR does not show this command.
@@ -78,8 +79,10 @@ pub(super) struct SharedClient {
     pub(super) waker: Waker,
     /// The client's replies.
     pub(super) outbox: Outbox,
-    /// The number of commands without a reply.
+    /// The number of commands without a proven reply.
     pub(super) unanswered: usize,
+    /// Whether the server has sent too few or too many replies around the client's commands. The client must then be dropped.
+    pub(super) is_miscounted: bool,
     /// The limit for `unanswered`.
     pub(super) in_flight_limit: InFlightLimit,
     /// Whether the worker has stopped reading from the client until more of the client's replies arrive or are written.
@@ -94,6 +97,8 @@ pub(super) struct SharedClient {
     pub(super) waiting_since: Option<BootTime>,
     /// When the client's input was last read. This is recorded only while a script keeps the server busy.
     pub(super) last_read_at: Option<BootTime>,
+    /// Set during an outage.
+    pub(super) input_watch: Option<Box<InputWatch>>,
     /// Scans the client's commands.
     pub(super) scanner: RequestScanner,
 }
@@ -109,6 +114,7 @@ impl SharedClient {
             waker_state,
             outbox: Outbox::default(),
             unanswered: 0,
+            is_miscounted: false,
             in_flight_limit: InFlightLimit::default(),
             is_full: false,
             next: None,
@@ -116,6 +122,7 @@ impl SharedClient {
             deferred: false,
             waiting_since: None,
             last_read_at: None,
+            input_watch: None,
             scanner: RequestScanner::new(),
         }
     }
@@ -265,6 +272,21 @@ impl SharedClient {
         })
     }
 
+    /// Whether the client's next command may write, or begins a transaction.
+    pub(super) fn write_is_next(&mut self, writes: &WriteCommands) -> bool {
+        if !matches!(self.after_replies, AfterReplies::Stays) {
+            return false;
+        }
+        self.scan_ahead();
+        self.multi_is_next() || self.next.as_ref().is_some_and(|head| writes.may_write(head))
+    }
+
+    /// Whether the client has sent a command, or a part of one, that may still go to the server.
+    pub(super) fn has_waiting_request(&self) -> bool {
+        let has_head = self.next.is_some() || matches!(self.after_replies, AfterReplies::Moves(Some(_)));
+        (has_head || !self.arrival.input.is_empty()) && !matches!(self.after_replies, AfterReplies::Ends(_))
+    }
+
     /// Puts the next command's head into `next`. A protocol error is found again when the command is taken.
     fn scan_ahead(&mut self) {
         self.next = self.next_head().ok().flatten();
@@ -293,16 +315,31 @@ impl SharedClient {
         }
     }
 
-    /// Receives a piece of a reply.
-    pub(super) fn receive(&mut self, piece: Piece<'_>) {
-        piece.add_to_outbox(&mut self.outbox);
-        self.unanswered -= usize::from(piece.ends);
-        self.in_flight_limit.received(piece.bytes.len(), piece.ends);
+    /// Holds the client's oldest incoming reply.
+    pub(super) fn hold(&mut self, reply: ProvenReply, now: BootTime) {
+        reply.hold_in(&mut self.outbox, now);
+        self.unanswered -= 1;
+    }
+
+    /// Receives a piece of a reply. `ends` says whether the reply is complete.
+    pub(super) fn receive(&mut self, piece: &[u8], ends: bool, now: BootTime) {
+        self.outbox.receive(piece, now);
+        self.in_flight_limit.received(piece.len(), ends);
         if self.in_flight_limit.is_exceeded() && matches!(self.after_replies, AfterReplies::Stays) {
             // Move the client to a dedicated connection. There, the proxy reads from the server only as fast as the client reads its
             // replies.
             self.after_replies = AfterReplies::Moves(None);
         }
+    }
+
+    /// Records that the client is active.
+    pub(super) fn on_input(&mut self, env: &Env) {
+        if let Some(anchor) = &mut self.arrival.anchor {
+            anchor.keep_alive(&mut Context::from_waker(&self.waker), env.now());
+        }
+        self.arrival
+            .permit
+            .update_listing(|listing| listing.mark_active(env));
     }
 
     /// Charges the client's replies to the memory budget.

@@ -1,18 +1,20 @@
 //! Tracks the commands in flight on a shared connection, and matches each reply to its client.
 //!
-//! A server answers the commands of one connection in order, with one reply each. Only commands that follow this rule may be sent here
-//! ([`super::shareable`]). The commands are sent in *pipeline batches*. Each batch ends with a *barrier* on the same connection. The
-//! barrier's reply gives the *barrier offset*, which must be committed before this connection's [`Gate`] releases the batch. This module
-//! does not decide when replies are released. It must not do I/O, access a client or read a clock.
+//! The commands are sent in *pipeline batches*. Each batch ends with a [receipt](crate::protocol::receipt) and a *barrier* on the same
+//! connection. The barrier's reply gives the *barrier offset*, which must be committed before this connection's [`Gate`] releases the batch.
+//! This module does not decide when replies are released. It must not do I/O, access a client or read a clock.
 //!
-//! **If a server sent one reply too many**, every later reply would go to the wrong client. To detect this, a barrier here consists of two
-//! commands: `ECHO` with the batch's number, and `INFO`. The gate gets a barrier offset only if both replies arrive at their expected
-//! positions. An extra reply would shift both replies, so the gate would get no offset for the batch.
+//! ```text
+//! GET a   SET b 1   receipt   EVAL …   receipt   EVAL …   receipt   INFO
+//! ```
 //!
-//! An error reply at one of those positions is allowed, because a server that is busy with a script refuses barriers. Such an error
-//! releases nothing. Any other unexpected reply ends the connection, and the replies since the last barrier are discarded
-//! ([`Pipeline::discard_since_barrier`]).
+//! **A client's reply stays incoming until the next receipt has come at its place** (H37). If the server sends too few or too many replies,
+//! the clients between two receipts must be closed, and the connection goes on behind the second one. So a script closes only its own client.
+//!
+//! An error at the place of a receipt proves nothing. A busy server refuses `ECHO`, but a script can imitate that. So the proxy then asks
+//! for a receipt that no server refuses, and the replies wait for that one.
 
+use crate::protocol::receipt::{Form, Receipts};
 use crate::session::Mark;
 use crate::session::hold::{
     BatchId, Gate, Outbox, ReadKeys, ReleasePoint, Released, ReplyClass, ReplyKind, RequestKind, Ticket,
@@ -22,7 +24,7 @@ use crate::session::upstream::BARRIER;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::planted;
 use redoubt_resp::info::{BarrierReply, classify_barrier_reply};
-use redoubt_resp::reply::{ReplyError, ReplyScanner, Value, parse_frame};
+use redoubt_resp::reply::{ReplyScanner, Value, parse_frame};
 use redoubt_resp::stream::encode_command;
 use redoubt_types::BootTime;
 use std::collections::VecDeque;
@@ -39,16 +41,16 @@ pub(super) struct ClientKey {
     pub(super) id: u64,
 }
 
-/// The kind of reply that the server is expected to send next.
+/// A command that was sent, and whose reply is not proven.
 #[derive(Debug)]
 enum Expected {
-    /// The reply to a client's command. If bytes are given, the client receives those bytes instead of the server's reply.
+    /// A client's command. If bytes are given, the client receives those bytes instead of the server's reply.
     Reply(Sent, Option<Bytes>),
-    /// The reply to the `ECHO` that ends a batch.
-    Number(BatchId),
-    /// The reply to the batch's `INFO`. The mark records how many request bytes the proxy had forwarded to the server before it sent the
-    /// `INFO`.
-    Barrier(BatchId, Mark),
+    /// The command for the receipt with this number.
+    Receipt(u64),
+    /// A batch's `INFO`, with its reply once that has arrived. The mark records how many request bytes the proxy had forwarded to the
+    /// server before it sent the `INFO`.
+    Barrier(BatchId, Mark, Option<Value>),
 }
 
 /// A client's command that was sent.
@@ -59,42 +61,41 @@ struct Sent {
     kind: RequestKind,
     /// The keys that the command reads. `None` if the reply may depend on anything other than those keys.
     reads: Option<ReadKeys>,
+    /// The number of bytes that the client has got for it.
+    len: usize,
 }
 
 /// An item that was received.
 #[derive(Debug)]
 pub(super) enum Received<'a> {
-    /// A piece of a client's reply.
-    Reply(Piece<'a>),
-    /// The reply to this batch's barrier. The mark records how many request bytes the proxy had forwarded to the server before it sent the
-    /// barrier.
+    Client(ClientKey, ClientEvent<'a>),
+    /// The proven reply to this batch's barrier. The mark records how many request bytes the proxy had forwarded to the server before it
+    /// sent the barrier.
     Barrier(BatchId, Value, Mark),
 }
 
-/// A piece of a client's reply.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Piece<'a> {
-    sent: &'a Sent,
-    received: BootTime,
-    /// The piece's bytes.
-    pub(super) bytes: &'a [u8],
-    /// Whether this piece is the last piece of the reply.
-    pub(super) ends: bool,
+/// A change of one client's incoming bytes.
+#[derive(Debug)]
+pub(super) enum ClientEvent<'a> {
+    /// These bytes seem to be a piece of the client's next reply. The flag says whether they end it.
+    Piece(&'a [u8], bool),
+    /// The oldest incoming reply is the client's own.
+    Proven(ProvenReply),
+    /// The incoming bytes belong to another client. The client's own replies are still to come.
+    Retracted,
+    /// Nobody can tell the client's replies from the others. The client MUST be dropped.
+    Miscounted,
 }
 
-impl Piece<'_> {
-    /// Returns the client that the reply belongs to.
-    pub(super) fn slot(&self) -> ClientKey {
-        self.sent.slot
-    }
+/// A reply that a receipt has proven.
+#[derive(Debug)]
+pub(super) struct ProvenReply(Sent);
 
-    /// Adds the piece to its client's outbox, and holds the reply once it is complete.
-    pub(super) fn add_to_outbox(&self, outbox: &mut Outbox) {
-        outbox.receive(self.bytes, self.received);
-        if !self.ends {
-            return;
-        }
-        let (sent, reply) = (self.sent, outbox.incoming());
+impl ProvenReply {
+    /// Holds the reply, with which the incoming bytes of its client's `outbox` begin.
+    pub(super) fn hold_in(self, outbox: &mut Outbox, now: BootTime) {
+        let ProvenReply(sent) = self;
+        let reply = &outbox.incoming()[..sent.len];
         let kind = ReplyKind {
             answered: ReplyClass {
                 reveals_nothing: match sent.kind {
@@ -107,34 +108,36 @@ impl Piece<'_> {
                 changes: true,
             },
             reads: sent.reads,
-            invalidates: None,
+            ..ReplyKind::ANYTHING
         };
-        outbox.hold(reply.len(), sent.ticket, kind, self.received);
+        outbox.hold(sent.len, sent.ticket, kind, now);
     }
 }
 
-/// Why a connection's replies can no longer be matched to its commands.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum OutOfStep {
-    /// The bytes are not valid replies.
-    #[error(transparent)]
-    Malformed(#[from] ReplyError),
-    /// A reply arrived that no command asked for.
-    #[error("the server sent an unrequested reply")]
-    Unrequested,
-    /// The reply at a barrier's position is neither a valid reply to the barrier nor an error.
-    #[error("the server's reply to the proxy's own INFO replication is neither INFO text nor an error")]
-    NoBarrier,
+/// How well the replies since the last receipt match their commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Matching {
+    Plausible,
+    /// An error has come at the place of a receipt.
+    Doubtful,
+    /// They don't match. The bytes up to the next receipt are skipped.
+    Lost,
 }
 
 /// The pipeline batches of one shared connection, with their expected replies and their gate.
 #[derive(Debug)]
 pub(super) struct Pipeline {
     scanner: ReplyScanner,
+    receipts: Receipts,
     expected: VecDeque<Expected>,
-    /// The bytes received so far of the reply to a barrier's `ECHO` or `INFO`.
+    /// How many of `expected` have a whole frame.
+    answered: usize,
+    matching: Matching,
+    /// The awaited receipt that the server can't refuse.
+    certain_receipt: Option<u64>,
+    /// The bytes received so far of the reply to one of the proxy's own commands.
     own_reply: BytesMut,
-    /// If a barrier's `ECHO` got an error reply, the error is kept here until the reply to the same barrier's `INFO` arrives.
+    /// The error at the place of the last receipt. It stands for the reply to that batch's barrier.
     refused: Option<Value>,
     /// The worker gives the gate the barrier offsets and the session's progress. Only the pipeline joins and seals its batches.
     pub(super) gate: Gate,
@@ -149,11 +152,15 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Creates an empty pipeline, starting from the session's current release point.
-    pub(super) fn new(release_point: ReleasePoint) -> Self {
+    /// Creates an empty pipeline, starting from the session's current release point. `key` MUST be random and secret.
+    pub(super) fn new(release_point: ReleasePoint, key: [u8; 16]) -> Self {
         Pipeline {
             scanner: ReplyScanner::new(),
+            receipts: Receipts::new(key),
             expected: VecDeque::new(),
+            answered: 0,
+            matching: Matching::Plausible,
+            certain_receipt: None,
             own_reply: BytesMut::new(),
             refused: None,
             gate: Gate::before(release_point),
@@ -204,18 +211,38 @@ impl Pipeline {
             ticket: self.gate.join(),
             kind,
             reads,
+            len: 0,
         };
         self.expected.push_back(Expected::Reply(sent, replacement));
+    }
+
+    /// Appends the command for a receipt to `output`, if the last command is a client's.
+    pub(super) fn ask_for_receipt(&mut self, output: &mut BytesMut) {
+        if matches!(self.expected.back(), Some(Expected::Reply(..))) {
+            self.ask(Form::Echo, output);
+        }
+    }
+
+    /// Appends the command for a receipt that no server refuses, if the replies need one. Call it after [`Pipeline::received`].
+    pub(super) fn resolve_doubt(&mut self, output: &mut BytesMut) {
+        if self.matching != Matching::Plausible && self.certain_receipt.is_none() {
+            self.certain_receipt = Some(self.ask(Form::Unknown, output));
+        }
+    }
+
+    fn ask(&mut self, form: Form, output: &mut BytesMut) -> u64 {
+        let number = self.receipts.ask(form, output);
+        self.expected.push_back(Expected::Receipt(number));
+        number
     }
 
     /// Ends the batch, and appends the commands of its barrier to `output`. To retry the barrier for earlier batches, the caller can end an
     /// empty batch.
     pub(super) fn seal(&mut self, mark: Mark, output: &mut BytesMut) -> BatchId {
         let id = self.gate.seal_now();
-        encode_command(&[b"ECHO", echo_argument(id).as_bytes()], output);
+        self.ask(Form::Echo, output);
         encode_command(BARRIER, output);
-        self.expected.push_back(Expected::Number(id));
-        self.expected.push_back(Expected::Barrier(id, mark));
+        self.expected.push_back(Expected::Barrier(id, mark, None));
         self.barriers_in_flight += 1;
         id
     }
@@ -242,28 +269,121 @@ impl Pipeline {
         self.gate.barrier_end().get() < self.completed_batches
     }
 
-    /// Processes the server's bytes, which were received no later than `now`.
-    ///
-    /// # Errors
-    /// When the replies can't be matched to commands. In that case, the caller must also distrust the earlier replies that have no barrier
-    /// offset yet.
-    pub(super) fn received(
+    /// Processes the server's bytes.
+    pub(super) fn received(&mut self, mut bytes: &[u8], mut on_item: impl FnMut(Received<'_>)) {
+        while !bytes.is_empty() {
+            let receipt = self.receipts.find(bytes);
+            let part;
+            (part, bytes) = bytes.split_at(receipt.map_or(bytes.len(), |receipt| receipt.end));
+            let number = receipt.map(|receipt| receipt.number);
+            let is_in_place = self.match_frames(part, number, &mut on_item);
+            if let Some(number) = number {
+                self.on_receipt(number, is_in_place, &mut on_item);
+            }
+        }
+    }
+
+    /// Gives each frame to the next command. Returns whether `bytes` end with this `receipt`, at its place.
+    fn match_frames(
         &mut self,
         mut bytes: &[u8],
-        now: BootTime,
-        mut on_item: impl FnMut(Received<'_>),
-    ) -> Result<(), OutOfStep> {
-        while !bytes.is_empty() {
-            let frame = self.scanner.next_frame(bytes)?;
-            let (piece, rest) = bytes.split_at(frame.map_or(bytes.len(), |f| f.end));
-            bytes = rest;
-            let ends = frame.is_some();
-            if frame.is_some_and(|f| f.is_push()) {
-                // A RESP3 push message is not the reply to any command, and no client of a shared connection asks for push messages.
-                return Err(OutOfStep::Unrequested);
+        receipt: Option<u64>,
+        on_item: &mut impl FnMut(Received<'_>),
+    ) -> bool {
+        while !bytes.is_empty() && self.matching != Matching::Lost {
+            // No client of a shared connection asks for pushes.
+            let frame = self
+                .scanner
+                .next_frame(bytes)
+                .ok()
+                .filter(|frame| !frame.is_some_and(|it| it.is_push()));
+            let (Some(frame), Some(expected)) = (frame, self.expected.get_mut(self.answered)) else {
+                self.matching = Matching::Lost;
+                break;
+            };
+            let (piece, ends) = (
+                &bytes[..frame.map_or(bytes.len(), |frame| frame.end)],
+                frame.is_some(),
+            );
+            bytes = &bytes[piece.len()..];
+            match expected {
+                Expected::Reply(sent, replacement) => {
+                    if ends || replacement.is_none() {
+                        let piece = replacement.as_deref().unwrap_or(piece);
+                        sent.len += piece.len();
+                        on_item(Received::Client(sent.slot, ClientEvent::Piece(piece, ends)));
+                    }
+                    self.answered += usize::from(ends);
+                }
+                Expected::Receipt(number) if ends && bytes.is_empty() && receipt == Some(*number) => {
+                    return true;
+                }
+                Expected::Receipt(_) | Expected::Barrier(..) => {
+                    if self.take_own_reply(piece, ends, on_item).is_none() {
+                        self.matching = Matching::Lost;
+                    }
+                }
             }
-            match self.expected.front() {
-                Some(Expected::Reply(sent, replacement)) => {
+        }
+        false
+    }
+
+    /// Takes a piece of the reply to a barrier, or of a refusal of a receipt. Returns `None` if it is neither.
+    fn take_own_reply(
+        &mut self,
+        piece: &[u8],
+        ends: bool,
+        on_item: &mut impl FnMut(Received<'_>),
+    ) -> Option<()> {
+        self.own_reply.extend_from_slice(piece);
+        if !ends {
+            return (self.own_reply.len() <= BARRIER_BYTES_MAX).then_some(());
+        }
+        let (value, _) = parse_frame(&self.own_reply.split()).ok()??;
+        let is_error = value.as_error().is_some();
+        match &mut self.expected[self.answered] {
+            Expected::Barrier(.., reply)
+                if is_error || classify_barrier_reply(&value) != BarrierReply::Malformed =>
+            {
+                *reply = Some(self.refused.take().unwrap_or(value));
+            }
+            Expected::Receipt(_) if is_error => {
+                self.refused = Some(value);
+                self.matching = Matching::Doubtful;
+            }
+            _ => return None,
+        }
+        self.answered += 1;
+        if self.answered == 1 && self.matching == Matching::Plausible {
+            // The barrier follows its receipt directly.
+            self.settle(1, true, on_item);
+        }
+        Some(())
+    }
+
+    /// Settles all commands up to the receipt with this `number`.
+    fn on_receipt(&mut self, number: u64, is_in_place: bool, on_item: &mut impl FnMut(Received<'_>)) {
+        let is_receipt = |expected: &Expected| matches!(expected, Expected::Receipt(it) if *it == number);
+        let count = self.expected.iter().position(is_receipt).map_or(0, |at| at + 1);
+        for expected in self.expected.iter_mut().take(self.answered + 1).skip(count) {
+            match expected {
+                Expected::Reply(sent, _) => {
+                    sent.len = 0;
+                    on_item(Received::Client(sent.slot, ClientEvent::Retracted));
+                }
+                Expected::Barrier(.., reply) => *reply = None,
+                Expected::Receipt(_) => {}
+            }
+        }
+        self.settle(count, is_in_place || planted::on("out_of_step_goes_on"), on_item);
+        self.certain_receipt.take_if(|certain| *certain <= number);
+    }
+
+    /// Reports the outcome of the first `count` commands. The next frame belongs to the command after them.
+    fn settle(&mut self, count: usize, are_proven: bool, on_item: &mut impl FnMut(Received<'_>)) {
+        for expected in self.expected.drain(..count) {
+            match expected {
+                Expected::Reply(sent, _) if are_proven => {
                     let waiter = (sent.ticket, sent.slot);
                     if self.waiting.back() != Some(&waiter) {
                         self.waiting.push_back(waiter);
@@ -271,63 +391,35 @@ impl Pipeline {
                     if sent.reads.is_some() && self.reading.back() != Some(&waiter) {
                         self.reading.push_back(waiter);
                     }
-                    let piece = Piece {
-                        sent,
-                        received: now,
-                        bytes: replacement.as_deref().unwrap_or(piece),
-                        ends,
-                    };
-                    if ends || replacement.is_none() {
-                        on_item(Received::Reply(piece));
-                    }
-                    if ends {
-                        self.expected.pop_front();
-                    }
+                    on_item(Received::Client(
+                        sent.slot,
+                        ClientEvent::Proven(ProvenReply(sent)),
+                    ));
                 }
-                Some(&Expected::Number(id)) => {
-                    if let Some(value) = self.collect_own_reply(piece, ends)? {
-                        self.expected.pop_front();
-                        if value.as_error().is_some() {
-                            self.refused = Some(value);
-                        } else if value.as_bytes() != Some(echo_argument(id).as_bytes())
-                            && !planted::on("out_of_step_goes_on")
-                        {
-                            return Err(OutOfStep::NoBarrier);
-                        }
-                    }
+                Expected::Reply(sent, _) => on_item(Received::Client(sent.slot, ClientEvent::Miscounted)),
+                Expected::Receipt(_) => {}
+                Expected::Barrier(id, mark, reply) => {
+                    self.barriers_in_flight -= 1;
+                    self.completed_batches += 1;
+                    let miscounted =
+                        || Value::Error("the server's replies don't match the proxy's commands".into());
+                    on_item(Received::Barrier(
+                        id,
+                        reply.filter(|_| are_proven).unwrap_or_else(miscounted),
+                        mark,
+                    ));
                 }
-                Some(&Expected::Barrier(id, mark)) => {
-                    if let Some(value) = self.collect_own_reply(piece, ends)? {
-                        let is_barrier_reply = value.as_error().is_some()
-                            || classify_barrier_reply(&value) != BarrierReply::Malformed;
-                        if !is_barrier_reply && !planted::on("out_of_step_goes_on") {
-                            return Err(OutOfStep::NoBarrier);
-                        }
-                        self.expected.pop_front();
-                        self.barriers_in_flight -= 1;
-                        self.completed_batches += 1;
-                        let value = self.refused.take().unwrap_or(value);
-                        on_item(Received::Barrier(id, value, mark));
-                    }
-                }
-                None => return Err(OutOfStep::Unrequested),
             }
         }
-        Ok(())
+        self.begin_at_frame();
     }
 
-    /// Adds `piece` to the reply to the proxy's own command, and returns that reply once it is complete.
-    fn collect_own_reply(&mut self, piece: &[u8], ends: bool) -> Result<Option<Value>, OutOfStep> {
-        self.own_reply.extend_from_slice(piece);
-        if self.own_reply.len() > BARRIER_BYTES_MAX {
-            return Err(OutOfStep::NoBarrier);
-        }
-        if !ends {
-            return Ok(None);
-        }
-        let parsed = parse_frame(&self.own_reply.split())?;
-        let (value, _) = parsed.ok_or(ReplyError::BadContent)?;
-        Ok(Some(value))
+    fn begin_at_frame(&mut self) {
+        self.scanner = ReplyScanner::new();
+        self.answered = 0;
+        self.matching = Matching::Plausible;
+        self.own_reply.clear();
+        self.refused = None;
     }
 
     /// Returns how far the gate has released replies.
@@ -351,9 +443,9 @@ impl Pipeline {
         self.reading.pop_front().map(|(_, slot)| slot)
     }
 
-    /// Whether any received reply still waits for its release.
+    /// Whether any received reply still waits for its proof or its release.
     pub(super) fn is_holding(&self) -> bool {
-        !self.waiting.is_empty()
+        !self.waiting.is_empty() || self.answered > 0 || !self.scanner.at_boundary()
     }
 
     /// Whether a read has its barrier offset but is still held. Such a read waits until the proxy has captured the replication stream up to
@@ -370,30 +462,14 @@ impl Pipeline {
         until.map(|(_, slot)| *slot).collect()
     }
 
-    /// Call this after an `OutOfStep` error. Returns the clients that got replies since the last barrier. The caller MUST drop those
-    /// clients, because their replies may belong to other clients.
-    pub(super) fn discard_since_barrier(&mut self) -> Vec<ClientKey> {
-        let has_barrier_offset = |(ticket, _): &(Ticket, ClientKey)| ticket.batch() < self.gate.barrier_end();
-        self.reading.retain(has_barrier_offset);
-        let trusted_len = self.waiting.partition_point(has_barrier_offset);
-        self.waiting.drain(trusted_len..).map(|(_, slot)| slot).collect()
-    }
-
-    /// Records that the connection is gone, so no more replies arrive. The received replies still wait for a barrier, which another
-    /// connection to the same process may provide.
+    /// Records that the connection is gone, so no more replies arrive. The proven replies still wait for a barrier, which another
+    /// connection to the same process may provide. The caller MUST drop the clients that have other commands.
     pub(super) fn connection_lost(&mut self) {
-        self.scanner = ReplyScanner::new();
+        self.begin_at_frame();
         self.expected.clear();
-        self.own_reply.clear();
-        self.refused = None;
+        self.certain_receipt = None;
         self.completed_batches += std::mem::take(&mut self.barriers_in_flight) as u64;
     }
-}
-
-/// Returns the argument of a batch's `ECHO`. The argument ends with the word `redoubt`, which makes the proxy hide the command from
-/// MONITOR.
-fn echo_argument(id: BatchId) -> String {
-    format!("{} redoubt", id.get())
 }
 
 #[cfg(test)]

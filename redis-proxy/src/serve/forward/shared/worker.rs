@@ -15,6 +15,7 @@ mod connection;
 mod departures;
 mod drain;
 mod group;
+mod outage;
 mod queue;
 mod reply;
 mod send;
@@ -247,7 +248,8 @@ impl Worker {
     fn poll_deadline(&mut self, cx: &mut Context<'_>) {
         let deadline = self.common.options.release_deadline;
         loop {
-            if !self.clients.queue.has_stalled_clients() && !self.server.pipeline.is_holding() {
+            let has_waiting = self.clients.queue.has_stalled_clients() || self.clients.outage.is_some();
+            if !has_waiting && !self.server.pipeline.is_holding() {
                 self.deadline = None;
                 return;
             }

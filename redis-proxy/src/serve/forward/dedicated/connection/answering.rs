@@ -57,10 +57,12 @@ impl Connection {
         if self.listening_since.is_none() && self.is_listening() {
             self.listening_since = Some(self.env.now());
         }
-        if self.changes_functions
-            && self.replies.is_empty()
-            && self.requests.is_settled(self.replies.reply_count())
-        {
+        self.end_function_change();
+    }
+
+    /// Tells the session once the client's changes of the functions are committed.
+    pub(super) fn end_function_change(&mut self) {
+        if self.changes_functions && self.replies.is_empty() && self.requests.is_settled() {
             self.changes_functions = false;
             self.session.hold.end_function_change();
         }
@@ -93,9 +95,8 @@ impl Connection {
                     self.session.pressure.expect_barrier();
                 }
                 let observer = self.settings.as_mut().map(|watch| watch.lock_for_replies());
-                let subscriptions = self.requests.subscriptions.as_deref_mut();
-                if self.replies.received_beside(n, now, subscriptions).is_err() {
-                    return Step::Close(ConnectionEnd::Dropped("the server's replies are not valid RESP"));
+                if let Err(why) = self.requests.pass_replies(&mut self.replies, n, now) {
+                    return Step::Close(ConnectionEnd::OutOfStep(why));
                 }
                 let frames = self.replies.last_frames();
                 if let Some(bytes) = self.requests.record_replies(reply_count, frames, observer) {
@@ -108,7 +109,8 @@ impl Connection {
                     self.pauses.delay = None;
                 }
                 self.drain.on_replies();
-                if self.replies.has_last_reply() {
+                // A server that has only postponed a command reports it as unblocked too, but then sends no receipt.
+                if self.replies.has_last_reply() && self.requests.has_last_receipt() {
                     self.drain.ending = Ending::Drained;
                     self.end_upstream();
                 }

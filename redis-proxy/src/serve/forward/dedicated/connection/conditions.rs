@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// The longest wait for the reply to an earlier command. That reply may never arrive: the client may not read before it has sent all its
-/// commands, and Redis from 7.2 on does not answer a wrong login behind an unsent reply.
+/// The longest wait for the reply to an earlier command. That reply may never arrive, because the client may not read before it has sent
+/// all its commands.
 const REPLY_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The progress of one command's [`MendingWait`].

@@ -6,7 +6,7 @@
 //!
 //! | the connection | owes no reply once |
 //! |---|---|
-//! | has ordinary commands | their replies have arrived |
+//! | has ordinary commands | their replies and a [receipt](crate::protocol::receipt) have arrived |
 //! | has a blocked command | that command has its reply, or [`CLIENT UNBLOCK`](crate::session::upstream::unblock) has ended it. The commands behind it never run |
 //! | is a kept subscriber's, in a handover | it has its [last messages](super::last_messages) |
 //! | is another subscriber's, or has replies that can't be counted | it has stayed silent while the server answered two barriers |
@@ -121,6 +121,10 @@ impl Connection {
         if !self.outbound.is_empty() {
             return Step::Idle;
         }
+        self.requests.ask_for_last_receipt(&mut self.outbound);
+        if !self.outbound.is_empty() {
+            return Step::Progress;
+        }
         if let Some(step) = self.ask_for_last_messages(cx) {
             return step;
         }
@@ -131,7 +135,7 @@ impl Connection {
         // The client's own protocol error closes it anyway.
         self.drain.ending = match self.requests.replies_owed(reply_count) {
             _ if self.client_read_side != ClientRead::Requests => Ending::Closed,
-            Some(owed) if reply_count >= owed => Ending::Drained,
+            Some(_) if self.requests.has_last_receipt() => Ending::Drained,
             _ => Ending::Interrupted,
         };
         self.stop_requests(UpstreamWrite::Closing);
@@ -153,6 +157,9 @@ impl Connection {
         // For example, a module's command may block for ever.
         if self.env.now().since(running.began) > DRAIN_CLIENTS_MAX {
             return true;
+        }
+        if !may_be_blocked && self.requests.awaits_receipt() {
+            return false;
         }
         if !may_be_blocked && let Some(owed) = self.requests.replies_owed(reply_count) {
             running.unblocking = None;

@@ -51,6 +51,7 @@ impl Connection {
             Keeping::Elsewhere => true,
         };
         let is_idle = self.requests.replies_owed(reply_count) == Some(reply_count)
+            && self.requests.has_last_receipt()
             && !self.requests.is_midway()
             && self.client_read_side == ClientRead::Requests;
         let is_subscriber = self.requests.is_subscribed() && self.caching.is_none();

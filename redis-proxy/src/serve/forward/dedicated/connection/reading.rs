@@ -1,7 +1,7 @@
 //! Reads from the client of a dedicated connection, and decides which of the client's bytes go to the server.
 //!
-//! No request is forwarded while backpressure holds the client back, or while a CLIENT PAUSE applies to the request. The proxy keeps
-//! reading from a waiting client, so that it notices when the client disconnects.
+//! No request is forwarded while backpressure holds the client back, or while a CLIENT PAUSE or an outage applies to the request.
+//! The proxy keeps reading from a waiting client, so that it notices when the client disconnects.
 
 use super::parts::Caching;
 use super::{ClientRead, Connection, ConnectionEnd, Step, UpstreamWrite, poll_read};
@@ -33,6 +33,11 @@ impl Connection {
         if self.settings.as_ref().is_some_and(|watch| watch.is_overloaded()) {
             return Step::Close(ConnectionEnd::Dropped(
                 "the client has sent too many changes of users or parameters that still await replies",
+            ));
+        }
+        if self.has_abandoned_request(cx) {
+            return Step::Close(ConnectionEnd::Dropped(
+                "the client has closed its connection while its request waited for the journal",
             ));
         }
         let full = self.outbound.len() >= CLIENT_OUTBOUND_BYTES_MAX;
@@ -70,7 +75,10 @@ impl Connection {
             self.requests.on_settings_committed();
         }
         let waited_since = self.waiting_since.take();
-        self.requests.hold_writes(self.pauses.watcher.held_writes(paused));
+        self.requests.hold_writes(match self.outage.is_on() {
+            true => Some(self.session.pause.possible_writes()),
+            false => self.pauses.watcher.held_writes(paused),
+        });
         let (asked_since, now) = (self.barrier_wait.since.take(), self.env.now());
         let tracker = self.session.hold.busy_tracker();
         self.requests.server_is(match (tracker.state(now), asked_since) {
@@ -97,6 +105,7 @@ impl Connection {
             return self.read_ahead(cx);
         }
         if self.requests.is_stalled() {
+            self.waiting_since = paused.is_none().then(|| waited_since.unwrap_or(now));
             return self.wait_for_pause(cx);
         }
         if self.requests.has_pending() && self.requests.is_behind_blocked() {
@@ -128,7 +137,7 @@ impl Connection {
         }
     }
 
-    /// Lets the next request wait for the end of a CLIENT PAUSE. A drain does not wait, so that request never runs.
+    /// Lets the next request wait for the end of a CLIENT PAUSE or an outage. A drain does not wait, so that request never runs.
     fn wait_for_pause(&mut self, cx: &mut Context<'_>) -> Step {
         match self.drain.has_begun() {
             true => self.end_drain(cx),

@@ -1,4 +1,5 @@
 use super::*;
+use crate::protocol::receipt::tests::KEY;
 use crate::serve::inspect::pause::PauseKind;
 use crate::session::hold::Hold;
 use crate::test_support::at;
@@ -16,9 +17,12 @@ fn replies() -> (Replies, Hold) {
     (Replies::new(hold.waiter(), PREFIX), hold)
 }
 
+/// Receives bytes whose commands are proven.
 fn receive(replies: &mut Replies, bytes: &[u8], ms: u64) {
+    let mut pairing = Pairing::new(KEY);
+    pairing.is_queueing = true;
     replies.tail(bytes.len()).put_slice(bytes);
-    replies.received(bytes.len(), at(ms)).unwrap();
+    replies.received(bytes.len(), at(ms), &mut pairing, None).unwrap();
 }
 
 async fn answer_barrier(hold: &Hold, offset: u64) {
@@ -103,7 +107,7 @@ async fn there_is_no_space_past_the_bound() {
 async fn invalid_reply_is_an_error() {
     let (mut replies, _hold) = replies();
     replies.tail(4).put_slice(b"oops");
-    assert!(replies.received(4, BootTime::default()).is_err());
+    assert!(replies.received(4, at(0), &mut Pairing::new(KEY), None).is_err());
 }
 
 #[tokio::test]

@@ -160,7 +160,7 @@ mod tests {
             &mut BytesMut::new(),
             usize::MAX,
         );
-        requests.record_replies(0, &[FrameEnd { end: 5, kind: b'*' }], None::<fn(u64, bool)>);
+        requests.record_replies(0, &[FrameEnd { end: 5, kind: b'*' }], None::<fn(u64, bool, bool)>);
         let mut output = BytesMut::new();
         requests.pass(
             &mut BytesMut::from("ACL SETUSER a <old\n"),

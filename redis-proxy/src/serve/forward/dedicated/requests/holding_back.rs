@@ -1,4 +1,4 @@
-//! Decides when a command must wait: behind a blocking command, during a write pause, while the server may be busy, or until changed settings are committed.
+//! Decides when a command must wait: behind a blocking command, during a write pause or an outage, while the server may be busy, or until changed settings are committed.
 
 use super::setting_changes::SETTINGS_PER_BARRIER;
 use super::{NotForwarded, Requests};

@@ -3,6 +3,7 @@
 use super::Requests;
 use crate::protocol::subscriptions::{Subscriptions, changes_subscriptions};
 use crate::protocol::transaction::Phase;
+use crate::serve::forward::dedicated::pairing::Proof;
 use crate::session::counters::DedicatedReason;
 use redoubt_resp::command_table::Fact;
 use redoubt_resp::reply::FrameEnd;
@@ -56,12 +57,12 @@ impl Requests {
     }
 
     /// Records the server's replies. `frames` follow the first `reply_count` replies of this connection. `observer` gets each reply's
-    /// number, and whether the reply is an error. Returns the backlog's size, if the server has accepted a command that shrinks it.
+    /// number, whether the reply is an error, and whether it is proven. Returns the backlog's size, if the server has accepted a command that shrinks it.
     pub(crate) fn record_replies(
         &mut self,
         reply_count: u64,
         frames: &[FrameEnd],
-        mut observer: Option<impl FnMut(u64, bool)>,
+        mut observer: Option<impl FnMut(u64, bool, bool)>,
     ) -> Option<u64> {
         let mut backlog_bytes = None;
         let replies = frames.iter().filter(|frame| !frame.is_push());
@@ -69,6 +70,7 @@ impl Requests {
             let is_error = matches!(reply.kind, b'-' | b'!');
             self.counts.replies = number;
             self.sharing.on_reply(number, is_error);
+            let proof = self.pair_reply(number, is_error);
             if let Some((_, size)) = self.shrinking.take_if(|(awaited, _)| *awaited == number) {
                 backlog_bytes = (!is_error).then_some(size);
             }
@@ -79,7 +81,7 @@ impl Requests {
                 unanswered.on_replies(number);
             }
             if let Some(observer) = &mut observer {
-                observer(number, is_error);
+                observer(number, is_error, proof == Proof::Given);
             }
         }
         backlog_bytes
@@ -114,8 +116,10 @@ impl Requests {
         reply_count < self.counts.last_blocking_command
     }
 
-    /// Whether the server has certainly executed every command that was sent to it. `reply_count` is the number of replies so far.
-    pub(crate) fn is_settled(&self, reply_count: u64) -> bool {
-        !self.counts.uncountable && !self.may_be_in_transaction() && reply_count >= self.counts.commands
+    /// Whether the server has certainly executed every command that was sent to it.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.counts.commands == self.counts.last_whole_command
+            && !self.may_be_in_transaction()
+            && self.has_last_receipt()
     }
 }

@@ -49,7 +49,7 @@ impl Requests {
     pub(crate) fn replies_owed_before_sharing(&self, small_replies: u64) -> Option<u64> {
         let quiet = self.scanner.at_boundary() && !self.body_due && !self.failed && self.first.is_none();
         let is_plain = self.sharing.may_share_again() && small_replies >= self.sharing.streak_min().into();
-        (self.plain.is_some() && quiet && is_plain).then_some(self.counts.commands)
+        (self.plain.is_some() && quiet && is_plain && self.has_proven_state()).then_some(self.counts.commands)
     }
 
     /// Returns why the client does not share a connection, after `reply_count` replies.

@@ -1,4 +1,5 @@
 use super::*;
+use crate::protocol::receipt::tests::{KEY, reply};
 use crate::session::hold::{FakeSession, Round};
 use crate::test_support::{at, head, offset};
 use proptest::prelude::*;
@@ -24,7 +25,7 @@ static BARRIER: LazyLock<Vec<u8>> = LazyLock::new(|| {
 });
 
 fn pipeline() -> Pipeline {
-    Pipeline::new(ReleasePoint::by_rounds(Offset::ZERO))
+    Pipeline::new(ReleasePoint::by_rounds(Offset::ZERO), KEY)
 }
 
 /// Applies this progress, and returns the clients that have released replies.
@@ -33,45 +34,70 @@ fn release(pipeline: &mut Pipeline, point: ReleasePoint, indexed: u64) -> Vec<Cl
     std::iter::from_fn(|| pipeline.next_released()).collect()
 }
 
-/// Feeds `bytes`, received at `ms`, to the outboxes of the clients.
-fn deliver(pipeline: &mut Pipeline, bytes: &[u8], ms: u64, outboxes: &mut [Outbox]) {
-    let put = |arrived: Received<'_>| {
-        if let Received::Reply(piece) = arrived {
-            piece.add_to_outbox(&mut outboxes[piece.slot().key]);
-        }
-    };
-    pipeline.received(bytes, at(ms), put).unwrap();
+/// The clients of a pipeline, as a worker treats them.
+#[derive(Default)]
+struct Clients {
+    outboxes: [Outbox; 8],
+    /// Each proven reply, with its client's key and the number of its batch.
+    replies: Vec<ClientReply>,
+    closed: Vec<usize>,
+    /// The answered barriers, each with whether it has an offset.
+    barriers: Vec<(BatchId, bool)>,
 }
 
-/// Calls `take` with a piece of the reply to a plain command.
-pub(in crate::serve::forward::shared) fn with_piece(
-    ticket: Ticket,
-    bytes: &[u8],
-    ends: bool,
-    take: impl FnOnce(Piece<'_>),
-) {
-    let sent = &Sent {
+impl Clients {
+    /// Takes the server's `bytes`, which arrive at `ms`.
+    fn receive(&mut self, pipeline: &mut Pipeline, bytes: &[u8], ms: u64) {
+        pipeline.received(bytes, |item| match item {
+            Received::Barrier(id, value, _) => self.barriers.push((id, value.as_error().is_none())),
+            Received::Client(ClientKey { key, .. }, _) if self.closed.contains(&key) => {}
+            Received::Client(ClientKey { key, .. }, event) => match (event, &mut self.outboxes[key]) {
+                (ClientEvent::Piece(bytes, _), outbox) => outbox.receive(bytes, at(ms)),
+                (ClientEvent::Proven(reply), outbox) => {
+                    let (batch, len) = (reply.0.ticket.batch().get(), reply.0.len);
+                    self.replies.push((key, batch, outbox.incoming()[..len].to_vec()));
+                    reply.hold_in(outbox, at(ms));
+                }
+                (ClientEvent::Retracted, outbox) => outbox.truncate_incoming(0),
+                (ClientEvent::Miscounted, _) => self.closed.push(key),
+            },
+        });
+    }
+
+    /// Returns new clients that have taken `bytes` in pieces of `cut` bytes.
+    fn after(pipeline: &mut Pipeline, bytes: &[u8], cut: usize) -> Self {
+        let mut clients = Clients::default();
+        bytes
+            .chunks(cut)
+            .for_each(|piece| clients.receive(pipeline, piece, 1));
+        clients
+    }
+
+    /// Returns the proven replies in the form `1:+OK`.
+    fn shown(&self) -> Vec<String> {
+        let show = |(key, _, bytes): &ClientReply| format!("{key}:{}", bytes.trim_ascii_end().escape_ascii());
+        self.replies.iter().map(show).collect()
+    }
+}
+
+/// Returns the proof for a plain command's reply of `len` bytes.
+pub(in crate::serve::forward::shared) fn proven(ticket: Ticket, len: usize) -> ProvenReply {
+    ProvenReply(Sent {
         slot: slot(0),
         ticket,
         kind: RequestKind::Command,
         reads: None,
-    };
-    take(Piece {
-        sent,
-        received: at(1),
-        bytes,
-        ends,
-    });
+        len,
+    })
 }
 
 fn seal(pipeline: &mut Pipeline) -> BatchId {
     pipeline.seal(Mark::default(), &mut BytesMut::new())
 }
 
-/// Returns the server's replies at the end of batch `n`.
+/// Returns the server's replies at the end of a batch whose receipt has the number `n`.
 fn barrier_replies(n: u64) -> Vec<u8> {
-    let number = format!("{n} redoubt");
-    [format!("${}\r\n{number}\r\n", number.len()).as_bytes(), &BARRIER].concat()
+    [reply(n, Form::Echo).as_bytes(), &BARRIER].concat()
 }
 
 /// A client's key, the number of a batch, and bytes.
@@ -79,26 +105,12 @@ type ClientReply = (usize, u64, Vec<u8>);
 
 /// Feeds `bytes` in pieces of `cut` bytes. Returns each client's bytes with their batch, and the barriers.
 fn feed(pipeline: &mut Pipeline, bytes: &[u8], cut: usize) -> (Vec<ClientReply>, Vec<BatchId>) {
-    let (mut replies, mut barriers) = (Vec::new(), Vec::new());
-    for piece in bytes.chunks(cut) {
-        pipeline
-            .received(piece, at(1), |arrived| match arrived {
-                Received::Reply(piece) => replies.push((
-                    piece.slot().key,
-                    piece.sent.ticket.batch().get(),
-                    piece.bytes.to_vec(),
-                )),
-                Received::Barrier(id, value, _) => {
-                    assert!(
-                        value.as_error().is_some()
-                            || classify_barrier_reply(&value) != BarrierReply::Malformed
-                    );
-                    barriers.push(id);
-                }
-            })
-            .unwrap();
-    }
-    (replies, barriers)
+    let clients = Clients::after(pipeline, bytes, cut);
+    assert_eq!(clients.closed, [0; 0]);
+    (
+        clients.replies,
+        clients.barriers.iter().map(|(id, _)| *id).collect(),
+    )
 }
 
 /// Feeds `replies`, and then the replies that end batch `n`.
@@ -178,84 +190,88 @@ fn decreasing_barrier_offset_is_an_error() {
 }
 
 #[test]
-fn extra_reply_discards_all_replies_since_the_last_barrier() {
-    let mut pipeline = pipeline();
-    let mut ids = Vec::new();
-    for n in 1..=3 {
-        pipeline.send(slot(n), None);
-        ids.push(seal(&mut pipeline));
+fn h37_a_miscounted_batch_closes_its_clients_and_the_next_batch_goes_on() {
+    let imitation = format!(
+        "+two\r\n+more\r\n$9\r\n1 redoubt\r\n{}",
+        str::from_utf8(&BARRIER).unwrap()
+    );
+    let faults = [
+        "+two\r\n",
+        "+two\r\n+more\r\n+three\r\n",
+        "+two\r\n+more\r\n-BUSY\r\n",
+        "*2\r\n+two\r\n",
+        &imitation,
+    ];
+    for (fault, cut) in faults
+        .into_iter()
+        .flat_map(|fault| (1..70).map(move |cut| (fault, cut)))
+    {
+        let mut pipeline = pipeline();
+        for batch in [&[1][..], &[2, 3], &[4]] {
+            batch.iter().for_each(|n| pipeline.send(slot(*n), None));
+            seal(&mut pipeline);
+        }
+        let batches = (0..).zip(["+one\r\n", fault, "+four\r\n"]);
+        let wire =
+            Vec::from_iter(batches.flat_map(|(n, replies)| [replies.into(), barrier_replies(n)].concat()));
+        let clients = Clients::after(&mut pipeline, &wire, cut);
+        assert_eq!(clients.shown(), ["1:+one", "4:+four"], "{fault:?}, cut {cut}");
+        assert_eq!(clients.closed, [2, 3]);
+        assert_eq!(clients.barriers.len(), 3);
     }
-    let point = ReleasePoint::new(offset(10), at(100));
-    answer(&mut pipeline, b"+OK\r\n", 0);
-    record(&mut pipeline, ids[0], 10, 1);
-    // The second client's command is answered twice.
-    let shifted = [
-        b"+one\r\n+two\r\n",
-        &barrier_replies(1)[..],
-        b"+three\r\n",
-        &barrier_replies(2),
-    ]
-    .concat();
-    let result = pipeline.received(&shifted, at(1), |arrived| {
-        assert!(matches!(arrived, Received::Reply(piece) if piece.slot() == slot(2)));
-    });
-    assert!(matches!(result, Err(OutOfStep::NoBarrier)), "{result:?}");
-    assert_eq!(pipeline.discard_since_barrier(), [slot(2)]);
-    pipeline.connection_lost();
-    let again = seal(&mut pipeline);
-    feed(&mut pipeline, &barrier_replies(3), 100);
-    record(&mut pipeline, again, 10, 1);
-    assert_eq!(release(&mut pipeline, point, 0), [slot(1)]);
 }
 
 #[cfg(feature = "planted-bugs")]
 #[test]
 fn catches_replies_that_reach_the_wrong_client() {
     redoubt_env::planted::assert_catches(
-        "extra_reply_discards_all_replies_since_the_last_barrier",
+        "h37_a_miscounted_batch_closes_its_clients_and_the_next_batch_goes_on",
         "out_of_step_goes_on",
     );
 }
 
 #[test]
-fn extra_error_releases_nothing_and_the_shift_is_detected() {
-    let mut pipeline = pipeline();
-    for n in 1..=2 {
-        pipeline.send(slot(n), None);
-        seal(&mut pipeline);
+fn h37_a_scripts_error_closes_only_its_own_client() {
+    let errors = [
+        "-ERR 12\r script\r\n",
+        "-ERR a\r\nb\r\n",
+        "-ERR a\r\n$999\r\n",
+        "-ERR a\r\n-BUSY\r\n+forged\r\n",
+        "-ERR a\r\n-BUSY\r\n+forged\r\n-BUSY\r\n-BUSY\r\n",
+    ];
+    for (error, cut) in errors
+        .into_iter()
+        .flat_map(|error| (1..70).map(move |cut| (error, cut)))
+    {
+        let mut pipeline = pipeline();
+        pipeline.send(slot(1), None);
+        for n in 2..=3 {
+            pipeline.ask_for_receipt(&mut BytesMut::new());
+            pipeline.send_script(slot(n));
+        }
+        let id = seal(&mut pipeline);
+        let [first, second] = [0, 1].map(|number| reply(number, Form::Echo));
+        let replies = format!("+one\r\n{first}{error}{second}+three\r\n");
+        let clients = Clients::after(&mut pipeline, &[replies.into(), barrier_replies(2)].concat(), cut);
+        assert_eq!(clients.shown(), ["1:+one", "3:+three"], "{error:?}, cut {cut}");
+        assert_eq!((clients.closed, clients.barriers), (vec![2], vec![(id, true)]));
     }
-    // The first client's command is answered twice, the second time with an error.
-    let shifted = [
-        b"+one\r\n-BUSY\r\n",
-        &barrier_replies(0)[..],
-        b"+two\r\n",
-        &barrier_replies(1),
-    ]
-    .concat();
-    let result = pipeline.received(&shifted, at(1), |_| {});
-    assert!(matches!(result, Err(OutOfStep::NoBarrier)), "{result:?}");
-    assert_eq!(pipeline.discard_since_barrier(), [slot(1)]);
-    assert_eq!(
-        release(&mut pipeline, ReleasePoint::new(offset(10), at(100)), 0),
-        []
-    );
 }
 
 #[test]
-fn shift_hidden_by_errors_is_detected_at_the_next_barrier() {
-    let mut pipeline = pipeline();
-    (1..=2).for_each(|n| pipeline.send(slot(n), None));
-    seal(&mut pipeline);
-    // The first client's command gets extra replies. The pipeline then reads two errors where it expects the batch's number and the
-    // barrier's reply. The remaining bytes look like the reply to the next barrier.
-    let shifted = [b"+one\r\n+two\r\n-BUSY\r\n-BUSY\r\n", &barrier_replies(0)[..]].concat();
-    let end = shifted.len() - barrier_replies(0).len();
-    let (_, barriers) = feed(&mut pipeline, &shifted[..end], 100);
-    assert_eq!(barriers.len(), 1, "it was refused");
-    seal(&mut pipeline);
-    let result = pipeline.received(&barrier_replies(0), at(1), |_| {});
-    assert!(matches!(result, Err(OutOfStep::NoBarrier)), "{result:?}");
-    assert_eq!(pipeline.discard_since_barrier(), [slot(1), slot(2)]);
+fn h37_a_busy_servers_refusals_count_only_after_a_receipt_that_it_cannot_refuse() {
+    for (refusals, proven, closed) in [(4, 2, 0), (3, 0, 2), (5, 0, 2)] {
+        let (mut pipeline, mut output) = (pipeline(), BytesMut::new());
+        (1..=2).for_each(|n| pipeline.send(slot(n), None));
+        let id = seal(&mut pipeline);
+        let mut clients = Clients::after(&mut pipeline, &b"-BUSY x\r\n".repeat(refusals), 100);
+        assert!(clients.replies.is_empty() && clients.barriers.is_empty());
+        (0..2).for_each(|_| pipeline.resolve_doubt(&mut output));
+        assert_eq!(output.iter().filter(|byte| **byte == b'*').count(), 1);
+        clients.receive(&mut pipeline, reply(1, Form::Unknown).as_bytes(), 1);
+        assert_eq!((clients.replies.len(), clients.closed.len()), (proven, closed));
+        assert_eq!(clients.barriers, [(id, false)]);
+    }
 }
 
 #[test]
@@ -263,12 +279,11 @@ fn hold_time_starts_when_the_reply_arrives() {
     let mut pipeline = pipeline();
     (1..=2).for_each(|n| pipeline.send(slot(n), None));
     seal(&mut pipeline);
-    let mut outboxes: [Outbox; 3] = Default::default();
-    deliver(&mut pipeline, b"+OK\r\n", 1, &mut outboxes);
+    let mut clients = Clients::after(&mut pipeline, b"+OK\r\n", 100);
     for (part, ms) in [(&b"+O"[..], 50), (b"K\r\n", 60)] {
-        deliver(&mut pipeline, part, ms, &mut outboxes);
+        clients.receive(&mut pipeline, part, ms);
         assert_eq!(
-            outboxes.each_ref().map(Outbox::held_since),
+            clients.outboxes.each_ref().map(Outbox::held_since)[..3],
             [None, Some(at(1)), Some(at(50))]
         );
     }
@@ -277,15 +292,16 @@ fn hold_time_starts_when_the_reply_arrives() {
 #[test]
 fn busy_refusals_wait_only_for_earlier_replies() {
     const BUSY: &[u8] = b"-BUSY x\r\n";
-    let (mut pipeline, mut outboxes) = (pipeline(), [Outbox::default()]);
+    let mut pipeline = pipeline();
     (0..2).for_each(|_| pipeline.send(slot(0), None));
     pipeline.send_script(slot(0));
     pipeline.send(slot(0), None);
     let id = seal(&mut pipeline);
-    for part in BUSY.repeat(4).chunks(4) {
-        deliver(&mut pipeline, part, 1, &mut outboxes);
-    }
-    let ([mut outbox], none) = (outboxes, pipeline.released());
+    let wire = [BUSY.repeat(4), reply(0, Form::Echo).into()].concat();
+    let ([mut outbox, ..], none) = (
+        Clients::after(&mut pipeline, &wire, 4).outboxes,
+        pipeline.released(),
+    );
     let mut early = FakeSession::default();
     assert_eq!(outbox.release(&none, &early), b"", "the server may give fences");
     early.is_busy = true;
@@ -306,17 +322,26 @@ fn busy_refusals_wait_only_for_earlier_replies() {
 }
 
 #[test]
-fn unrequested_reply_is_an_error() {
+fn an_unrequested_reply_is_skipped() {
     let mut pipeline = pipeline();
-    assert!(pipeline.received(b"+OK\r\n", at(1), |_| {}).is_err());
+    feed(&mut pipeline, b"+OK\r\n", 100);
+    pipeline.resolve_doubt(&mut BytesMut::new());
+    pipeline.send(slot(1), None);
+    seal(&mut pipeline);
+    let (replies, _) = answer(&mut pipeline, (reply(0, Form::Unknown) + ":1\r\n").as_bytes(), 1);
+    assert_eq!(replies, [(1, 0, b":1\r\n".to_vec())]);
 }
 
 #[test]
-fn replies_of_a_lost_connection_wait_for_a_new_barrier() {
+fn proven_replies_of_a_lost_connection_wait_for_a_new_barrier() {
     let mut pipeline = pipeline();
     pipeline.send(slot(1), None);
     seal(&mut pipeline);
-    feed(&mut pipeline, b"+OK\r\n$4\r\nin", 100);
+    feed(
+        &mut pipeline,
+        format!("+OK\r\n{}$4\r\nin", reply(0, Form::Echo)).as_bytes(),
+        100,
+    );
     pipeline.connection_lost();
     assert!(pipeline.wants_barrier());
     assert_eq!(pipeline.batches_in_flight(), 0);

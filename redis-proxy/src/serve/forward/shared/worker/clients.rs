@@ -8,6 +8,7 @@
 use super::super::ready::ReadyList;
 use super::departures::Departures;
 use super::queue::SendQueue;
+use crate::protocol::writes::WriteCommands;
 use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::accept::thread_state::ThreadContext;
 use crate::serve::forward::reply_budget::warn_of_eviction;
@@ -44,7 +45,7 @@ impl EarlyRelease for Session {
 /// The clients of one worker.
 pub(super) struct ClientTable {
     pub(super) common: Arc<ThreadContext>,
-    session: Arc<Session>,
+    pub(super) session: Arc<Session>,
     pub(super) departures: Departures,
     pub(super) clients: Slab<SharedClient>,
     next_id: u64,
@@ -58,6 +59,8 @@ pub(super) struct ClientTable {
     pub(super) scratch: Box<[u8]>,
     /// The total size of the replies that have not yet been written to the clients.
     pub(super) owed: usize,
+    /// Set during an outage, to the commands that must wait for its end.
+    pub(super) outage: Option<Arc<WriteCommands>>,
     /// Whether the clients must leave. Their later input is not read.
     pub(super) draining: bool,
     /// Whether the clients must return to their dedicated connections, because their group ends.
@@ -78,6 +81,7 @@ impl ClientTable {
             plain: Arc::default(),
             scratch: vec![0; CLIENT_READ_BYTES_MIN].into(),
             owed: 0,
+            outage: None,
             draining: false,
             is_dissolved: false,
         }
@@ -123,6 +127,9 @@ impl ClientTable {
 
     /// Writes a client's released replies. Then queues the client for reading, or closes or moves it.
     pub(super) fn serve(&mut self, slot: ClientKey, pipeline: &Pipeline) {
+        if self.outage.is_some() {
+            self.drop_if_abandoned(slot);
+        }
         let Some(client) = self.clients.get_mut(slot.key).filter(|c| c.slot == slot) else {
             return;
         };
@@ -247,13 +254,7 @@ pub(super) fn read_into(client: &mut SharedClient, scratch: &mut [u8], env: &Env
     if ready!(Pin::new(&mut client.arrival.conn).poll_read(cx, &mut buffer)).is_err() {
         return Poll::Ready(None);
     }
-    if let Some(anchor) = &mut client.arrival.anchor {
-        anchor.keep_alive(cx, env.now());
-    }
-    client
-        .arrival
-        .permit
-        .update_listing(|listing| listing.mark_active(env));
+    client.on_input(env);
     client.arrival.input.extend_from_slice(buffer.filled());
     Poll::Ready(Some(buffer.filled().len()))
 }

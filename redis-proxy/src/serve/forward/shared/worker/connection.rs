@@ -6,7 +6,8 @@ use super::super::link::Link;
 use super::clients::ClientTable;
 use crate::protocol::resp_version::Protocol;
 use crate::serve::accept::thread_state::ThreadContext;
-use crate::serve::forward::shared::pipeline::{OutOfStep, Pipeline, Received};
+use crate::serve::forward::bad_replies::{BadReplies, warn_of_bad_replies};
+use crate::serve::forward::shared::pipeline::{ClientEvent, Pipeline, Received};
 use crate::session::hold::{BatchId, HoldTimer, ReleasePoint};
 use crate::session::upstream::barrier::{BarrierResult, BarrierTimeout, barrier_result_of};
 use crate::session::{EndReason, Mark, Session};
@@ -60,7 +61,7 @@ impl SharedConnection {
             protocol,
             link: Link::Unopened,
             is_group: false,
-            pipeline: Pipeline::new(release_point),
+            pipeline: Pipeline::new(release_point, common.env.random_bytes()),
             outbound: BytesMut::new(),
             was_busy: false,
             barrier_timeout: BarrierTimeout::new(common.options.fence_failing_max),
@@ -92,28 +93,53 @@ impl SharedConnection {
         // the lease or a quorum round proves that this proxy was still the only writer at some moment after the barrier's reply arrived
         // (H14).
         let now = self.env.now();
-        let (mut barriers, mut unblocked) = (Vec::new(), Vec::new());
+        let (mut barriers, mut unblocked, mut miscounted) = (Vec::new(), Vec::new(), Vec::new());
         let shared_clients = &mut clients.clients;
-        let result = self.pipeline.received(buffer.filled(), now, |item| match item {
-            Received::Reply(piece) => {
-                let slot = piece.slot();
-                if let Some(client) = shared_clients.get_mut(slot.key).filter(|c| c.slot == slot) {
-                    client.receive(piece);
+        self.pipeline.received(buffer.filled(), |item| {
+            let (slot, event) = match item {
+                Received::Client(slot, event) => (slot, event),
+                Received::Barrier(batch, reply, mark) => {
+                    return barriers.push(BarrierReply { batch, reply, mark });
+                }
+            };
+            let Some(client) = shared_clients
+                .get_mut(slot.key)
+                .filter(|c| c.slot == slot && !c.is_miscounted)
+            else {
+                return;
+            };
+            match event {
+                ClientEvent::Piece(bytes, ends) => {
+                    client.receive(bytes, ends, now);
                     client.update_charge(&self.env);
-                    clients.owed += piece.bytes.len();
+                    clients.owed += bytes.len();
+                }
+                ClientEvent::Proven(reply) => {
+                    client.hold(reply, now);
                     if client.is_full && client.has_space() {
                         client.is_full = false;
                         unblocked.push(slot);
                     }
                 }
+                ClientEvent::Retracted => {
+                    clients.owed -= client.outbox.incoming().len();
+                    client.outbox.truncate_incoming(0);
+                }
+                ClientEvent::Miscounted => {
+                    client.is_miscounted = true;
+                    miscounted.push(slot);
+                }
             }
-            Received::Barrier(batch, reply, mark) => barriers.push(BarrierReply { batch, reply, mark }),
         });
+        if self.link.accepts_commands() {
+            self.pipeline.resolve_doubt(&mut self.outbound);
+        }
         for slot in unblocked {
             clients.queue_for_reading(slot);
         }
-        if let Err(error) = result {
-            return self.handle_mismatched_replies(&error, now, clients);
+        for slot in miscounted {
+            let peer = clients.remove_client(slot.key).arrival.peer;
+            warn_of_bad_replies(&clients.common.log, &peer, BadReplies::Miscounted);
         }
         barriers
             .into_iter()
@@ -160,24 +186,6 @@ impl SharedConnection {
             Err(reason) => Err(reason),
         };
         recorded.map_err(|reason| self.session.end(reason)).is_ok()
-    }
-
-    /// Handles replies that no longer match their commands. All replies since the last barrier are discarded.
-    fn handle_mismatched_replies(
-        &mut self,
-        error: &OutOfStep,
-        now: BootTime,
-        clients: &mut ClientTable,
-    ) -> bool {
-        tracing::warn!(%error, "the server's replies on the connection that clients share no longer match its commands: the proxy reconnects");
-        for slot in self.pipeline.discard_since_barrier() {
-            clients.drop_client(slot);
-        }
-        self.lose_link("the replies no longer match the commands", clients);
-        // Don't wait for ever for a server that never answers a barrier properly.
-        let failed = BarrierResult::Failed(error.to_string());
-        let waited = self.barrier_timeout.offset_of(failed, now);
-        waited.map_err(|reason| self.session.end(reason)).is_ok()
     }
 
     /// Drops the clients whose commands have an unknown outcome, and starts opening another connection. A group dissolves instead.

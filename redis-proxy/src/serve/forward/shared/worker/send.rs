@@ -1,6 +1,6 @@
 //! Reads commands from the clients that share a server connection, and sends these commands in pipeline batches.
 //!
-//! Each client's commands are sent whole and in order, and only while backpressure and CLIENT PAUSE allow it.
+//! Each client's commands are sent whole and in order, and only while backpressure, CLIENT PAUSE and outages allow it.
 
 use super::clients::{ClientTable, read_into};
 use super::connection::SharedConnection;
@@ -38,6 +38,7 @@ pub(super) struct BatchSender {
     paused: pause::Watcher,
     /// The commands that a write pause holds back. A client that sends such a command waits on a dedicated connection.
     held_writes: Option<Arc<WriteCommands>>,
+    outage: Watched<bool>,
     /// The timer that triggers a barrier on an idle connection, so that the server does not close the connection.
     idle: Option<Timer>,
 }
@@ -47,6 +48,7 @@ impl BatchSender {
         BatchSender {
             send_permit: SendPermit::new(Arc::clone(&session)),
             paused: pause::Watcher::new(Arc::clone(&session), common.env.clone()),
+            outage: Watched::new(session.outage.subscribe()),
             busy: Watched::new(session.hold.busy_tracker().subscribe()),
             common,
             session,
@@ -65,6 +67,7 @@ impl BatchSender {
         server: &mut SharedConnection,
         clients: &mut ClientTable,
     ) -> bool {
+        let mut progress = clients.follow_outage(self.outage.follow(cx));
         let has_permit = self.send_permit.poll(cx).is_ready();
         let paused = self.paused.poll(cx);
         self.held_writes = self.paused.held_writes(paused);
@@ -80,7 +83,6 @@ impl BatchSender {
         let stalled = clients
             .queue
             .poll_stall(cx, can_send, &server.pipeline, hold, env);
-        let mut progress = false;
         if paused == Some(PauseKind::All) {
             self.probed = false;
             clients.wait_for_pause();
@@ -134,13 +136,14 @@ impl BatchSender {
         }
     }
 
-    /// Sends the scripts of a batch, after all other commands of that batch. Queues the scripts' clients again, so that they are read for
-    /// the next batch.
+    /// Sends the scripts of a batch, after all other commands of that batch, with a receipt on each side. Queues the scripts' clients
+    /// again, so that they are read for the next batch.
     fn send_scripts(&mut self, server: &mut SharedConnection, clients: &mut ClientTable) {
         if !server.outbound.is_empty() || !self.scripts.is_empty() {
             self.last_batch_had_scripts = !self.scripts.is_empty();
         }
         for (slot, script, replacement) in std::mem::take(&mut self.scripts) {
+            server.pipeline.ask_for_receipt(&mut server.outbound);
             server.outbound.extend_from_slice(&script);
             match replacement {
                 Some(_) => server.pipeline.send(slot, replacement),
@@ -178,7 +181,7 @@ impl BatchSender {
             return;
         };
         client.deferred = false;
-        client.waiting_since = None;
+        let waited_since = client.waiting_since.take();
         let clean_reads = self.common.options.clean_reads;
         let keyed = self.session.clean.command_table().filter(|_| clean_reads);
         let (held_writes, scripts_before) = (self.held_writes.as_deref(), self.scripts.len());
@@ -195,6 +198,16 @@ impl BatchSender {
             }
             if !has_script && server.outbound.len() >= self.session.pressure.batch_bytes_max() {
                 return clients.queue_for_reading(slot);
+            }
+            if let Some(writes) = &clients.outage
+                && client.write_is_next(writes)
+            {
+                if !clients.draining {
+                    // The client is queued again when the outage ends.
+                    client.waiting_since = waited_since.or_else(|| Some(self.common.env.now()));
+                    return clients.drop_if_abandoned(slot);
+                }
+                client.after_replies = AfterReplies::Ends(Ending::Drained);
             }
             if let Some(waiting) = &mut scripts_wait
                 && client.script_is_next(&clients.plain)

@@ -1,0 +1,197 @@
+//! Decides where a dedicated connection asks for a receipt, and with which command. [`Pairing`] checks the replies.
+//!
+//! A receipt ends each batch of commands that the proxy writes to the server. Some commands also get one before them, or on each side.
+
+use super::Requests;
+use crate::protocol::command_kind::{begins_to_cache, is_any, may_block};
+use crate::protocol::receipt::Form;
+use crate::protocol::transaction::{Boundary, Phase};
+use crate::serve::forward::bad_replies::BadReplies;
+use crate::serve::forward::dedicated::pairing::{Pairing, Proof};
+use crate::serve::forward::dedicated::replies::Replies;
+use crate::session::hold::{BusyState, RequestKind};
+use bytes::BytesMut;
+use redoubt_resp::request::RequestHead;
+use redoubt_types::BootTime;
+
+/// The receipts that a command needs. Each need includes the earlier ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Need {
+    #[default]
+    None,
+    /// One before it, because the next one may come late.
+    Before,
+    /// One on each side, because the client chooses the reply.
+    BothSides,
+    /// The proxy acts on the reply, so it needs them even if the user may not send `PING`.
+    Always,
+}
+
+/// The facts about a connection's last commands that decide its next receipt.
+#[derive(Debug, Default)]
+pub(super) struct Placement {
+    /// The highest need of the commands since the last receipt.
+    need: Need,
+    /// Whether a further command would use up the client's `CLIENT CACHING`.
+    follows_caching: bool,
+    has_quit: bool,
+    /// Whether the client caches its reads. Without proof, those reads would wait like writes, and delay its invalidations.
+    caches: bool,
+    /// The number of a command that the server has not listed, unless the server has refused it. That may be `SUBSCRIBE` or `MULTI`
+    /// under another name, and `PING` would then change the client's replies.
+    unlisted: Option<u64>,
+}
+
+impl Requests {
+    /// Makes this connection ask for receipts. The caller must then call [`Requests::end_batch`] before each write to the server.
+    pub(crate) fn begin_pairing(&mut self, key: [u8; 16]) {
+        let pairing = self.pairing.insert(Pairing::new(key));
+        pairing.is_queueing = self.sharing.state.is_in_transaction();
+    }
+
+    /// Asks for a receipt before the next command, if that command or the previous one needs it.
+    pub(super) fn separate(&mut self, head: &RequestHead, output: &mut BytesMut) {
+        let (own, earlier) = (self.need_of(head), self.placement.need);
+        let need = own.max(if earlier >= Need::BothSides {
+            earlier
+        } else {
+            Need::None
+        });
+        let has_place = need > Need::None && self.has_place_for_receipt();
+        let is_mixed = has_place && !self.ask(need, output) && need == Need::BothSides;
+        let Some(pairing) = &mut self.pairing else { return };
+        pairing.on_command(is_mixed);
+        pairing.may_ping |= is_any(head, 0, &["auth", "hello", "reset"]);
+        pairing.is_queueing &= matches!(Boundary::of(head), None | Some(Boundary::Multi));
+        let placement = &mut self.placement;
+        placement.need = placement.need.max(own);
+        placement.follows_caching =
+            head.is(0, "client") && (placement.follows_caching || head.is(1, "caching"));
+        placement.has_quit |= head.is(0, "quit");
+        placement.caches |= begins_to_cache(head);
+        let commands = self.server.as_ref().map(|server| &server.0);
+        if commands.is_some_and(|all| !all.is_empty() && all.get(head.name()).is_none()) {
+            let number = self.counts.commands + 1;
+            placement.unlisted = Some(placement.unlisted.map_or(number, |_| u64::MAX));
+        }
+    }
+
+    fn need_of(&self, head: &RequestHead) -> Need {
+        let is = |name, subcommands| head.is(0, name) && is_any(head, 1, subcommands);
+        let server = self.server.as_deref();
+        if is("acl", &["setuser", "deluser"][..]) || is("config", &["set"]) || is("client", &["kill", "list"])
+        {
+            Need::Always
+        } else if server.is_none_or(|server| server.kind_of(head) == RequestKind::Anything)
+            || is("script", &["load"])
+            || is("function", &["load"])
+        {
+            Need::BothSides
+        } else if may_block(head, self.facts, server.map(|server| &server.0))
+            || head.is(0, "multi")
+            || is("client", &["caching"])
+            || !self.scanner.holds_whole_command()
+        {
+            Need::Before
+        } else {
+            Need::None
+        }
+    }
+
+    /// Whether the server would answer a further command at once, and with one frame.
+    fn takes_own_command(&self) -> bool {
+        let is_between_commands =
+            self.counts.commands == self.counts.last_whole_command && self.paused.is_none();
+        is_between_commands && !self.counts.uncountable && !self.failed && !self.placement.has_quit
+    }
+
+    /// Whether the last command lacks a receipt, and the client would not notice one.
+    fn has_place_for_receipt(&self) -> bool {
+        self.pairing.as_ref().is_some_and(Pairing::lacks_receipt)
+            && self.takes_own_command()
+            && !self.may_be_in_transaction()
+            && !self.placement.follows_caching
+    }
+
+    /// Asks for a receipt, unless it would add an error to the server's statistics for too little gain. Returns whether it has asked.
+    fn ask(&mut self, need: Need, output: &mut BytesMut) -> bool {
+        let has_only_replies = self.has_only_replies();
+        let Some(pairing) = &mut self.pairing else {
+            return false;
+        };
+        // A busy server refuses barriers, so only a receipt lets the replies leave.
+        let is_busy =
+            self.busy_state == BusyState::Busy || (pairing.has_met_busy && !pairing.awaits_receipt());
+        let form = if has_only_replies && !is_busy && pairing.may_ping && self.placement.unlisted.is_none() {
+            Form::Ping
+        } else if need == Need::Always || (has_only_replies && (is_busy || self.placement.caches)) {
+            Form::Unknown
+        } else {
+            return false;
+        };
+        pairing.ask(form, need == Need::BothSides, output);
+        self.placement.need = Need::None;
+        true
+    }
+
+    /// Asks for a receipt behind the commands in `output`.
+    pub(crate) fn end_batch(&mut self, output: &mut BytesMut) {
+        if self.has_place_for_receipt() {
+            self.ask(self.placement.need, output);
+        }
+    }
+
+    /// Asks for a receipt behind the connection's last command. The connection's state no longer matters, so a transaction may abort.
+    pub(crate) fn ask_for_last_receipt(&mut self, output: &mut BytesMut) {
+        let takes_own_command = self.takes_own_command();
+        if let Some(pairing) = self
+            .pairing
+            .as_mut()
+            .filter(|it| takes_own_command && it.lacks_certain_receipt())
+        {
+            pairing.ask(Form::Unknown, false, output);
+        }
+    }
+
+    /// Lets `replies` take the `n` bytes that the server has sent by `now`.
+    pub(crate) fn pass_replies(
+        &mut self,
+        replies: &mut Replies,
+        n: usize,
+        now: BootTime,
+    ) -> Result<(), BadReplies> {
+        let pairing = self.pairing.as_mut().ok_or(BadReplies::Miscounted)?;
+        replies.received(n, now, pairing, self.subscriptions.as_deref_mut())
+    }
+
+    /// Records the reply to command `number`, and returns its proof.
+    pub(super) fn pair_reply(&mut self, number: u64, is_error: bool) -> Proof {
+        self.placement
+            .unlisted
+            .take_if(|unlisted| *unlisted == number && is_error);
+        let Some(pairing) = &mut self.pairing else {
+            return Proof::Lost;
+        };
+        let is_alone = number == pairing.counted() + 1 && number == self.counts.commands;
+        pairing.is_queueing |= is_alone && self.sharing.state.phase() == Phase::Open;
+        pairing.proof(number)
+    }
+
+    pub(crate) fn awaits_receipt(&self) -> bool {
+        self.pairing.as_ref().is_some_and(Pairing::awaits_receipt)
+    }
+
+    /// Whether it is proven that no whole command can still run, or get a further reply.
+    pub(crate) fn has_last_receipt(&self) -> bool {
+        let is_counted = |it: &Pairing| it.counted() >= self.counts.last_whole_command || it.is_queueing;
+        !self.awaits_receipt() && self.pairing.as_ref().is_some_and(is_counted)
+    }
+
+    /// Whether the record of the client's state follows from proven replies alone.
+    pub(super) fn has_proven_state(&self) -> bool {
+        self.has_last_receipt() && !self.pairing.as_ref().is_some_and(Pairing::has_lost_proof)
+    }
+}
+
+#[cfg(test)]
+mod tests;

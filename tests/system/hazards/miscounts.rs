@@ -25,8 +25,8 @@ async fn start(options: Options, server: &str) -> DevCluster {
 }
 
 /// Returns a client of `user` whose last command has got no reply from the server. The proxy may have closed it.
-async fn client_that_missed_a_reply(cluster: &DevCluster, proxy: &str, user: &str) -> RawClient {
-    let mut client = client_of(cluster, proxy).await;
+async fn client_that_missed_a_reply(cluster: &DevCluster, user: &str) -> RawClient {
+    let mut client = client_of(cluster, "proxy-1").await;
     client
         .exchange(&[b"AUTH", user.as_bytes(), b"pw"], "+OK\r\n", SOON)
         .await;
@@ -41,7 +41,7 @@ async fn h37_after_a_missing_reply_no_write_is_acknowledged_or_read_without_a_qu
     let mut clients = Vec::new();
     for command in [&b"SET balance new\r\n"[..], b"GET balance\r\n"] {
         for user in ["app", "mute"] {
-            let mut client = client_that_missed_a_reply(&cluster, "proxy-1", user).await;
+            let mut client = client_that_missed_a_reply(&cluster, user).await;
             client.send(&[b"GET", b"other"]).await;
             client.read(SOON).await.expect("a reply or a close");
             clients.push((client, command));
@@ -85,8 +85,11 @@ async fn h37_a_missing_reply_does_not_stall_a_handover() {
     let options = two_cells().arg("proxy", "--keep-clients=all");
     let cluster = start(options, "redis-8.8.0").await;
     let [serving, _] = wait_for_roles(&cluster).await;
-    // Without the right to `PING`, the fault stays unnoticed until the handover.
-    let mut client = client_that_missed_a_reply(&cluster, serving.proxy, "mute").await;
+    // A subscriber gets no receipts, so the fault stays unnoticed until the handover.
+    let mut client = client_of(&cluster, serving.proxy).await;
+    client.replies_to("HELLO 3|SUBSCRIBE news", SOON).await;
+    client.send_bytes(OUTDATED_LOGIN).await;
+    client.expect("+OK\r\n+OK\r\n", SOON).await;
     hand_over(&cluster).await;
     client.assert_closed_without_data(SOON, "the client").await;
     // The drain has found the fault, and has not waited for the missing reply.

@@ -113,3 +113,42 @@ async fn h38_a_waiting_write_runs_after_the_outage_unless_its_client_has_closed(
         assert_eq!(patient.read_until_closed(SOON, "the last write").await, b":2\r\n");
     }
 }
+
+#[tokio::test]
+async fn h38_a_large_write_waits_for_the_journal_whenever_it_began_and_whatever_its_size() {
+    let options = Options::default()
+        .replicas(0)
+        .flags("proxy", "--release-deadline-ms=120000");
+    let cluster = DevCluster::start(options).await;
+    let set = |key: &str, len: usize| {
+        format!(
+            "*3\r\n$3\r\nSET\r\n$1\r\n{key}\r\n${len}\r\n{}\r\n",
+            "v".repeat(len)
+        )
+    };
+    let (mut begun, mut huge, mut patient) = tokio::join!(
+        cluster.client_with_key(SOON),
+        cluster.client_with_key(SOON),
+        cluster.client_with_key(SOON)
+    );
+    let command = set("b", 200_000);
+    let (start, end) = command.as_bytes().split_at(command.len() - 4);
+    begun.send_bytes(start).await;
+    cluster.set_quorum_stopped(true);
+    wait_for_log(HOLDS_WRITES, SOON, || cluster.log("proxy-1")).await;
+
+    patient.send_bytes(set("p", 200_000).as_bytes()).await;
+    // The second write is larger than the input that the proxy buffers for one client.
+    for (client, bytes) in [(&mut begun, end), (&mut huge, set("h", 20 << 20).as_bytes())] {
+        assert!(client.send_bytes(bytes).await);
+        client.close_write().await;
+        client
+            .assert_closed_without_data(SOON, "a client that has left")
+            .await;
+    }
+    let mut server = cluster.connect("master-1").await;
+    assert_eq!(query::<i64>(&mut server, ("EXISTS", "b", "h", "p")).await, 0);
+    cluster.set_quorum_stopped(false);
+    patient.expect("+OK\r\n", SOON).await;
+    assert_eq!(query::<i64>(&mut server, ("EXISTS", "b", "h")).await, 0);
+}

@@ -64,6 +64,8 @@ pub(crate) struct Pairing {
     counted: u64,
     /// The number of the last command that shares its receipt with a script.
     last_mixed: u64,
+    /// The number of the client's own last `PING`.
+    last_ping: u64,
     /// The number of the last reply whose proof is lost.
     last_lost: u64,
     /// Whether the server only queues commands, as the table above says.
@@ -87,6 +89,7 @@ impl Pairing {
             commands: 0,
             counted: 0,
             last_mixed: 0,
+            last_ping: 0,
             last_lost: 0,
             is_queueing: false,
             may_ping: true,
@@ -97,8 +100,11 @@ impl Pairing {
     }
 
     /// Records that the server gets the client's next command. `is_mixed` says that a receipt is missing between it and a script.
-    pub(super) fn on_command(&mut self, is_mixed: bool) {
+    pub(super) fn on_command(&mut self, is_mixed: bool, is_ping: bool) {
         self.commands += 1;
+        if is_ping {
+            self.last_ping = self.commands;
+        }
         if is_mixed {
             self.last_mixed = self.commands;
         }
@@ -165,7 +171,12 @@ impl Pairing {
         }
         let found = self.receipts.find(piece).map(|receipt| receipt.number);
         let Some(own_reply) = &mut self.own_reply else {
-            return found.map_or(Ok(false), |_| Err(BadReplies::Miscounted));
+            // The receipt or its refusal has taken the place of a missing reply.
+            let refuses_ping = piece.starts_with(b"-NOPERM ") && piece.ends_with(b" 'ping' command\r\n");
+            return match found.is_some() || (begins && refuses_ping && self.last_ping <= replies) {
+                true => Err(BadReplies::Miscounted),
+                false => Ok(false),
+            };
         };
         if own_reply.len() + piece.len() > OWN_REPLY_BYTES_MAX {
             return Err(BadReplies::Miscounted);

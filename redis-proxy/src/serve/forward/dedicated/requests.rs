@@ -46,7 +46,7 @@ use crate::serve::rewrite::server_info::Redacted;
 use crate::session::backlog::Backlog;
 use crate::session::hold::{BusyState, ReadKeys, RequestKind, ServerCommands};
 use crate::session::upstream::protected_connections::Peers;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use error_trigger::append_error_trigger;
 use mending::Mending;
 use queued::QueuedCommands;
@@ -132,6 +132,11 @@ struct CommandCounts {
 struct WritePause {
     /// Set while commands that may write are held back.
     held_writes: Option<Arc<WriteCommands>>,
+    /// Whether an outage holds them back. A large command then passes except for its last piece, so that the proxy can see the end of
+    /// its client's input behind a command of any size.
+    is_outage: bool,
+    /// That last piece.
+    last_piece: Option<Bytes>,
     /// Whether the next command is held back because it may write.
     stalled: bool,
 }
@@ -279,7 +284,7 @@ impl Requests {
 
     /// Whether a command is waiting to be forwarded, even without new input.
     pub(crate) fn has_pending(&self) -> bool {
-        self.first.is_some()
+        self.first.is_some() || self.write_pause.last_piece.is_some()
     }
 
     pub(crate) fn has_subscribed(&self) -> bool {
@@ -315,9 +320,10 @@ impl Requests {
             if !self.body_due && (passed.asked || output.len() >= output_bytes_max || self.awaits_commit()) {
                 break;
             }
-            let event = match self.first.take() {
-                Some(first) => Ok(Some(RequestEvent::Head(first))),
-                None => self.scanner.next(input),
+            let event = match (self.first.take(), self.write_pause.last_piece.take()) {
+                (Some(first), _) => Ok(Some(RequestEvent::Head(first))),
+                (None, Some(bytes)) => Ok(Some(RequestEvent::Body { bytes, last: true })),
+                (None, None) => self.scanner.next(input),
             };
             match event {
                 Ok(Some(RequestEvent::Head(_))) if std::mem::take(&mut self.drops_next) => {
@@ -339,6 +345,13 @@ impl Requests {
                     self.separate(&head, output);
                     self.track_command(&head, form, &mut passed);
                     self.route = self.route_command((&head, form), output, &mut passed);
+                }
+                Ok(Some(RequestEvent::Body { bytes, last: true }))
+                    if self.write_pause.is_outage && !self.body_due =>
+                {
+                    self.write_pause.last_piece = Some(bytes);
+                    self.write_pause.stalled = true;
+                    break;
                 }
                 Ok(Some(RequestEvent::Body { bytes, last })) => {
                     self.body_due = false;

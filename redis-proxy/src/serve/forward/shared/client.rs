@@ -272,13 +272,14 @@ impl SharedClient {
         })
     }
 
-    /// Whether the client's next command may write, or begins a transaction.
+    /// Whether the client's next command may write, or begins a transaction. A large command waits on a dedicated connection instead.
     pub(super) fn write_is_next(&mut self, writes: &WriteCommands) -> bool {
         if !matches!(self.after_replies, AfterReplies::Stays) {
             return false;
         }
         self.scan_ahead();
-        self.multi_is_next() || self.next.as_ref().is_some_and(|head| writes.may_write(head))
+        let is_write = self.next.as_ref().is_some_and(|head| writes.may_write(head));
+        self.multi_is_next() || (is_write && self.scanner.holds_whole_command())
     }
 
     /// Whether the client has sent a command, or a part of one, that may still go to the server.

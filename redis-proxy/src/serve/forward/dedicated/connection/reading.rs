@@ -75,10 +75,12 @@ impl Connection {
             self.requests.on_settings_committed();
         }
         let waited_since = self.waiting_since.take();
-        self.requests.hold_writes(match self.outage.is_on() {
-            true => Some(self.session.pause.possible_writes()),
-            false => self.pauses.watcher.held_writes(paused),
-        });
+        match self.outage.is_on() && paused.is_none() {
+            true => self
+                .requests
+                .hold_writes_in_outage(self.session.pause.possible_writes()),
+            false => self.requests.hold_writes(self.pauses.watcher.held_writes(paused)),
+        }
         let (asked_since, now) = (self.barrier_wait.since.take(), self.env.now());
         let tracker = self.session.hold.busy_tracker();
         self.requests.server_is(match (tracker.state(now), asked_since) {

@@ -24,6 +24,13 @@ impl Requests {
     /// Holds back the commands that may write. `None` lets them pass again.
     pub fn hold_writes(&mut self, writes: Option<Arc<WriteCommands>>) {
         self.write_pause.held_writes = writes;
+        self.write_pause.is_outage = false;
+    }
+
+    /// Works like [`Requests::hold_writes`], for an outage.
+    pub(crate) fn hold_writes_in_outage(&mut self, writes: Arc<WriteCommands>) {
+        self.write_pause.held_writes = Some(writes);
+        self.write_pause.is_outage = true;
     }
 
     /// Whether the next command waits because it may write.
@@ -36,7 +43,8 @@ impl Requests {
         let Some(writes) = &self.write_pause.held_writes else {
             return false;
         };
-        writes.may_write(head)
+        let waits_at_its_end = self.write_pause.is_outage && !self.scanner.holds_whole_command();
+        (writes.may_write(head) && !waits_at_its_end)
             || (head.is(0, "exec") && self.may_be_in_transaction() && self.queued.may_write)
     }
 

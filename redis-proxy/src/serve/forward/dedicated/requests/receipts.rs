@@ -19,7 +19,7 @@ use redoubt_types::BootTime;
 enum Need {
     #[default]
     None,
-    /// One before it, because the next one may come late.
+    /// One before it, because the next one may come late or never.
     Before,
     /// One on each side, because the client chooses the reply.
     BothSides,
@@ -60,7 +60,7 @@ impl Requests {
         let has_place = need > Need::None && self.has_place_for_receipt();
         let is_mixed = has_place && !self.ask(need, output) && need == Need::BothSides;
         let Some(pairing) = &mut self.pairing else { return };
-        pairing.on_command(is_mixed);
+        pairing.on_command(is_mixed, head.is(0, "ping"));
         pairing.may_ping |= is_any(head, 0, &["auth", "hello", "reset"]);
         pairing.is_queueing &= matches!(Boundary::of(head), None | Some(Boundary::Multi));
         let placement = &mut self.placement;
@@ -88,7 +88,7 @@ impl Requests {
         {
             Need::BothSides
         } else if may_block(head, self.facts, server.map(|server| &server.0))
-            || head.is(0, "multi")
+            || is_any(head, 0, &["multi", "quit"])
             || is("client", &["caching"])
             || !self.scanner.holds_whole_command()
         {

@@ -147,7 +147,7 @@ fn a_receipt_stands_wherever_the_client_cannot_notice_it() {
         ("CLIENT REPLY OFF,GET a", "CLIENT REPLY OFF,GET a"),
         ("SUBSCRIBE c", "SUBSCRIBE c"),
         ("GET a,RENAMED c,GET b", "GET a,?,RENAMED c,GET b"),
-        ("GET a,QUIT", "GET a,QUIT"),
+        ("GET a,QUIT", "GET a,?,QUIT"),
     ] {
         assert_eq!(Exchange::new(1).send(sent), expected);
     }
@@ -260,4 +260,14 @@ fn a_login_or_a_refusal_of_an_unlisted_command_brings_the_receipts_back() {
     exchange.send("TYPO");
     exchange.receive("-ERR unknown command").unwrap();
     assert_eq!(exchange.send(""), "?");
+}
+
+#[test]
+fn h37_a_refused_receipt_never_reaches_the_client_in_place_of_a_missing_reply() {
+    let refusal = "-NOPERM User u has no permissions to run the 'ping' command";
+    for (sent, is_closed) in [("GET a,AUTH u wrong", true), ("GET a,PING x", false)] {
+        let mut exchange = Exchange::new(1000);
+        exchange.send(sent);
+        assert_eq!(exchange.receive(&format!(":1,{refusal}")).is_err(), is_closed);
+    }
 }

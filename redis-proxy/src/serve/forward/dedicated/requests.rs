@@ -345,10 +345,9 @@ impl Requests {
                     self.separate(&head, output);
                     self.track_command(&head, form, &mut passed);
                     self.route = self.route_command((&head, form), output, &mut passed);
+                    self.note_if_unlisted(&head);
                 }
-                Ok(Some(RequestEvent::Body { bytes, last: true }))
-                    if self.write_pause.is_outage && !self.body_due =>
-                {
+                Ok(Some(RequestEvent::Body { bytes, last: true })) if self.holds_last_piece() => {
                     self.write_pause.last_piece = Some(bytes);
                     self.write_pause.stalled = true;
                     break;
@@ -389,7 +388,8 @@ impl Requests {
     /// Whether the next command can't be forwarded yet. Records the reason.
     fn must_wait(&mut self, head: &RequestHead, form: Option<Form>) -> bool {
         self.not_forwarded = self.why_not_forwarded(head, form.is_some_and(Form::needs_conditions));
-        self.write_pause.stalled = self.not_forwarded.is_none() && self.is_held(head);
+        let is_held = self.is_held(head) || self.placement.has_changed_state;
+        self.write_pause.stalled = self.not_forwarded.is_none() && is_held;
         self.not_forwarded.is_some()
             || self.write_pause.stalled
             || self.asks_for_map()

@@ -1,7 +1,9 @@
-//! Decides when a command must wait: behind a blocking command, during a write pause or an outage, while the server may be busy, or until changed settings are committed.
+//! Decides when a command must wait: behind a blocking command, during a write pause or an outage, while the server may be busy, or
+//! until changed settings are committed.
 
 use super::setting_changes::SETTINGS_PER_BARRIER;
 use super::{NotForwarded, Requests};
+use crate::protocol::transaction::Phase;
 use crate::serve::inspect::pause::WriteCommands;
 use crate::session::hold::{BusyState, RequestKind};
 use redoubt_resp::command_table::Fact;
@@ -36,6 +38,12 @@ impl Requests {
     /// Whether the next command waits because it may write.
     pub fn is_stalled(&self) -> bool {
         self.write_pause.stalled
+    }
+
+    /// Whether an outage holds the last piece of the current command back. A transaction waits at its `EXEC` instead, where a drain can
+    /// ask for a receipt.
+    pub(super) fn holds_last_piece(&self) -> bool {
+        self.write_pause.is_outage && !self.body_due && self.sharing.state.phase() != Phase::Open
     }
 
     /// Whether a write pause holds this command back.

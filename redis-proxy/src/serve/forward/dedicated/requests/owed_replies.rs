@@ -57,7 +57,8 @@ impl Requests {
     }
 
     /// Records the server's replies. `frames` follow the first `reply_count` replies of this connection. `observer` gets each reply's
-    /// number, whether the reply is an error, and whether it is proven. Returns the backlog's size, if the server has accepted a command that shrinks it.
+    /// number, whether the reply is an error, and whether it is proven. Returns the backlog's size, if the server has accepted a command
+    /// that shrinks it.
     pub(crate) fn record_replies(
         &mut self,
         reply_count: u64,

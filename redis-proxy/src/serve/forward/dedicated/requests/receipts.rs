@@ -2,7 +2,7 @@
 //!
 //! A receipt ends each batch of commands that the proxy writes to the server. Some commands also get one before them, or on each side.
 
-use super::Requests;
+use super::{Requests, Route};
 use crate::protocol::command_kind::{begins_to_cache, is_any, may_block};
 use crate::protocol::receipt::Form;
 use crate::protocol::transaction::{Boundary, Phase};
@@ -35,6 +35,8 @@ pub(super) struct Placement {
     /// Whether a further command would use up the client's `CLIENT CACHING`.
     follows_caching: bool,
     has_quit: bool,
+    /// Whether the last receipt has aborted a transaction, or has used up `CLIENT CACHING`. No further command may then be forwarded.
+    pub(super) has_changed_state: bool,
     /// Whether the client caches its reads. Without proof, those reads would wait like writes, and delay its invalidations.
     caches: bool,
     /// The number of a command that the server has not listed, unless the server has refused it. That may be `SUBSCRIBE` or `MULTI`
@@ -69,10 +71,16 @@ impl Requests {
             head.is(0, "client") && (placement.follows_caching || head.is(1, "caching"));
         placement.has_quit |= head.is(0, "quit");
         placement.caches |= begins_to_cache(head);
+    }
+
+    /// Records the last command, if the server gets it and has not listed it. Call this once the command has its route.
+    pub(super) fn note_if_unlisted(&mut self, head: &RequestHead) {
         let commands = self.server.as_ref().map(|server| &server.0);
-        if commands.is_some_and(|all| !all.is_empty() && all.get(head.name()).is_none()) {
-            let number = self.counts.commands + 1;
-            placement.unlisted = Some(placement.unlisted.map_or(number, |_| u64::MAX));
+        if !matches!(self.route, Route::Drop)
+            && commands.is_some_and(|all| !all.is_empty() && all.get(head.name()).is_none())
+        {
+            let unlisted = &mut self.placement.unlisted;
+            *unlisted = Some(unlisted.map_or(self.counts.commands, |_| u64::MAX));
         }
     }
 
@@ -109,8 +117,11 @@ impl Requests {
     fn has_place_for_receipt(&self) -> bool {
         self.pairing.as_ref().is_some_and(Pairing::lacks_receipt)
             && self.takes_own_command()
-            && !self.may_be_in_transaction()
-            && !self.placement.follows_caching
+            && !self.would_notice_receipt()
+    }
+
+    fn would_notice_receipt(&self) -> bool {
+        self.may_be_in_transaction() || self.placement.follows_caching
     }
 
     /// Asks for a receipt, unless it would add an error to the server's statistics for too little gain. Returns whether it has asked.
@@ -141,7 +152,7 @@ impl Requests {
         }
     }
 
-    /// Asks for a receipt behind the connection's last command. The connection's state no longer matters, so a transaction may abort.
+    /// Asks for a receipt behind the connection's last command. That may abort a transaction, whose rest then never runs here.
     pub(crate) fn ask_for_last_receipt(&mut self, output: &mut BytesMut) {
         let takes_own_command = self.takes_own_command();
         if let Some(pairing) = self
@@ -150,6 +161,7 @@ impl Requests {
             .filter(|it| takes_own_command && it.lacks_certain_receipt())
         {
             pairing.ask(Form::Unknown, false, output);
+            self.placement.has_changed_state |= self.would_notice_receipt();
         }
     }
 
@@ -161,7 +173,13 @@ impl Requests {
         now: BootTime,
     ) -> Result<(), BadReplies> {
         let pairing = self.pairing.as_mut().ok_or(BadReplies::Miscounted)?;
-        replies.received(n, now, pairing, self.subscriptions.as_deref_mut())
+        replies.received(n, now, pairing, self.subscriptions.as_deref_mut())?;
+        // Without receipts, a surplus reply would pass for the reply to the client's next write.
+        let is_counted = self.has_only_replies() && self.placement.unlisted.is_none() && !self.failed;
+        match is_counted && replies.reply_count() > self.counts.commands {
+            true => Err(BadReplies::Miscounted),
+            false => Ok(()),
+        }
     }
 
     /// Records the reply to command `number`, and returns its proof.

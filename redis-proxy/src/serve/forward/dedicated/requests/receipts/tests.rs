@@ -271,3 +271,40 @@ fn h37_a_refused_receipt_never_reaches_the_client_in_place_of_a_missing_reply() 
         assert_eq!(exchange.receive(&format!(":1,{refusal}")).is_err(), is_closed);
     }
 }
+
+#[test]
+fn h38_a_transaction_with_a_large_write_waits_where_a_drain_gets_a_receipt() {
+    let (mut exchange, mut output) = (Exchange::new(1000), BytesMut::new());
+    exchange.send("MULTI,SET a 1");
+    let mut input = BytesMut::from(&*format!(
+        "*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$200001\r\n{}",
+        "v".repeat(200_000)
+    ));
+    exchange.requests.pass(&mut input, &mut output, usize::MAX);
+    exchange.receive("+OK,+QUEUED").unwrap();
+
+    exchange.requests.hold_writes_in_outage(Arc::default());
+    input.put_slice(b"z\r\nEXEC\n");
+    exchange.requests.pass(&mut input, &mut output, usize::MAX);
+    assert!(exchange.requests.is_stalled() && output.split().ends_with(b"z\r\n"));
+    exchange.requests.ask_for_last_receipt(&mut output);
+    assert!(exchange.requests.awaits_receipt());
+
+    // That receipt has aborted the transaction, so `EXEC` stays behind when the outage ends.
+    exchange.requests.hold_writes(None);
+    assert_eq!(exchange.send("GET a"), "");
+}
+
+#[test]
+fn a_command_that_the_proxy_replaces_gets_a_receipt_although_the_server_lacks_it() {
+    let mut exchange = Exchange::new(1000);
+    exchange.send("WAITAOF 0 0 0");
+    assert!(exchange.requests.awaits_receipt());
+}
+
+#[test]
+fn h37_a_reply_that_no_command_has_asked_for_closes_a_client_without_receipts() {
+    let mut exchange = Exchange::without_ping(1000);
+    assert_eq!(exchange.send("EVAL x 0"), "EVAL x 0");
+    assert_eq!(exchange.receive("-ERR a,+OK"), Err(BadReplies::Miscounted));
+}

@@ -57,7 +57,7 @@ pub(super) struct Client {
     /// A command that a pause has delayed. It runs before the client's other input.
     pub(super) postponed: Option<Args>,
     pub(super) announced: Announced,
-    /// Whether a command has got too few or too many replies since the last `PING` or `ECHO`.
+    /// Whether a command has got too few or too many replies since the proxy's last receipt.
     pub(super) has_miscount: bool,
     /// Whether the last command was `ASKING`.
     pub(super) is_asking: bool,

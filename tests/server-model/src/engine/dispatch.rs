@@ -96,7 +96,8 @@ impl Engine {
             transaction.queued.push_back((command, args));
             return self.reply(id, Reply::Status("QUEUED"));
         }
-        let (may_miscount, start) = (self.may_miscount(id, command.name), self.client(id).output.len());
+        let may_miscount = self.may_miscount(id, command.name, &args);
+        let start = self.client(id).output.len();
         self.execute(id, command, &args);
         if may_miscount {
             self.miscount(id, command.name, start);

@@ -2,7 +2,7 @@
 
 use super::{ClientId, Engine};
 use crate::dataset::Expiry;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use redoubt_resp::stream::encode_command;
 
 const SNAPSHOT_ERROR: &str = "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands \
@@ -32,7 +32,7 @@ pub enum Fault {
     Eviction,
     /// The server neither writes to its replicas nor reads from them.
     StalledReplicas,
-    /// Some commands on lists get no reply, or two. That happens at most once between two `PING`s or `ECHO`s of a connection. Some scripts
+    /// Some commands on lists get no reply, or two. That happens at most once between two of the proxy's receipts on a connection. Some scripts
     /// get further replies at any time, as a line break in their error causes.
     Miscounts,
 }
@@ -96,10 +96,10 @@ impl Engine {
     }
 
     /// Whether the reply to the client's next `command` may suffer from [`Fault::Miscounts`].
-    pub(super) fn may_miscount(&mut self, id: ClientId, command: &str) -> bool {
+    pub(super) fn may_miscount(&mut self, id: ClientId, command: &str, args: &[Bytes]) -> bool {
         let is_on = self.faults.contains(&Fault::Miscounts) && self.master_client() != Some(id);
         let client = self.client(id);
-        client.has_miscount &= !["ping", "echo"].contains(&command);
+        client.has_miscount &= !args.get(1).is_some_and(|it| it.starts_with(b"RECEIPT-"));
         let uses_list = |command: &str| ["lindex", "llen", "rpush"].contains(&command);
         let mut queued = client.transaction.iter().flat_map(|open| &open.queued);
         let is_affected =

@@ -149,7 +149,7 @@ fn a_promoted_dataset_has_each_slot_with_its_keys() {
 #[test]
 fn a_rejoin_saves_the_writes_that_a_promotion_has_lost() {
     let paths = ["a region rejoins", "a rejoin saves unmirrored writes"];
-    assert_reaches(&["2", "--focus", "promote@leader"], &paths);
+    assert_reaches(&["0", "--focus", "promote@leader"], &paths);
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn a_move_that_waits_for_the_targets_clock_is_reported() {
 #[test]
 fn an_archiver_does_not_wait_for_former_members() {
     let trace = assert_reaches(
-        &["9", "--focus", "object-store,wipe-disk"],
+        &["54", "--focus", "object-store,wipe-disk"],
         &["an archive is compared"],
     );
     assert!(trace.contains("waiting for the other nodes"), "{trace}");

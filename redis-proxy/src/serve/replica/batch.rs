@@ -98,7 +98,7 @@ pub(super) async fn run(jobs: &mut [Job], may_probe: bool, now: BootTime) {
             let is_proven = server.refuses_ping || server.ends_with_receipt().await;
             server.state = LinkState::Ready;
             server.link.shrink();
-            if !is_proven && !planted::on("h37_standby_needs_no_receipt") {
+            if !is_proven {
                 for &(job, _) in carriers.iter().filter(|(_, it)| *it == carrier) {
                     jobs[job].reads.replies.truncate(proven_replies[job]);
                 }

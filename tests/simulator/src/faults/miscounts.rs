@@ -9,6 +9,7 @@ use crate::check::history::{LISTS_PER_DB, List, Token};
 use crate::cluster::clients::connect;
 use crate::cluster::{Cell, Cluster};
 use crate::machine::{self, random::Random};
+use redoubt_resp::reply::Value;
 use redoubt_server_model::{Fault, NAME_WITHOUT_PING};
 
 impl Injection {
@@ -44,8 +45,8 @@ async fn read_without_receipts(cluster: &Cluster, cell: &Cell, random: &mut Rand
         let key = if turn % 2 == 0 { "unused" } else { &list };
         connection.send(&[&["LINDEX", key, "-1"]]).await.ok()?;
         while let Ok(reply) = env.timeout(random.millis(2..=31), connection.reply()).await {
-            for token in Token::all_in(reply.ok()?.as_bytes().unwrap_or_default()) {
-                durable::check(token, "a read after a miscount");
+            if let Value::Bulk(last) = reply.ok()? {
+                durable::check(Token::parse(&last), "a read after a miscount");
             }
         }
     }

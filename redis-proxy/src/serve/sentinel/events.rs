@@ -5,6 +5,9 @@
 
 use super::view::{Instance, View};
 
+/// The channel that announces a replica.
+pub(super) const NEW_REPLICA: &str = "+slave";
+
 /// A message, and its channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Event {
@@ -42,7 +45,7 @@ pub(super) fn between(name: &str, old: &View, new: &View) -> Vec<Event> {
     }
     events.add_master_events(describe(master), old_flags, flags(new));
     let master_suffix = format!("@ {name} {}", master.address.host_and_port());
-    events.add_peer_events("+slave", old_replicas, &new.replicas, |replica| {
+    events.add_peer_events(NEW_REPLICA, old_replicas, &new.replicas, |replica| {
         let address = &replica.address;
         format!("slave {address} {} {master_suffix}", address.host_and_port())
     });
@@ -51,6 +54,12 @@ pub(super) fn between(name: &str, old: &View, new: &View) -> Vec<Event> {
         format!("sentinel {} {address} {master_suffix}", sentinel.run_id)
     });
     events.0
+}
+
+/// Announces each replica of `view`.
+pub(super) fn all_replicas(name: &str, view: &View) -> impl Iterator<Item = Event> {
+    let events = between(name, &View::default(), view).into_iter();
+    events.filter(|event| event.channel == NEW_REPLICA)
 }
 
 struct Events(Vec<Event>);

@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::events::Event;
+use super::events::{self, Event};
 use super::replies::{Context, SENTINEL_VERSION};
 use super::subscriptions::Subscriptions;
 use super::view::View;
@@ -137,6 +137,14 @@ impl Session {
             return Ok(());
         };
         let replies = match resolve_command_name(first, args) {
+            // node-redis asks for the replicas, then subscribes to this pattern on another connection, and asks again only after an event.
+            // It would never learn of a replica that came up in between.
+            Ok(name) if name == "psubscribe" && args.iter().any(|it| it == events::NEW_REPLICA) => {
+                let mut replies = self.subscriptions.change(&name, args);
+                let announcements = events::all_replicas(context.name, context.view);
+                replies.extend(announcements.flat_map(|event| self.subscriptions.messages(&event)));
+                replies
+            }
             Ok(name) if name.ends_with("subscribe") => self.subscriptions.change(&name, args),
             Ok(name) => vec![self.reply_to(&name, args, context).unwrap_or_else(Reply::Error)],
             Err(error) => vec![Reply::Error(error)],

@@ -160,6 +160,18 @@ fn a_resp3_subscriber_gets_pushes_and_may_send_any_command() {
 }
 
 #[test]
+fn node_redis_learns_of_a_replica_that_came_up_before_it_subscribed() {
+    Dialogue::new().expect(&[
+        ("PSUBSCRIBE x*", "*3 $10 psubscribe $2 x* :1"),
+        (
+            "PSUBSCRIBE +slave +sentinel",
+            "*3 $10 psubscribe $6 +slave :2 *3 $10 psubscribe $9 +sentinel :3 \
+             *4 $8 pmessage $6 +slave $6 +slave $21 slave b:2 b 2 @ m a 1",
+        ),
+    ]);
+}
+
+#[test]
 fn line_break_in_a_command_name_produces_no_second_reply() {
     let refusal = "-ERR unknown command 'x  +OK', with args beginning with:";
     Dialogue::new().expect(&[("x\r\n+OK", refusal)]);

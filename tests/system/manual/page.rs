@@ -35,9 +35,13 @@ impl Page {
             let entries = fs::read_dir(root().join(&dir)).unwrap();
             entries.map(move |entry| format!("{dir}/{}", entry.unwrap().file_name().to_string_lossy()))
         };
-        list("docs".to_owned())
-            .flat_map(list)
-            .chain(["README.md", "benches/README.md"].map(str::to_owned))
+        let (folders, pages): (Vec<_>, Vec<_>) =
+            list("docs".to_owned()).partition(|path| root().join(path).is_dir());
+        let others = ["README.md", "benches/README.md"].map(str::to_owned);
+        let in_folders = folders.into_iter().flat_map(list);
+        in_folders
+            .chain(pages)
+            .chain(others)
             .map(|path| Page::read(&path))
             .collect()
     }

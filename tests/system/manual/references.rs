@@ -77,6 +77,17 @@ fn every_message_in_troubleshooting_exists_in_the_sources() {
     assert!(checked_parts > 10, "{checked_parts} parts of messages were found");
 }
 
+#[test]
+fn the_index_lists_every_page() {
+    let docs = root().join("docs");
+    let index = fs::read_to_string(docs.join("README.md")).unwrap();
+    for page in files(&docs, ".md") {
+        let path = page.strip_prefix(&docs).unwrap().to_str().unwrap();
+        let is_listed = path == "README.md" || index.contains(&format!("]({path})"));
+        assert!(is_listed, "docs/README.md lacks {path}");
+    }
+}
+
 /// Returns the link anchors of a page's headings.
 fn headings(page: &str) -> BTreeSet<String> {
     let mut in_code = false;

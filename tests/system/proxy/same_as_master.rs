@@ -140,7 +140,7 @@ async fn every_command_of_the_newest_valkey_leaves_them_equal() {
 
 #[tokio::test]
 async fn each_known_form_stands_in_the_manual() {
-    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/semantics.md");
+    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/run/unreplicated-writes.md");
     let status = python("manual").arg(manual).status().await.unwrap();
     assert!(status.success(), "the missing forms are listed above");
 }

@@ -20,7 +20,7 @@ Dataset = dict[Key, str]
 
 @dataclass(frozen=True)
 class Ignored:
-    """The state of consumer groups that a server does not replicate, as "What a failover loses" in semantics.md lists it."""
+    """The state of consumer groups that a server does not replicate, as docs/run/unreplicated-writes.md lists it."""
 
     release: Release
     # Whether a client has sent XREADGROUP with an id other than `>`.

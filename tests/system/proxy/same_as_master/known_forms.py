@@ -1,6 +1,6 @@
 """Lists the forms of commands that some servers replicate wrongly. No other difference is allowed.
 
-Each form must stand under "Commands that a server replicates wrongly" in docs/reference/semantics.md. When the proxy mends a form,
+Each form must stand under "Commands that a server replicates wrongly" in docs/run/unreplicated-writes.md. When the proxy mends a form,
 change its `ways` to IN_SCRIPTS. Its example then must not differ in the other ways.
 """
 

@@ -1,4 +1,4 @@
-"""Usage: manual SEMANTICS_MD
+"""Usage: manual UNREPLICATED_WRITES_MD
 
 Fails unless the manual's section on wrongly replicated commands names every command of each known form.
 """

@@ -8,7 +8,7 @@
 //! The rules are in this file. `code`, `kill` and `options` parse the arguments that some rules need. Some rules apply only to certain server
 //! versions, which [`server_bugs`](crate::session::upstream::server_bugs) lists. `unknown` decides about the subcommands of later servers. [`wait`] and [`pause`] implement `WAIT` and `CLIENT PAUSE` in the proxy.
 //!
-//! `docs/reference/semantics.md` lists the refused commands and the reasons.
+//! `docs/reference/semantics.md` and `docs/reference/admin-commands.md` list the refused commands and the reasons.
 
 mod code;
 pub(crate) mod kill;

@@ -7,7 +7,7 @@
 //!
 //! A replacement gives the client the reply of its own command. The server gets the command unchanged if the replacement needs a right that
 //! the user lacks, or changes keyspace events that are switched on, or if the connection is in one of a few [`modes`].
-//! `docs/reference/semantics.md` lists the forms.
+//! `docs/run/unreplicated-writes.md` lists the forms.
 
 mod arguments;
 mod modes;

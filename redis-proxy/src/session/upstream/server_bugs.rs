@@ -2,7 +2,7 @@
 //! a form that does not always reproduce the master's result. The result can differ on a replica, or when the stream is replayed later.
 //!
 //! The flavor and version that the server reports determine which faults it has. For a version newer than the tested ones, the proxy
-//! assumes the worst. `docs/reference/semantics.md` lists the versions and the consequences.
+//! assumes the worst. `docs/run/unreplicated-writes.md` lists the versions and the consequences.
 
 use redoubt_resp::info::{Flavor, ServerInfo};
 

@@ -139,6 +139,11 @@ impl NodeSet {
         }
     }
 
+    /// Gives all nodes a flag, from their next start on.
+    pub fn set_flag(&mut self, flag: &str, value: &str) {
+        self.nodes.iter_mut().for_each(|node| node.set_flag(flag, value));
+    }
+
     /// Starts a node that is down.
     pub fn start_node(&mut self, node: usize) {
         let (metrics, peers) = (self.metrics_address(node), self.endpoints());

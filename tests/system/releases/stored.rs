@@ -11,13 +11,25 @@
 //! `stored/settings.tar.gz` has three nodes, an archive and an exported file with users and a parameter, from the last release that stored
 //! them only as a whole. The user `early` is in the state of a trimmed log, and `late` is in an entry after it. The server lists `late`
 //! with rules that it would refuse.
+//!
+//! `stored/0.1.3.tar.gz` has the folders `source` and `mirror`, with three nodes each. The programs of 0.1.3 wrote it on loopback, with
+//! editlogs of 64 KiB and no retention. Leases of 9 s kept the logs short.
+//!
+//! 1. An operator and one agent deployed `declaration.toml`: the dataset `orders`, with two shards, one cell for each, and an archive.
+//!    Then the operator stopped, because it would have moved the slots back.
+//! 2. A client set each `key:N` to N, from 0 to 19. It created the user `reports` in the first shard, and closed that user's connections.
+//! 3. `redoubt mirror add --dataset orders` paired the regions, and the slots 0-2999 moved to `orders-2`.
+//! 4. The client set the keys up to 39, and wrote and deleted large values. Both shards were compacted, and the nodes trimmed them.
+//! 5. The slots 14000-16383 moved to `orders-1`, and the client set the keys up to 59.
+//! 6. `redoubt shards export` wrote `dataset.rdb`, and `redoubt operator events` wrote `events.json`. Then all programs got SIGTERM.
 
 use redoubt_client::Client;
 use redoubt_env::Env;
+use redoubt_tests::sharded::{CellOptions, Sharded, key_in_slot};
 use redoubt_tests::{
-    Cell, NodeSet, Program, client_config, connect, contains, eventually, free_address, read_journal_bytes,
-    redoubt, redoubt_until_success, run_commands, succeeded, summary, take_over_and_write,
-    wait_until_confirmed,
+    Cell, NodeSet, Program, assert_contains, client_config, connect, contains, ensure, eventually,
+    free_address, read_journal_bytes, redoubt, redoubt_until_success, run_commands, succeeded, summary,
+    tail_of, take_over_and_write, wait_until_confirmed, words_of,
 };
 use redoubt_types::HolderId;
 use std::path::Path;
@@ -29,14 +41,19 @@ const SOON: Duration = Duration::from_secs(60);
 const FORMATS: [&str; 1] = ["format-1"];
 
 fn unpack(format: &str) -> tempfile::TempDir {
+    unpack_folder(format, format)
+}
+
+fn unpack_folder(tarball: &str, folder: &str) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let packed = format!(
-        "{}/system/releases/stored/{format}.tar.gz",
+        "{}/system/releases/stored/{tarball}.tar.gz",
         env!("CARGO_MANIFEST_DIR")
     );
     let unpacked = std::process::Command::new("tar")
         .args(["-xzf", &packed, "--strip-components=1", "-C"])
         .arg(dir.path())
+        .arg(folder)
         .status();
     assert!(unpacked.unwrap().success());
     dir
@@ -44,9 +61,14 @@ fn unpack(format: &str) -> tempfile::TempDir {
 
 /// Compares the result of `redoubt export` with the stored dataset.
 async fn assert_exports(source: &[&str], stored: &Path) {
+    assert_writes_dataset(&[&["export"], source].concat(), stored).await;
+}
+
+/// Runs a command whose last argument is a new RDB file, and compares that file with the stored dataset.
+async fn assert_writes_dataset(command: &[&str], stored: &Path) {
     let file = stored.join("now.rdb");
     let path = file.to_string_lossy().into_owned();
-    let out = succeeded(redoubt(&[&["export", &path], source].concat()).await);
+    let out = succeeded(redoubt(&[command, &[&path]].concat()).await);
     let (now, original) = (summary(&file), summary(&stored.join("dataset.rdb")));
     assert!(original.keys > 0);
     assert_eq!(
@@ -187,4 +209,74 @@ async fn stored_users_and_parameters_open_whole_and_take_edits() {
         listed,
         expected.replace("user early on", "user early off sanitize-payload")
     );
+}
+
+#[tokio::test]
+async fn stored_shards_with_their_mirror_and_the_operators_journal_open_whole() {
+    let [mut source, mut mirror] =
+        ["source", "mirror"].map(|it| NodeSet::open(unpack_folder("0.1.3", it), ""));
+    source.set_flag("--remote-endpoints", &mirror.endpoints());
+    mirror.set_flag("--remote-endpoints", &source.endpoints());
+    for nodes in [&mut source, &mut mirror] {
+        nodes.kill_all().await;
+        (0..3).for_each(|node| nodes.start_node(node));
+    }
+    let stored = source.dir();
+    let run = async |line: String| redoubt_until_success(&words_of(&line), SOON).await;
+    let [at_source, at_mirror] = [&source, &mirror].map(|nodes| format!("--endpoints {}", nodes.endpoints()));
+
+    for place in [
+        &at_source,
+        &at_mirror,
+        &format!("--archive {}/archive", stored.display()),
+    ] {
+        let users = run(format!("settings list --journal orders-1 {place}")).await;
+        assert_contains(&users, &["user reports on"]);
+        assert_writes_dataset(&words_of(&format!("shards export orders {place}")), stored).await;
+    }
+    for place in [&at_source, &at_mirror] {
+        for shard in ["orders-1", "orders-2"] {
+            run(format!("verify --journal {shard} {place}")).await;
+        }
+    }
+
+    // Only the operator's journal can tell it of the instance, because this declaration has none and no agent runs.
+    let declaration = stored.join("empty.toml");
+    std::fs::write(
+        &declaration,
+        format!("clusters.east.hosts.a1 = '{}'", free_address()),
+    )
+    .unwrap();
+    let operator = format!("operator {at_source} --declaration {}", declaration.display());
+    let plan = run(format!("{operator} plan")).await;
+    assert_contains(&plan, &["orders-1: it is missing", "orders-2: it is missing"]);
+    run(format!("verify --journal operator {at_source}")).await;
+    let events = run(format!("{operator} --output json events")).await;
+    assert_eq!(
+        events,
+        std::fs::read_to_string(stored.join("events.json")).unwrap()
+    );
+
+    // New cells serve the moved slots, and the mirror copies their writes.
+    let mut sharded = Sharded::start_on(source, 0, 0, CellOptions::default()).await;
+    sharded.dataset = "orders".to_owned();
+    sharded.start_cells([1, 2], 1).await;
+    let slots = sharded.record(1).await.slots;
+    assert_eq!(slots, "3000-8191,14000-16383".parse().unwrap());
+    let mut client = sharded.client();
+    for number in 0..60 {
+        assert_eq!(
+            client.query::<u32>(("GET", format!("key:{number}"))).await,
+            number
+        );
+    }
+    client
+        .exec(("SET", key_in_slot(14_000, "new"), "after the upgrade"))
+        .await;
+    let tail = tail_of(&sharded.journal(1), SOON).await;
+    eventually("the write at the mirror", SOON, || async {
+        let copied = tail_of(&mirror.client("orders-1"), SOON).await;
+        ensure(copied >= tail, copied)
+    })
+    .await;
 }

@@ -40,7 +40,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for editlog_bytes in [64 * MIB, 4 * MIB, MIB] {
         println!("segments of {} MiB:", editlog_bytes / MIB);
         let options = Options {
-            segment_bytes: editlog_bytes,
+            editlog_bytes,
             ..Options::default()
         };
         let at = dir.join(format!("rolls-{editlog_bytes}"));

@@ -11,7 +11,6 @@ mod directory;
 pub(crate) mod fetch;
 mod store;
 
-pub use crate::compat::in_base::*;
 #[cfg(test)]
 pub(crate) use directory::tests::base_of;
 pub use directory::{BaseSpaceReport, PutError, ReadBaseError};

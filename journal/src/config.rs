@@ -10,20 +10,29 @@ use redoubt_env::Env;
 use redoubt_env::files::is_out_of_space;
 use redoubt_security::ClusterTls;
 use redoubt_security::limits::PortOptions;
-use redoubt_types::JournalName;
+use redoubt_types::{JournalName, Zone};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// An empty file of this name in the data directory keeps a node closed whose disk was reverted.
 pub(crate) const REVERTED_MARK: &str = "reverted";
+/// The default size of a named journal's editlogs. Even an empty journal takes the disk space of four editlogs.
+const NAMED_EDITLOG_BYTES: u32 = 4 * 1024 * 1024;
 
 /// A node's configuration.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// The node's name.
     pub name: String,
-    /// The `host:port` at which the node listens, and at which peers and clients reach it. The port must not be 0.
+    /// The `host:port` at which peers and clients reach the node. The port must not be 0.
     pub address: String,
+    /// The address to listen on, if that is not `address`.
+    pub listen: Option<String>,
+    /// The node's zone, and whether the node moves leaders to the serving cell.
+    pub placement: Placement,
+    /// The number of threads over which the node spreads its named journals. With 1, they share the thread that polls the node. That thread
+    /// always runs the port and the journal `default`.
+    pub threads: usize,
     /// The address and options of its metrics port.
     pub metrics: Option<redoubt_metrics::MetricsPort>,
     /// The `host:port` of other nodes of the cluster. A member needs them only if all the members that it knows have changed their address.
@@ -33,13 +42,17 @@ pub struct NodeConfig {
     pub dir: PathBuf,
     /// The storage options.
     pub storage: Options,
+    /// The size of the named journals' editlogs. The default is 4 MiB, or the size in `storage` if that is less.
+    pub named_editlog_bytes: Option<u32>,
     /// The store for data that can be rebuilt.
     pub metadata: MetadataStore,
     /// The distance between two checkpoints. When the node starts, it replays at most this much of the log. The index, which maps offsets
     /// to log entries, covers twice this distance.
     pub checkpoint_every: CheckpointEvery,
     /// The thresholds for compaction, which apply while this node leads.
-    pub fold_after: CompactionThresholds,
+    pub compact_after: CompactionThresholds,
+    /// Whether a compaction is also due when the stream costs more to replay than the base costs to load.
+    pub compacts_by_cost: bool,
     /// The history that is kept for restores.
     pub retention: Retention,
     /// The archive of bases. If the node lacks a base, it asks the archive first, and then the other nodes.
@@ -50,6 +63,70 @@ pub struct NodeConfig {
     pub ports: PortOptions,
     /// How many connections it admits.
     pub limits: ConnectionLimits,
+    /// The nodes of the other region, for journals that have a mirror or are one.
+    pub remote_endpoints: Vec<String>,
+    /// The authority of those nodes, and a certificate that it has signed. By default the node uses its own.
+    pub remote_tls: ClusterTls,
+}
+
+impl NodeConfig {
+    /// Returns the configuration of a node on one thread, with a default for each other field.
+    pub fn new(name: String, address: String, dir: PathBuf) -> Self {
+        NodeConfig {
+            name,
+            address,
+            listen: None,
+            placement: Placement::default(),
+            threads: 1,
+            metrics: None,
+            peers: Vec::new(),
+            dir,
+            storage: Options::default(),
+            named_editlog_bytes: None,
+            metadata: MetadataStore::default(),
+            checkpoint_every: CheckpointEvery::default(),
+            compact_after: CompactionThresholds::default(),
+            compacts_by_cost: false,
+            retention: Retention::default(),
+            archive: None,
+            tls: ClusterTls::default(),
+            ports: PortOptions::default(),
+            limits: ConnectionLimits::default(),
+            remote_endpoints: Vec::new(),
+            remote_tls: ClusterTls::default(),
+        }
+    }
+
+    /// Returns the storage options of the named journals.
+    pub(crate) fn named_storage(&self) -> Options {
+        let default = self.storage;
+        let editlog = self
+            .named_editlog_bytes
+            .unwrap_or(default.editlog_bytes.min(NAMED_EDITLOG_BYTES));
+        Options {
+            editlog_bytes: editlog,
+            reserve_bytes: default.reserve_bytes.min(2 * u64::from(editlog)),
+            // A trim removes only whole files, so a journal needs small files to stay within its quota.
+            merge_bytes: default.merge_bytes.min(editlog.into()),
+            ..default
+        }
+    }
+}
+
+/// A node's zone, and whether the node moves leaders. A node without a zone moves no leaders.
+#[derive(Clone, Debug, Default)]
+pub struct Placement {
+    /// The node's zone.
+    pub zone: Option<Zone>,
+    /// Whether the node keeps its leaderships although another node is nearer to the serving cell.
+    pub is_off: bool,
+}
+
+impl Placement {
+    /// Returns the node's zone, unless the placement is off.
+    pub(crate) fn active_zone(&self) -> Option<&Zone> {
+        self.zone.as_ref().filter(|_| !self.is_off)
+    }
 }
 
 /// The store for data that a node can rebuild from its editlogs.
@@ -130,8 +207,6 @@ pub(crate) struct CopyConfig {
     /// `None` for the journal `default`.
     pub(crate) named: Option<NamedJournal>,
     pub(crate) disk_needs: DiskNeeds,
-    /// Whether a compaction is also due when the stream costs more to replay than the base costs to load.
-    pub(crate) compacts_by_cost: bool,
 }
 
 impl CopyConfig {
@@ -141,7 +216,6 @@ impl CopyConfig {
             config,
             named: None,
             disk_needs: DiskNeeds::default(),
-            compacts_by_cost: false,
         }
     }
 

@@ -34,7 +34,6 @@ pub(crate) mod survey;
 pub(crate) mod sync_members;
 mod thread_loads;
 
-pub use crate::compat::in_host::*;
 pub(crate) use copy_handle::{CopyHandle, CopyState};
 
 use crate::budget::Budget;
@@ -43,10 +42,8 @@ use crate::config::NodeConfig;
 use crate::mirror::remote::Remote;
 use crate::raft::Peers;
 use crate::space::budget::DiskNeeds;
-use crate::storage::Options;
 use jobs::LateJobs;
 use other_cluster::OtherCluster;
-use placement::Placement;
 use questions::Questions;
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
@@ -67,10 +64,6 @@ const OPENING_MAX: usize = 8;
 pub(super) struct Host {
     pub(super) env: Env,
     pub(super) config: NodeConfig,
-    pub(super) placement: Placement,
-    pub(super) compacts_by_cost: bool,
-    /// The storage options of named journals.
-    pub(super) named_storage: Options,
     pub(super) default: Arc<CopyHandle>,
     /// The latest catalog from the copy of `default`.
     pub(super) catalog: watch::Sender<Arc<Catalog>>,
@@ -104,14 +97,7 @@ struct NamedCopies {
 }
 
 impl Host {
-    pub(super) fn new(
-        env: Env,
-        config: NodeConfig,
-        named_storage: Options,
-        placement: Placement,
-        compacts_by_cost: bool,
-        remote: Remote,
-    ) -> Arc<Host> {
+    pub(super) fn new(env: Env, config: NodeConfig, remote: Remote) -> Arc<Host> {
         Arc::new(Host {
             peers: Peers::new(env.clone()),
             default: CopyHandle::new(&env, JournalName::default(), DEFAULT_NUMBER, 0),
@@ -137,9 +123,6 @@ impl Host {
             }),
             env,
             config,
-            named_storage,
-            placement,
-            compacts_by_cost,
             remote,
         })
     }

@@ -73,9 +73,6 @@ mod warnings;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 
-mod compat;
-pub use compat::*;
-
 type RpcResult<T> = Result<tonic::Response<T>, tonic::Status>;
 type ResponseStream<T> = futures_util::stream::BoxStream<'static, Result<T, tonic::Status>>;
 

@@ -6,9 +6,9 @@ use redoubt_config::{Program, Service, StopSignals, bytes, duration_shown, secon
 use redoubt_env::net::is_loopback;
 use redoubt_env::{Env, raise_open_files};
 use redoubt_journal::compaction::{CompactionThresholds, Retention};
-use redoubt_journal::config::{MetadataStore, NodeConfig};
+use redoubt_journal::config::{MetadataStore, NodeConfig, Placement};
 use redoubt_journal::raft::CheckpointEvery;
-use redoubt_journal::server::{ConnectionLimits, NodeArguments, start, with_causes};
+use redoubt_journal::server::{ConnectionLimits, start, with_causes};
 use redoubt_journal::storage::Options;
 use redoubt_metrics::MetricsPort;
 use redoubt_security::ClusterTls;
@@ -198,7 +198,7 @@ async fn run(
         .find_map(|dir| Env::real().files().volume(dir).ok());
     let fitting = volume.map_or_else(Options::default, |v| Options::fitting(v.total));
     let storage = Options {
-        segment_bytes: args.editlog_bytes.unwrap_or(fitting.segment_bytes),
+        editlog_bytes: args.editlog_bytes.unwrap_or(fitting.editlog_bytes),
         reserve_bytes: args.reserve_bytes.unwrap_or(fitting.reserve_bytes),
         merge_bytes: args.merge_bytes.unwrap_or(fitting.merge_bytes),
         cache_bytes: args.cache_bytes,
@@ -212,6 +212,7 @@ async fn run(
     let config = NodeConfig {
         name: args.name,
         address: args.advertise.unwrap_or_else(|| args.listen.clone()),
+        listen: Some(args.listen),
         peers: args.peers,
         metrics: args.metrics.map(|address| MetricsPort {
             address,
@@ -225,7 +226,7 @@ async fn run(
             entries: args.checkpoint_every_entries.max(1),
             bytes: args.checkpoint_every_bytes.max(1),
         },
-        fold_after: CompactionThresholds {
+        compact_after: CompactionThresholds {
             bytes: args.compact_at_bytes.unwrap_or(u64::MAX),
             editlogs: args.compact_at_editlogs.unwrap_or(match args.compact_at_bytes {
                 Some(_) => CompactionThresholds::default().editlogs,
@@ -240,20 +241,21 @@ async fn run(
         tls: args.tls,
         ports,
         limits,
+        compacts_by_cost: args.compact_at_bytes.is_none(),
+        threads: args
+            .threads
+            .map_or(Env::real().cores().min(DEFAULT_THREADS_MAX), usize::from),
+        named_editlog_bytes: args.named_editlog_bytes,
+        remote_endpoints: args.remote_endpoints,
+        remote_tls: ClusterTls {
+            cluster_ca: args.remote_ca,
+            cluster_cert: args.remote_cert,
+            cluster_key: args.remote_key,
+        },
+        placement: Placement {
+            zone: args.zone,
+            is_off: args.leader_placement == "off",
+        },
     };
-    let mut arguments = NodeArguments::new(config);
-    arguments.compacts_by_cost = args.compact_at_bytes.is_none();
-    let cores = Env::real().cores();
-    arguments.threads = args.threads.map_or(cores.min(DEFAULT_THREADS_MAX), usize::from);
-    arguments.listen = Some(args.listen);
-    arguments.named_editlog_bytes = args.named_editlog_bytes;
-    arguments.remote_endpoints = args.remote_endpoints;
-    arguments.remote_tls = ClusterTls {
-        cluster_ca: args.remote_ca,
-        cluster_cert: args.remote_cert,
-        cluster_key: args.remote_key,
-    };
-    arguments.placement.zone = args.zone;
-    arguments.placement.is_off = args.leader_placement == "off";
-    Ok(start(Env::real(), arguments, Box::pin(stop)).await?)
+    Ok(start(Env::real(), config, Box::pin(stop)).await?)
 }

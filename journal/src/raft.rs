@@ -22,7 +22,6 @@ pub(crate) mod state_machine;
 pub(crate) mod transport;
 pub(crate) mod types;
 
-pub use crate::compat::in_raft::*;
 pub use checkpoint::CheckpointEvery;
 pub(crate) use checkpoint::event_to_wire;
 pub use consensus::ProposeError;

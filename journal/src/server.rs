@@ -27,8 +27,6 @@ mod route;
 mod watch_writer;
 
 pub use crate::causes::with_causes;
-pub use crate::compat::in_server::*;
-pub use crate::host::placement::Placement;
 pub use crate::limits::ConnectionLimits;
 
 use crate::config::{CopyConfig, NodeConfig, NodeError};
@@ -38,77 +36,18 @@ use crate::host::{
     sync_members,
 };
 use crate::mirror::remote::Remote;
-use crate::storage::Options;
 use authorize::is_open_to_all;
 use futures_util::future::maybe_done;
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, ServiceState, Task};
 use redoubt_metrics::MetricsPort;
-use redoubt_security::ClusterTls;
 use route::Router;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The default size of a named journal's editlogs. Even an empty journal takes the disk space of four editlogs.
-const NAMED_EDITLOG_BYTES: u32 = 4 * 1024 * 1024;
-
 /// How long a node waits for its named journals before it reports that it is ready.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The arguments of [`start`]. Later releases may add fields.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct NodeArguments {
-    /// The node's configuration.
-    pub config: NodeConfig,
-    /// The size of the named journals' editlogs. The default is 4 MiB, or the size in `config` if that is less.
-    pub named_editlog_bytes: Option<u32>,
-    /// The node's zone, and whether the node moves leaders to the serving cell.
-    pub placement: Placement,
-    /// The address to listen on, if that is not the address in `config` at which others reach the node.
-    pub listen: Option<String>,
-    /// Whether a compaction is due when the stream costs more to replay than the base costs to load. The thresholds in `config` apply too.
-    pub compacts_by_cost: bool,
-    /// The number of threads over which the node spreads its named journals. With 1, the default, they share the thread that polls the
-    /// node. That thread always runs the port and the journal `default`.
-    pub threads: usize,
-    /// The nodes of the other region, for journals that have a mirror or are one.
-    pub remote_endpoints: Vec<String>,
-    /// The authority of those nodes, and a certificate that it has signed. By default the node uses its own.
-    pub remote_tls: ClusterTls,
-}
-
-impl NodeArguments {
-    /// Returns the arguments for `config`, with a default for each other field.
-    pub fn new(config: NodeConfig) -> Self {
-        NodeArguments {
-            config,
-            named_editlog_bytes: None,
-            placement: Placement::default(),
-            listen: None,
-            compacts_by_cost: false,
-            threads: 1,
-            remote_endpoints: Vec::new(),
-            remote_tls: ClusterTls::default(),
-        }
-    }
-
-    /// Returns the storage options of the named journals.
-    fn named_storage(&self) -> Options {
-        let default = self.config.storage;
-        let editlog = self
-            .named_editlog_bytes
-            .unwrap_or(default.segment_bytes.min(NAMED_EDITLOG_BYTES));
-        Options {
-            segment_bytes: editlog,
-            reserve_bytes: default.reserve_bytes.min(2 * u64::from(editlog)),
-            // A trim removes only whole files, so a journal needs small files to stay within its quota.
-            merge_bytes: default.merge_bytes.min(editlog.into()),
-            ..default
-        }
-    }
-}
 
 /// Runs a node until `stop` resolves or the node can't continue. Dropping the future stops the node as a crash would.
 ///
@@ -118,37 +57,23 @@ impl NodeArguments {
 /// When the node can't start, or must end. After a disk failure, the node can't continue in this process.
 pub fn start(
     env: Env,
-    arguments: NodeArguments,
+    config: NodeConfig,
     stop: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), NodeError>> {
     Box::pin(async move {
-        let count = arguments.threads + usize::from(arguments.threads > 1);
+        let count = config.threads + usize::from(config.threads > 1);
         let env = env.with_threads("journal", count).await;
         let env =
             env.map_err(|e| NodeError::Server(format!("can't start a thread, so lower --threads: {e}")))?;
         let threads = env.thread_guard();
-        let result = run_until(env, arguments, stop).await;
+        let result = run_until(env, config, stop).await;
         threads.end().await;
         result
     })
 }
 
-async fn run_until(
-    env: Env,
-    arguments: NodeArguments,
-    stop: BoxFuture<'static, ()>,
-) -> Result<(), NodeError> {
-    let named = arguments.named_storage();
-    let NodeArguments {
-        config,
-        placement,
-        listen,
-        compacts_by_cost,
-        remote_endpoints,
-        remote_tls,
-        ..
-    } = arguments;
-    let listen = listen.unwrap_or_else(|| config.address.clone());
+async fn run_until(env: Env, config: NodeConfig, stop: BoxFuture<'static, ()>) -> Result<(), NodeError> {
+    let listen = config.listen.clone().unwrap_or_else(|| config.address.clone());
     let env = config.tls.reloadable_towards_nodes(&env, &config.ports.reloads);
     let env = env.map_err(NodeError::Tls)?;
     if is_open_to_all(&config) {
@@ -159,12 +84,13 @@ async fn run_until(
         );
     }
     let remote = Remote {
-        env: remote_tls
+        env: config
+            .remote_tls
             .reloadable_towards_nodes(&env, &config.ports.reloads)
             .map_err(NodeError::Tls)?,
-        endpoints: remote_endpoints,
+        endpoints: config.remote_endpoints.clone(),
     };
-    let host = Host::new(env, config.clone(), named, placement, compacts_by_cost, remote);
+    let host = Host::new(env, config.clone(), remote);
     let router = Router::new(host.clone());
     let _metrics = match &config.metrics {
         None => None,
@@ -178,7 +104,6 @@ async fn run_until(
         config,
         named: None,
         disk_needs: host.disk_needs.clone(),
-        compacts_by_cost,
     };
     let stop = async {
         stop.await;

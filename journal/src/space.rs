@@ -3,5 +3,3 @@
 pub(crate) mod budget;
 pub mod quota;
 pub(crate) mod trend;
-
-pub use crate::compat::in_space::*;

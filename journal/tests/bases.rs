@@ -344,7 +344,9 @@ async fn nodes_repair_a_base_whose_copies_are_all_damaged() {
     }
     wait_until_all_hold(&client, &trio, &good).await;
     let status = client.status().await;
-    let compaction = status.iter().find_map(|(_, s)| s.as_ref().ok()?.fold.clone());
+    let compaction = status
+        .iter()
+        .find_map(|(_, s)| s.as_ref().ok()?.compaction.clone());
     let bytes_since_base = stream.len() as u64 - good.at().get();
     assert_eq!(
         compaction.expect("the leader knows").bytes_since_base,

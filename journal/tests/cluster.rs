@@ -12,10 +12,10 @@ pub mod writer;
 
 use redoubt_env::ports::free_address;
 use redoubt_env::{Env, Task};
-use redoubt_journal::compaction::{CompactionThresholds, Retention};
-use redoubt_journal::config::{MetadataStore, NodeConfig, NodeError};
+use redoubt_journal::compaction::Retention;
+use redoubt_journal::config::{NodeConfig, NodeError};
 use redoubt_journal::raft::CheckpointEvery;
-use redoubt_journal::server::{self, NodeArguments};
+use redoubt_journal::server;
 use redoubt_journal::storage::Options;
 use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_client::ClusterClient;
@@ -52,23 +52,11 @@ pub fn first_membership(cluster_id: &str, mut members: Vec<v1::Member>) -> v1::B
 /// Returns the settings that the tests' nodes have in common.
 pub fn node_config(name: &str, address: &str, dir: &Path) -> NodeConfig {
     NodeConfig {
-        name: name.to_owned(),
-        address: address.to_owned(),
-        metrics: None,
-        peers: Vec::new(),
-        dir: dir.to_owned(),
-        storage: Options::default(),
-        metadata: MetadataStore::Sled,
         checkpoint_every: CheckpointEvery {
             entries: 8,
             bytes: 4096,
         },
-        fold_after: CompactionThresholds::default(),
-        retention: Retention::default(),
-        archive: None,
-        tls: Default::default(),
-        ports: Default::default(),
-        limits: Default::default(),
+        ..NodeConfig::new(name.to_owned(), address.to_owned(), dir.to_owned())
     }
 }
 
@@ -87,7 +75,7 @@ impl RunningNode {
     async fn start(env: &Env, name: &str, dir: &Path, address: String, retention: Retention) -> RunningNode {
         let config = NodeConfig {
             storage: Options {
-                segment_bytes: 1 << 20,
+                editlog_bytes: 1 << 20,
                 zero_ahead_bytes: 1 << 16,
                 scrub_every: Duration::from_secs(1),
                 ..Options::default()
@@ -96,11 +84,7 @@ impl RunningNode {
             ..node_config(name, &address, dir)
         };
         let (stop, stopped) = oneshot::channel::<()>();
-        let run = server::start(
-            env.clone(),
-            NodeArguments::new(config),
-            Box::pin(async move { drop(stopped.await) }),
-        );
+        let run = server::start(env.clone(), config, Box::pin(async move { drop(stopped.await) }));
         let node = RunningNode {
             address,
             stop: Some(stop),

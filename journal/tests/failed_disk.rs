@@ -31,7 +31,7 @@ async fn a_failed_write_or_sync_ends_the_node() {
         let mut node = SimNode::new("n1", files.clone());
         // Make the editlog and its first zeros large enough for all writes of this test. The node then prepares no spare editlog and writes
         // no further zeros during the test, so the fault hits a write or sync of records.
-        node.storage.segment_bytes = Options::default().segment_bytes;
+        node.storage.editlog_bytes = Options::default().editlog_bytes;
         node.storage.zero_ahead_bytes = 4 << 20;
         node.boot();
         let addresses = [node.address.clone()];

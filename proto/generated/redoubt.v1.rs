@@ -4198,16 +4198,13 @@ pub struct RaftMeetResponse {
     #[prost(bool, tag = "6")]
     pub twin: bool,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftEchoRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub padding: ::prost::bytes::Bytes,
 }
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftEchoResponse {}
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftCanLeadRequest {
     #[prost(message, optional, tag = "1")]
@@ -4216,7 +4213,6 @@ pub struct RaftCanLeadRequest {
     #[prost(bool, tag = "2")]
     pub tests_all_links: bool,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftCanLeadResponse {
     /// Why the node could not commit as the leader. Absent if it could.
@@ -4232,17 +4228,14 @@ pub struct RaftCanLeadResponse {
     #[prost(uint64, repeated, tag = "4")]
     pub unreached: ::prost::alloc::vec::Vec<u64>,
 }
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftListAppealsRequest {}
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RaftListAppealsResponse {
     #[prost(message, repeated, tag = "1")]
     pub appeals: ::prost::alloc::vec::Vec<RaftAppeal>,
 }
 /// A cell reaches the responding node, and says that it does not get through to the leader.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftAppeal {
     /// From the responding node's copy to the leader that it follows.
@@ -4252,13 +4245,11 @@ pub struct RaftAppeal {
     #[prost(bool, tag = "2")]
     pub is_from_writer: bool,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftMarkRevertedRequest {
     #[prost(message, optional, tag = "1")]
     pub envelope: ::core::option::Option<RaftEnvelope>,
 }
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftMarkRevertedResponse {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -7541,7 +7532,6 @@ pub struct PutSettingsResponse {
     pub is_stored: bool,
 }
 /// Also the content of a log entry.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SettingsEdit {
     /// The writer's epoch, which must be current. 0 in a response.
@@ -7557,7 +7547,6 @@ pub struct SettingsEdit {
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub closed_users: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EditSettingsRequest {
     #[prost(string, tag = "1")]
@@ -7567,7 +7556,6 @@ pub struct EditSettingsRequest {
     #[prost(message, optional, tag = "3")]
     pub edit: ::core::option::Option<SettingsEdit>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EditSettingsResponse {
     #[prost(message, optional, tag = "1")]
@@ -7584,7 +7572,6 @@ pub struct EditSettingsResponse {
     #[prost(uint64, tag = "5")]
     pub bytes: u64,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchSettingsRequest {
     #[prost(string, tag = "1")]
@@ -7598,7 +7585,6 @@ pub struct WatchSettingsRequest {
     #[prost(uint32, tag = "4")]
     pub wait_ms: u32,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchSettingsResponse {
     #[prost(message, optional, tag = "1")]
@@ -8670,7 +8656,6 @@ pub struct ChangeShardResponse {
     #[prost(message, optional, tag = "2")]
     pub shard: ::core::option::Option<Shard>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListCopiesResponse {
     #[prost(message, optional, tag = "1")]
@@ -8686,7 +8671,6 @@ pub struct ListCopiesResponse {
     pub other_leaders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A shard, as the leader of its journal sees it now.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LiveShard {
     #[prost(string, tag = "1")]
@@ -8701,7 +8685,6 @@ pub struct LiveShard {
     pub cells: ::prost::alloc::vec::Vec<LiveCell>,
 }
 /// A cell's last report.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LiveCell {
     #[prost(string, tag = "1")]
@@ -8728,7 +8711,6 @@ pub struct LiveCell {
     #[prost(bool, tag = "8")]
     pub is_writer: bool,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetSpaceResponse {
     #[prost(message, optional, tag = "1")]
@@ -8745,7 +8727,6 @@ pub struct GetSpaceResponse {
     #[prost(uint64, optional, tag = "5")]
     pub free_bytes: ::core::option::Option<u64>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MasterQuestion {
     #[prost(oneof = "master_question::Question", tags = "1, 2, 3")]
@@ -8753,7 +8734,6 @@ pub struct MasterQuestion {
 }
 /// Nested message and enum types in `MasterQuestion`.
 pub mod master_question {
-    #[non_exhaustive]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Question {
         /// Estimate the pauses of a move of these slots.
@@ -8766,7 +8746,6 @@ pub mod master_question {
         ListLeftovers(super::shard_change::Empty),
     }
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MasterAnswer {
     /// The reason for a failure. The other fields are then empty.
@@ -8789,7 +8768,6 @@ pub struct MasterAnswer {
 }
 /// Nested message and enum types in `MasterAnswer`.
 pub mod master_answer {
-    #[non_exhaustive]
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct SlowSlot {
         #[prost(uint32, tag = "1")]
@@ -8801,7 +8779,6 @@ pub mod master_answer {
         pub pause_ms: u64,
     }
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AskMasterRequest {
     #[prost(string, tag = "1")]
@@ -8811,7 +8788,6 @@ pub struct AskMasterRequest {
     #[prost(message, optional, tag = "3")]
     pub question: ::core::option::Option<MasterQuestion>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AskMasterResponse {
     #[prost(message, optional, tag = "1")]
@@ -8819,7 +8795,6 @@ pub struct AskMasterResponse {
     #[prost(message, optional, tag = "2")]
     pub answer: ::core::option::Option<MasterAnswer>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NextQuestionRequest {
     #[prost(string, tag = "1")]
@@ -8835,7 +8810,6 @@ pub struct NextQuestionRequest {
     #[prost(message, optional, tag = "5")]
     pub answer: ::core::option::Option<MasterAnswer>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NextQuestionResponse {
     #[prost(message, optional, tag = "1")]
@@ -9841,7 +9815,6 @@ pub mod shard_masters_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmTailRequest {
     #[prost(string, tag = "1")]
@@ -9852,7 +9825,6 @@ pub struct ConfirmTailRequest {
     #[prost(bool, tag = "3")]
     pub confirm: bool,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConfirmTailResponse {
     #[prost(message, optional, tag = "1")]
@@ -9875,7 +9847,6 @@ pub struct ConfirmTailResponse {
     pub leader: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The journal's state at one moment, after all entries that the leader had committed when the request arrived.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LeaderPosition {
     #[prost(uint64, tag = "1")]
@@ -9896,7 +9867,6 @@ pub struct LeaderPosition {
     #[prost(message, repeated, tag = "6")]
     pub voters: ::prost::alloc::vec::Vec<VoterSet>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoterSet {
     #[prost(uint64, repeated, tag = "1")]
@@ -10212,7 +10182,6 @@ pub mod reads_server {
     }
 }
 /// The first steps of a lineage.
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KnownSteps {
     #[prost(uint64, tag = "1")]
@@ -10222,7 +10191,6 @@ pub struct KnownSteps {
     #[prost(fixed64, tag = "2")]
     pub checksum: u64,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShortDescribeRequest {
     #[prost(message, optional, tag = "1")]
@@ -10230,7 +10198,6 @@ pub struct ShortDescribeRequest {
     #[prost(message, optional, tag = "2")]
     pub known: ::core::option::Option<KnownSteps>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShortAcquireWriterRequest {
     #[prost(message, optional, tag = "1")]
@@ -10238,7 +10205,6 @@ pub struct ShortAcquireWriterRequest {
     #[prost(message, optional, tag = "2")]
     pub known: ::core::option::Option<KnownSteps>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShortTailRequest {
     #[prost(message, optional, tag = "1")]
@@ -10712,7 +10678,6 @@ pub mod lineages_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetRegionRequest {
     /// The journal's id from before or after any rejoin.
@@ -10731,7 +10696,6 @@ pub struct GetRegionRequest {
     #[prost(message, optional, tag = "5")]
     pub known: ::core::option::Option<KnownSteps>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegionRival {
     #[prost(string, tag = "1")]
@@ -10739,7 +10703,6 @@ pub struct RegionRival {
     #[prost(message, optional, tag = "2")]
     pub state: ::core::option::Option<RegionState>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetRegionResponse {
     #[prost(message, optional, tag = "1")]
@@ -10763,7 +10726,6 @@ pub struct GetRegionResponse {
     pub knows_give_up: bool,
 }
 /// A journal's cells, as its leader knows them.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegionCells {
     /// The cell that serves, or that has served last.
@@ -10773,7 +10735,6 @@ pub struct RegionCells {
     #[prost(message, repeated, tag = "2")]
     pub running: ::prost::alloc::vec::Vec<RegionCell>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegionCell {
     #[prost(string, tag = "1")]
@@ -10792,7 +10753,6 @@ pub struct RegionCell {
     pub is_current: bool,
 }
 /// One node's knowledge of both journals. A paired journal also sends it in the metadata `redoubt-region-bin` of Describe.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegionStatus {
     #[prost(message, optional, tag = "1")]
@@ -10827,7 +10787,6 @@ pub struct RegionStatus {
     #[prost(message, optional, tag = "11")]
     pub rival: ::core::option::Option<RegionState>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegionState {
     #[prost(enumeration = "RegionRole", tag = "1")]
@@ -10883,7 +10842,6 @@ pub struct RegionState {
     #[prost(bool, tag = "20")]
     pub is_new_leader: bool,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegionSentinel {
     /// The cell's client address.
@@ -10896,7 +10854,6 @@ pub struct RegionSentinel {
     pub tls_address: ::prost::alloc::string::String,
 }
 /// The cell that serves a source's clients.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegionMaster {
     #[prost(uint64, tag = "1")]
@@ -10908,7 +10865,6 @@ pub struct RegionMaster {
     #[prost(string, tag = "4")]
     pub tls_address: ::prost::alloc::string::String,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeRegionRequest {
     #[prost(string, tag = "1")]
@@ -10929,7 +10885,6 @@ pub struct ChangeRegionRequest {
 }
 /// Nested message and enum types in `ChangeRegionRequest`.
 pub mod change_region_request {
-    #[non_exhaustive]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Action {
         /// Makes this unused journal the mirror of the journal with this cluster id.
@@ -10960,14 +10915,12 @@ pub mod change_region_request {
         KeepBoth(bool),
     }
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeRegionResponse {
     #[prost(message, optional, tag = "1")]
     pub refused: ::core::option::Option<Refusal>,
 }
 /// A log entry of a paired journal. No request carries it.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegionEntry {
     /// The entry has no effect at another revision. The top bit marks a note, which version 0.1.1 therefore ignores: `pair` then means
@@ -10982,7 +10935,6 @@ pub struct RegionEntry {
 }
 /// Nested message and enum types in `RegionEntry`.
 pub mod region_entry {
-    #[non_exhaustive]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Pair {
         #[prost(string, tag = "1")]
@@ -10991,7 +10943,6 @@ pub mod region_entry {
         #[prost(uint64, optional, tag = "2")]
         pub source_rank: ::core::option::Option<u64>,
     }
-    #[non_exhaustive]
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Yield {
         #[prost(uint64, tag = "1")]
@@ -10999,7 +10950,6 @@ pub mod region_entry {
         #[prost(uint64, tag = "2")]
         pub ended_wall_ms: u64,
     }
-    #[non_exhaustive]
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Promote {
         #[prost(uint64, tag = "1")]
@@ -11007,7 +10957,6 @@ pub mod region_entry {
         #[prost(fixed64, tag = "2")]
         pub tail_chain: u64,
     }
-    #[non_exhaustive]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Writer {
         #[prost(uint64, tag = "1")]
@@ -11019,7 +10968,6 @@ pub mod region_entry {
         #[prost(message, optional, tag = "4")]
         pub session: ::core::option::Option<super::Session>,
     }
-    #[non_exhaustive]
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Settings {
         #[prost(uint64, optional, tag = "1")]
@@ -11027,7 +10975,6 @@ pub mod region_entry {
         #[prost(message, optional, tag = "2")]
         pub update: ::core::option::Option<super::WatchSettingsResponse>,
     }
-    #[non_exhaustive]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Step {
         /// The number of earlier steps.
@@ -11036,7 +10983,6 @@ pub mod region_entry {
         #[prost(message, optional, tag = "2")]
         pub step: ::core::option::Option<super::LineageStep>,
     }
-    #[non_exhaustive]
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Reset {
         #[prost(message, repeated, tag = "1")]
@@ -11044,7 +10990,6 @@ pub mod region_entry {
         #[prost(message, optional, tag = "2")]
         pub base: ::core::option::Option<super::Base>,
     }
-    #[non_exhaustive]
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Change {
         #[prost(message, tag = "2")]
@@ -11084,7 +11029,6 @@ pub mod region_entry {
     }
 }
 /// A journal's part in its pair, in a checkpoint.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegionRecord {
     #[prost(uint64, tag = "1")]
@@ -11124,7 +11068,6 @@ pub struct RegionRecord {
     #[prost(bool, tag = "15")]
     pub has_given_up: bool,
 }
-#[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RegionRole {
@@ -11545,16 +11488,13 @@ pub mod regions_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadClockRequest {}
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadClockResponse {
     #[prost(uint64, tag = "1")]
     pub wall_ms: u64,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportCertificatesRequest {
     /// The journal of a front. The node then adds the caller's host to each program's name. If absent, the report concerns every journal.
@@ -11564,10 +11504,8 @@ pub struct ReportCertificatesRequest {
     #[prost(message, repeated, tag = "2")]
     pub certificates: ::prost::alloc::vec::Vec<ExpiringCertificate>,
 }
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportCertificatesResponse {}
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExpiringCertificate {
     /// The program that uses the certificate, such as `Agent a1`. At most 512 bytes.
@@ -11964,7 +11902,6 @@ pub mod hosts_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetStatusRequest {
     #[prost(string, tag = "1")]
@@ -11973,7 +11910,6 @@ pub struct GetStatusRequest {
     #[prost(message, optional, tag = "2")]
     pub known: ::core::option::Option<KnownSteps>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetStatusResponse {
     #[prost(message, optional, tag = "1")]
@@ -11995,7 +11931,6 @@ pub struct GetStatusResponse {
     pub closed_reason: ::prost::alloc::string::String,
 }
 /// A node's measurements, and the warnings that it knows.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Vitals {
     /// The disk lacks the space for another editlog.
@@ -12062,7 +11997,6 @@ pub struct Vitals {
     #[prost(uint64, optional, tag = "21")]
     pub longest_commit_ms: ::core::option::Option<u64>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ArchiveStatus {
     /// The time of the newest moment that can be restored. Absent if there is none.
@@ -12073,7 +12007,6 @@ pub struct ArchiveStatus {
     pub drill: ::core::option::Option<ArchiveCheck>,
 }
 /// The result of a drill, or of a verification of the whole archive. The archive stores it too (docs/internals/disk-format.md).
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ArchiveCheck {
     #[prost(uint64, tag = "1")]
@@ -12091,7 +12024,6 @@ pub struct ArchiveCheck {
     pub failure: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A problem that a program has found.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Warning {
     #[prost(enumeration = "WarningTopic", tag = "1")]
@@ -12103,7 +12035,6 @@ pub struct Warning {
     #[prost(string, tag = "3")]
     pub remedy: ::prost::alloc::string::String,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayWarning {
     /// The replay's name.
@@ -12112,7 +12043,6 @@ pub struct ReplayWarning {
     #[prost(message, optional, tag = "2")]
     pub warning: ::core::option::Option<Warning>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CellDetails {
     /// The proxy's version and commit.
@@ -12151,7 +12081,6 @@ pub struct CellDetails {
     #[prost(uint64, optional, tag = "12")]
     pub wall_ms: ::core::option::Option<u64>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportRequest {
     #[prost(string, tag = "1")]
@@ -12173,7 +12102,6 @@ pub struct ReportRequest {
     pub released_subscribers: ::core::option::Option<ReleasedSubscribers>,
 }
 /// The subscribers that have got every message of an epoch. The next writer waits for them.
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleasedSubscribers {
     #[prost(uint64, tag = "1")]
@@ -12183,7 +12111,6 @@ pub struct ReleasedSubscribers {
     pub count: u32,
 }
 /// A cell sends this to all nodes while it does not get through to the leader. The leader yields if only other nodes receive it.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Appeal {
     #[prost(enumeration = "appeal::Kind", tag = "1")]
@@ -12196,7 +12123,6 @@ pub struct Appeal {
 }
 /// Nested message and enum types in `Appeal`.
 pub mod appeal {
-    #[non_exhaustive]
     #[derive(
         Clone,
         Copy,
@@ -12240,7 +12166,6 @@ pub mod appeal {
         }
     }
 }
-#[non_exhaustive]
 #[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportResponse {
@@ -12274,7 +12199,6 @@ pub struct ReportResponse {
     #[prost(uint32, tag = "10")]
     pub released_subscribers: u32,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportReplayRequest {
     #[prost(message, optional, tag = "1")]
@@ -12286,7 +12210,6 @@ pub struct ReportReplayRequest {
     #[prost(message, optional, tag = "3")]
     pub archive: ::core::option::Option<ArchiveStatus>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportReplayResponse {
     #[prost(message, optional, tag = "1")]
@@ -12295,7 +12218,6 @@ pub struct ReportReplayResponse {
     #[prost(uint64, optional, tag = "2")]
     pub repaired_at: ::core::option::Option<u64>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportCompactionRequest {
     #[prost(message, optional, tag = "1")]
@@ -12307,7 +12229,6 @@ pub struct ReportCompactionRequest {
     #[prost(message, optional, tag = "3")]
     pub obstacle: ::core::option::Option<Warning>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportCompactionResponse {
     #[prost(message, optional, tag = "1")]
@@ -12320,7 +12241,6 @@ pub struct ReportCompactionResponse {
     pub has_repair_order: bool,
 }
 /// A replay's message to the other replays of its journal. The leader keeps it in memory, until the replay has been silent for 3 s.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayNote {
     /// The id of the replay's process. It is never 0.
@@ -12333,7 +12253,6 @@ pub struct ReplayNote {
     #[prost(bytes = "bytes", tag = "3")]
     pub content: ::prost::bytes::Bytes,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExchangeNotesRequest {
     #[prost(string, tag = "1")]
@@ -12346,7 +12265,6 @@ pub struct ExchangeNotesRequest {
     #[prost(fixed64, tag = "4")]
     pub known_version: u64,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExchangeNotesResponse {
     #[prost(message, optional, tag = "1")]
@@ -12359,7 +12277,6 @@ pub struct ExchangeNotesResponse {
     pub version: u64,
 }
 /// Why a node's copy of a journal is closed. Treat an unknown value as a failed copy.
-#[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ClosedCopy {
@@ -12399,7 +12316,6 @@ impl ClosedCopy {
     }
 }
 /// A node's role in the Raft group of one journal.
-#[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum NodeRole {
@@ -12442,7 +12358,6 @@ impl NodeRole {
     }
 }
 /// Later versions may add topics.
-#[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum WarningTopic {
@@ -12539,7 +12454,6 @@ impl WarningTopic {
     }
 }
 /// The state of a cell's server at the proxy's last inspection.
-#[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ServerCondition {
@@ -13191,7 +13105,6 @@ pub mod reports_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RepairOrder {
     /// A random number that the administrator's program chooses.
@@ -13200,7 +13113,6 @@ pub struct RepairOrder {
     #[prost(enumeration = "RepairTask", tag = "2")]
     pub task: i32,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RepairState {
     /// The name of the replay that has taken the order. Empty until one has.
@@ -13213,7 +13125,6 @@ pub struct RepairState {
     #[prost(message, optional, tag = "3")]
     pub result: ::core::option::Option<RepairResult>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RepairResult {
     /// A human-readable clause that says why the task has failed. Absent if it has succeeded.
@@ -13229,7 +13140,6 @@ pub struct RepairResult {
     #[prost(message, repeated, tag = "4")]
     pub keys: ::prost::alloc::vec::Vec<DifferingKey>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DifferingKey {
     #[prost(uint32, tag = "1")]
@@ -13237,7 +13147,6 @@ pub struct DifferingKey {
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OrderRepairRequest {
     #[prost(string, tag = "1")]
@@ -13247,7 +13156,6 @@ pub struct OrderRepairRequest {
     #[prost(message, optional, tag = "3")]
     pub order: ::core::option::Option<RepairOrder>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OrderRepairResponse {
     #[prost(message, optional, tag = "1")]
@@ -13255,7 +13163,6 @@ pub struct OrderRepairResponse {
     #[prost(message, optional, tag = "2")]
     pub state: ::core::option::Option<RepairState>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportRepairRequest {
     #[prost(string, tag = "1")]
@@ -13275,7 +13182,6 @@ pub struct ReportRepairRequest {
     #[prost(message, optional, tag = "6")]
     pub state: ::core::option::Option<RepairState>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportRepairResponse {
     #[prost(message, optional, tag = "1")]
@@ -13287,7 +13193,6 @@ pub struct ReportRepairResponse {
     #[prost(fixed64, tag = "3")]
     pub settled: u64,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetFindingsRequest {
     #[prost(string, tag = "1")]
@@ -13295,7 +13200,6 @@ pub struct GetFindingsRequest {
     #[prost(string, tag = "2")]
     pub journal: ::prost::alloc::string::String,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetFindingsResponse {
     #[prost(message, optional, tag = "1")]
@@ -13307,7 +13211,6 @@ pub struct GetFindingsResponse {
     #[prost(uint64, optional, tag = "3")]
     pub repaired_at: ::core::option::Option<u64>,
 }
-#[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RepairTask {
@@ -13876,7 +13779,6 @@ pub struct CheckpointShard {
     pub record: ::core::option::Option<SlotRecord>,
 }
 /// In version 5, this message follows the CheckpointShard.
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckpointEdits {
     /// The log has had an entry with a SettingsEdit.
@@ -13884,7 +13786,6 @@ pub struct CheckpointEdits {
     pub has_settings_edits: bool,
 }
 /// In version 6, this message follows the CheckpointEdits.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckpointRegion {
     #[prost(message, optional, tag = "22")]

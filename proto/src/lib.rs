@@ -39,9 +39,6 @@ pub mod settings;
 pub mod vitals;
 pub mod zone;
 
-mod compat;
-pub use compat::*;
-
 pub use codec::{PreallocatingCodec, PreallocatingEncoder};
 pub use convert::{
     InvalidField, base, base_chunk, base_from, base_name, base_name_from, cluster_id, epoch, holder,

@@ -77,7 +77,6 @@ pub fn from_older_response(response: Response<v1::ReportCellResponse>) -> Respon
 
 /// The state of a journal's service, as the leader knows it.
 #[derive(Message)]
-#[non_exhaustive]
 pub struct ServiceState {
     /// The journal's tail.
     #[prost(uint64, tag = "1")]

@@ -1,7 +1,7 @@
 //! The proxy is the RESP endpoint in front of the master. It captures the master's effects and appends them to the journal. It holds every
 //! reply until the journal has committed what the reply depends on.
 //!
-//! [`run_with`] starts a proxy with its [`Arguments`].
+//! [`run`] starts a proxy with its [`Config`].
 //!
 //! The proxy has five floors, and each imports only those below it:
 //!
@@ -25,11 +25,10 @@ mod protocol;
 
 mod error;
 
-mod compat;
-pub use cell::configuration;
 pub use cell::settings::server::command as setting_command;
-pub use compat::*;
+pub use cell::{configuration, serving_cell};
 pub use error::Error;
+pub use serve::accept;
 pub use session::{config, upstream};
 pub use takeover::adopt;
 
@@ -39,7 +38,7 @@ pub mod fuzz;
 mod test_support;
 
 use cell::shard::ShardCell;
-use config::{Arguments, ShardStandby, TakeoverPolicy};
+use config::{Config, ShardStandby};
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, ServiceState, planted};
@@ -59,31 +58,31 @@ use tokio::sync::watch;
 ///
 /// # Errors
 /// When the proxy can't start: see [`Error`]. Once the proxy has started, it retries after every failure.
-pub fn run_with(
-    arguments: Arguments,
+pub fn run(
+    config: Config,
     env: Env,
     stop: BoxFuture<'static, ()>,
     reloads: Reloads,
 ) -> BoxFuture<'static, Result<(), Error>> {
-    Box::pin(run_until(arguments, env, stop, reloads))
+    Box::pin(run_until(config, env, stop, reloads))
 }
 
 /// Starts the floors from the bottom up, and runs the takeover.
 async fn run_until(
-    arguments: Arguments,
+    mut config: Config,
     env: Env,
     stop: BoxFuture<'static, ()>,
     reloads: Reloads,
 ) -> Result<(), Error> {
-    let env = env.with_threads("clients", arguments.config.threads()).await;
+    let env = env.with_threads("clients", config.threads()).await;
     let env = env.map_err(|e| Error::Config(format!("--threads: can't start a thread for clients: {e}")))?;
-    if arguments.front {
-        return Box::pin(serve::front::run(arguments, env, stop, reloads)).await;
+    if config.front {
+        return Box::pin(serve::front::run(config, env, stop, reloads)).await;
     }
-    let (keeper, mut config) = (Keeper::new(&arguments), arguments.config);
+    let keeper = Keeper::new(&config);
     let upstream = config.reloaded_upstream(&env, &reloads).map_err(Error::Config)?;
-    let mut upstream = upstream.allowing(&arguments.allow_subcommand);
-    upstream.memory = arguments.server_memory;
+    let mut upstream = upstream.allowing(&config.allow_subcommand);
+    upstream.memory = config.server_memory;
     let ports = Ports::open(&env, &mut config, None, reloads).await?;
     tracing::info!(
         upstream = upstream.address(),
@@ -101,9 +100,9 @@ async fn run_until(
             .cluster
             .filter(|_| !planted::on("h26_proxy_ignores_its_cluster")),
     };
-    let mut journal = Client::new(env.clone(), nodes).in_zone(arguments.zone);
-    let (mut shard, forwards) = (None, arguments.shard_standby == ShardStandby::Forward);
-    if let Some(bus) = arguments.shard_bus {
+    let mut journal = Client::new(env.clone(), nodes).in_zone(config.zone.clone());
+    let (mut shard, forwards) = (None, config.shard_standby == ShardStandby::Forward);
+    if let Some(bus) = config.shard_bus {
         journal = journal.as_shard_writer();
         let (reached_at, peer_port) = (reached_at.as_deref(), ports.peer.clone());
         shard = Some(ShardCell::open(&env, &config, bus, &journal, reached_at, peer_port, forwards).await?);
@@ -114,6 +113,7 @@ async fn run_until(
         );
     }
 
+    let has_virtual_ip = config.has_virtual_ip;
     let (address, session) = ((port, reached_at), watch::Sender::default());
     let mut cell = Cell::new(
         env.clone(),
@@ -125,10 +125,8 @@ async fn run_until(
         Arc::default(),
     )
     .with_shard(shard.clone());
-    cell.is_read_replica = arguments.takeover == TakeoverPolicy::Never;
-    cell.waits_for_adoption = arguments.wait_for_adoption;
 
-    let mut serving = Serving::start(ports, &mut cell, shard, arguments.has_virtual_ip, keeper).await?;
+    let mut serving = Serving::start(ports, &mut cell, shard, has_virtual_ip, keeper).await?;
     env.notify_service_manager(ServiceState::Ready);
     // The cell keeps running during the drain, because the clients get their last replies only after the journal has committed the effects.
     let drained = async {

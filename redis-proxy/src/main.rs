@@ -1,27 +1,27 @@
-//! The program `redoubt-proxy`. It reads the arguments, sets up logs and signals, and calls [`redoubt_proxy::run_with`].
+//! The program `redoubt-proxy`. It reads the arguments, sets up logs and signals, and calls [`redoubt_proxy::run`].
 
 use redoubt_client::{ClientConfig, RecoveryWatch};
 use redoubt_config::{Service, StopSignals};
 use redoubt_env::{Env, raise_open_files};
-use redoubt_proxy::config::{Arguments, Config};
+use redoubt_proxy::config::Config;
 use std::process::ExitCode;
 use tokio::sync::oneshot;
 
 fn main() -> ExitCode {
     redoubt_config::record_commit!();
-    let (mut arguments, source) = match Arguments::from_process() {
+    let (mut config, source) = match Config::from_process() {
         Ok(parsed) => parsed,
         Err(exit) => return exit,
     };
     let (service, _log) = (Service::start(source), redoubt_config::LogGuard);
     match raise_open_files() {
-        Ok(files) => fit_to_open_files(&mut arguments.config, files),
+        Ok(files) => fit_to_open_files(&mut config, files),
         Err(error) => {
             tracing::warn!(%error, "can't raise the limit of open files: the proxy may accept fewer clients")
         }
     }
-    // `run_with` starts the other threads, each with a runtime of its own.
-    match redoubt_config::block_on(run(arguments, service)) {
+    // `run` starts the other threads, each with a runtime of its own.
+    match redoubt_config::block_on(run(config, service)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");
@@ -30,14 +30,13 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run(mut arguments: Arguments, service: Service) -> Result<(), Box<dyn std::error::Error>> {
+async fn run(mut config: Config, service: Service) -> Result<(), Box<dyn std::error::Error>> {
     let env = Env::real().with_limited_cleanups();
     let (reloads, _reloading) = service.reload_at_hangup(&env)?;
-    let tls = &arguments.config.cluster_tls;
+    let tls = &config.cluster_tls;
     let env = tls.reloadable_towards_nodes(&env, &reloads);
     let env =
         env.map_err(|error| format!("can't set up TLS for connections to the journal nodes: {error}"))?;
-    let config = &mut arguments.config;
     let mut stop_signal = Box::pin(wait_for_stop_signal());
     let nodes = ClientConfig {
         endpoints: config.endpoints.clone(),
@@ -61,7 +60,7 @@ async fn run(mut arguments: Arguments, service: Service) -> Result<(), Box<dyn s
             }
         }
     };
-    let proxy = redoubt_proxy::run_with(arguments, env.clone(), Box::pin(stop), reloads);
+    let proxy = redoubt_proxy::run(config, env.clone(), Box::pin(stop), reloads);
     // Every commit wakes this future. Waking a task is free, but waking the future of `block_on` costs a system call.
     // The panic hook has reported a panic already. Pass it on for its exit code.
     let ended = env.spawn(proxy).await;

@@ -20,7 +20,6 @@ mod serving;
 pub(crate) mod shard;
 mod signals;
 
-pub use crate::compat::in_takeover::*;
 pub use actions::{Action, CaptureStart, Event, Moment, SessionStart};
 
 use self::core::Takeover;
@@ -51,10 +50,6 @@ use tokio::sync::watch;
 pub struct Cell {
     pub(crate) context: Arc<CellContext>,
     signals: Signals,
-    /// Whether the cell never asks for the lease.
-    pub(crate) is_read_replica: bool,
-    /// Whether only an adoption may begin the journal.
-    pub(crate) waits_for_adoption: bool,
     give_way_limit: GiveWayLimit,
     /// Whether a handover has paused the server's writes since the last session began.
     has_paused_writes: AtomicBool,
@@ -90,8 +85,6 @@ impl Cell {
         });
         Cell {
             signals: Signals::new(&context),
-            is_read_replica: false,
-            waits_for_adoption: false,
             give_way_limit: GiveWayLimit::default(),
             has_paused_writes: AtomicBool::new(false),
             serving,
@@ -129,9 +122,9 @@ impl Cell {
     async fn run_takeover(&mut self, mut stopped: watch::Receiver<bool>) {
         self.lease.release_predecessors().await;
         let mut core = Takeover::new(self.context.config.replay.clone());
-        core.is_read_replica = self.is_read_replica;
+        core.is_read_replica = self.context.config.is_read_replica();
         core.is_shard = self.performer.shard.is_some();
-        if self.waits_for_adoption {
+        if self.context.config.wait_for_adoption {
             core.await_adoption();
         }
         let mut event = Event::Started;

@@ -34,26 +34,25 @@ pub struct Config {
     /// The options that all its ports share.
     pub ports: PortOptions,
     /// The settings of compaction. `None` turns compaction off.
-    pub fold: Option<CompactionConfig>,
-}
-
-/// The settings of [`start`](crate::start) beyond [`Config`]. Begin with the default, and set the fields that you need.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Options {
-    /// The file that holds the password of [`CompactionConfig::auth`]. The replay reads it again when a server refuses that password.
-    pub replica_password_file: Option<PathBuf>,
+    pub compaction: Option<CompactionConfig>,
     /// Whether the links to replicas read from the journal's leader, and move with it.
     pub follow_leader: bool,
     /// The directory in which a replica is saved if it may hold acknowledged writes that a recovery has dropped from the journal. With
     /// `None`, such a replica is overwritten without a copy.
     pub aside_dir: Option<PathBuf>,
-    /// The user that logs in to such a replica, with the password in `replica_password_file`. `None` means the default user.
-    pub replica_user: Option<String>,
-    /// The TLS files for the connection to such a replica, if it uses TLS.
-    pub replica_tls: Option<ClientFiles>,
-    /// The time between two comparisons of the master with the journal. `None` means a day, and zero turns them off.
-    pub compare_master_every: Option<Duration>,
+    /// How the replay connects to such a replica.
+    pub replica_login: ReplicaLogin,
+}
+
+/// How the replay connects to a replica as a client.
+#[derive(Clone, Debug, Default)]
+pub struct ReplicaLogin {
+    /// `None` means the default user.
+    pub user: Option<String>,
+    /// The file with the password, which is also that of [`CompactionConfig::auth`]. The replay reads it again when a server refuses it.
+    pub password_file: Option<PathBuf>,
+    /// The TLS files, if the replica uses TLS.
+    pub tls: Option<ClientFiles>,
 }
 
 /// Which replicas a replay admits. The default requires no password.
@@ -87,6 +86,8 @@ pub struct CompactionConfig {
     pub auth: Option<Auth>,
     /// The TLS files for connections to live servers, if they use TLS.
     pub tls: Option<ClientFiles>,
+    /// The time between two comparisons of the master with the journal. Zero turns them off.
+    pub compare_master_every: Duration,
 }
 
 /// The most connections to one port. Further connections are refused, and stock servers retry every second.
@@ -234,5 +235,3 @@ pub(crate) const RELOAD_PAUSE: Duration = Duration::from_secs(600);
 pub(crate) const RDB_CHUNKS_AHEAD: usize = 8;
 /// Compaction: the largest such chunk.
 pub(crate) const RDB_CHUNK_BYTES: usize = 256 * 1024;
-/// The default time between two comparisons of the master with the journal.
-pub(crate) const COMPARE_MASTER_EVERY: Duration = Duration::from_secs(24 * 3600);

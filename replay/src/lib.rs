@@ -25,15 +25,12 @@ mod serve;
 mod server;
 mod source;
 
-mod compat;
-pub use compat::*;
-
-pub use config::{Access, CompactionConfig, Config, Options, ScratchConfig};
+pub use config::{Access, CompactionConfig, Config, ReplicaLogin, ScratchConfig};
 pub use error::Error;
 pub use feed::{Progress, skipping_failed_commands};
 pub use rebuild::{RebuildError, RebuildReport, Unfit, rebuild};
 pub use restore::point::MomentError;
-pub use restore::{RestoreError, RestoreReport, restore, restore_into};
+pub use restore::{RestoreError, RestoreReport, restore};
 pub use serve::Replay;
 pub use source::{HistoryError, Moment};
 
@@ -44,9 +41,9 @@ use redoubt_env::net::BoxFuture;
 ///
 /// # Errors
 /// When the replay can't start, for example because no endpoint is configured or the listen address can't be bound.
-pub fn start(config: Config, env: Env, options: Options) -> BoxFuture<'static, Result<(), Error>> {
+pub fn start(config: Config, env: Env) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
-        Replay::bind_with(config, env, options).await?.serve().await;
+        Replay::bind(config, env).await?.serve().await;
         Ok(())
     })
 }

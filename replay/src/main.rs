@@ -11,7 +11,7 @@ use redoubt_client::{ClientConfig, RecoveryWatch, parse_listed_address, refuse_u
 use redoubt_config::{Program, Service, StopSignals};
 use redoubt_env::{Env, ServiceState, raise_open_files};
 use redoubt_metrics::MetricsPort;
-use redoubt_replay::{Access, Config, Options, start};
+use redoubt_replay::{Access, Config, ReplicaLogin, start};
 use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};
 use redoubt_security::{ClusterTls, PortRoles, Reloads};
 use redoubt_types::{ClusterId, JournalName};
@@ -122,14 +122,8 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
         .as_ref()
         .map_or("replay-1".to_owned(), |t| format!("into-{}", t.address()));
     let client_files = flags.replica_tls.client_files();
-    let (scratch, mut options) = (flags.compaction.scratch(), Options::default());
-    options.replica_password_file = flags.compaction.replica_password_file.clone();
-    options.follow_leader = flags.follow_leader;
-    options.compare_master_every = Some(flags.compaction.compare_master_every);
+    let scratch = flags.compaction.scratch();
     let aside_dir = flags.aside_dir.or(flags.compaction.compact_dir.clone());
-    options.aside_dir = Some(aside_dir.unwrap_or_else(|| PathBuf::from(".")));
-    options.replica_user = flags.compaction.replica_user.clone();
-    options.replica_tls = client_files.clone();
     let mut config = Config {
         listen: flags.listen,
         access: Access {
@@ -147,7 +141,14 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
             ports: ports.clone(),
         }),
         ports,
-        fold: flags.compaction.config(&env, client_files)?,
+        follow_leader: flags.follow_leader,
+        aside_dir: Some(aside_dir.unwrap_or_else(|| PathBuf::from("."))),
+        replica_login: ReplicaLogin {
+            user: flags.compaction.replica_user.clone(),
+            password_file: flags.compaction.replica_password_file.clone(),
+            tls: client_files.clone(),
+        },
+        compaction: flags.compaction.config(&env, client_files)?,
     };
     let env = flags.archiving.source(&mut config, env).await?;
     let mut watch = None;
@@ -158,7 +159,7 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
             journal: config.journal.clone(),
             cluster: config.cluster,
         };
-        let begun = RecoveryWatch::begin_with(&env, nodes, options.aside_dir.as_deref()).await;
+        let begun = RecoveryWatch::begin_with(&env, nodes, config.aside_dir.as_deref()).await;
         config.cluster = watch.insert(begun).cluster();
     }
     let _archiving = flags.archiving.start(&config, scratch, &env)?;
@@ -170,6 +171,6 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
         Some(recovery) = async { Some(watch.as_ref()?.wait_for_successor().await) } => {
             Err(format!("{recovery}: start the replay again, so that it chooses its cluster").into())
         }
-        ended = start(config, env, options) => Ok(ended?),
+        ended = start(config, env) => Ok(ended?),
     }
 }

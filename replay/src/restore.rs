@@ -15,13 +15,11 @@ pub use dataset::{RestoreError, RestoreReport};
 use crate::config::ScratchConfig;
 use crate::source::Moment;
 use dataset::{RestoredDataset, make_dataset_at, publish};
-use into_live::{Given, LiveRestore, Options, Past, Recipient};
 use point::resolve;
 use redoubt_client::Client;
 use redoubt_env::Env;
-use redoubt_env::net::{BoxFuture, Net};
+use redoubt_env::net::BoxFuture;
 use std::path::Path;
-use std::sync::Arc;
 
 /// Makes the RDB. The future is boxed so that only this crate compiles it.
 fn make_dataset<'a>(
@@ -53,28 +51,4 @@ pub async fn restore(
     let dataset = make_dataset(env, client, moment, scratch, &progress).await?;
     publish(env, &dataset.server.rdb(), path)?;
     Ok(dataset.report)
-}
-
-/// Writes the journal's dataset as of `moment` to a target server that is in use. This function connects to the target as an ordinary
-/// client. The target may be the journal's own proxy. The RDB is first made in the directory of `scratch`. An interrupted restore can be
-/// run again.
-///
-/// # Errors
-/// When the moment can't be resolved, the RDB can't be made, or the target does not receive all of it.
-pub async fn restore_into(
-    env: &Env,
-    client: &Client,
-    moment: Moment,
-    scratch: &ScratchConfig,
-    (net, to): (Arc<dyn Net>, &Recipient),
-    progress: impl Fn(String) + Send + Sync,
-) -> Result<(RestoreReport, Given), RestoreError> {
-    let mut live = LiveRestore::connect(env, net, to, Options::default(), Box::new(drop::<String>)).await?;
-    let mut past = Past::of_journal(env, client, moment).await?;
-    if live.is_sharded() {
-        live.keep_owned_slots(&mut past).await?;
-    }
-    let mut outcome = live.restore(&past, scratch, &progress).await?;
-    // One journal has one dataset, and no key is named that could exclude it.
-    Ok((outcome.datasets.remove(0), outcome.given))
 }

@@ -1,13 +1,14 @@
 //! Starts a replay: binds its ports, and runs its links, its compactions and its reports to the nodes.
 
 use crate::compact::run_compactions;
-use crate::config::{CompactionConfig, Config, Options};
+use crate::config::{CompactionConfig, Config};
 use crate::error::Error;
 use crate::master::{PortPassword, Saver, Shared, accept, exposures, listen_on, listen_with_tls, report};
 use crate::metrics;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::net::{Listener, Listeners};
 use redoubt_env::{Env, ServiceState, Task};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 /// A replay that listens and is ready to serve.
@@ -16,7 +17,7 @@ pub struct Replay {
     listener: Box<dyn Listener>,
     name: String,
     compaction: Option<CompactionConfig>,
-    options: Options,
+    aside_dir: Option<PathBuf>,
     metrics: Option<Task<()>>,
 }
 
@@ -26,10 +27,6 @@ impl Replay {
     /// # Errors
     /// When no endpoint or port is configured, an address can't be bound, or a password or TLS file can't be used.
     pub async fn bind(config: Config, env: Env) -> Result<Self, Error> {
-        Self::bind_with(config, env, Options::default()).await
-    }
-
-    pub(crate) async fn bind_with(config: Config, env: Env, options: Options) -> Result<Self, Error> {
         let exposures = exposures(&config);
         let (access, endpoints, ports) = (config.access, config.endpoints, config.ports);
         if endpoints.is_empty() {
@@ -66,13 +63,16 @@ impl Replay {
             name = config.name,
             "serving the journal as a master: replicas can connect"
         );
-        let compaction = config.fold;
+        let compaction = config.compaction;
         let mut shared = Shared::new(env, client, password);
         (shared.endpoints, shared.exposures, shared.reloads) = (endpoints, exposures, ports.reloads);
         shared.login = Mutex::new(compaction.as_ref().and_then(|compaction| compaction.auth.clone()));
-        shared.saver = Saver::new(&options);
-        shared.login_file = options.replica_password_file.clone();
-        shared.follows_leader = options.follow_leader;
+        shared.saver = config
+            .aside_dir
+            .clone()
+            .map(|dir| Saver::new(dir, config.replica_login.clone()));
+        shared.login_file = config.replica_login.password_file;
+        shared.follows_leader = config.follow_leader;
         let shared = Arc::new(shared);
         let metrics = match config.metrics {
             None => None,
@@ -87,7 +87,7 @@ impl Replay {
             listener,
             name: config.name,
             compaction,
-            options,
+            aside_dir: config.aside_dir,
             metrics,
         })
     }
@@ -106,7 +106,7 @@ impl Replay {
                 self.shared.clone(),
                 self.name.clone(),
                 config,
-                self.options,
+                self.aside_dir,
             ))
         };
         let _compacting = self.compaction.map(compact);

@@ -43,7 +43,10 @@ pub async fn compacting_replay(
         name: "replay-1".to_owned(),
         metrics: None,
         ports: Default::default(),
-        fold: compaction,
+        compaction,
+        follow_leader: false,
+        aside_dir: None,
+        replica_login: Default::default(),
     };
     let env = Env::real();
     let replay = Replay::bind(config, env.clone()).await.unwrap();

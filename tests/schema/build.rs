@@ -8,32 +8,6 @@
 
 use protox::prost::Message;
 
-/// The messages and enums that were released without `non_exhaustive`, so they can't gain fields or values. Never add a name. Every other
-/// type is `non_exhaustive`, and other crates build it from `Default`.
-const FROZEN: &str = "
-    AcquireWriterRequest AcquireWriterResponse AdminAction Admitted AlignGroupRequest AlignGroupResponse AppendRequest AppendResponse
-    ArchivedGap ArchivedPiece ArchivedPlace ArchivedSpan Base BaseChunk BaseName BeatRequest BeatResponse BootstrapRequest
-    BootstrapResponse CatalogChange CatalogEntry CatalogState Cell CellStatus ChangeMemberRequest ChangeMemberResponse
-    ChangeShardRequest ChangeShardResponse CheckRead CheckRequest CheckResponse Checkpoint CheckpointSettings CheckpointShard
-    CheckpointWriter CommitBaseRequest CommitBaseResponse CompactRequest CompactResponse CreateJournalRequest CreateJournalResponse
-    DeleteJournalRequest DeleteJournalResponse DescribeRequest DescribeResponse Description DiskStatus DroppedMove Entry FoldState
-    FoldStatus GetBaseRequest GetBaseResponse GetSettingsRequest GetSettingsResponse GetShardRequest GetShardResponse Grant GroupBeat
-    GroupEcho HandOverRequest HandOverResponse IdentifyRequest IdentifyResponse IncomingMove JoinGroupRequest JoinGroupResponse
-    JoinRequest JoinResponse JournalCopy JournalEvent LineageStep ListActionsRequest ListActionsResponse ListBasesRequest
-    ListBasesResponse ListJournalsRequest ListJournalsResponse ListShardsRequest ListShardsResponse ListedJournal Member MemberStanding
-    MoveMember OfferFoldRequest OfferFoldResponse OutgoingMove Position PutBaseRequest PutBaseResponse PutBaseStart PutSettingsRequest
-    PutSettingsResponse Quota RaftAppendRequest RaftAppendResponse RaftCondition RaftCurrentVoteRequest RaftCurrentVoteResponse
-    RaftEntry RaftEnvelope RaftFetchRequest RaftFetchResponse RaftHoldsBaseRequest RaftHoldsBaseResponse RaftLogId RaftMeetRequest
-    RaftMeetResponse RaftMembership RaftReadIndexRequest RaftReadIndexResponse RaftSnapshotRequest RaftSnapshotResponse
-    RaftTransferRequest RaftTransferResponse RaftVoteRequest RaftVoteResponse RaftVoteState Reason RecordLineageRequest
-    RecordLineageResponse RecordSessionRequest RecordSessionResponse Refusal ReleaseWriterRequest ReleaseWriterResponse
-    RenewWriterRequest RenewWriterResponse ReplaceMemberRequest ReplaceMemberResponse ReplicaReport ReplicaStatus ReportCellRequest
-    ReportCellResponse ReportReplicasRequest ReportReplicasResponse ServerSetting ServerSettings Session SetQuotaRequest
-    SetQuotaResponse SettingsChange Shard ShardCell ShardChange ShardMaster SlotRecord SlotTransfer Slots StatusRequest StatusResponse
-    TailEntry TailMark TailRequest TailResponse TailStart Upstream WatchEventsRequest WatchEventsResponse WatchWriterRequest
-    WatchWriterResponse Writer
-";
-
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "redoubt/v1/journal.proto",
@@ -56,18 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // The descriptors for gRPC reflection.
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("redoubt.bin"), descriptors.encode_to_vec())?;
-    let mut builder = tonic_prost_build::configure();
-    let names = descriptors.file.iter().flat_map(|file| {
-        let messages = file.message_type.iter().map(|it| it.name());
-        messages.chain(file.enum_type.iter().map(|it| it.name()))
-    });
-    for name in names.filter(|name| !FROZEN.split_whitespace().any(|frozen| frozen == *name)) {
-        // The attribute also applies to the types that are nested in the message.
-        builder = builder.type_attribute(format!(".redoubt.v1.{name}"), "#[non_exhaustive]");
-    }
-    builder
-        // It was released with these traits, and prost does not derive them for a list of messages.
-        .message_attribute(".redoubt.v1.ReportResponse", "#[derive(Eq, Hash)]")
+    tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".redoubt.v1.Vitals.cells")
         .codec_path("crate::PreallocatingCodec")

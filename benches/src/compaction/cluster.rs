@@ -206,7 +206,8 @@ impl Cluster {
     pub(super) async fn sample(&self) -> Result<Sample, String> {
         let (journal, compaction) = poll_until("a leader's status", async || {
             let mut statuses = self.client.status().await.into_iter();
-            statuses.find_map(|(_, status)| status.ok().and_then(|node| node.description.zip(node.fold)))
+            statuses
+                .find_map(|(_, status)| status.ok().and_then(|node| node.description.zip(node.compaction)))
         })
         .await?;
         ensure(

@@ -93,7 +93,7 @@ impl Lineup {
         for journal in others.filter_map(System::journal) {
             let mut nodes = journal.status().await.into_iter().flat_map(|(_, status)| status);
             // Only the leader reports on compaction.
-            let leader = nodes.find_map(|node| node.fold.zip(node.description));
+            let leader = nodes.find_map(|node| node.compaction.zip(node.description));
             let (compaction, description) = leader.ok_or("no node leads")?;
             ensure(compaction.state != "folding", compaction.message)?;
             bases.push(description.base);

@@ -10,7 +10,7 @@ use redoubt_env::net::{BoxFuture, Conn, Listener, Net};
 use redoubt_env::{Env, Task};
 use redoubt_journal::config::{MetadataStore, NodeConfig, NodeError};
 use redoubt_journal::recover::Survivor;
-use redoubt_journal::server::{NodeArguments, start};
+use redoubt_journal::server::start;
 use redoubt_journal::storage::Options;
 use redoubt_journal::verify::NamedCopy;
 use redoubt_types::{JournalName, Quota};
@@ -61,10 +61,14 @@ impl SavedJournal {
 
         let env = env.clone().with_net(Arc::new(Pipes::new()));
         let (stop, stopped) = oneshot::channel();
-        let arguments = NodeArguments::new(node_config(survivor.name, copy.0.clone()));
+        let config = NodeConfig {
+            storage: Options::fitting(Quota::DISK_BYTES_MIN),
+            metadata: MetadataStore::Memory,
+            ..NodeConfig::new(survivor.name, ADDRESS.to_owned(), copy.0.clone())
+        };
         let mut node = env.spawn(start(
             env.clone(),
-            arguments,
+            config,
             Box::pin(async { drop(stopped.await) }),
         ));
         // The copy of a named journal is now the journal `default` of its own node.
@@ -89,25 +93,6 @@ impl SavedJournal {
     pub(super) async fn close(self) {
         drop(self.stop);
         self.node.await;
-    }
-}
-
-fn node_config(name: String, dir: PathBuf) -> NodeConfig {
-    NodeConfig {
-        name,
-        address: ADDRESS.to_owned(),
-        metrics: None,
-        peers: Vec::new(),
-        dir,
-        storage: Options::fitting(Quota::DISK_BYTES_MIN),
-        metadata: MetadataStore::Memory,
-        checkpoint_every: Default::default(),
-        fold_after: Default::default(),
-        retention: Default::default(),
-        archive: None,
-        tls: Default::default(),
-        ports: Default::default(),
-        limits: Default::default(),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::output;
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_replay::client_mode::{Endpoint, Filter};
-use redoubt_replay::restore::into_live::{Existing, LiveRestore, Options, Outcome, Past, Recipient};
+use redoubt_replay::restore::into_live::{Existing, LiveRestore, Outcome, Past, RestoreRequest};
 use redoubt_replay::{Moment, RestoreError, ScratchConfig};
 use redoubt_types::{Db, WallTime};
 use std::os::unix::ffi::OsStringExt;
@@ -37,7 +37,7 @@ pub(super) async fn run(env: &Env, into: Endpoint, args: Restore) -> Result<(), 
     for warning in &outcome.warnings {
         output::note(&format!("warning: {warning}"));
     }
-    if outcome.given.lacks_module_data {
+    if outcome.lacks_module_data {
         output::note(
             "  a module's global data (stored outside any key) was not restored, because no command can write it",
         );
@@ -160,7 +160,7 @@ async fn serves(live: &mut LiveRestore, journals: &[Client]) -> bool {
 async fn connect(env: &Env, into: Endpoint, args: &Restore) -> Result<LiveRestore, Failure> {
     let merge = args.merge.clone();
     let (net, into) = merge.login.apply(env, into)?;
-    let to = Recipient {
+    let request = RestoreRequest {
         into,
         existing: match (merge.keep, merge.replace) {
             (_, true) => Existing::Replace,
@@ -172,15 +172,13 @@ async fn connect(env: &Env, into: Endpoint, args: &Restore) -> Result<LiveRestor
             prefixes: merge.only_prefix.into_iter().map(String::into_bytes).collect(),
             ..Filter::default()
         },
+        keys: merge.only_key.into_iter().map(OsStringExt::into_vec).collect(),
+        is_dry_run: merge.dry_run,
+        is_merge: args.saved.is_some(),
+        setting_command: merge.with_settings.then_some(redoubt_proxy::setting_command),
     };
-    let mut options = Options::default();
-    options.keys = merge.only_key.into_iter().map(OsStringExt::into_vec).collect();
-    (options.is_dry_run, options.is_merge) = (merge.dry_run, args.saved.is_some());
-    if merge.with_settings {
-        options.setting_command = Some(redoubt_proxy::setting_command);
-    }
     let list = Box::new(|line: String| output::line(&line));
-    let connected = LiveRestore::connect(env, net, &to, options, list).await;
+    let connected = LiveRestore::connect(env, net, request, list).await;
     Ok(connected.map_err(RestoreError::from)?)
 }
 
@@ -211,23 +209,22 @@ async fn find_past(
 }
 
 fn describe_restored_keys(outcome: &Outcome) -> String {
-    let given = outcome.given;
     let others = [
-        (given.functions, "function libraries"),
-        (given.kept, "existing keys were kept"),
-        (given.over, "expired keys were left out"),
+        (outcome.functions, "function libraries"),
+        (outcome.kept, "existing keys were kept"),
+        (outcome.over, "expired keys were left out"),
         (outcome.conflicts, "kept keys are in conflict"),
     ];
-    format!("restored {} keys{}", given.keys, list_counts(&others))
+    format!("restored {} keys{}", outcome.keys, list_counts(&others))
 }
 
 /// Describes a dry run or a merge.
 fn describe_changes(outcome: &Outcome, is_dry_run: bool) -> String {
     let others = [
         (outcome.deleted, "deleted"),
-        (outcome.given.kept, "different and kept"),
+        (outcome.kept, "different and kept"),
         (outcome.equal, "equal"),
-        (outcome.given.over, "expired"),
+        (outcome.over, "expired"),
         (outcome.conflicts, "in conflict"),
     ];
     let (lead, verb) = match is_dry_run {

@@ -274,7 +274,10 @@ impl View {
             .map(|status| ArchiveView::of(status, now));
         view.cells = cells(&statuses, &survey.vitals, &view);
         view.base = base(&statuses, now);
-        view.compaction = statuses.iter().find_map(|s| s.fold.as_ref()).map(compaction_view);
+        view.compaction = statuses
+            .iter()
+            .find_map(|s| s.compaction.as_ref())
+            .map(compaction_view);
         view
     }
 

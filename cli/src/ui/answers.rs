@@ -92,7 +92,7 @@ mod tests {
                 members: Vec::new(),
                 replicas: Vec::new(),
                 disk: Default::default(),
-                fold: None,
+                compaction: None,
                 standings: Vec::new(),
                 cells: Vec::new(),
                 is_open_to_all: false,

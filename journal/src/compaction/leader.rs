@@ -153,7 +153,7 @@ impl Compaction {
     ) -> Result<bool, ProposeError> {
         let mut requests = self.requests.subscribe();
         let is_chosen = self.hear_offer(offer.clone(), routine)?;
-        let waits = !is_chosen && offer.folding == CompactionState::Idle;
+        let waits = !is_chosen && offer.state == CompactionState::Idle;
         if waits
             && self
                 .env

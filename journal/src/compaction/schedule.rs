@@ -60,7 +60,7 @@ pub enum CompactionState {
     /// The replay is ready to compact.
     Idle,
     /// The replay is compacting. The text describes its progress.
-    Folding(String),
+    Running(String),
     /// The replay has finished, and its result is now the journal's base.
     Done,
     /// The replay failed or can't compact, for this reason.
@@ -77,7 +77,7 @@ pub struct Offer {
     /// The number of replicas that the replay feeds, or [`Offer::LAST_RESORT`].
     pub load: u32,
     /// Its compaction state.
-    pub folding: CompactionState,
+    pub state: CompactionState,
     /// The live replicas in which this replay found divergent data, and which other replays feed. Each replica is reported once.
     pub differing: Vec<String>,
 }
@@ -216,7 +216,7 @@ impl CompactionSchedule {
         let has_waited =
             |unassigned_since| offer.load != Offer::LAST_RESORT || now.since(unassigned_since) >= SILENCE_MAX;
         let may_begin = self.unassigned_since.is_some_and(has_waited)
-            && offer.folding == CompactionState::Idle
+            && offer.state == CompactionState::Idle
             && now.since(since) >= COLLECT_OFFERS_FOR
             && self.not_before.is_none_or(|at| now >= at);
         if may_begin && self.least_loaded() == Some(holder) {
@@ -249,8 +249,8 @@ impl CompactionSchedule {
         let own_assignment = self
             .assignment
             .filter(|assignment| assignment.holder == offer.holder);
-        match (&offer.folding, own_assignment) {
-            (CompactionState::Folding(progress), _)
+        match (&offer.state, own_assignment) {
+            (CompactionState::Running(progress), _)
                 if own_assignment.is_some() || self.assignment.is_none() =>
             {
                 let begins = Assignment {
@@ -303,7 +303,7 @@ impl CompactionSchedule {
 
     fn least_loaded(&self) -> Option<HolderId> {
         let offers = self.offers.values().map(|(offer, _)| offer);
-        let idle = offers.filter(|o| o.folding == CompactionState::Idle);
+        let idle = offers.filter(|o| o.state == CompactionState::Idle);
         // Count failures by name first, because a replay keeps its name across a restart. Then count them by holder id, which distinguishes
         // two replays that have the same name.
         let rounds = |offer: &Offer| {
@@ -320,7 +320,7 @@ impl CompactionSchedule {
 
     /// Returns one replay's name and reason, if all known replays report a failure.
     fn reason_none_can_compact(&self) -> Option<(&str, &str)> {
-        let mut reasons = self.offers.values().map(|(offer, _)| match &offer.folding {
+        let mut reasons = self.offers.values().map(|(offer, _)| match &offer.state {
             CompactionState::Failed(why) => Some((&*offer.replay, &**why)),
             _ => None,
         });

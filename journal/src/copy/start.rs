@@ -128,8 +128,8 @@ impl JournalCopy {
         };
         let space = Arc::new(DiskSpace {
             env: env.clone(),
-            editlog_bytes: config.storage.segment_bytes.into(),
-            compact_at_bytes: match config.fold_after.bytes {
+            editlog_bytes: config.storage.editlog_bytes.into(),
+            compact_at_bytes: match config.compact_after.bytes {
                 // Compaction by cost has no fixed threshold. It is due long before this one, unless the base is large too.
                 u64::MAX => CompactionThresholds::default().bytes,
                 bytes => bytes,
@@ -193,14 +193,14 @@ impl JournalCopy {
             },
             compaction: Compaction {
                 env: env.clone(),
-                thresholds: config.fold_after,
+                thresholds: config.compact_after,
                 retention: config.retention,
                 ages: Arc::clone(&ages),
                 consensus: consensus.clone(),
                 checker: checker.clone(),
                 proposer: proposer.clone(),
                 space: space.clone(),
-                compacts_by_cost: setup.compacts_by_cost,
+                compacts_by_cost: config.compacts_by_cost,
                 schedule: Mutex::default(),
                 pace: Mutex::default(),
                 requests: watch::Sender::default(),

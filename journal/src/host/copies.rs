@@ -188,11 +188,10 @@ fn copy_config(host: &Host, handle: &CopyHandle, disk: &SharedDisk) -> CopyConfi
         env: handle.env.clone().with_files(disk.files()).with_own_retries(),
         config: NodeConfig {
             dir: journals.join(copy_dir(&handle.name, handle.number)),
-            storage: host.named_storage,
+            storage: host.config.named_storage(),
             ..host.config.clone()
         },
         disk_needs: host.disk_needs.clone(),
-        compacts_by_cost: host.compacts_by_cost,
         named: Some(NamedJournal {
             name: handle.name.clone(),
             number: handle.number,

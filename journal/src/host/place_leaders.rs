@@ -33,7 +33,7 @@ type Zones = BTreeMap<String, Option<Zone>>;
 
 /// Runs for ever if the node has a zone and the placement is on.
 pub(crate) async fn run(host: &Arc<Host>) {
-    if host.placement.active_zone().is_some() {
+    if host.config.placement.active_zone().is_some() {
         let zones = watch::Sender::new(Zones::new());
         tokio::join!(
             learn_zones(host, &zones),
@@ -158,7 +158,7 @@ fn nearer_voter(host: &Host, open: &OpenCopy, zones: &Zones, end: u64) -> Option
     let members = copy.consensus.settled_voters()?;
     let me = copy.identity().node;
     let own_address = &members.iter().find(|m| m.node == me)?.address;
-    let own = locate(&host.placement.zone, own_address);
+    let own = locate(&host.config.placement.zone, own_address);
     let matched = raft.metrics().borrow_watched().replication.clone()?;
     let voter = |member: &SeedMember| {
         let (id, disks) = (member.node.get(), copy.consensus.conditions.disks());

@@ -33,7 +33,6 @@ enum Found {
 
 /// The members that are not lost, or may not be. All lists are empty if nothing listens at any member's address.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct LiveMembers {
     /// Each member at whose address a node of the old cluster answers. That node may have more data, so it forbids a recovery.
     pub answering: Vec<String>,

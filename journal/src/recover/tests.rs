@@ -22,7 +22,7 @@ const END: LogEnd = LogEnd {
 
 fn options() -> Options {
     Options {
-        segment_bytes: 16 * 1024,
+        editlog_bytes: 16 * 1024,
         cache_bytes: 512,
         zero_ahead_bytes: 6 * 1024,
         execution: Execution::Immediate,

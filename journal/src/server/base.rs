@@ -274,7 +274,7 @@ pub(crate) async fn offer(
     }
     let message: String = r.message.chars().take(TEXT_BYTES_MAX).collect();
     let compaction_state = match r.state() {
-        v1::FoldState::Folding => CompactionState::Folding(message),
+        v1::FoldState::Folding => CompactionState::Running(message),
         v1::FoldState::Failed => CompactionState::Failed(message),
         v1::FoldState::Done => CompactionState::Done,
         v1::FoldState::Idle | v1::FoldState::Unspecified => CompactionState::Idle,
@@ -301,7 +301,7 @@ pub(crate) async fn offer(
         replay: r.replay,
         holder: holder("holder", r.holder).map_err(invalid)?,
         load,
-        folding: compaction_state,
+        state: compaction_state,
         differing: r.differing,
     };
     copy.compaction_schedule().hear_obstacle(offer.holder, obstacle);

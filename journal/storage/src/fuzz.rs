@@ -143,7 +143,7 @@ fn directory(mut bytes: &[u8]) {
 
 fn open(env: &Env) -> Result<Storage, OpenError> {
     let options = Options {
-        segment_bytes: 16 * 1024,
+        editlog_bytes: 16 * 1024,
         cache_bytes: 512,
         zero_ahead_bytes: 2 * 1024,
         execution: Execution::Immediate,

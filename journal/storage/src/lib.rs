@@ -30,8 +30,6 @@ mod storage;
 mod tests;
 pub mod workers;
 
-mod compat;
-
 pub use files::damage::Rot;
 pub use files::metadata::{KeyValue, MapMetadata, Metadata, SledMetadata, metadata_at};
 pub use files::patch::{FILLER_LEADER, Gap};

@@ -52,7 +52,7 @@ impl Node {
         // Use small sizes, so that a few records fill an editlog, overflow the cache, and pass the end of the zeros that the storage writes
         // in advance.
         let options = Options {
-            segment_bytes: 16 * 1024,
+            editlog_bytes: 16 * 1024,
             cache_bytes: 1024,
             zero_ahead_bytes: 6 * 1024,
             merge_bytes: 64 * 1024,

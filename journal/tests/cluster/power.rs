@@ -3,7 +3,7 @@
 use redoubt_env::Env;
 use redoubt_env::sim_files::SimFiles;
 use redoubt_journal::config::{MetadataStore, NodeConfig, NodeError};
-use redoubt_journal::server::{self, NodeArguments};
+use redoubt_journal::server;
 use redoubt_journal::storage::Options;
 use std::path::Path;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl SimNode {
             files,
             // Small editlogs make the log roll often.
             storage: Options {
-                segment_bytes: 1 << 18,
+                editlog_bytes: 1 << 18,
                 zero_ahead_bytes: 1 << 14,
                 ..Options::default()
             },
@@ -43,10 +43,10 @@ impl SimNode {
         let config = NodeConfig {
             storage: self.storage,
             metadata: MetadataStore::Memory,
+            remote_endpoints: self.remote_endpoints.clone(),
             ..super::node_config(&self.name, &self.address, Path::new("/data"))
         };
-        let (files, mut arguments) = (self.files.clone(), NodeArguments::new(config));
-        arguments.remote_endpoints = self.remote_endpoints.clone();
+        let files = self.files.clone();
         let (crash, crashed) = oneshot::channel::<()>();
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -55,7 +55,7 @@ impl SimNode {
                 .unwrap();
             let error = runtime.block_on(async {
                 let env = Env::real().with_files(Arc::new(files));
-                let node = server::start(env, arguments, Box::pin(std::future::pending()));
+                let node = server::start(env, config, Box::pin(std::future::pending()));
                 tokio::select! {
                     biased; // A crash wins, because a power cut allows no clean stop.
                     _ = crashed => None,

@@ -21,9 +21,6 @@ mod url;
 mod verify;
 mod write;
 
-mod compat;
-pub use compat::*;
-
 pub use contents::{Contents, Focus};
 pub use format::FormatError;
 pub use limits::{SPAN_AGE_MAX, SPAN_BYTES, VERIFY_BYTES_PER_SECOND};

@@ -19,7 +19,6 @@ pub(crate) const APPEAL_AFTER: Duration = Duration::from_secs(1);
 
 /// A cell whose reports get no answer, and which could serve with another leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CutOff {
     /// The cell is the writer.
     Writer,

@@ -13,7 +13,6 @@ use tonic::Code;
 
 /// A request of an administrator. Control characters in the text fields are escaped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AdminAction {
     /// The node's wall clock when the request arrived.
     pub at: WallTime,
@@ -33,7 +32,6 @@ pub struct AdminAction {
 
 /// The result of [`AuditReader::read`].
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct AuditBatch {
     /// The new actions, oldest first.
     pub actions: Vec<AdminAction>,

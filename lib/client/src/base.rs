@@ -139,7 +139,6 @@ impl BaseReader {
 
 /// The leader's answer to a replay's report of its compactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CompactionAnswer {
     /// Whether this replay may compact now.
     pub is_assigned: bool,
@@ -348,7 +347,7 @@ impl Client {
     ) -> Result<CompactionAnswer, WriterError> {
         let (state, message) = match report {
             CompactionReport::Idle => (v1::FoldState::Idle, ""),
-            CompactionReport::Folding(progress) => (v1::FoldState::Folding, progress.as_str()),
+            CompactionReport::Running(progress) => (v1::FoldState::Folding, progress.as_str()),
             CompactionReport::Done => (v1::FoldState::Done, ""),
             CompactionReport::Failed(why) => (v1::FoldState::Failed, why.as_str()),
         };

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 /// The leader's response to a cell's report. A leader of version 0.1.0 sets only `hand_over`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CellResponse {
     /// The epoch that the cell must end, because another cell is to take over.
     pub hand_over: Option<Epoch>,

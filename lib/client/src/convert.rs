@@ -283,7 +283,7 @@ pub(crate) fn status(s: &v1::StatusResponse, known: &KnownLineage) -> Result<Nod
         members: s.members.iter().map(member).collect::<Result<_, _>>()?,
         replicas: replicas.collect::<Result<_, InvalidField>>()?,
         disk: s.disk.as_ref().map(disk).unwrap_or_default(),
-        fold: s.fold.as_ref().map(|f| CompactionStatus {
+        compaction: s.fold.as_ref().map(|f| CompactionStatus {
             state: printable(&f.state),
             replay: printable(&f.replay),
             message: printable(&f.message),

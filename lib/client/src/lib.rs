@@ -48,9 +48,7 @@ mod reason;
 mod refusal;
 mod types;
 
-mod compat;
 pub use appeal::CutOff;
-pub use compat::*;
 
 pub use address::{parse_address, parse_listed_address, refuse_url};
 pub use append::{AppendStart, Appended, Appender};

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 /// The notes of the other replays.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReplayNotes {
     /// The id of each replay's process, and the content of its note.
     pub notes: Vec<(HolderId, Bytes)>,

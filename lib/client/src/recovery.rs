@@ -49,7 +49,6 @@ pub fn was_recovered_from(new: (ClusterId, &Lineage), old: (ClusterId, &Lineage)
 
 /// A recovered cluster, beside which nodes from before the recovery run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Recovery {
     /// The recovered cluster.
     pub cluster: ClusterId,

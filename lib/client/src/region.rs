@@ -17,7 +17,6 @@ use tonic::Code;
 
 /// A journal's state at one log entry, as a quorum has confirmed it.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct RegionReading {
     /// The leader's knowledge of both journals.
     pub status: RegionStatus,
@@ -54,7 +53,6 @@ impl RegionReading {
 
 /// An administrator's request to one journal of a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RegionAction {
     /// Makes this unused journal the mirror of that source.
     BecomeMirrorOf(ClusterId),

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 /// A task that an administrator can give to a replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RepairTask {
     /// Compares the master with a replay of the journal.
     CompareMaster,
@@ -27,7 +26,6 @@ const TASKS: [(RepairTask, v1::RepairTask); 3] = [
 
 /// The state of an order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RepairState {
     /// The name of the replay that has taken the order. It is empty until one has.
     pub replay: String,
@@ -39,7 +37,6 @@ pub struct RepairState {
 
 /// The result of an order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RepairResult {
     /// Why the task has failed.
     pub failure: Option<String>,
@@ -53,7 +50,6 @@ pub struct RepairResult {
 
 /// The leader's answer to a replay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RepairAnswer {
     /// The id and the task of the order, if it belongs to this replay.
     pub order: Option<(u64, RepairTask)>,
@@ -63,7 +59,6 @@ pub struct RepairAnswer {
 
 /// The facts that a proxy needs before it promotes or demotes its server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Findings {
     /// Whether the master may have the only copy of a write that the stream does not reproduce.
     pub is_master_unique: bool,

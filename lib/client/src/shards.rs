@@ -20,7 +20,6 @@ use tonic::metadata::MetadataValue;
 
 /// How current the records of a [`SlotMap`] must be. Every record is committed.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Freshness<'a> {
     /// Any record may be outdated.
     Any,

@@ -22,7 +22,6 @@ type Response = (String, Result<NodeStatus, ClientError>);
 
 /// The nodes' answers about one journal.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Survey {
     /// Each endpoint with its answer, in the order of [`Client::status`].
     pub responses: Vec<Response>,
@@ -72,8 +71,8 @@ impl Client {
         let (mut asked, mut unlisted_leader) = (FuturesUnordered::from_iter((0..nodes.len()).map(ask)), None);
         while let Some(answer) = asked.next().await {
             let Ok((status, _)) = answer else { continue };
-            if status.fold.is_some() {
-                return status.fold;
+            if status.compaction.is_some() {
+                return status.compaction;
             }
             if unlisted_leader.is_none() {
                 let leader = status.leader.and_then(|leader| nodes.find_or_learn(&leader));

@@ -269,7 +269,7 @@ pub struct NodeStatus {
     /// Its disk.
     pub disk: DiskStatus,
     /// The state of compaction; `None` unless the node is the leader.
-    pub fold: Option<CompactionStatus>,
+    pub compaction: Option<CompactionStatus>,
     /// The leader's view of each member. Empty unless this node is the leader.
     pub standings: Vec<MemberStanding>,
     /// Each cell's last report to the leader, with the report's age. Empty unless this node is the leader.
@@ -329,7 +329,7 @@ pub enum CompactionReport {
     /// The replay is not compacting.
     Idle,
     /// The replay is compacting. The text describes the progress.
-    Folding(String),
+    Running(String),
     /// The new base is committed.
     Done,
     /// The compaction failed, for this reason.

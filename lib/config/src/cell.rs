@@ -17,7 +17,6 @@ const EXIT_AT_ONCE: &str = "crash-memcheck-enabled no";
 
 /// A cell's addresses, secrets and role. A field that is `None` or empty gives no line or setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Cell {
     /// The address on which the server listens.
     pub server_bind: Option<String>,
@@ -62,7 +61,6 @@ pub type Settings = Vec<(&'static str, String)>;
 
 /// The configuration of a cell's three programs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Description {
     /// The server's lines that a user may override. They come before the user's lines.
     pub server_defaults: Vec<String>,

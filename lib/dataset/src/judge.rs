@@ -15,7 +15,6 @@ use std::time::Duration;
 
 /// The facts that all journals of a set of nodes share. The default knows nothing.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Listing {
     /// The list of journals, unless no node gave one.
     pub list: Option<JournalList>,
@@ -80,7 +79,6 @@ impl Listing {
 
 /// The cells and the archive that a journal needs to be well.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Needs<'a> {
     /// The journal needs this number of fit standbys.
     Standbys(usize),
@@ -90,7 +88,6 @@ pub enum Needs<'a> {
 
 /// The verdict on one journal, with the answers on which it rests.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Judged {
     /// The journal's name.
     pub journal: JournalName,

@@ -27,7 +27,6 @@ use std::time::Duration;
 
 /// The reason that a request did not complete.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The same request would be refused again.
     #[error("{0}")]

@@ -12,7 +12,6 @@ pub const BATCH_SLOTS: usize = 128;
 
 /// An event during a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Progress {
     /// This batch has reached its target.
     Moved(Move),

@@ -1,7 +1,6 @@
 //! Defines the interface to the file system, and implements it for the real machine. All calls block, so a running service makes them
 //! only on storage threads, or through [`Env::on_file_thread`](crate::Env::on_file_thread).
 
-pub use crate::compat::in_files::*;
 use redoubt_types::limits::PASSWORD_BYTES_MAX;
 use rustix::fs::Advice;
 use rustix::io::Errno;

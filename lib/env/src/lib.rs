@@ -32,8 +32,6 @@ mod thread_number;
 mod threads;
 mod umask;
 
-mod compat;
-
 pub use child::Child;
 pub use open_files::raise_open_files;
 pub use partial_file::PartialFile;

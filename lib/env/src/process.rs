@@ -16,7 +16,6 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 /// A handle on a process. Dropping the handle leaves the process running.
-#[non_exhaustive]
 pub struct Process {
     pid: Pid,
     pidfd: AsyncFd<OwnedFd>,

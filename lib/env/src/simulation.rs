@@ -16,7 +16,6 @@ pub type ProcessLocal = &'static (dyn Any + Sync);
 
 /// An event in a node that a simulator checks. A `copy` is one node's copy of one journal, and `log_end` is the index after its last entry.
 #[derive(Debug)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "each variant explains its fields")]
 pub enum Fact {
     /// The node has applied the entry that grants `epoch` to `cell`.

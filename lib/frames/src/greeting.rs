@@ -8,7 +8,6 @@ const HTTP2_HEADER_BYTES: usize = 9;
 
 /// A gRPC method that frames can carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Method {
     /// `Journal.Append`, from a writer to the leader.
     Append,

@@ -7,8 +7,5 @@ mod page;
 mod serve;
 mod token;
 
-mod compat;
-pub use compat::*;
-
 pub use page::{Page, Value};
 pub use serve::{JsonResponse, MetricsPort, serve, serve_with};

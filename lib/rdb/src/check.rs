@@ -14,7 +14,6 @@ const END_BYTES: usize = 9;
 
 /// A whole RDB file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CheckedRdb {
     /// Describes the file. If the file is `unparsed`, the summary counts no keys, and its digests are [`Digest::UNKNOWN`].
     pub summary: Summary,

@@ -46,16 +46,13 @@ mod summary;
 mod transfer;
 mod write;
 
-mod compat;
-pub use compat::*;
-
 pub use check::{CheckedRdb, RdbCheck};
 pub use digest::{DIGEST_VERSION, Digest};
 pub use error::RdbError;
 pub use function_dump::FunctionDump;
 pub use item::{Item, KeyItem, empty_dump, split_dump};
 pub use name::KeyName;
-pub use reader::{RdbReader, key_of_dump, reads_files_of};
+pub use reader::{RdbReader, key_of_dump};
 pub use sketch::{Difference, Differing, Sketch};
 pub use summary::{KeySeen, Kind, Magic, Summary, Unread, newest};
 pub use transfer::{ConsumedInput, Transfer, TransferError};

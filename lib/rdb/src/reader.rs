@@ -10,28 +10,11 @@ use crate::error::{Fault, RdbError};
 use crate::item::{Item, ItemObserver, ItemReporter, KeyReporter, split_dump};
 use crate::lexer::{Input, Lexer};
 use crate::name::KeyName;
-use crate::summary::{KeySeen, Kind, Magic, Summary, VALKEY_SINCE, newest};
+use crate::summary::{KeySeen, Kind, Magic, Summary, VALKEY_SINCE};
 use crate::value::{ModuleData, Value};
 use crate::write::single_key_rdb;
 use crc_fast::CrcAlgorithm;
 use redoubt_types::Db;
-
-/// Checks that the reader knows all types of a server's RDB version. `dump` is the server's reply to `FUNCTION DUMP`. That reply holds the
-/// version just before its last eight bytes, even if the server has no functions.
-///
-/// # Errors
-/// [`RdbError::UnknownVersion`] when the version is unknown. Another error when the reply is not a dump.
-pub fn reads_files_of(dump: &[u8]) -> Result<(), RdbError> {
-    let Some((_, version)) = split_dump(dump) else {
-        let found = dump.escape_ascii().to_string();
-        return Err(RdbError::NotAnRdb { found });
-    };
-    let magic = magic_of(version);
-    match (1..=newest(magic)).contains(&version) {
-        true => Ok(()),
-        false => Err(RdbError::UnknownVersion { magic, version }),
-    }
-}
 
 /// Returns the product that writes `version`.
 fn magic_of(version: u32) -> Magic {

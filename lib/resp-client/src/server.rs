@@ -14,7 +14,6 @@ const READ_BYTES: usize = 64 * 1024;
 
 /// The reason that a call failed. `command` is a name such as `CONFIG SET`. It never has arguments, because they may be secret.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the type and its variants explain the fields")]
 pub enum ServerError {
     /// Connecting failed or took too long.

@@ -25,7 +25,6 @@ fn in_lower_case<'a>(name: &[u8], buffer: &'a mut [u8; NAME_BYTES_MAX]) -> Optio
 
 /// A command, or a subcommand, as a server describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CommandInfo {
     /// The name in lower case. A subcommand's name has the form `client|list`.
     pub name: String,

@@ -45,7 +45,6 @@ static TABLE: LazyLock<BTreeMap<&str, Parameter>> = LazyLock::new(|| {
 
 /// Where the value of a parameter or directive comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Class {
     /// The journal keeps the value, and gives it to every server.
     Kept,
@@ -59,7 +58,6 @@ pub enum Class {
 
 /// One row of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Parameter {
     /// Where its value comes from.
     pub class: Class,

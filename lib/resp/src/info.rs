@@ -5,7 +5,6 @@
 //! This module does no I/O, and keeps no session state and no clock. So the caller must check that the replid in the reply equals the
 //! replid of the caller's session.
 
-pub use crate::compat::in_info::*;
 use crate::number::{parse_signed, parse_unsigned};
 use crate::reply::{Value, is_busy_or_loading};
 use redoubt_types::{Db, Offset, ReplId, RunId};

@@ -9,7 +9,6 @@
 //! data path.
 
 pub mod command_table;
-mod compat;
 pub mod compatibility;
 pub mod configuration;
 #[cfg(any(test, fuzzing))]
@@ -22,4 +21,3 @@ pub mod request;
 pub mod stream;
 #[cfg(test)]
 mod testing;
-pub use compat::*;

@@ -7,8 +7,6 @@
 mod master;
 mod replica;
 
-#[allow(deprecated, reason = "the old paths stay")]
-pub use crate::compat::{crc64, empty_rdb};
 pub use master::{Ack, HandshakeError, MasterHandshake, PsyncRequest, ReplicaAcks};
 pub use replica::{Auth, HandshakeOutcome, MasterAnswerError, ReplicaHandshake, ReplicaIdentity};
 

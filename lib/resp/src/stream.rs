@@ -6,7 +6,6 @@
 
 mod commands;
 
-pub use crate::compat::in_stream::*;
 pub use commands::{Command, Commands, commands, encode_command, encoded};
 
 use crate::number::{Digits, parse_complete_header, parse_unsigned};

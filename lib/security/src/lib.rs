@@ -17,8 +17,6 @@ mod redact;
 mod reloads;
 mod renewal;
 
-mod compat;
-
 pub use access::needed;
 pub use authority::{Authority, AuthorityError, Pem, Subject};
 pub use caller::{Caller, Role};

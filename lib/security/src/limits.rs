@@ -7,7 +7,6 @@ mod listener;
 mod per_host;
 mod unauthenticated;
 
-pub use crate::compat::in_limits::*;
 pub use listener::{Limited, Protocol, close_with};
 pub use per_host::{PortLimits, Refusal};
 pub use unauthenticated::{Eviction, Ticket, UnauthenticatedConnections};

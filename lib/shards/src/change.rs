@@ -18,7 +18,6 @@ const TRANSFER_RANGES_MAX: usize = 1024;
 
 /// A change of a slot record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Change {
     /// An administrator makes a new journal a shard with these slots.
     Create(Slots),

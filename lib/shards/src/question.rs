@@ -5,7 +5,6 @@ use std::time::Duration;
 
 /// A request to a shard's master.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Question {
     /// Estimate the pauses of a move of these slots.
     Measure(Slots),
@@ -17,7 +16,6 @@ pub enum Question {
 
 /// The master's findings, after it has done the question's work.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Answer {
     /// The expected pause of a batch without large keys.
     pub pause: Duration,
@@ -35,7 +33,6 @@ pub struct Answer {
 
 /// A slot with large keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SlowSlot {
     /// The slot.
     pub slot: u16,

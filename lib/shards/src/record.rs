@@ -5,7 +5,6 @@ use redoubt_types::{ClusterId, Epoch, JournalName, Offset, WallTime};
 
 /// The slots of one shard, its move and its cells. A shard takes part in one move at a time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct SlotRecord {
     /// The number of changes so far. The default record belongs to a journal that is no shard yet.
     pub revision: u64,

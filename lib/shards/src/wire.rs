@@ -293,7 +293,6 @@ pub fn question_from(message: v1::MasterQuestion) -> Option<Question> {
         master_question::Question::Measure(slots) => slots_from(slots).map(Question::Measure),
         master_question::Question::ListLeftovers(_) => Some(Question::ListLeftovers),
         master_question::Question::Discard(slots) => slots_from(slots).map(Question::Discard),
-        _ => None,
     }
 }
 

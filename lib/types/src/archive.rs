@@ -5,7 +5,6 @@ use std::time::Duration;
 
 /// The result of a drill, or of a verification of the whole archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ArchiveCheck {
     /// When the check ended.
     pub ended: WallTime,
@@ -21,7 +20,6 @@ pub struct ArchiveCheck {
 
 /// A replay's knowledge of its archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ArchiveStatus {
     /// The time of the newest moment that can be restored.
     pub restorable_until: Option<WallTime>,

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 /// Why a node gave no usable response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Unavailable {
     /// The node is opening its copy of the journal.
     CopyOpening,
@@ -78,7 +77,6 @@ impl Unavailable {
 
 /// The state of a cell's server at the proxy's last inspection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ServerCondition {
     /// The server answers.
     #[default]
@@ -93,7 +91,6 @@ pub enum ServerCondition {
 
 /// The part of a cell's report that version 0.1.0 lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CellDetails {
     /// The proxy's version and commit.
     pub version: Option<String>,

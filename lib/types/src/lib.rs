@@ -28,8 +28,6 @@ mod vitals;
 pub mod warning;
 mod zone;
 
-mod compat;
-
 pub use archive::{ArchiveCheck, ArchiveStatus};
 pub use base::{Base, BaseChecksum, BaseName};
 pub use chain::{Chain, payload_crc};

@@ -3,7 +3,6 @@
 //! A *barrier* is the `INFO replication` that the proxy sends after a batch of commands, to learn the offset that their replies depend on.
 //! *Capture* is the proxy's reading of the master's replication stream. A *tail* is a stream of journal bytes from a node to a reader.
 
-pub use crate::compat::in_limits::*;
 use std::time::Duration;
 
 /// The maximum payload of one journal entry. Larger entries were 26 % slower in the lab. A larger transaction is split into fragments.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 /// A journal's role in its pair. A journal without a mirror is a source too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RegionRole {
     /// The journal takes writes.
     #[default]
@@ -65,7 +64,6 @@ impl fmt::Display for RegionRole {
 
 /// The cell that serves a source's clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RegionMaster {
     /// The cell's epoch.
     pub epoch: Epoch,
@@ -91,7 +89,6 @@ impl RegionMaster {
 
 /// The Sentinel of a running cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RegionSentinel {
     /// The cell's client address.
     pub cell: String,
@@ -114,7 +111,6 @@ impl RegionSentinel {
 
 /// The facts about a cell that the other region compares with its own cells.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RegionCell {
     /// Its name.
     pub name: String,
@@ -130,7 +126,6 @@ pub struct RegionCell {
 
 /// A journal's cells, as its leader knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RegionCells {
     /// The cell that serves, or that has served last.
     pub master: Option<RegionCell>,
@@ -140,7 +135,6 @@ pub struct RegionCells {
 
 /// The state of one journal of a pair, as one of its nodes knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RegionState {
     /// Its role.
     pub role: RegionRole,
@@ -184,7 +178,6 @@ pub struct RegionState {
 
 /// One node's knowledge of both journals of a pair.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RegionStatus {
     /// The node's own journal.
     pub own: RegionState,

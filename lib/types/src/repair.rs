@@ -16,7 +16,6 @@ const KINDS: [(RepairKind, &str); 2] = [
 
 /// The origin of a repair's base.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RepairKind {
     /// The base is the master's own dataset.
     FromMaster,
@@ -26,7 +25,6 @@ pub enum RepairKind {
 
 /// A base that has replaced the result of the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Repair {
     /// The origin of the base.
     pub kind: RepairKind,

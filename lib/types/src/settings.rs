@@ -56,7 +56,6 @@ impl Setting {
 
 /// The users and parameters that clients have changed. All others follow each server's own configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Settings {
     /// How often the journal has stored its settings.
     pub revision: u64,

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 /// A node's measurements, for the verdict and the web page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Vitals {
     /// Whether the disk lacks the space for another editlog. The node may still have editlogs that it allocated earlier.
     pub is_disk_full: bool,

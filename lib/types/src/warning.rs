@@ -28,7 +28,6 @@ const CAUSE_BYTES_MAX: usize = 500;
 
 /// The subject of a warning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Topic {
     /// The serving cell serves no client.
     Outage,
@@ -141,7 +140,6 @@ fn split_code(cause: &str) -> (&str, Topic) {
 
 /// A warning with its remedy. `Display` gives the text for a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Warning {
     /// Its subject.
     pub topic: Topic,

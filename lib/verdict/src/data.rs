@@ -22,7 +22,7 @@ const RELOAD_REPLICA: &str = "The replay reloads that server's data as soon as t
 pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) -> Vec<Problem> {
     let mut problems = Vec::from_iter(quota_problem(facts));
     problems.extend(archive_problems(facts, writer));
-    if let Some(compaction) = &leader.fold {
+    if let Some(compaction) = &leader.compaction {
         problems.extend(compaction_problem(facts, leader, compaction));
         problems.extend(compaction.differing.iter().map(|replica| {
             Problem::new(

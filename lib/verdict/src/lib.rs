@@ -73,7 +73,6 @@ impl fmt::Display for Level {
 /// The kind of a problem. Scripts rely on the serialized names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Kind {
     /// No quorum confirms the journal's tail.
     NoQuorum,
@@ -194,7 +193,6 @@ const NO_REMEDY: &str =
 
 /// One problem of a journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Problem {
     /// Its kind.
     pub kind: Kind,
@@ -257,7 +255,6 @@ impl Problem {
 
 /// The facts about one journal.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Facts<'a> {
     /// The journal's name.
     pub journal: &'a JournalName,
@@ -371,7 +368,6 @@ impl<'a> Facts<'a> {
 
 /// The state of a journal, with its causes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Verdict {
     /// The level of the worst problem.
     pub level: Level,

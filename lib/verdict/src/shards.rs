@@ -12,7 +12,6 @@ const GIVEN_AGE_MAX: Duration = Duration::from_secs(300);
 
 /// The facts about one sharded dataset.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DatasetFacts {
     /// The dataset's name.
     pub name: String,

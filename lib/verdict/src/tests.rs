@@ -108,7 +108,7 @@ fn follower(Member { node, name, address }: Member) -> NodeStatus {
         members: Vec::new(),
         replicas: Vec::new(),
         disk: DiskStatus::default(),
-        fold: None,
+        compaction: None,
         standings: Vec::new(),
         cells: Vec::new(),
         is_open_to_all: false,
@@ -578,7 +578,7 @@ fn unsafe_settings_and_failed_compactions_degrade() {
         &[Kind::CompactionFails, Kind::ReplicaDiffers],
         "growing: no server.",
         |c| {
-            c.leader().fold = Some(CompactionStatus {
+            c.leader().compaction = Some(CompactionStatus {
                 state: "failed".to_owned(),
                 replay: "r".to_owned(),
                 message: "no server. To mend it: Start it.".to_owned(),
@@ -601,7 +601,7 @@ fn a_compaction_is_a_problem_if_it_can_not_work_but_not_if_it_was_interrupted() 
             failures,
             differing: Vec::new(),
         };
-        move |c: &mut Cluster| c.leader().fold = Some(status)
+        move |c: &mut Cluster| c.leader().compaction = Some(status)
     };
     let (fails, trial) = (
         [Kind::CompactionFails],

@@ -27,12 +27,6 @@ pub fn fitness_of(state: &ServerState) -> ServerCapabilities {
     ServerCapabilities::new(&state.server, settings.databases, settings.modules.clone())
 }
 
-/// Returns `None`, because a base can be made of every server's data.
-#[deprecated = "every RDB version can be compacted"]
-pub fn why_not_compactable(_dump: &[u8]) -> Option<String> {
-    None
-}
-
 impl ServerState {
     /// Describes the server for a session record or a report. A stream that uses only database 0 needs no number of databases.
     pub(crate) fn description(&self) -> String {

@@ -68,7 +68,7 @@ impl FullJournal {
     /// Whether the journal is full, a compaction has failed, and no standby can be compared with.
     async fn blocks_compaction(&self) -> bool {
         let statuses = self.statuses().await;
-        let mut compactions = statuses.iter().filter_map(|status| status.fold.as_ref());
+        let mut compactions = statuses.iter().filter_map(|status| status.compaction.as_ref());
         compactions.any(|compaction| compaction.failures > 0)
             && self.is_full(&statuses).await
             // The demotion would drop a write that only the master has (H36).

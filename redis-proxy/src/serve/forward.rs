@@ -5,10 +5,8 @@
 //! connection, `send_permit` limits how much clients may send, and `reply_budget` limits the memory for their replies.
 
 mod bad_replies;
-pub mod dedicated;
+pub(crate) mod dedicated;
 mod moving_client;
 pub(crate) mod reply_budget;
 mod send_permit;
-pub mod shared;
-
-pub use crate::compat::in_forward::*;
+pub(crate) mod shared;

@@ -13,7 +13,7 @@ use crate::cell::holder;
 use crate::cell::serving_cell::{WriterLocation, follow_renewals, follow_writer};
 use crate::cell::warnings::remote_ports;
 use crate::error::Error;
-use crate::session::config::{Arguments, Config};
+use crate::session::config::Config;
 use crate::session::upstream::Control;
 use crate::session::watched::wait_until;
 use redoubt_client::{Client, ClientConfig};
@@ -27,20 +27,19 @@ use tokio::sync::watch;
 
 /// Runs a front until `stop` is ready. Its clients then get the replies to the commands that they have sent.
 pub(crate) async fn run(
-    mut arguments: Arguments,
+    mut config: Config,
     env: Env,
     stop: BoxFuture<'static, ()>,
     reloads: Reloads,
 ) -> Result<(), Error> {
-    refuse_settings_of_cells(&arguments)?;
+    refuse_settings_of_cells(&config)?;
     // Each client needs a second file, for its connection to the serving cell.
-    let config = &mut arguments.config;
     config.clients_max = config
         .clients_max
         .min(config.clients_max.saturating_add(config.own_max) / 2);
     config.own_max = config.clients_max;
-    let (keeper, mut config) = (Keeper::new(&arguments), arguments.config);
-    let peer_port = arguments.peer_port.map(|port| format!("0.0.0.0:{port}"));
+    let keeper = Keeper::new(&config);
+    let peer_port = config.peer_port.map(|port| format!("0.0.0.0:{port}"));
     let ports = Ports::open(&env, &mut config, peer_port, reloads.clone()).await?;
 
     let nodes = ClientConfig {
@@ -158,8 +157,7 @@ async fn warn_of_open_port(
 }
 
 /// Refuses the settings that promise a port which a front can't serve.
-fn refuse_settings_of_cells(arguments: &Arguments) -> Result<(), Error> {
-    let config: &Config = &arguments.config;
+fn refuse_settings_of_cells(config: &Config) -> Result<(), Error> {
     let settings = [
         (
             "--sentinel",
@@ -169,8 +167,8 @@ fn refuse_settings_of_cells(arguments: &Arguments) -> Result<(), Error> {
             "--stale-reads",
             config.stale_reads.is_some() || config.stale_reads_tls_listen.is_some(),
         ),
-        ("--shard-bus", arguments.shard_bus.is_some()),
-        ("--has-virtual-ip", arguments.has_virtual_ip),
+        ("--shard-bus", config.shard_bus.is_some()),
+        ("--has-virtual-ip", config.has_virtual_ip),
         ("--peer-listen", config.peer_listen.is_some()),
     ];
     match settings.into_iter().find(|(_, is_set)| *is_set) {

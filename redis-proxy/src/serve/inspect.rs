@@ -13,13 +13,12 @@
 mod code;
 pub(crate) mod kill;
 mod options;
-pub mod pause;
+pub(crate) mod pause;
 mod unknown;
 mod users;
-pub mod wait;
+pub(crate) mod wait;
 
-pub use crate::compat::in_inspect::*;
-pub use crate::protocol::set_repl::names_set_repl;
+pub(crate) use crate::protocol::set_repl::names_set_repl;
 pub(crate) use code::CodeSearch;
 
 use crate::protocol::cluster_commands;
@@ -34,7 +33,7 @@ use wait::Wait;
 
 /// The proxy's action on a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CommandAction {
+pub(crate) enum CommandAction {
     /// Forward it.
     Forward,
     /// Forward the `MONITOR` command. The server then uses this connection to report the commands of all clients.
@@ -55,7 +54,7 @@ pub enum CommandAction {
 
 /// The rule that refused a command. The error reply is built from it later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RefusalCode(u8);
+pub(crate) struct RefusalCode(u8);
 
 impl RefusalCode {
     /// The code for a command whose deciding argument lies beyond the bytes that the proxy buffers.
@@ -66,17 +65,17 @@ impl RefusalCode {
     const NUL: RefusalCode = RefusalCode(Self::UNSEEN.0 + 2);
 
     /// Returns the code as a number below 100.
-    pub const fn get(self) -> u8 {
+    pub(crate) const fn get(self) -> u8 {
         self.0
     }
 
     /// Returns the code `n`, if there is such a rule.
-    pub fn new(n: u8) -> Option<Self> {
+    pub(crate) fn new(n: u8) -> Option<Self> {
         (n <= Self::NUL.0).then_some(RefusalCode(n))
     }
 
     /// Returns the error that the client gets, without `-` and CR LF.
-    pub fn text(self) -> String {
+    pub(crate) fn text(self) -> String {
         let (label, why) = match RULES.get(usize::from(self.0)) {
             Some(rule) => (rule.label, rule.why),
             None if self == Self::MANY_SETTINGS => (
@@ -328,7 +327,11 @@ static RULES: &[Rule] = &[
 ];
 
 /// Decides what to do with a command, from its head. If the head is not enough, it inspects the `whole` command.
-pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peers: &Peers) -> CommandAction {
+pub(crate) fn inspect(
+    head: &RequestHead,
+    whole: impl Fn() -> Option<RequestHead>,
+    peers: &Peers,
+) -> CommandAction {
     let name = head.name();
     if options::has_nul_in_keyword(head) {
         return CommandAction::Refuse(RefusalCode::NUL);

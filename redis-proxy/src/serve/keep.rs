@@ -31,7 +31,7 @@ mod stream_ends;
 pub(crate) use budget::Share;
 pub(crate) use client::KeptClient;
 
-use crate::session::config::{Arguments, KeepClients};
+use crate::session::config::{Config, KeepClients};
 use budget::KeptBytes;
 use bytes::BytesMut;
 use conversation::Conversation;
@@ -73,22 +73,21 @@ pub(crate) struct Keeper {
 
 impl Keeper {
     /// Returns `None` if the proxy keeps no client.
-    pub(crate) fn new(arguments: &Arguments) -> Option<Arc<Self>> {
-        let config = &arguments.config;
+    pub(crate) fn new(config: &Config) -> Option<Arc<Self>> {
         // Sentinel clients and a virtual IP cut their connections to a former master. They must not find a command on its way there.
         let is_followed =
-            arguments.has_virtual_ip || config.sentinel.is_some() || config.sentinel_tls_listen.is_some();
+            config.has_virtual_ip || config.sentinel.is_some() || config.sentinel_tls_listen.is_some();
         let keeper = Keeper {
-            keeps_own_clients: arguments.keep_clients == KeepClients::All || !is_followed,
-            asks_for_stream_ends: arguments.shard_bus.is_none(),
+            keeps_own_clients: config.keep_clients == KeepClients::All || !is_followed,
+            asks_for_stream_ends: config.shard_bus.is_none(),
             scripts: Arc::default(),
-            bytes: KeptBytes::new(arguments.kept_bytes_max as usize),
+            bytes: KeptBytes::new(config.kept_bytes_max as usize),
             script_turns: Arc::new(Semaphore::new(SCRIPT_TURNS)),
             resumed: AtomicU64::default(),
             lost: AtomicU64::default(),
             parked: Arc::default(),
         };
-        (arguments.keep_clients != KeepClients::None).then(|| Arc::new(keeper))
+        (config.keep_clients != KeepClients::None).then(|| Arc::new(keeper))
     }
 
     /// Begins to keep a client. `input` has the bytes that were read from it already.

@@ -10,7 +10,6 @@ pub(crate) mod lapse;
 pub mod lease;
 pub mod quorum_reads;
 pub mod renewal;
-pub use crate::compat::in_append::*;
 
 use crate::session::capture::buffer::DoubleBuffer;
 use crate::session::{EndReason, Session};

@@ -29,7 +29,6 @@ mod release_point;
 mod timing;
 mod waiter;
 
-pub use crate::compat::in_hold::*;
 pub use busy::{Busy, BusyState};
 pub use clean_reads::CleanReads;
 pub use clean_reads::dirty_keys::{DirtyKeys, ReadKeys};
@@ -336,7 +335,7 @@ impl Hold {
     }
 
     /// Returns the record of whether a script keeps the server busy.
-    pub(crate) fn busy_tracker(&self) -> &BusyTracker {
+    pub fn busy_tracker(&self) -> &BusyTracker {
         &self.shared.busy
     }
 

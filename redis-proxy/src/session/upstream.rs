@@ -19,7 +19,6 @@ pub(crate) mod remedy;
 pub mod server_bugs;
 pub(crate) mod unblock;
 
-pub use crate::compat::in_upstream::*;
 pub use check_identity::{ProveError, Proven, prove, prove_for_client};
 pub(crate) use check_identity::{connect_unproven, load_commands, prove_open};
 pub use control::Control;

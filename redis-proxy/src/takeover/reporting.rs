@@ -27,7 +27,7 @@ impl Cell {
         let location = &self.signals.writer_location;
         let responses = watch::Sender::default();
         let status = CellStatus {
-            is_read_replica: self.is_read_replica,
+            is_read_replica: self.context.config.is_read_replica(),
             serving: self.serving.subscribe(),
             writer_location: location.subscribe(),
             standby_reason: self.signals.standby_reason.subscribe(),

@@ -79,8 +79,7 @@ async fn h11_a_script_is_refused_while_another_threads_script_runs() {
     short.send("EVAL return(1) 0\r\n").await;
     // Another connection now reads a reply that the server had made before the script began.
     short.expect_silence().await;
-    #[expect(deprecated, reason = "a test can't delay that reply")]
-    lab.session.hold.server_is_free();
+    lab.session.hold.busy_tracker().on_free();
     short.expect_busy().await;
     killer.exchange("SCRIPT KILL\r\n", "+OK\r\n").await;
 }

@@ -7,7 +7,7 @@ use super::findings::{Difference, Findings};
 use super::live_replica::LiveDataset;
 use super::notes::Notes;
 use super::servers::servers;
-use crate::config::{COMPARE_MASTER_EVERY, CompactionConfig, Options};
+use crate::config::CompactionConfig;
 use crate::master::Shared;
 use crate::scratch::{RdbContent, ScratchError};
 use redoubt_env::Task;
@@ -40,8 +40,6 @@ pub(super) struct Compactor {
     pub(super) shared: Arc<Shared>,
     pub(super) config: CompactionConfig,
     pub(super) notes: Notes,
-    /// The time between two comparisons of the master. Zero turns them off.
-    pub(super) compare_every: Duration,
     /// Only its holder runs a scratch server.
     pub(super) turn: tokio::sync::Mutex<()>,
     /// The directory of the file that makes a finding outlast this process.
@@ -58,16 +56,15 @@ impl Compactor {
     pub(super) fn new(
         shared: Arc<Shared>,
         config: CompactionConfig,
-        options: &Options,
+        aside_dir: Option<PathBuf>,
         holder: HolderId,
     ) -> Self {
         Compactor {
             shared,
             config,
             notes: Notes::new(holder),
-            compare_every: options.compare_master_every.unwrap_or(COMPARE_MASTER_EVERY),
             turn: tokio::sync::Mutex::default(),
-            aside_dir: options.aside_dir.clone(),
+            aside_dir,
             stored_fault: Mutex::default(),
             storing: Mutex::default(),
             standby: Mutex::default(),

@@ -13,7 +13,7 @@ use super::notes::Offer;
 use super::repair::{self, Call};
 use super::servers::servers;
 use super::{trial, witness};
-use crate::config::{CompactionConfig, Options};
+use crate::config::CompactionConfig;
 use crate::master::Shared;
 use crate::scratch::clear_directory;
 use redoubt_client::CompactionReport;
@@ -55,14 +55,14 @@ pub(crate) async fn run_compactions(
     shared: Arc<Shared>,
     name: String,
     config: CompactionConfig,
-    options: Options,
+    aside_dir: Option<std::path::PathBuf>,
 ) {
     let env = &shared.env;
     clear_directory(env, &config.scratch).await;
     let Some(holder) = HolderId::new(env.random_nonzero()) else {
         return;
     };
-    let compactor = Arc::new(Compactor::new(shared.clone(), config.clone(), &options, holder));
+    let compactor = Arc::new(Compactor::new(shared.clone(), config.clone(), aside_dir, holder));
     let (call, called) = watch::channel(Call::default());
     let _witnessing = env.spawn({
         let (compactor, name) = (compactor.clone(), name.clone());
@@ -106,7 +106,7 @@ pub(crate) async fn run_compactions(
             .take_if(|it| it.topic == Topic::Upgrade && needs_space)
             .is_some();
         let (report, obstacle) = match (&running, &last_result, obstacle) {
-            (Some(running), ..) => (CompactionReport::Folding(running.progress.borrow().clone()), None),
+            (Some(running), ..) => (CompactionReport::Running(running.progress.borrow().clone()), None),
             (None, Some(last_result), _) => (last_result.clone(), None),
             (None, None, Some(warning)) => (CompactionReport::Failed(warning.to_string()), Some(warning)),
             (None, None, None) => (CompactionReport::Idle, None),

@@ -53,7 +53,7 @@ impl ArchiveFlags {
         let journal_archive = Archive::at(url)?.find(config.cluster, &config.journal).await?;
         config.endpoints = vec![ENDPOINT.to_owned()];
         // An archive can't accept a new base.
-        config.fold = None;
+        config.compaction = None;
         serve(&env, journal_archive).await
     }
 

@@ -81,6 +81,7 @@ impl CompactionFlags {
             auth = Some(Auth { user, password });
         }
         Ok(Some(CompactionConfig {
+            compare_master_every: self.compare_master_every,
             scratch,
             bytes_per_second_max: self.compact_bytes_per_second.and_then(NonZeroU64::new),
             auth,

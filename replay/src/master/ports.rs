@@ -60,7 +60,7 @@ pub(crate) type Exposure = (&'static str, Option<String>);
 
 /// Finds the ports that expose the data without authentication.
 pub(crate) fn exposures(config: &Config) -> Vec<Exposure> {
-    let servers_have_password = config.fold.as_ref().is_some_and(|c| c.auth.is_some());
+    let servers_have_password = config.compaction.as_ref().is_some_and(|c| c.auth.is_some());
     let warning = |address: &str| {
         let audience = match is_loopback(host_of(address)) {
             _ if config.access.password_file.is_some() => return None,

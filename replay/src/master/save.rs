@@ -11,7 +11,7 @@
 //! Other threads make the file calls. While they hang, only the replicas that may need a save wait.
 
 use crate::config::{
-    HANDSHAKE_DEADLINE, LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, Options, SAVE_PAUSE, SERVER_DEADLINE,
+    HANDSHAKE_DEADLINE, LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, ReplicaLogin, SAVE_PAUSE, SERVER_DEADLINE,
     SERVER_REPLY_BYTES_MAX,
 };
 use crate::server::{TlsEnv, command_count};
@@ -75,24 +75,22 @@ type LastFailure = Option<(NotSaved, BootTime)>;
 /// Saves one replica at a time.
 pub(crate) struct Saver {
     dir: PathBuf,
-    options: Options,
+    login: ReplicaLogin,
     with_tls: TlsEnv,
     turn: Mutex<LastFailure>,
     saved: Notify,
 }
 
 impl Saver {
-    /// Returns `None` if `options` name no directory.
-    pub(crate) fn new(options: &Options) -> Option<Self> {
-        let dir = options.aside_dir.clone()?;
-        Some(Saver {
+    pub(crate) fn new(dir: PathBuf, login: ReplicaLogin) -> Self {
+        Saver {
             // The log names the file for a command that runs in another directory.
             dir: std::path::absolute(&dir).unwrap_or(dir),
-            options: options.clone(),
+            login,
             with_tls: TlsEnv::default(),
             turn: Mutex::new(None),
             saved: Notify::new(),
-        })
+        }
     }
 
     /// Names the saved files in the replay's report. A proxy may save its files in the same directory, and names those itself.
@@ -180,21 +178,19 @@ impl Saver {
                 "it announces no TCP port, and the replay does not know its Unix socket",
             ));
         }
-        let tls = self.options.replica_tls.as_ref();
+        let tls = self.login.tls.as_ref();
         let towards = self.with_tls.get(env, tls).map_err(unreadable)?;
         let server = Server::connect(&towards, address, Duration::MAX).await;
         let server =
             server.map_err(|e| unreadable(format!("can't connect to {address}: {}", io::Error::from(e))))?;
         let mut server = server.with_reply_limit(SERVER_REPLY_BYTES_MAX);
-        let password = match &self.options.replica_password_file {
+        let password = match &self.login.password_file {
             Some(file) => env.read_password_again(file).await.ok(),
             None => None,
         };
         // A replica announces its own address, and may lie. So it gets only a password that it has sent itself (H28).
         if let Some(password) = password.filter(|password| handshake.has_shown(password)) {
-            let login = server
-                .log_in(self.options.replica_user.as_deref(), &password)
-                .await;
+            let login = server.log_in(self.login.user.as_deref(), &password).await;
             login.map_err(|error| match error {
                 ServerError::LoginRefused(why) => not_saved(why, LOGIN),
                 error => unreadable(error),

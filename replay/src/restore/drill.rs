@@ -27,7 +27,6 @@ const RDBS_OF_SPACE: u64 = 3;
 
 /// The result of a drill.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Drill {
     /// The result as the archive stores it. It names the failure, if there is one.
     pub check: ArchiveCheck,
@@ -39,7 +38,6 @@ pub struct Drill {
 
 /// Why a drill has no result.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum DrillError {
     /// The archive is empty, or its store fails.
     #[error(transparent)]

@@ -34,8 +34,8 @@ mod topology;
 mod touched;
 
 pub use error::GiveError;
-pub use options::{Existing, MARKER_KEY, Options, Recipient, SettingCommand};
-pub use outcome::{Given, Outcome};
+pub use options::{Existing, MARKER_KEY, RestoreRequest, SettingCommand};
+pub use outcome::Outcome;
 pub use past::Past;
 pub use rewrite::rewrite_keys;
 pub use session::LiveRestore;

@@ -24,7 +24,6 @@ use redoubt_types::{JournalName, Offset, WallTime};
 
 /// Why a sharded dataset was not restored.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ShardedError {
     /// A shard's data can't be restored.
     #[error("journal {0}: {1}")]

@@ -4,7 +4,6 @@ macro_rules! bugs {
     ($($bug:ident $name:literal $description:literal,)*) => {
         /// A rule that is broken on purpose.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Bug {
             $(#[doc = $description] $bug,)*
         }

@@ -71,7 +71,7 @@ async fn h19_a_master_that_differs_gives_no_base_and_keeps_its_data() {
         assert_eq!(status.description.unwrap().base, None);
         assert!(
             status
-                .fold
+                .compaction
                 .is_none_or(|compaction| compaction.differing.is_empty()),
             "a reload is planned"
         );

@@ -111,7 +111,7 @@ async fn h19_a_master_that_differs_is_named_and_gets_a_full_sync_after_a_failove
             .remove(0)
             .1
             .unwrap()
-            .fold
+            .compaction
             .unwrap()
             .differing;
         ensure(named == [format!("127.0.0.1:{port}")], format!("{named:?}"))

@@ -78,7 +78,7 @@ fn status(endpoint: &str, role: &str, description: Description) -> NodeResponse 
             condition: "well".into(),
             ..DiskStatus::default()
         },
-        fold: None,
+        compaction: None,
         standings: Vec::new(),
     };
     (endpoint.to_owned(), Ok(status))
@@ -307,7 +307,7 @@ fn the_view_shows_the_newest_base_and_its_holders() {
         status_with("127.0.0.1:7103", "follower", 40, true),
     ];
     if let Ok(leader) = &mut responses[0].1 {
-        leader.fold = Some(CompactionStatus {
+        leader.compaction = Some(CompactionStatus {
             state: "failed".into(),
             replay: "replay-1".into(),
             message: "no disk".into(),

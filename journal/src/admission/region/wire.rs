@@ -110,7 +110,6 @@ fn change_from(change: Change, is_note: bool) -> Result<RegionChange, InvalidFie
             lineage: proto::lineage_from(&m.lineage)?,
             base: m.base.as_ref().map(proto::base_from).transpose()?,
         },
-        _ => return Err(InvalidField::new("change", "is unknown")),
     })
 }
 

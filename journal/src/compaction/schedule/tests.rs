@@ -10,7 +10,7 @@ fn offer(n: u64, load: u32, compaction: CompactionState) -> Offer {
         replay: format!("replay-{n}"),
         holder: HolderId::new(n).unwrap(),
         load,
-        folding: compaction,
+        state: compaction,
         differing: Vec::new(),
     }
 }
@@ -20,7 +20,7 @@ fn idle(n: u64, load: u32) -> Offer {
 }
 
 fn compaction(n: u64) -> Offer {
-    offer(n, 0, CompactionState::Folding("10 %".into()))
+    offer(n, 0, CompactionState::Running("10 %".into()))
 }
 
 #[test]

@@ -77,7 +77,7 @@ struct TestNode {
 
 fn open(env: &Env, metadata: &Arc<MapMetadata>) -> Storage {
     let options = Options {
-        segment_bytes: 16 * 1024,
+        editlog_bytes: 16 * 1024,
         cache_bytes: 512,
         zero_ahead_bytes: 6 * 1024,
         execution: Execution::Immediate,

@@ -55,9 +55,9 @@ impl Router {
         let storage = if journal.is_default() {
             &self.host.config.storage
         } else {
-            &self.host.named_storage
+            &self.host.config.named_storage()
         };
-        let disk_min = Quota::DISK_BYTES_MIN.max(QUOTA_EDITLOGS_MIN * u64::from(storage.segment_bytes));
+        let disk_min = Quota::DISK_BYTES_MIN.max(QUOTA_EDITLOGS_MIN * u64::from(storage.editlog_bytes));
         let rate_min = Quota::BYTES_PER_SECOND_MIN;
         let why = if quota.disk_bytes.is_some_and(|bytes| bytes < disk_min) {
             format!(

@@ -67,7 +67,7 @@ impl Cluster for Router {
     async fn identify(&self, _: Request<v1::IdentifyRequest>) -> RpcResult<v1::IdentifyResponse> {
         let default = self.host.default.enter().await?;
         let mut response = Response::new(default.identity());
-        redoubt_proto::zone::write(response.metadata_mut(), self.host.placement.active_zone());
+        redoubt_proto::zone::write(response.metadata_mut(), self.host.config.placement.active_zone());
         Ok(response)
     }
 

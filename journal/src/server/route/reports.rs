@@ -52,7 +52,7 @@ impl Router {
         }
         vitals.stalled_members = open.copy.member_changes.stalled_members();
         vitals.wall = Some(open.copy.env().wall());
-        vitals.zone.clone_from(&host.placement.zone);
+        vitals.zone.clone_from(&host.config.placement.zone);
         vitals.other_certificates = lock(&self.certificates).of(meant(&request.journal), host.env.now());
         vitals.region = crate::mirror::status::if_paired(open);
         vitals.unpaired_region = crate::mirror::status::if_split(open);
@@ -85,6 +85,7 @@ impl Reports for Router {
         (response.status, response.vitals) = (Some(status), vitals.map(reports::vitals_to));
         response.zone = self
             .host
+            .config
             .placement
             .active_zone()
             .map_or("", Zone::as_str)

@@ -172,7 +172,7 @@ impl Space {
         let space = Space {
             files: files.clone(),
             dir: dir.to_owned(),
-            editlog_bytes: options.segment_bytes.into(),
+            editlog_bytes: options.editlog_bytes.into(),
             reserve_bytes: options.reserve_bytes,
             has_provider_thread: options.execution == Execution::Threads,
             filling: Mutex::default(),
@@ -186,7 +186,7 @@ impl Space {
         for number in names.iter().filter_map(|n| number_of(PREFIX, n)) {
             let file = files.open(&space.path(number), Mode::Write)?;
             // A restore from a backup may have dropped the preallocated blocks, or the editlog size may have changed.
-            let fits = match file.taken()? > options.segment_bytes as u64 + MARKS_BYTES {
+            let fits = match file.taken()? > options.editlog_bytes as u64 + MARKS_BYTES {
                 true => file.len().and_then(|len| file.set_len(len)),
                 false => Ok(()),
             };

@@ -195,7 +195,7 @@ impl Writer {
     /// Adds a record to the batch.
     pub(crate) fn append(&mut self, record: &LogRecord) -> Result<(), Failure> {
         let end = u64::from(self.active.end.offset) + record_span(record.payload.len());
-        let full = end + u64::from(RECORD_HEADER_BYTES) > self.options.segment_bytes.into();
+        let full = end + u64::from(RECORD_HEADER_BYTES) > self.options.editlog_bytes.into();
         self.wants_early_roll |= self.roll_rule.as_mut().is_some_and(|rule| rule(record));
         self.wants_early_roll |= redoubt_env::simulation::injects("an editlog ends early");
         if full && self.active.end.offset > EDITLOG_HEADER_BYTES {
@@ -297,7 +297,7 @@ impl Writer {
     }
 
     fn report_space_left(&self) {
-        let left = self.options.segment_bytes.saturating_sub(self.active.end.offset);
+        let left = self.options.editlog_bytes.saturating_sub(self.active.end.offset);
         self.space
             .set_active_free_bytes(if self.is_preallocated { left.into() } else { 0 });
     }
@@ -383,7 +383,7 @@ impl Writer {
             self.active.file_bytes = from;
             return Ok(());
         }
-        let limit = self.options.segment_bytes.max(from);
+        let limit = self.options.editlog_bytes.max(from);
         let to = from.saturating_add(self.options.zero_ahead_bytes).min(limit);
         editlog::write_zeros(&*self.active.file, from.into(), to.into())
             .map_err(Failure::new("fill", &self.path))?;
@@ -519,6 +519,6 @@ impl Writer {
 pub(crate) fn initial_file_bytes(options: &Options) -> u32 {
     options
         .zero_ahead_bytes
-        .min(options.segment_bytes)
+        .min(options.editlog_bytes)
         .max(EDITLOG_HEADER_BYTES)
 }

@@ -109,7 +109,7 @@ pub enum Execution {
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// The length at which an editlog is sealed. A record that exceeds this length gets a longer editlog of its own.
-    pub segment_bytes: u32,
+    pub editlog_bytes: u32,
     /// How many bytes of the newest payloads stay in memory. A payload stays for at most 20 seconds. Records that are not yet written stay
     /// in memory even if they exceed the limit.
     pub cache_bytes: u64,
@@ -145,7 +145,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Options {
-            segment_bytes: 64 * 1024 * 1024,
+            editlog_bytes: 64 * 1024 * 1024,
             cache_bytes: 16 * 1024 * 1024,
             zero_ahead_bytes: 1024 * 1024,
             reserve_bytes: 64 * 1024 * 1024,
@@ -172,11 +172,11 @@ impl Options {
     pub fn fitting(volume_bytes: u64) -> Options {
         let defaults = Options::default();
         let editlog = (volume_bytes / EDITLOGS_PER_VOLUME_MIN / MIB).max(1) * MIB;
-        if editlog >= defaults.segment_bytes.into() {
+        if editlog >= defaults.editlog_bytes.into() {
             return defaults;
         }
         Options {
-            segment_bytes: editlog as u32,
+            editlog_bytes: editlog as u32,
             reserve_bytes: 2 * editlog,
             merge_bytes: editlog,
             ..defaults

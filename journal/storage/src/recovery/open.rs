@@ -112,8 +112,8 @@ pub(crate) fn open(
 }
 
 fn clamp_editlog_bytes(options: &mut Options) {
-    options.segment_bytes = options
-        .segment_bytes
+    options.editlog_bytes = options
+        .editlog_bytes
         .clamp(2 * EDITLOG_HEADER_BYTES, EDITLOG_BYTES_MAX);
 }
 

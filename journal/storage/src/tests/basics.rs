@@ -59,7 +59,7 @@ fn records_read_back_from_memory_and_from_many_editlogs() {
 #[test]
 fn a_long_read_does_not_read_the_file_again_for_each_place() {
     let mut node = Node::new(1);
-    node.options.segment_bytes = 2 << 20;
+    node.options.editlog_bytes = 2 << 20;
     let storage = node.start();
     fill(&storage, 1, 0, 20, 50_000);
     let before = node.files.calls(Call::Read);
@@ -227,7 +227,7 @@ fn the_storage_works_with_a_real_disk_sled_and_threads() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("node");
     let options = Options {
-        segment_bytes: 64 * 1024,
+        editlog_bytes: 64 * 1024,
         cache_bytes: 8 * 1024,
         ..Options::default()
     };

@@ -83,7 +83,7 @@ fn h08_a_commit_that_no_append_follows_reaches_the_disk() {
 fn the_next_spare_is_filled_only_while_batches_are_small() {
     const EDITLOG: usize = 128 * 1024;
     let mut node = with_workers(1);
-    node.options.segment_bytes = EDITLOG as u32;
+    node.options.editlog_bytes = EDITLOG as u32;
     let storage = node.start();
     let has_filled_spare = || {
         let spares = node.paths("spare-0");

@@ -15,7 +15,6 @@ const FEW: usize = 16;
 
 /// The moments that a reader wants to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Focus {
     /// The reader does not know them yet.
     Any,

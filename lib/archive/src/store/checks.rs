@@ -8,7 +8,6 @@ use redoubt_types::ArchiveCheck;
 
 /// The checks whose results an archive stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CheckKind {
     /// A restore of the newest moment in a scratch server.
     Drill,

@@ -16,7 +16,6 @@ const FORMATTED_MS_MAX: u64 = 253_402_300_799_000;
 
 /// The two ends of one journal's archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Overview {
     /// The first archived moment.
     pub since: WallTime,

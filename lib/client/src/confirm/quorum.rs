@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 
 /// The journal's state at one moment. It covers everything that was acknowledged, or applied by any node, before the call that returned it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConfirmedTail {
     /// The end of the last whole transaction.
     pub tail: Offset,

@@ -69,7 +69,6 @@ impl fmt::Display for TwoClusters {
 
 /// Describes an old cluster that has a quorum beside the recovered cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct OldQuorum {
     /// The endpoints of the recovered nodes.
     pub recovered_nodes: Vec<String>,

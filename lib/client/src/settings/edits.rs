@@ -16,7 +16,6 @@ const EARLIER_BYTES_FULL: usize = 128 * 1024;
 
 /// The journal's settings without their entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SettingsState {
     /// How often the journal has stored its settings.
     pub revision: u64,

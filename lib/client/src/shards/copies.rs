@@ -58,17 +58,6 @@ fn newest<'a>(own: &JournalName, nodes: impl Iterator<Item = &'a Copies> + Clone
 }
 
 impl Client {
-    /// Calls `on_map` with the newest records of this shard's dataset whenever they may have changed, for ever. The client MUST know its
-    /// cluster.
-    pub async fn follow_slot_map(&self, mut on_map: impl FnMut(SlotMap)) {
-        let on_answer = |map: Option<SlotMap>, _: Vec<LiveShard>| {
-            if let Some(map) = map {
-                on_map(map);
-            }
-        };
-        self.follow_shards(on_answer).await;
-    }
-
     /// Works like [`Client::follow_slot_map`], but also passes the present state of each shard whose journal has a leader. The map is `None`
     /// while this shard's journal has no leader. `on_answer` is called whenever a node answers or fails to, so about once a second for each
     /// node.

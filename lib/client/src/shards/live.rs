@@ -9,7 +9,6 @@ use std::time::Duration;
 
 /// A shard, as the leader of its journal sees it now. A leader of an earlier release tells only the journal's name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LiveShard {
     /// The shard's journal.
     pub journal: JournalName,
@@ -23,7 +22,6 @@ pub struct LiveShard {
 
 /// A cell's last report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LiveCell {
     /// The cell's name.
     pub name: String,

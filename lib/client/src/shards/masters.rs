@@ -12,7 +12,6 @@ use std::time::Duration;
 
 /// A journal's disk space on its leader's node, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct JournalSpace {
     /// The disk quota.
     pub quota: Option<u64>,

@@ -16,7 +16,6 @@ mod pem;
 mod reload;
 mod stream;
 
-pub use crate::compat::in_net_tls::*;
 pub(super) use explain::failure_code;
 pub use explain::is_tls_error;
 pub use pem::{Expiry, Identity};

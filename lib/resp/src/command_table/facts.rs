@@ -9,7 +9,6 @@ macro_rules! facts {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// A property of a command. `known.txt` uses the same names. The positions of arguments don't count the command's name.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Fact {
             $($(#[$doc])* $name,)*
         }

@@ -12,7 +12,6 @@ use std::ops::Range;
 
 /// A key that a command names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Key<'a> {
     /// The key's name. If a pattern of `SORT` stands for many keys, this is the prefix that they share.
     pub name: &'a [u8],

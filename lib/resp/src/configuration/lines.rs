@@ -20,7 +20,6 @@ const UNKNOWN_NAME: &str = "# The new name of this command is unknown: ";
 
 /// The lines that must match. A stock server has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Lines {
     /// The number of databases, unless it is the default.
     databases: Option<u64>,

@@ -14,7 +14,6 @@ const CLOSINGS_MAX: usize = 16 * 1024;
 
 /// The changes of one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SettingsEdit {
     /// The changed users and parameters, in the order of their changes.
     pub entries: Vec<Setting>,
@@ -24,7 +23,6 @@ pub struct SettingsEdit {
 
 /// Brings a table from an earlier revision to `revision`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SettingsUpdate {
     /// The journal's revision.
     pub revision: u64,

@@ -24,9 +24,6 @@ mod kernel;
 
 mod limits;
 
-mod compat;
-pub use compat::*;
-
 pub use keeper::{Keeper, Metrics, release};
 pub use kernel::Mark;
 pub use settings::{Authority, MasterQuery, Settings, VirtualIp};

@@ -11,9 +11,6 @@ mod site;
 mod spec;
 mod toml_file;
 
-mod compat;
-pub use compat::*;
-
 pub use fleet::{Fleet, PollResult, PollResults};
 pub use options::{Options, ParsedWorkload, Version};
 pub use poller::{ANSWER_LIFE, Poller};

@@ -59,7 +59,6 @@ impl From<ParsedWorkload> for Workload {
 /// The options of one instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Options {
     /// The server that the site must run. Without it, the site runs its default server.
     pub version: Option<Version>,

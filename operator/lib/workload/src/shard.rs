@@ -17,14 +17,6 @@ impl Options {
         self.shard.then(|| format!("{loopback}:{}", proxy_bus_port(port)))
     }
 
-    /// Returns the lines of redis.conf with which a cell's server becomes a replica of its replay. A server in cluster mode refuses
-    /// `replicaof`, so its proxy makes it a replica. `port` is the cell's first port.
-    pub fn replication_directives(&self, port: u16, loopback: Ipv4Addr, replay_port: u32) -> Vec<String> {
-        let mut cell = self.cell_at(port, loopback);
-        cell.replica_of.1 = replay_port;
-        cell.replication_lines()
-    }
-
     /// Returns the description of a cell whose first port is `port`. A site adds its addresses and paths.
     pub fn cell_at(&self, port: u16, loopback: Ipv4Addr) -> cell::Cell {
         let mut cell = cell::Cell::new(loopback, u32::from(port) + 1, u32::from(port) + 2);

@@ -38,7 +38,6 @@ pub trait Site: Send + Sync {
 /// The result of [`Site::check`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum SettingsCheck {
     /// The programs accept the settings.
     Passed,

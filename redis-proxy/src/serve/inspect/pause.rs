@@ -13,7 +13,7 @@
 mod watcher;
 
 pub use crate::protocol::writes::WriteCommands;
-pub use crate::session::pause::{Pause, PauseKind, PauseRequest};
+pub use crate::session::pause::{PauseKind, PauseRequest};
 pub use watcher::Watcher;
 pub(crate) use watcher::propagate_pause;
 

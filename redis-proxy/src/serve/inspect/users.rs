@@ -76,7 +76,7 @@ pub(super) fn is_unlistable(arg: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::serve::inspect::protected_connections::UserSpace;
+    use crate::session::upstream::protected_connections::UserSpace;
     use std::sync::Arc;
 
     #[derive(Debug)]

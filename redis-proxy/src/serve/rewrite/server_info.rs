@@ -4,7 +4,7 @@
 //! connection (the capture link) is listed there too, but no client can connect to it, so it is hidden. Every other byte stays as the
 //! server sent it.
 //!
-//! This module does no I/O and does not track connections. It asks [`crate::serve::inspect::protected_connections`] which connections are the
+//! This module does no I/O and does not track connections. It asks [`crate::session::upstream::protected_connections`] which connections are the
 //! proxy's own.
 
 use super::clients::AwaitedQuery;

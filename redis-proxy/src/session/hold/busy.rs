@@ -30,7 +30,7 @@ pub struct Busy {
 }
 
 /// The busy state of one session's server.
-pub(crate) struct BusyTracker {
+pub struct BusyTracker {
     env: Env,
     /// The server's refusal, if its last reply to the proxy's own commands was `BUSY`.
     refusal: watch::Sender<Option<Busy>>,
@@ -58,7 +58,7 @@ impl BusyTracker {
     ///
     /// The server may have sent the reply before a script began, or after the script ended. The proxy can't distinguish these cases, so it
     /// clears the busy state in both. If the script still runs, commands then wait until the server refuses the proxy again.
-    pub(crate) fn on_free(&self) {
+    pub fn on_free(&self) {
         let now = self.env.now().since_boot().as_nanos() as u64;
         self.free_at.store(now, Ordering::Relaxed);
         self.refusal.send_if_modified(|published| {

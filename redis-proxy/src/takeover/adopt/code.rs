@@ -16,7 +16,6 @@ const DEADLINE: Duration = Duration::from_secs(10);
 
 /// The findings about a server's functions and scripts.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ServerCode {
     /// Names the function libraries that could lose acknowledged writes, with the remedy. `None` if none was found.
     pub refusal: Option<String>,

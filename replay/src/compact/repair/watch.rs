@@ -64,7 +64,7 @@ pub(in crate::compact) async fn run(compactor: &Compactor) {
         env.sleep(TICK).await;
     }
     compactor.load_fault().await;
-    watch.compare_at = watch.next_comparison(compactor.compare_every.min(COMPARISON_DELAY_MAX));
+    watch.compare_at = watch.next_comparison(compactor.config.compare_master_every.min(COMPARISON_DELAY_MAX));
     loop {
         env.sleep(TICK).await;
         if compactor.findings().has_fault()
@@ -100,7 +100,7 @@ impl Watch<'_> {
     /// Returns the first regular time of a comparison that is at least `delay` away. The times follow the wall clock, so restarts don't
     /// postpone a comparison for ever. They differ between journals, so that the masters of a host don't fork together.
     fn next_comparison(&self, delay: Duration) -> Option<BootTime> {
-        let (shared, every) = (&self.compactor.shared, self.compactor.compare_every);
+        let (shared, every) = (&self.compactor.shared, self.compactor.config.compare_master_every);
         let phase = shared
             .client
             .cluster()
@@ -221,7 +221,7 @@ impl Watch<'_> {
 
     async fn compare_if_due(&mut self) {
         let (compactor, env) = (self.compactor, &self.compactor.shared.env);
-        let (findings, every) = (compactor.findings(), compactor.compare_every);
+        let (findings, every) = (compactor.findings(), compactor.config.compare_master_every);
         let is_own_master = servers(&compactor.shared)
             .witness()
             .is_some_and(|it| it.is_master);

@@ -2,7 +2,7 @@
 //! check changes the target.
 
 use super::error::GiveError;
-use super::options::{Existing, FIRST_DB, MARKER_KEY, Options, Recipient, Selection};
+use super::options::{Existing, FIRST_DB, MARKER_KEY, RestoreRequest, Selection};
 use super::outcome::{Outcome, Tally};
 use super::router::{Request, Router};
 use super::session::LiveRestore;
@@ -30,27 +30,25 @@ impl LiveRestore {
     pub fn connect<'a>(
         env: &'a Env,
         net: Arc<dyn Net>,
-        to: &'a Recipient,
-        options: Options,
+        request: RestoreRequest,
         list: Box<dyn Fn(String) + Send + Sync>,
     ) -> BoxFuture<'a, Result<Self, GiveError>> {
         Box::pin(async move {
             let selection = Selection {
-                filter: to.filter.clone(),
-                keys: options.keys.clone(),
+                filter: request.filter.clone(),
+                keys: request.keys.clone(),
             };
             let tally = Tally {
                 outcome: Outcome::default(),
-                is_dry_run: options.is_dry_run,
-                lists_all: options.is_dry_run || selection.is_by_name(),
+                is_dry_run: request.is_dry_run,
+                lists_all: request.is_dry_run || selection.is_by_name(),
                 list,
             };
             let mut live = LiveRestore {
                 env: env.clone(),
-                router: Router::connect(env, net, &to.into).await?,
-                existing: to.existing,
+                router: Router::connect(env, net, &request.into).await?,
                 selection,
-                options,
+                request,
                 tally,
             };
             live.check_rights().await?;
@@ -71,7 +69,7 @@ impl LiveRestore {
             for (_, answer) in self.router.ask_masters(&[b"INFO", b"replication"]).await? {
                 if let Ok(info) = parse_replication(answer.replies[0].as_bytes().unwrap_or_default()) {
                     replids.push(info.replid);
-                    replids.extend(info.replid2.filter(|_| !self.options.is_merge));
+                    replids.extend(info.replid2.filter(|_| !self.request.is_merge));
                 }
             }
             Ok(replids)
@@ -90,15 +88,15 @@ impl LiveRestore {
 
     /// Sends each needed command in a form that changes nothing.
     async fn check_rights(&mut self) -> Result<(), GiveError> {
-        let (key, writes) = (self.probe_key(), !self.options.is_dry_run);
+        let (key, writes) = (self.probe_key(), !self.request.is_dry_run);
         let mut request = Request::about(&key);
-        if self.options.is_merge || !writes {
+        if self.request.is_merge || !writes {
             request = request.and(&[b"DUMP", &key]).and(&[b"PEXPIRETIME", &key]);
         }
         if writes {
             request = request.and(&[b"RESTORE", &key, b"0", b"no value"]);
         }
-        if writes && self.options.is_merge {
+        if writes && self.request.is_merge {
             request = request.and(&[b"WATCH", &key]).and(&[b"MULTI"]).and(&[b"DISCARD"]);
         }
         if writes && self.needs_marker() {
@@ -118,7 +116,7 @@ impl LiveRestore {
 
     /// Refuses to mix the dataset `name` with existing keys by accident. While the name is unknown, every unfinished restore passes.
     pub(super) async fn check_existing(&mut self, name: Option<&str>) -> Result<(), GiveError> {
-        if self.existing != Existing::Refuse || self.options.is_merge {
+        if self.request.existing != Existing::Refuse || self.request.is_merge {
             return Ok(());
         } else if !self.needs_marker() {
             return self.check_named_keys().await;
@@ -167,7 +165,7 @@ impl LiveRestore {
 
     /// Whether a named key would be overwritten in every database that has it.
     pub(super) fn replaces_in_any_database(&self) -> bool {
-        self.existing == Existing::Replace
+        self.request.existing == Existing::Replace
             && !self.selection.keys.is_empty()
             && self.selection.filter.dbs.is_empty()
     }

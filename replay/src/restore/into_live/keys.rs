@@ -3,7 +3,7 @@
 use super::compare::{State, Verdict, has_expired, predict};
 use super::error::GiveError;
 use super::options::{Existing, FIRST_DB, MARKER_KEY};
-use super::outcome::{Given, Outcome};
+use super::outcome::Outcome;
 use super::past::Past;
 use super::rdb_file::{Key, Libraries, RdbFile};
 use super::router::Request;
@@ -68,7 +68,7 @@ impl LiveRestore {
             self.restore_libraries(&libraries).await?;
             // The applications can log in again only now, when their keys are there.
             self.restore_settings(&settings, true).await?;
-            if self.needs_marker() && !self.options.is_dry_run {
+            if self.needs_marker() && !self.request.is_dry_run {
                 let request = Request::about(MARKER_KEY).and(&[b"DEL", MARKER_KEY]);
                 self.router.call(FIRST_DB, request, "DEL").await?;
             }
@@ -80,7 +80,7 @@ impl LiveRestore {
     /// Checks the target's keys again, because building the dataset took time, and writes the marker key.
     async fn begin(&mut self, name: &str) -> Result<(), GiveError> {
         self.check_existing(Some(name)).await?;
-        if self.options.is_dry_run {
+        if self.request.is_dry_run {
             return Ok(());
         }
         if self.needs_marker() {
@@ -101,13 +101,13 @@ impl LiveRestore {
     ) -> Result<Libraries, GiveError> {
         while let Some(keys) = self.next_wanted(&mut file, slots)? {
             for (db, batch) in self.without_expired(keys, found) {
-                match self.options.is_dry_run {
+                match self.request.is_dry_run {
                     true => self.compare_keys(db, &batch).await?,
                     false => self.write_keys(db, &batch).await?,
                 }
             }
             if !self.tally.lists_all {
-                let Given { keys, kept, .. } = self.tally.outcome.given;
+                let Outcome { keys, kept, .. } = self.tally.outcome;
                 progress(format!(
                     "restored {keys} keys and kept {kept} existing keys so far"
                 ));
@@ -115,7 +115,7 @@ impl LiveRestore {
             // Let the caller cancel, also while no key is wanted.
             tokio::task::yield_now().await;
         }
-        self.tally.outcome.given.lacks_module_data |= file.has_module_data && self.selection.has_libraries();
+        self.tally.outcome.lacks_module_data |= file.has_module_data && self.selection.has_libraries();
         if file.has_marker && slots.contains(slot_of(MARKER_KEY)) {
             let warning =
                 "a restore into the source was unfinished at that moment, so the source may have lacked keys";
@@ -145,7 +145,7 @@ impl LiveRestore {
     }
 
     async fn write_keys(&mut self, db: Db, keys: &[Key]) -> Result<(), GiveError> {
-        let replace = self.existing == Existing::Replace;
+        let replace = self.request.existing == Existing::Replace;
         let requests = Vec::from_iter(
             keys.iter()
                 .map(|key| key.restore(Request::about(&key.name), replace)),
@@ -203,7 +203,7 @@ impl LiveRestore {
                     return Err(self.router.refusal(what, error));
                 }
                 let live = State::of_replies(&answer.replies);
-                self.add_verdict(predict(key.state(), live, self.existing), key);
+                self.add_verdict(predict(key.state(), live, self.request.existing), key);
             }
         }
         Ok(())
@@ -212,7 +212,7 @@ impl LiveRestore {
     fn add_verdict(&mut self, verdict: Verdict, key: &Key) {
         self.tally.add_key(verdict, key.db, &key.name);
         let is_kept = matches!(verdict, Verdict::Kept | Verdict::Rewritten);
-        if is_kept && self.existing == Existing::Refuse && self.selection.is_by_name() {
+        if is_kept && self.request.existing == Existing::Refuse && self.selection.is_by_name() {
             let key = KeyName::new(key.db, &key.name);
             let failure = format!("the key {key} exists: pass --replace to overwrite it");
             self.tally.outcome.failures.push(failure);

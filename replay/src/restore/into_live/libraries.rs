@@ -37,16 +37,20 @@ impl LiveRestore {
             return Ok(());
         }
         self.router.refresh().await;
-        let masters = match self.options.is_dry_run {
+        let masters = match self.request.is_dry_run {
             true => self.read_libraries().await?,
             false => Vec::new(),
         };
         for (name, code) in libraries {
             let mut verdict = Verdict::Equal;
             for (_, live) in &masters {
-                verdict = verdict.max(predict(State::of_bytes(code), state(live, name), self.existing));
+                verdict = verdict.max(predict(
+                    State::of_bytes(code),
+                    state(live, name),
+                    self.request.existing,
+                ));
             }
-            if !self.options.is_dry_run {
+            if !self.request.is_dry_run {
                 let Some(loaded) = self.load_library(name, code).await? else {
                     continue;
                 };
@@ -61,7 +65,7 @@ impl LiveRestore {
     /// on with the other libraries and the users.
     async fn load_library(&mut self, name: &[u8], code: &[u8]) -> Result<Option<Verdict>, GiveError> {
         let mut args: Vec<&[u8]> = vec![b"FUNCTION", b"LOAD", code];
-        if self.existing == Existing::Replace {
+        if self.request.existing == Existing::Replace {
             args.insert(2, b"REPLACE");
         }
         let mut verdict = Verdict::Kept;
@@ -104,10 +108,10 @@ impl LiveRestore {
                     state(fork, name),
                     state(saved, name),
                     state(live, name),
-                    self.existing,
+                    self.request.existing,
                 );
                 greatest = greatest.max(verdict);
-                if verdict.writes() && !self.options.is_dry_run {
+                if verdict.writes() && !self.request.is_dry_run {
                     let request = match saved.get(name) {
                         Some(code) => Request::to(slots).and(&[b"FUNCTION", b"LOAD", b"REPLACE", code]),
                         None => Request::to(slots).and(&[b"FUNCTION", b"DELETE", name]),

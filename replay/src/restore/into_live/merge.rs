@@ -139,13 +139,13 @@ impl LiveRestore {
         }
         self.select_changes(&mut changes, slots.as_ref());
         self.check_one_database(changes.written.keys().chain(changes.deleted.keys()))?;
-        if self.existing != Existing::Replace {
+        if self.request.existing != Existing::Replace {
             progress("reading the journal's later writes".to_owned());
             let (own, _) = self.describe_with_fork(journal, None).await?;
             let evidence = evidence.after_recovery(fork, own.cluster, &own.lineage);
             changes.touched = touched::find(&env, journal, (&point, evidence), &changes).await?;
         }
-        self.router.has_written = !self.options.is_dry_run;
+        self.router.has_written = !self.request.is_dry_run;
         self.merge_libraries(&changes.fork_libraries, &changes.saved_libraries)
             .await?;
         self.merge_changes(saved, changes, slots.is_some(), progress)
@@ -310,7 +310,7 @@ impl LiveRestore {
             KeyName::new(db, first)
         );
         // With --replace, a client's write changes no verdict. A busy key would never pass its WATCH.
-        let is_watched = !self.options.is_dry_run && self.existing != Existing::Replace;
+        let is_watched = !self.request.is_dry_run && self.request.existing != Existing::Replace;
         let mut read = Request::about(first);
         for change in group {
             if is_watched {
@@ -318,12 +318,12 @@ impl LiveRestore {
             }
             read = change.key.inspect(read);
         }
-        if !self.options.is_dry_run {
+        if !self.request.is_dry_run {
             read = read.and(&[b"MULTI"]);
         }
         let answer = self.router.call(db, read, &what).await?;
         let verdicts = self.decide(group, &answer.replies, usize::from(is_watched));
-        if !self.options.is_dry_run {
+        if !self.request.is_dry_run {
             let write = transaction(group, &verdicts);
             let Some(written) = self.router.follow_up(db, &answer, write).await? else {
                 return Ok(false);
@@ -358,7 +358,7 @@ impl LiveRestore {
                     living(change.fork),
                     living(change.saved),
                     living(live),
-                    self.existing,
+                    self.request.existing,
                 ) {
                     Verdict::Deleted | Verdict::Conflict if change.may_have_moved => Verdict::MaybeMoved,
                     verdict if verdict.writes() && change.is_touched => Verdict::Conflict,

@@ -26,24 +26,18 @@ pub enum Existing {
     Replace,
 }
 
+/// Returns the command that gives a server a kept user or parameter.
+pub type SettingCommand = fn(&Setting) -> Vec<Vec<u8>>;
+
 /// The target and options of a restore.
 #[derive(Clone, Debug)]
-pub struct Recipient {
+pub struct RestoreRequest {
     /// The server.
     pub into: Endpoint,
     /// The treatment of the server's existing keys.
     pub existing: Existing,
     /// The databases and key prefixes to restore.
     pub filter: Filter,
-}
-
-/// Returns the command that gives a server a kept user or parameter.
-pub type SettingCommand = fn(&Setting) -> Vec<Vec<u8>>;
-
-/// The options beyond [`Recipient`]. Begin with the default, and set the fields that you need.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Options {
     /// The exact names of keys to restore, besides the keys with the filter's prefixes.
     pub keys: BTreeSet<Vec<u8>>,
     /// Whether the restore only lists its changes.

@@ -6,9 +6,12 @@ use redoubt_rdb::KeyName;
 use redoubt_types::Db;
 use std::fmt;
 
-/// The counts of a restore.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Given {
+/// The result of a restore or merge that ran to its end. Only a dry run and a merge compare all values, so only they fill the counts
+/// from `created` to `equal`. Those count keys and function libraries.
+#[derive(Clone, Debug, Default)]
+pub struct Outcome {
+    /// The datasets that were built: one for each shard that was read.
+    pub datasets: Vec<RestoreReport>,
     /// The number of restored keys.
     pub keys: u64,
     /// The number of restored function libraries.
@@ -19,17 +22,6 @@ pub struct Given {
     pub over: u64,
     /// Whether the dataset has module data that belongs to no key. No command can restore such data.
     pub lacks_module_data: bool,
-}
-
-/// The result of a restore or merge that ran to its end. Only a dry run and a merge compare all values, so only they fill the counts
-/// from `created` to `equal`. Those count keys and function libraries.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Outcome {
-    /// The datasets that were built: one for each shard that was read.
-    pub datasets: Vec<RestoreReport>,
-    /// The counts that need no comparison.
-    pub given: Given,
     /// The target lacked these.
     pub created: u64,
     /// These had another value.
@@ -61,14 +53,14 @@ pub(super) struct Tally {
 
 impl Tally {
     pub(super) fn add_key(&mut self, verdict: Verdict, db: Db, name: &[u8]) {
-        self.outcome.given.keys += u64::from(verdict == Verdict::Restored);
+        self.outcome.keys += u64::from(verdict == Verdict::Restored);
         if self.count(verdict) {
             self.list_line(verdict, &KeyName::new(db, name));
         }
     }
 
     pub(super) fn add_library(&mut self, verdict: Verdict, name: &[u8]) {
-        self.outcome.given.functions += u64::from(verdict == Verdict::Restored);
+        self.outcome.functions += u64::from(verdict == Verdict::Restored);
         if self.count(verdict) {
             let name = format!("the function library {}", name.escape_ascii());
             self.list_line(verdict, &name);
@@ -80,15 +72,15 @@ impl Tally {
         let outcome = &mut self.outcome;
         match verdict {
             Verdict::Restored => {}
-            Verdict::Expired => outcome.given.over += 1,
+            Verdict::Expired => outcome.over += 1,
             Verdict::Equal => outcome.equal += 1,
-            Verdict::Kept => outcome.given.kept += 1,
+            Verdict::Kept => outcome.kept += 1,
             Verdict::Created => outcome.created += 1,
             Verdict::Replaced => outcome.replaced += 1,
             Verdict::Deleted => outcome.deleted += 1,
             Verdict::MaybeMoved | Verdict::Conflict => outcome.conflicts += 1,
             Verdict::Rewritten => {
-                outcome.given.kept += 1;
+                outcome.kept += 1;
                 outcome.conflicts += 1;
             }
         }

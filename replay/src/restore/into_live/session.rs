@@ -1,6 +1,6 @@
 //! Holds the state of one restore or merge.
 
-use super::options::{Existing, Options, Selection};
+use super::options::{Existing, RestoreRequest, Selection};
 use super::outcome::Tally;
 use super::router::Router;
 use redoubt_env::Env;
@@ -12,15 +12,14 @@ pub(super) type Progress<'a> = &'a (dyn Fn(String) + Send + Sync);
 pub struct LiveRestore {
     pub(super) env: Env,
     pub(super) router: Router,
-    pub(super) existing: Existing,
     pub(super) selection: Selection,
-    pub(super) options: Options,
+    pub(super) request: RestoreRequest,
     pub(super) tally: Tally,
 }
 
 impl LiveRestore {
     /// Whether the marker key guards this restore.
     pub(super) fn needs_marker(&self) -> bool {
-        !self.selection.is_by_name() && !self.options.is_merge
+        !self.selection.is_by_name() && !self.request.is_merge
     }
 }

@@ -35,7 +35,7 @@ struct Results {
 impl LiveRestore {
     /// Checks that the login may change users and parameters, if the user wants them restored.
     pub(super) async fn check_settings_rights(&mut self) -> Result<(), GiveError> {
-        if self.options.setting_command.is_none() || self.options.is_dry_run {
+        if self.request.setting_command.is_none() || self.request.is_dry_run {
             return Ok(());
         }
         let unknown = UNKNOWN.as_bytes();
@@ -59,7 +59,7 @@ impl LiveRestore {
     /// Reads the source's settings, if the user wants them restored.
     pub(super) async fn read_settings(&mut self, past: &Past) -> Result<Kept, GiveError> {
         let mut kept = Kept::new();
-        if self.options.setting_command.is_none() {
+        if self.request.setting_command.is_none() {
             return Ok(kept);
         }
         for part in &past.parts {
@@ -130,7 +130,7 @@ impl LiveRestore {
                 list_some(&results.kept)
             ));
         }
-        if self.options.is_dry_run {
+        if self.request.is_dry_run {
             for name in results.applied {
                 (self.tally.list)(format!("would set the {name}"));
             }
@@ -148,7 +148,7 @@ impl LiveRestore {
         batch: &[Setting],
         results: &mut Results,
     ) -> Result<Vec<Setting>, GiveError> {
-        if self.existing != Existing::Keep {
+        if self.request.existing != Existing::Keep {
             return Ok(batch.to_vec());
         }
         let requests = Vec::from_iter(batch.iter().map(|entry| inspect(Request::to(slots), &entry.name)));
@@ -172,7 +172,7 @@ impl LiveRestore {
         batch: &[Setting],
         results: &mut Results,
     ) -> Result<Vec<(Setting, String)>, GiveError> {
-        let Some(command_of) = self.options.setting_command.filter(|_| !self.options.is_dry_run) else {
+        let Some(command_of) = self.request.setting_command.filter(|_| !self.request.is_dry_run) else {
             results.applied.extend(batch.iter().map(label));
             return Ok(Vec::new());
         };

@@ -31,7 +31,6 @@ pub enum Origin {
 
 /// Slots that are read from one shard at one offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Part {
     /// The shard's index in the caller's list.
     pub shard: usize,
@@ -45,7 +44,6 @@ pub struct Part {
 
 /// Why slots have no single known owner.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum OwnerError {
     /// No shard is known to own them.
     #[error("the slots {0:.200} have no owner among the shards at the restore point")]

@@ -19,7 +19,6 @@ const MISCOUNT_EVERY: u64 = 7;
 
 /// A fault of one server process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Fault {
     /// The last snapshot has failed. A server with `save` points refuses writes and `PING`, unless `stop-writes-on-bgsave-error` is `no`.
     FailedSnapshot,
@@ -39,7 +38,6 @@ pub enum Fault {
 
 /// A cause for which a replica's data differs from its master's. Each leaves its own trace in `INFO`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Damage {
     /// The memory or the server has a fault. That leaves no trace.
     Unseen,

@@ -71,8 +71,8 @@ pub(crate) fn add(cluster: &'static Cluster, journal: &'static Journal) -> &'sta
             journal.public_id(),
             cluster.setup.threads,
         );
-        let arguments = redoubt_proxy::config::Arguments::parse_from(args.split(' '));
-        let front = redoubt_proxy::run_with(arguments, launch.env, launch.stop, Default::default());
+        let config = redoubt_proxy::config::Config::parse_from(args.split(' '));
+        let front = redoubt_proxy::run(config, launch.env, launch.stop, Default::default());
         Box::pin(async { front.await.map_err(|error| error.to_string()) })
     })
 }

@@ -13,9 +13,8 @@ use redoubt_archive::ArchiveConfig;
 use redoubt_client::{Client, ClientConfig, RecoveryWatch};
 use redoubt_env::Env;
 use redoubt_journal::compaction::CompactionThresholds;
-use redoubt_journal::config::{MetadataStore, NodeConfig};
+use redoubt_journal::config::{NodeConfig, Placement};
 use redoubt_journal::raft::CheckpointEvery;
-use redoubt_journal::server::NodeArguments;
 use redoubt_journal::storage::Options;
 use redoubt_replay::{CompactionConfig, ScratchConfig};
 use redoubt_server_model::{Fault, Server};
@@ -149,13 +148,9 @@ impl Cluster {
         peers.retain(|peer| *peer != node.address());
         service.peers.set(peers.clone());
         let config = NodeConfig {
-            name: service.name.clone(),
-            address: node.address(),
-            metrics: None,
             peers,
-            dir: DIR.into(),
             storage: Options {
-                segment_bytes: setup.editlog_bytes as u32,
+                editlog_bytes: setup.editlog_bytes as u32,
                 cache_bytes: setup.cache_bytes,
                 zero_ahead_bytes: setup.editlog_bytes as u32 / 4,
                 reserve_bytes: 4 * setup.editlog_bytes,
@@ -165,26 +160,25 @@ impl Cluster {
                 merge_every: Duration::from_secs(2),
                 ..Options::default()
             },
-            metadata: MetadataStore::Sled,
             checkpoint_every: CheckpointEvery {
                 entries: setup.checkpoint_entries,
                 bytes: 256 * setup.checkpoint_entries,
             },
-            fold_after: CompactionThresholds {
+            compact_after: CompactionThresholds {
                 bytes: setup.compact_at_bytes,
                 ..CompactionThresholds::default()
             },
             retention: setup.retention,
             archive: setup.has_archiver.then(|| self.archive.clone()),
-            tls: Default::default(),
-            ports: Default::default(),
-            limits: Default::default(),
+            placement: Placement {
+                zone: self.zone_of(service),
+                is_off: false,
+            },
+            remote_endpoints: self.regions.remote_endpoints(node),
+            threads: setup.threads as usize,
+            ..NodeConfig::new(service.name.clone(), node.address(), DIR.into())
         };
-        let mut arguments = NodeArguments::new(config);
-        arguments.placement.zone = self.zone_of(service);
-        arguments.remote_endpoints = self.regions.remote_endpoints(node);
-        arguments.threads = setup.threads as usize;
-        let node = redoubt_journal::server::start(env, arguments, stop);
+        let node = redoubt_journal::server::start(env, config, stop);
         Box::pin(async { node.await.map_err(|error| error.to_string()) })
     }
 
@@ -334,7 +328,7 @@ impl Cluster {
             name: (launch.service.arguments.get()).map_or(launch.service.name.clone(), |given| given.name),
             metrics: None,
             ports: Default::default(),
-            fold: Some(CompactionConfig {
+            compaction: Some(CompactionConfig {
                 scratch: ScratchConfig {
                     server: "redis-server".into(),
                     modules: Vec::new(),
@@ -343,17 +337,19 @@ impl Cluster {
                 bytes_per_second_max: None,
                 auth: None,
                 tls: None,
+                compare_master_every: self
+                    .setup
+                    .repairs
+                    .map_or(Duration::from_hours(24), |it| it.compare_every),
             }),
+            follow_leader: self.setup.standbys.follow_leader,
+            aside_dir: (self.setup.has_administrator || self.setup.repairs.is_some()).then(|| DIR.into()),
+            replica_login: Default::default(),
         };
-        let mut options = redoubt_replay::Options::default();
-        options.follow_leader = self.setup.standbys.follow_leader;
-        options.aside_dir =
-            (self.setup.has_administrator || self.setup.repairs.is_some()).then(|| DIR.into());
-        options.compare_master_every = self.setup.repairs.map(|it| it.compare_every);
         let env = launch.env.clone();
         let main = in_chosen_cluster(launch.env, journal, move |chosen| {
             config.cluster = config.cluster.or(chosen);
-            let replay = redoubt_replay::start(config, env, options);
+            let replay = redoubt_replay::start(config, env);
             Box::pin(async { replay.await.map_err(|error| error.to_string()) })
         });
         until_stopped(launch.stop, main)
@@ -395,8 +391,7 @@ impl Cluster {
             more.into_iter()
                 .filter_map(|(is_given, flag)| is_given.then_some(flag)),
         );
-        let mut arguments = redoubt_proxy::config::Arguments::parse_from(words(&format!("{args}{more}")));
-        arguments.config = redoubt_proxy::config::Config {
+        let mut config = redoubt_proxy::config::Config {
             cluster: setup.pins_cluster.then_some(journal.public_id()),
             threads: Some(setup.threads),
             stale_reads: (has_current_reads || (setup.has_users && !setup.is_sharded))
@@ -405,14 +400,14 @@ impl Cluster {
             clean_reads: setup.clean_reads,
             shared_upstream: setup.shared_upstream,
             uncommitted_bytes_max: setup.uncommitted_bytes_max,
-            ..arguments.config
+            zone: self.zone_of(launch.service),
+            shard_bus: setup.is_sharded.then(|| (inner, SHARD_BUS_PORT).into()),
+            ..redoubt_proxy::config::Config::parse_from(words(&format!("{args}{more}")))
         };
-        arguments.zone = self.zone_of(launch.service);
-        arguments.shard_bus = setup.is_sharded.then(|| (inner, SHARD_BUS_PORT).into());
         let env = launch.env.clone();
         in_chosen_cluster(launch.env, journal, move |chosen| {
-            arguments.config.cluster = arguments.config.cluster.or(chosen);
-            let proxy = redoubt_proxy::run_with(arguments, env, launch.stop, Default::default());
+            config.cluster = config.cluster.or(chosen);
+            let proxy = redoubt_proxy::run(config, env, launch.stop, Default::default());
             Box::pin(async { proxy.await.map_err(|error| error.to_string()) })
         })
     }

@@ -21,7 +21,6 @@ pub struct Identity {
 
 /// The expiry time of a loaded certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Expiry {
     /// The file that holds the certificate.
     pub file: PathBuf,

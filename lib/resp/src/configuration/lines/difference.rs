@@ -8,7 +8,6 @@ const DATABASES: &str = "databases=";
 
 /// The lines in which a cell differs from a master, without the new names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Difference {
     /// The master's lines that the cell lacks.
     pub missing: Vec<String>,

@@ -19,7 +19,6 @@ pub(super) const OTHERS: &str = "…";
 
 /// The name by which a server knows a command, instead of the stock name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum NewName {
     /// No client can run the command.
     Disabled,
@@ -51,7 +50,6 @@ pub(super) fn redacted_line(command: &str, is_disabled: bool) -> String {
 
 /// The renamed and the disabled commands, by their stock names in upper case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Renames(BTreeMap<String, NewName>);
 
 impl Renames {

@@ -57,9 +57,6 @@ impl Mover {
             Question::Measure(slots) => self.estimate_pauses(&slots).await,
             Question::ListLeftovers => self.discard(&Slots::default()).await,
             Question::Discard(slots) => self.discard(&slots).await,
-            _ => Err(Failure::Refused(
-                "the shard's proxy is too old for this request: upgrade it".to_owned(),
-            )),
         }
     }
 

@@ -4,7 +4,7 @@ use crate::test_support::{command, head};
 /// Registers three connections of the proxy: one for barriers, a shared one and the capture link.
 fn peers() -> (
     Peers,
-    [crate::serve::inspect::protected_connections::Registered; 3],
+    [crate::session::upstream::protected_connections::Registered; 3],
 ) {
     let peers = Peers::default();
     let own = |id: u64, purpose| {

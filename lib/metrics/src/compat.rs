@@ -1,5 +1,0 @@
-//! Keeps the names that earlier releases exported. New code must not use them.
-#![allow(missing_docs, deprecated, reason = "each alias points to the documented item")]
-
-#[deprecated]
-pub use crate::{JsonResponse as Answer, MetricsPort as Place};

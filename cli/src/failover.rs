@@ -142,9 +142,9 @@ impl Handover<'_> {
     async fn cells_ahead<'v>(&self, view: &'v LeaderView) -> Vec<(&'v Cell, Duration)> {
         let master = view
             .report_of(self.before.holder)
-            .and_then(|cell| view.wall_of(cell));
+            .and_then(|cell| cell.details.wall);
         let master = master.unwrap_or(view.writer.renewed_wall);
-        let ahead = |cell| Some((cell, view.wall_of(cell)?.since(master)));
+        let ahead = |cell: &'v Cell| Some((cell, cell.details.wall?.since(master)));
         let mut cells = Vec::from_iter(view.cells.iter().filter_map(ahead));
         cells.retain(|(_, ahead)| *ahead > CLOCK_DIFFERENCE_MAX && !self.accepts_clock_ahead);
         if !cells.is_empty() {

@@ -6,7 +6,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use redoubt_client::{Cell, Client, Writer, leader_among};
 use redoubt_env::Env;
 use redoubt_types::warning::Topic;
-use redoubt_types::{BootTime, HolderId, Vitals, WallTime};
+use redoubt_types::{BootTime, HolderId};
 use redoubt_verdict::is_silent;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(crate) struct LeaderView {
     pub(crate) writer: Writer,
     /// The reports of the cells that are not silent.
     pub(crate) cells: Vec<Cell>,
-    vitals: Option<Vitals>,
+    is_new_leader: bool,
     /// How long after the creation of the [`Leader`] the writer has last reported. `None` if it has not reported since. A killed proxy's
     /// last report and its lease outlive it.
     reported_after: Option<Duration>,
@@ -34,12 +34,7 @@ impl LeaderView {
 
     /// Whether the cell `holder` has stopped reporting. A new leader can't tell yet.
     pub(crate) fn has_lost(&self, holder: HolderId) -> bool {
-        self.vitals.as_ref().is_some_and(|it| !it.is_new_leader) && self.report_of(Some(holder)).is_none()
-    }
-
-    /// Returns the wall clock of `cell` at its last report, which is at most a few seconds old.
-    pub(crate) fn wall_of(&self, cell: &Cell) -> Option<WallTime> {
-        cell.details(self.vitals.as_ref()).wall
+        !self.is_new_leader && self.report_of(Some(holder)).is_none()
     }
 
     pub(crate) fn has_lease(&self) -> bool {
@@ -50,16 +45,12 @@ impl LeaderView {
     pub(crate) fn check_service(&self, known: &Cell) -> Result<(), String> {
         let report = self.report_of(Some(known.holder)).zip(self.reported_after);
         let (report, reported_after) = report.ok_or(SILENT_PROXY)?;
-        let details = report.details(self.vitals.as_ref());
+        let details = &report.details;
         if let Some(outage) = details.warning(Topic::Outage) {
             return Err(outage.to_string());
         }
         // The session's record comes before the promotion, which may still fail.
-        let is_master = match &report.upstream {
-            Some(server) => server.is_master,
-            // An earlier release reports no `upstream`, even for a standby.
-            None => known.upstream.is_none() && report.unfit.is_empty(),
-        };
+        let is_master = report.upstream.as_ref().is_some_and(|server| server.is_master);
         if !(is_master && self.writer.serves() && self.has_lease()) {
             return Err(format!("it does not serve clients{}", reason_of(report)));
         }
@@ -124,7 +115,7 @@ impl Leader {
                     address: journal.leader.clone(),
                     writer: journal.writer.clone(),
                     cells: live.map(|(cell, _)| cell.clone()).collect(),
-                    vitals: survey.vitals.get(&leader.identity.node).cloned(),
+                    is_new_leader: leader.vitals.is_new_leader,
                     reported_after: reports
                         .find(|(cell, _)| is_writer(cell))
                         .and_then(|(_, age)| waited.checked_sub(*age)),

@@ -3,7 +3,7 @@
 
 use crate::args::RepairKeys;
 use crate::connect::{REQUEST_TIMEOUT, current_client};
-use crate::failure::{Failure, USE_ADMIN};
+use crate::failure::Failure;
 use crate::output;
 use redoubt_client::{Client, Description, RepairResult, RepairTask, WriterError};
 use redoubt_env::Env;
@@ -143,9 +143,7 @@ async fn order(
         let state = match client.order_repair((id, task), REQUEST_TIMEOUT).await {
             // The replay goes on during an election.
             Err(WriterError::Unavailable(_)) if taken_at.is_some() => Default::default(),
-            state => state?.ok_or_else(|| {
-                Failure::failed(format!("the journal's leader does not take this request: upgrade all nodes and replays. With TLS, {USE_ADMIN}"))
-            })?,
+            state => state?,
         };
         match state.result {
             Some(RepairResult {

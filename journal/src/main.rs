@@ -67,8 +67,8 @@ struct Args {
     /// The data directory. The node creates and formats it if it is missing or empty.
     #[arg(long)]
     dir: PathBuf,
-    /// Size of one editlog. Also accepted as --segment-bytes. [default: 64MiB, and less on a volume of less than 2 GiB]
-    #[arg(long, alias = "segment-bytes", value_parser = bytes(value_parser!(u32)))]
+    /// Size of one editlog. [default: 64MiB, and less on a volume of less than 2 GiB]
+    #[arg(long, value_parser = bytes(value_parser!(u32)))]
     editlog_bytes: Option<u32>,
     /// Size of one editlog of a named journal. Each named journal takes four of them even while it is empty. [default: 4MiB, or
     /// --editlog-bytes if that is less]
@@ -106,13 +106,13 @@ struct Args {
     /// Write a checkpoint after this many bytes of log, if that comes first.
     #[arg(long, value_parser = bytes(value_parser!(u64)), default_value = size_shown(CheckpointEvery::default().bytes))]
     checkpoint_every_bytes: u64,
-    /// Compact once this many bytes have been written since the last base. Also accepted as --fold-at-bytes. [default: once the stream
+    /// Compact once this many bytes have been written since the last base. [default: once the stream
     /// takes a second to replay, and half as long as the base takes to load]
-    #[arg(long, alias = "fold-at-bytes", value_parser = bytes(value_parser!(u64)))]
+    #[arg(long, value_parser = bytes(value_parser!(u64)))]
     compact_at_bytes: Option<u64>,
-    /// Compact once this many editlogs follow the last base, if that comes first. Also accepted as --fold-at-editlogs. [default: 1024
+    /// Compact once this many editlogs follow the last base, if that comes first. [default: 1024
     /// with --compact-at-bytes, and otherwise no limit]
-    #[arg(long, alias = "fold-at-editlogs")]
+    #[arg(long)]
     compact_at_editlogs: Option<u64>,
     /// How far back a restore can go, in seconds or with a unit. Older bases and their editlogs are kept this long.
     #[arg(long, value_parser = seconds(value_parser!(u64)), default_value = duration_shown(Retention::default().age))]

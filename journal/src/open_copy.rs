@@ -9,9 +9,10 @@ use crate::storage::DiskTally;
 use crate::tail::lanes::Lanes;
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
+use redoubt_proto::closed;
+use redoubt_types::Unavailable;
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
-use tonic::Status;
 use tracing::Span;
 
 /// An open copy, and what its services keep in memory. `journal.rs`, `lease.rs` and `cluster.rs` in `server/` add the services' methods.
@@ -72,7 +73,12 @@ impl OpenCopy {
         let open_signal = self.open_signal.clone();
         // If the copy was closed, end the stream with an error. Otherwise the client would assume that the stream is complete.
         let last = std::iter::once_with(move || open_signal.has_changed().err()).flatten();
-        let last = last.map(|_| Err(Status::unavailable("this node has closed the journal")));
+        let last = last.map(|_| {
+            Err(closed::refusal(
+                Unavailable::CopyFailed,
+                "this node has closed the journal",
+            ))
+        });
         let responses = responses.take_until(self.closed()).chain(stream::iter(last));
         // gRPC polls a response stream on the connection's thread, even if the handler has moved.
         let (env, thread) = (self.copy.env().clone(), self.thread);

@@ -28,5 +28,5 @@ pub use consensus::ProposeError;
 pub use disk_state::Condition;
 pub use state_machine::{JournalState, Progress, WriterSummary};
 pub(crate) use transport::connections::{Peers, channel};
-pub(crate) use transport::envelope::{call_within, describe_status};
+pub(crate) use transport::envelope::call_within;
 pub use types::Peer;

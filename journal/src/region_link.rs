@@ -81,8 +81,7 @@ pub(crate) struct Reading {
     pub(crate) settings: Option<SettingsUpdate>,
     pub(crate) slots: SlotRecord,
     pub(crate) leader: Option<String>,
-    /// `None` if the other journal's leader runs an earlier release.
-    pub(crate) cells: Option<RegionCells>,
+    pub(crate) cells: RegionCells,
     /// Whether the source is known to lack a part of the mirror's stream. `mirror/poll.rs` adds this node's findings to the other leader's.
     pub(crate) has_diverged: bool,
 }

@@ -1,10 +1,10 @@
-//! A node shows each report through both `Reports` and the older methods, whichever of them brought it.
+//! A node shows the reports of cells and replays.
 
 use crate::cluster::{Trio, message};
 use redoubt_client::{Client, ClientConfig, CompactionReport};
 use redoubt_env::Env;
 use redoubt_proto::v1::reports_client::ReportsClient;
-use redoubt_proto::{reports, service, v1, vitals};
+use redoubt_proto::{reports, v1};
 use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{CellDetails, HolderId, JournalName};
 use std::time::Duration;
@@ -24,23 +24,18 @@ fn cell_report(trio: &Trio, holder: u64, text: &str, warnings: &[Warning]) -> v1
 }
 
 #[tokio::test]
-async fn new_and_older_programs_see_each_others_warnings() {
+async fn the_leader_shows_the_warnings_of_cells_and_replays() {
     let trio = Trio::start().await;
     let leader = &trio.nodes[trio.acquire(1).await.0];
-    let mut new = ReportsClient::connect(format!("http://{}", leader.address))
+    let mut node = ReportsClient::connect(format!("http://{}", leader.address))
         .await
         .unwrap();
-    let mut older = leader.journal().await;
     let warnings = [Warning::new(Topic::Outage, "it is busy", "Wait.")];
-    let (text, wire) = (warnings[0].to_string(), reports::warnings_to(&warnings));
+    let wire = reports::warnings_to(&warnings);
 
-    // A new program's texts name no topic here, so only its fields can give one.
-    let response = message(new.report(cell_report(&trio, 1, "any words", &warnings))).await;
+    // The texts name no topic here, so only the fields can give one.
+    let response = message(node.report(cell_report(&trio, 1, "any words", &warnings))).await;
     assert_eq!(response.outage.as_slice(), wire);
-    let request = service::to_older_request(cell_report(&trio, 2, &text, &[]));
-    let response = older.report_cell(request).await.unwrap();
-    let state = service::ServiceState::read(response.metadata()).unwrap();
-    assert_eq!(state.outage.as_ref(), Some(&text));
 
     let replay_report = |replay: &str, text: &str| v1::ReportReplicasRequest {
         cluster_id: trio.cluster_id.clone(),
@@ -50,29 +45,19 @@ async fn new_and_older_programs_see_each_others_warnings() {
     };
     let mut request = v1::ReportReplayRequest::default();
     (request.report, request.warnings) = (Some(replay_report("a", "any words")), wire.clone());
-    message(new.report_replay(request)).await;
-    message(older.report_replicas(replay_report("b", &text))).await;
-    let empty = message(new.report_replay(v1::ReportReplayRequest::default())).await;
+    message(node.report_replay(request)).await;
+    let empty = message(node.report_replay(v1::ReportReplayRequest::default())).await;
     assert_eq!(
         empty.response.unwrap().refused.unwrap().reason(),
         v1::Reason::Invalid
     );
 
-    let response = message(new.get_status(v1::GetStatusRequest::default())).await;
+    let response = message(node.get_status(v1::GetStatusRequest::default())).await;
     assert_eq!(response.role(), v1::NodeRole::Leader);
     let shown = response.vitals.unwrap();
-    for (holder, replay) in [1, 2].into_iter().zip([0, 1]) {
-        assert_eq!(shown.cells[&holder].warnings, wire);
-        assert_eq!(shown.replay_warnings[replay].warning.as_slice(), wire);
-    }
-
-    let mut request = tonic::Request::new(v1::StatusRequest::default());
-    vitals::request(request.metadata_mut());
-    let response = leader.cluster().await.status(request).await.unwrap();
-    let cells = vitals::read(response.metadata()).unwrap().cells.into_values();
-    assert_eq!(Vec::from_iter(cells.flat_map(|cell| cell.version)), ["7", "7"]);
-    let expected = ["a: any words".to_owned(), format!("b: {text}")];
-    assert_eq!(response.get_ref().replay_warnings, expected);
+    assert_eq!(shown.cells[&1].warnings, wire);
+    assert_eq!(shown.replay_warnings[0].warning.as_slice(), wire);
+    assert_eq!(response.status.unwrap().replay_warnings, ["a: any words"]);
 }
 
 #[tokio::test]
@@ -94,19 +79,9 @@ async fn the_leader_shows_an_obstacle_only_while_no_replay_can_compact() {
         let sending = client.report_compaction("a", holder, (0, false), (&report, obstacle), &[], deadline);
         assert!(!sending.await.unwrap().is_assigned);
     };
-    let offer_as_older_replay = async |holder, state: v1::FoldState, text: String| {
-        let offer = v1::OfferFoldRequest {
-            cluster_id: trio.cluster_id.clone(),
-            holder,
-            state: state.into(),
-            message: text,
-            ..Default::default()
-        };
-        message(leader.journal().await.offer_fold(offer)).await;
-    };
     let shown = async || {
-        let vitals = client.survey(client.journal()).await.vitals;
-        Vec::from_iter(vitals.into_values().filter_map(|it| it.compaction_obstacle))
+        let statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
+        Vec::from_iter(statuses.filter_map(|it| it.vitals.compaction_obstacle))
     };
     let obstacles = [Warning::new(Topic::Compaction, "the disk is full", "Free space.")];
 
@@ -115,9 +90,14 @@ async fn the_leader_shows_an_obstacle_only_while_no_replay_can_compact() {
     assert_eq!(shown().await, obstacles);
     report(1, "a compaction has failed", None).await;
     assert_eq!(shown().await, []);
-    offer_as_older_replay(1, v1::FoldState::Failed, obstacles[0].to_string()).await;
+    report(1, "any words", obstacles.first()).await;
     assert_eq!(shown().await, obstacles);
-    offer_as_older_replay(2, v1::FoldState::Folding, String::new()).await;
+    let (other, deadline) = (HolderId::new(2).unwrap(), Duration::from_secs(30));
+    let running = CompactionReport::Running(String::new());
+    client
+        .report_compaction("b", other, (0, false), (&running, None), &[], deadline)
+        .await
+        .unwrap();
     assert_eq!(shown().await, []);
 }
 

@@ -833,15 +833,6 @@ pub mod journal_event {
         Adopted(bool),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReportCellRequest {
-    #[prost(string, tag = "1")]
-    pub cluster_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub journal: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "3")]
-    pub cell: ::core::option::Option<Cell>,
-}
 /// A cell: a server with its proxy.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Cell {
@@ -885,14 +876,6 @@ pub struct Cell {
     pub tls_sentinel: ::prost::alloc::string::String,
     #[prost(string, tag = "14")]
     pub tls_stale_reads: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReportCellResponse {
-    #[prost(message, optional, tag = "1")]
-    pub refused: ::core::option::Option<Refusal>,
-    /// If set, the reporting cell must end this epoch in an orderly way, so that another cell can take over.
-    #[prost(uint64, optional, tag = "2")]
-    pub hand_over: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HandOverRequest {
@@ -1372,32 +1355,6 @@ pub mod journal_client {
             req.extensions_mut().insert(GrpcMethod::new("redoubt.v1.Journal", "Tail"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Reports the progress of replicas, for `redoubt status`. The report is not replicated. Any node.
-        /// Reports.ReportReplay replaces this method.
-        pub async fn report_replicas(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReportReplicasRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportReplicasResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::PreallocatingCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/redoubt.v1.Journal/ReportReplicas",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("redoubt.v1.Journal", "ReportReplicas"));
-            self.inner.unary(req, path, codec).await
-        }
         /// Streams the RDB of a base, starting at a given byte. Any node that holds the base.
         pub async fn get_base(
             &mut self,
@@ -1499,32 +1456,6 @@ pub mod journal_client {
                 .insert(GrpcMethod::new("redoubt.v1.Journal", "CommitBase"));
             self.inner.unary(req, path, codec).await
         }
-        /// Offers to compact the journal, or reports a compaction's progress. A replay calls it every second or two. Leader only.
-        /// Reports.ReportCompaction replaces this method, and its metadata `redoubt-resting: 1`, which means `is_resting`.
-        pub async fn offer_fold(
-            &mut self,
-            request: impl tonic::IntoRequest<super::OfferFoldRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::OfferFoldResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::PreallocatingCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/redoubt.v1.Journal/OfferFold",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("redoubt.v1.Journal", "OfferFold"));
-            self.inner.unary(req, path, codec).await
-        }
         /// Requests a compaction now, regardless of the thresholds. Leader only.
         pub async fn compact(
             &mut self,
@@ -1599,34 +1530,6 @@ pub mod journal_client {
             req.extensions_mut()
                 .insert(GrpcMethod::new("redoubt.v1.Journal", "WatchEvents"));
             self.inner.server_streaming(req, path, codec).await
-        }
-        /// Reports a cell's state. The response says whether the cell must hand over. A cell calls it every half second, and the report is not
-        /// replicated. Leader only.
-        /// Reports.Report replaces this method and its metadata. In the request, `redoubt-cell-bin` is a CellDetails, and `redoubt-zone` is the
-        /// cell's zone. In the response, `redoubt-service-bin` has the further facts of ReportResponse.
-        pub async fn report_cell(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReportCellRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportCellResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::PreallocatingCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/redoubt.v1.Journal/ReportCell",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("redoubt.v1.Journal", "ReportCell"));
-            self.inner.unary(req, path, codec).await
         }
         /// Starts an orderly handover, which makes another cell the writer. Leader only.
         pub async fn hand_over(
@@ -1745,15 +1648,6 @@ pub mod journal_server {
             &self,
             request: tonic::Request<super::TailRequest>,
         ) -> std::result::Result<tonic::Response<Self::TailStream>, tonic::Status>;
-        /// Reports the progress of replicas, for `redoubt status`. The report is not replicated. Any node.
-        /// Reports.ReportReplay replaces this method.
-        async fn report_replicas(
-            &self,
-            request: tonic::Request<super::ReportReplicasRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportReplicasResponse>,
-            tonic::Status,
-        >;
         /// Server streaming response type for the GetBase method.
         type GetBaseStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::GetBaseResponse, tonic::Status>,
@@ -1793,15 +1687,6 @@ pub mod journal_server {
             tonic::Response<super::CommitBaseResponse>,
             tonic::Status,
         >;
-        /// Offers to compact the journal, or reports a compaction's progress. A replay calls it every second or two. Leader only.
-        /// Reports.ReportCompaction replaces this method, and its metadata `redoubt-resting: 1`, which means `is_resting`.
-        async fn offer_fold(
-            &self,
-            request: tonic::Request<super::OfferFoldRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::OfferFoldResponse>,
-            tonic::Status,
-        >;
         /// Requests a compaction now, regardless of the thresholds. Leader only.
         async fn compact(
             &self,
@@ -1833,17 +1718,6 @@ pub mod journal_server {
             request: tonic::Request<super::WatchEventsRequest>,
         ) -> std::result::Result<
             tonic::Response<Self::WatchEventsStream>,
-            tonic::Status,
-        >;
-        /// Reports a cell's state. The response says whether the cell must hand over. A cell calls it every half second, and the report is not
-        /// replicated. Leader only.
-        /// Reports.Report replaces this method and its metadata. In the request, `redoubt-cell-bin` is a CellDetails, and `redoubt-zone` is the
-        /// cell's zone. In the response, `redoubt-service-bin` has the further facts of ReportResponse.
-        async fn report_cell(
-            &self,
-            request: tonic::Request<super::ReportCellRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportCellResponse>,
             tonic::Status,
         >;
         /// Starts an orderly handover, which makes another cell the writer. Leader only.
@@ -2307,51 +2181,6 @@ pub mod journal_server {
                     };
                     Box::pin(fut)
                 }
-                "/redoubt.v1.Journal/ReportReplicas" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportReplicasSvc<T: Journal>(pub Arc<T>);
-                    impl<
-                        T: Journal,
-                    > tonic::server::UnaryService<super::ReportReplicasRequest>
-                    for ReportReplicasSvc<T> {
-                        type Response = super::ReportReplicasResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportReplicasRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Journal>::report_replicas(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportReplicasSvc(inner);
-                        let codec = crate::PreallocatingCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
                 "/redoubt.v1.Journal/GetBase" => {
                     #[allow(non_camel_case_types)]
                     struct GetBaseSvc<T: Journal>(pub Arc<T>);
@@ -2534,49 +2363,6 @@ pub mod journal_server {
                     };
                     Box::pin(fut)
                 }
-                "/redoubt.v1.Journal/OfferFold" => {
-                    #[allow(non_camel_case_types)]
-                    struct OfferFoldSvc<T: Journal>(pub Arc<T>);
-                    impl<T: Journal> tonic::server::UnaryService<super::OfferFoldRequest>
-                    for OfferFoldSvc<T> {
-                        type Response = super::OfferFoldResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::OfferFoldRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Journal>::offer_fold(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OfferFoldSvc(inner);
-                        let codec = crate::PreallocatingCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
                 "/redoubt.v1.Journal/Compact" => {
                     #[allow(non_camel_case_types)]
                     struct CompactSvc<T: Journal>(pub Arc<T>);
@@ -2708,51 +2494,6 @@ pub mod journal_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/redoubt.v1.Journal/ReportCell" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportCellSvc<T: Journal>(pub Arc<T>);
-                    impl<
-                        T: Journal,
-                    > tonic::server::UnaryService<super::ReportCellRequest>
-                    for ReportCellSvc<T> {
-                        type Response = super::ReportCellResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportCellRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Journal>::report_cell(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportCellSvc(inner);
-                        let codec = crate::PreallocatingCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3357,8 +3098,7 @@ pub mod cluster_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns the state of the node, and of the cluster as far as the node knows it.
-        /// Reports.GetStatus returns more. It replaces this method's metadata: a request with `redoubt-wants-vitals` gets the Vitals in
-        /// `redoubt-vitals-bin`, and the RegionStatus in `redoubt-region-bin`.
+        /// Reports.GetStatus returns more.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
@@ -3457,8 +3197,7 @@ pub mod cluster_server {
             tonic::Status,
         >;
         /// Returns the state of the node, and of the cluster as far as the node knows it.
-        /// Reports.GetStatus returns more. It replaces this method's metadata: a request with `redoubt-wants-vitals` gets the Vitals in
-        /// `redoubt-vitals-bin`, and the RegionStatus in `redoubt-region-bin`.
+        /// Reports.GetStatus returns more.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
@@ -3967,7 +3706,7 @@ pub struct RaftAppendRequest {
     pub entries: ::prost::alloc::vec::Vec<RaftEntry>,
     #[prost(message, optional, tag = "5")]
     pub committed: ::core::option::Option<RaftLogId>,
-    /// A random number that identifies the leader's process, as in RaftMeetRequest. Earlier versions send 0.
+    /// A random number that identifies the leader's process, as in RaftMeetRequest.
     #[prost(uint64, tag = "6")]
     pub life: u64,
 }
@@ -5288,7 +5027,7 @@ pub mod raft_progress_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Calls between journal nodes that replace a leader which runs but can't work. Version 0.1.2 lacks this service.
+    /// Calls between journal nodes that replace a leader which runs but can't work.
     #[derive(Debug, Clone)]
     pub struct RaftProgressClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5518,7 +5257,7 @@ pub mod raft_progress_server {
             tonic::Status,
         >;
     }
-    /// Calls between journal nodes that replace a leader which runs but can't work. Version 0.1.2 lacks this service.
+    /// Calls between journal nodes that replace a leader which runs but can't work.
     #[derive(Debug)]
     pub struct RaftProgressServer<T> {
         inner: Arc<T>,
@@ -10228,8 +9967,6 @@ pub mod lineages_client {
     ///
     /// Each method has the role, the metadata and the response of Journal's method. If the node's lineage begins with the known steps, the
     /// response's lineage begins with the last of those steps. Otherwise the response has all steps.
-    ///
-    /// Nodes up to version 0.1.2 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED. Then use Journal.
     #[derive(Debug, Clone)]
     pub struct LineagesClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -10424,8 +10161,6 @@ pub mod lineages_server {
     ///
     /// Each method has the role, the metadata and the response of Journal's method. If the node's lineage begins with the known steps, the
     /// response's lineage begins with the last of those steps. Otherwise the response has all steps.
-    ///
-    /// Nodes up to version 0.1.2 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED. Then use Journal.
     #[derive(Debug)]
     pub struct LineagesServer<T> {
         inner: Arc<T>,
@@ -10718,7 +10453,6 @@ pub struct GetRegionResponse {
     /// A shard's record, without its moves and cells.
     #[prost(message, optional, tag = "6")]
     pub slots: ::core::option::Option<SlotRecord>,
-    /// Absent if the leader runs an earlier release.
     #[prost(message, optional, tag = "7")]
     pub cells: ::core::option::Option<RegionCells>,
     /// The node can read the entry GiveUp. A refusal has this field too.
@@ -11528,8 +11262,6 @@ pub mod hosts_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Exchanges facts about hosts. Any node. A caller needs the reader's role.
-    ///
-    /// Nodes up to version 0.1.2 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED.
     #[derive(Debug, Clone)]
     pub struct HostsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -11696,8 +11428,6 @@ pub mod hosts_server {
         >;
     }
     /// Exchanges facts about hosts. Any node. A caller needs the reader's role.
-    ///
-    /// Nodes up to version 0.1.2 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED.
     #[derive(Debug)]
     pub struct HostsServer<T> {
         inner: Arc<T>,
@@ -12031,7 +11761,7 @@ pub struct Warning {
     /// A human-readable clause that names the cause. At most 1,024 bytes.
     #[prost(string, tag = "2")]
     pub cause: ::prost::alloc::string::String,
-    /// Human-readable sentences that say what to do. At most 1,024 bytes. Empty if a program of version 0.1.0 sent the warning.
+    /// Human-readable sentences that say what to do. At most 1,024 bytes.
     #[prost(string, tag = "3")]
     pub remedy: ::prost::alloc::string::String,
 }
@@ -12166,7 +11896,6 @@ pub mod appeal {
         }
     }
 }
-#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportResponse {
     #[prost(message, optional, tag = "1")]
@@ -12501,9 +12230,7 @@ pub mod reports_client {
     use tonic::codegen::http::Uri;
     /// Collects the state of cells and replays, and returns it with the state of a node. No report is replicated.
     ///
-    /// Nodes up to version 0.1.1 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED. Then use Cluster.Status,
-    /// Journal.ReportCell, Journal.ReportReplicas and Journal.OfferFold. Programs of those versions know only the text of a warning, so each
-    /// warning also travels as a text. Never parse that text.
+    /// Each warning also travels as a text. Never parse that text.
     #[derive(Debug, Clone)]
     pub struct ReportsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -12765,9 +12492,7 @@ pub mod reports_server {
     }
     /// Collects the state of cells and replays, and returns it with the state of a node. No report is replicated.
     ///
-    /// Nodes up to version 0.1.1 lack this service. They answer UNIMPLEMENTED, or with TLS PERMISSION_DENIED. Then use Cluster.Status,
-    /// Journal.ReportCell, Journal.ReportReplicas and Journal.OfferFold. Programs of those versions know only the text of a warning, so each
-    /// warning also travels as a text. Never parse that text.
+    /// Each warning also travels as a text. Never parse that text.
     #[derive(Debug)]
     pub struct ReportsServer<T> {
         inner: Arc<T>,
@@ -13259,7 +12984,7 @@ pub mod repairs_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Repairs a journal whose stream does not reproduce the master's data. The leader passes an administrator's order to one replay, and keeps
-    /// it only in memory. All methods are for the leader only. Nodes up to version 0.1.2 lack this service.
+    /// it only in memory. All methods are for the leader only.
     #[derive(Debug, Clone)]
     pub struct RepairsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -13461,7 +13186,7 @@ pub mod repairs_server {
         >;
     }
     /// Repairs a journal whose stream does not reproduce the master's data. The leader passes an administrator's order to one replay, and keeps
-    /// it only in memory. All methods are for the leader only. Nodes up to version 0.1.2 lack this service.
+    /// it only in memory. All methods are for the leader only.
     #[derive(Debug)]
     pub struct RepairsServer<T> {
         inner: Arc<T>,

@@ -1,4 +1,4 @@
-//! Carries the codes of closed copies in the metadata of a refusal, or of a list of journals. Version 0.1.0 ignores the metadata.
+//! Carries the codes of closed copies in the metadata of a refusal, or of a list of journals.
 //! `GetStatus` carries the code as a field.
 
 use crate::v1::GetStatusResponse;

@@ -33,10 +33,7 @@ mod convert;
 pub mod lanes;
 pub mod region;
 pub mod reports;
-pub mod resting;
-pub mod service;
 pub mod settings;
-pub mod vitals;
 pub mod zone;
 
 pub use codec::{PreallocatingCodec, PreallocatingEncoder};

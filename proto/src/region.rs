@@ -1,4 +1,4 @@
-//! Converts a [`RegionStatus`] to and from its message, and carries it in gRPC metadata. Earlier releases ignore the metadata.
+//! Converts a [`RegionStatus`] to and from its message, and carries it in gRPC metadata.
 
 use crate::{InvalidField, cluster_id, epoch, required, run_id, v1};
 use prost::Message;

@@ -1,14 +1,15 @@
 //! Converts warnings, a cell's details, an archive's status and a node's vitals to and from their messages.
 
 use crate::{InvalidField, region, v1};
-use redoubt_types::warning::{Topic, Warning, fill_for_older_peer, fit};
+use redoubt_types::warning::{Topic, Warning, fit};
 use redoubt_types::{
     ArchiveCheck, ArchiveStatus, CellDetails, HolderId, NodeId, Offset, ServerCondition, Vitals, WallTime,
     Zone,
 };
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The leader keeps each cell's version, and sends them all in the metadata of the older method `Status`.
+/// The leader keeps each cell's version, and sends them all in each status.
 const VERSION_BYTES_MAX: usize = 64;
 /// A node keeps this many warnings of one program.
 const WARNINGS_MAX: usize = 32;
@@ -79,7 +80,8 @@ pub fn details_to(details: &CellDetails) -> v1::CellDetails {
         serving_wall_ms: details.serving_wall.map(WallTime::ms),
         is_read_replica: details.is_read_replica,
         is_well_read_replica: details.is_well_read_replica,
-        knows_regions: details.knows_regions,
+        // A leader of version 0.1.3 refuses a mirror without this.
+        knows_regions: true,
         master_name_crc: details.master_name_crc,
         warnings: warnings_to(&details.warnings),
         unsettled_settings: details.unsettled_settings.clone(),
@@ -98,7 +100,6 @@ pub fn details_from(m: v1::CellDetails) -> CellDetails {
     details.serving_wall = m.serving_wall_ms.map(WallTime::from_ms);
     details.is_read_replica = m.is_read_replica;
     details.is_well_read_replica = m.is_well_read_replica;
-    details.knows_regions = m.knows_regions;
     details.master_name_crc = m.master_name_crc;
     details.warnings = warnings_from(m.warnings);
     details.unsettled_settings = m.unsettled_settings;
@@ -151,9 +152,13 @@ pub fn certificates_to(certificates: Vec<(String, String)>) -> Vec<v1::ExpiringC
     certificates.into_iter().map(convert).collect()
 }
 
-/// Converts a node's vitals to their message.
-pub fn vitals_to(vitals: Vitals) -> v1::Vitals {
-    let cells = vitals.cells.iter();
+/// Converts a node's vitals to their message, which also has the details of the `cells` that report to the node.
+pub fn vitals_to(vitals: Vitals, cells: &BTreeMap<HolderId, CellDetails>) -> v1::Vitals {
+    let texts = |of_certificates| {
+        let warnings = vitals.warnings.iter();
+        let wanted = warnings.filter(|it| (it.topic == Topic::Certificate) == of_certificates);
+        wanted.map(Warning::to_string).collect()
+    };
     let of_replay = |(replay, warning)| v1::ReplayWarning {
         replay,
         warning: Some(warning_to(&warning)),
@@ -161,13 +166,16 @@ pub fn vitals_to(vitals: Vitals) -> v1::Vitals {
     v1::Vitals {
         is_disk_full: vitals.is_disk_full,
         disk_full_in_seconds: vitals.disk_full_in.map(|time| time.as_secs()),
-        certificate_texts: vitals.certificate_warnings,
+        certificate_texts: texts(true),
         commits: vitals.commits,
         commit_microseconds: vitals.commit_time.as_micros() as u64,
-        other_texts: vitals.warnings,
+        other_texts: texts(false),
         is_new_leader: vitals.is_new_leader,
-        cells: cells.map(|(id, cell)| (id.get(), details_to(cell))).collect(),
-        warnings: warnings_to(&vitals.node_warnings),
+        cells: cells
+            .iter()
+            .map(|(id, cell)| (id.get(), details_to(cell)))
+            .collect(),
+        warnings: warnings_to(&vitals.warnings),
         replay_warnings: vitals.replay_warnings.into_iter().map(of_replay).collect(),
         region: vitals.region.as_ref().map(region::to_wire),
         unpaired_region: vitals.unpaired_region.as_ref().map(region::to_wire),
@@ -183,25 +191,19 @@ pub fn vitals_to(vitals: Vitals) -> v1::Vitals {
     }
 }
 
-/// Converts a message to a node's vitals.
+/// Converts a message to a node's vitals, without the cells.
 ///
 /// # Errors
 /// When the state of the regions can't be read.
 pub fn vitals_from(m: v1::Vitals) -> Result<Vitals, InvalidField> {
-    let cell = |(holder, cell)| Some((HolderId::new(holder)?, details_from(cell)));
     let of_replay = |it: v1::ReplayWarning| Some((it.replay, warning_from(it.warning?)));
     let mut vitals = Vitals::default();
-    vitals.node_warnings = warnings_from(m.warnings);
-    let texts = m.certificate_texts.iter().chain(&m.other_texts);
-    fill_for_older_peer(&mut vitals.node_warnings, texts);
+    vitals.warnings = warnings_from(m.warnings);
     vitals.is_disk_full = m.is_disk_full;
     vitals.disk_full_in = m.disk_full_in_seconds.map(Duration::from_secs);
-    vitals.certificate_warnings = m.certificate_texts;
     vitals.commits = m.commits;
     vitals.commit_time = Duration::from_micros(m.commit_microseconds);
-    vitals.warnings = m.other_texts;
     vitals.is_new_leader = m.is_new_leader;
-    vitals.cells = m.cells.into_iter().filter_map(cell).collect();
     vitals.replay_warnings = m.replay_warnings.into_iter().filter_map(of_replay).collect();
     vitals.region = m.region.map(region::from_wire).transpose()?;
     vitals.unpaired_region = m.unpaired_region.map(region::from_wire).transpose()?;

@@ -1,5 +1,4 @@
-//! Carries a zone in gRPC metadata: a cell's zone in the request of the older method `ReportCell`, and a node's zone in the response of
-//! `Identify`. Version 0.1.0 ignores the metadata.
+//! Carries a node's zone in the gRPC metadata of the response of `Identify`.
 
 use redoubt_types::Zone;
 use tonic::metadata::MetadataMap;

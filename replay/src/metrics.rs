@@ -108,11 +108,6 @@ pub(crate) async fn page(shared: Arc<Shared>) -> Page {
             base.keys,
         );
     }
-    page.alias("compactions_done", "folds_done");
-    page.alias("compactions_failed", "folds_failed");
-    page.alias("last_compaction_duration_seconds", "last_fold_duration_seconds");
-    page.alias("last_compaction_base_bytes", "last_fold_base_bytes");
-    page.alias("last_compaction_base_keys", "last_fold_base_keys");
     page.of_journal(shared.client.journal())
 }
 

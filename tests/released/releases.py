@@ -42,7 +42,7 @@ def record(name, source_dir, bin_dir):
     facts = [*api.facts(Path(source_dir, "proto")), *flags.facts(bin_dir, source_dir)]
     added = {fact: name for fact in facts if fact not in known}
     verify(added, source_dir, bin_dir)
-    path.write_text("\n".join(["# What this release added. Do not edit: users depend on each line.", *added, ""]))
+    path.write_text("\n".join(["# What this release added. Remove a line only with an upgrade step in CHANGELOG.md.", *added, ""]))
     print(f"{path}: {len(added)} new facts")
 
 

@@ -24,7 +24,7 @@ pub(crate) enum SettingsCommand {
         #[arg(long, value_name = "FILE", conflicts_with = "archive")]
         server_config: Option<PathBuf>,
     },
-    /// Keep every later change. Upgrade all nodes and cells first: no earlier version of a node can open the journal afterwards.
+    /// Keep every later change.
     On {
         #[command(flatten)]
         journal: Journal,

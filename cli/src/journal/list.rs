@@ -41,7 +41,7 @@ struct CopyView<'a> {
     node: &'a str,
     role: &'a str,
     tail: u64,
-    disk_bytes: Option<u64>,
+    disk_bytes: u64,
     condition: &'a str,
 }
 
@@ -81,11 +81,11 @@ pub(super) fn may_be_live(writer: &Writer) -> bool {
 
 /// Returns the size of the largest copy.
 pub(super) fn disk_bytes(journal: &ListedJournal) -> Option<u64> {
-    journal.copies.iter().filter_map(|copy| copy.disk_bytes).max()
+    journal.copies.iter().map(|copy| copy.disk_bytes).max()
 }
 
 fn is_at_quota(journal: &ListedJournal) -> bool {
-    let used = journal.leader().and_then(|copy| copy.disk_bytes);
+    let used = journal.leader().map(|copy| copy.disk_bytes);
     used.zip(journal.quota.disk_bytes)
         .is_some_and(|(used, quota)| used >= quota)
 }
@@ -99,9 +99,9 @@ pub(crate) fn is_full(journal: &ListedJournal) -> bool {
 fn troubles(journal: &ListedJournal) -> Vec<String> {
     let leaderless = journal.leader().is_none().then(|| "no leader answers".to_owned());
     let closed = journal
-        .troubles
+        .closed
         .iter()
-        .map(|(node, why)| format!("{node}: {why}"));
+        .map(|copy| format!("{}: {}", copy.node, copy.why));
     let unwell = journal.copies.iter().filter_map(|copy| {
         let why = match copy.condition.as_str() {
             _ if copy.cluster.is_none() => "this node has not joined the journal's Raft group yet".to_owned(),
@@ -267,7 +267,7 @@ mod tests {
             number: 0,
             quota: Quota::default(),
             copies: Vec::new(),
-            troubles: Vec::new(),
+            closed: Vec::new(),
             members_done: Some(done),
             members_note: note.to_owned(),
         };

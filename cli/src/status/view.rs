@@ -12,9 +12,10 @@ use crate::journal::list::Summary;
 use crate::member::follows_word;
 use crate::shards::list::DatasetView;
 use redoubt_client::{
-    Cell, ClientError, CompactionStatus, Description, NodeStatus, Reason, ReplicaReport, Survey,
-    VitalsByNode, Writer, leader_among,
+    Cell, ClientError, CompactionStatus, Description, NodeStatus, Reason, ReplicaReport, Survey, Writer,
+    leader_among,
 };
+use redoubt_types::warning::texts;
 use redoubt_types::{ArchiveStatus, Offset, WallTime};
 use redoubt_verdict::{Level, Verdict};
 use serde::Serialize;
@@ -95,7 +96,7 @@ pub(crate) struct CellView {
     pub(crate) fault: Option<String>,
     /// Its server's product and version.
     pub(crate) server: String,
-    /// Its proxy's version and commit, or null if the proxy or the leader has version 0.1.0.
+    /// Its proxy's version and commit.
     pub(crate) version: Option<String>,
     /// The server settings that differ from those of the writer's server. Only settings that the journal does not replicate are compared.
     pub(crate) differs: Vec<String>,
@@ -250,7 +251,7 @@ impl View {
         let statuses: Vec<_> = responses.iter().filter_map(|(_, s)| s.as_ref().ok()).collect();
         let cluster = statuses.iter().find_map(|s| s.identity.cluster);
         let best = best_node(responses);
-        let region = best.and_then(|node| survey.vitals.get(&node.identity.node)?.region.as_ref());
+        let region = best.and_then(|node| node.vitals.region.as_ref());
         let mut view = View {
             nodes: responses.iter().map(node).collect(),
             cluster: cluster.map(|c| c.to_string()),
@@ -263,16 +264,18 @@ impl View {
             view.describe(description, now);
         }
         view.replicas = replicas(&statuses, view.tail);
-        view.replay_warnings = statuses.iter().flat_map(|s| s.replay_warnings.clone()).collect();
+        view.replay_warnings = statuses
+            .iter()
+            .flat_map(|s| &s.vitals.replay_warnings)
+            .map(|(replay, warning)| format!("{replay}: {warning}"))
+            .collect();
         view.replay_warnings.sort();
         view.replay_warnings.dedup();
-        let archives = statuses
-            .iter()
-            .filter_map(|s| survey.vitals.get(&s.identity.node)?.archive.clone());
+        let archives = statuses.iter().filter_map(|s| s.vitals.archive.clone());
         view.archive = archives
             .reduce(ArchiveStatus::merge)
             .map(|status| ArchiveView::of(status, now));
-        view.cells = cells(&statuses, &survey.vitals, &view);
+        view.cells = cells(&statuses, &view);
         view.base = base(&statuses, now);
         view.compaction = statuses
             .iter()
@@ -321,7 +324,7 @@ impl View {
 }
 
 /// Returns the cells, each with the settings in which it differs from the writer.
-fn cells(statuses: &[&NodeStatus], vitals: &VitalsByNode, view: &View) -> Vec<CellView> {
+fn cells(statuses: &[&NodeStatus], view: &View) -> Vec<CellView> {
     let reports = || statuses.iter().flat_map(|status| &status.cells);
     let holder = view.writer.as_ref().and_then(|w| w.holder.clone());
     let writes = |cell: &Cell| holder.as_ref() == Some(&cell.holder.to_string());
@@ -334,7 +337,7 @@ fn cells(statuses: &[&NodeStatus], vitals: &VitalsByNode, view: &View) -> Vec<Ce
             .settings
             .iter()
             .filter(|s| writer_settings.is_some_and(|settings| !settings.contains(s)));
-        let details = cell.details(vitals.values().find(|it| it.cells.contains_key(&cell.holder)));
+        let details = &cell.details;
         CellView {
             name: cell.name.clone(),
             address: cell.address.clone(),
@@ -345,9 +348,9 @@ fn cells(statuses: &[&NodeStatus], vitals: &VitalsByNode, view: &View) -> Vec<Ce
             is_read_replica: details.is_read_replica,
             fault: details.fault(&cell.unfit).map(str::to_owned),
             server: cell.server.clone(),
-            version: details.version,
+            version: details.version.clone(),
             differs: others.cloned().collect(),
-            warnings: cell.warnings.clone(),
+            warnings: texts(&details.warnings),
             is_silent: redoubt_verdict::is_silent(*age),
             age_ms: ms(*age),
         }

@@ -5,10 +5,8 @@ use redoubt_types::Zone;
 
 pub(super) fn majority_note(survey: &Survey) -> Option<String> {
     let members = &leader_among(&survey.responses)?.members;
-    let zone_of = |node| survey.vitals.get(node)?.zone.as_ref().map(Zone::as_str);
-    note_for(&Vec::from_iter(
-        members.iter().map(|member| zone_of(&member.node)),
-    ))
+    let zone_of = |node| survey.vitals_of(node)?.zone.as_ref().map(Zone::as_str);
+    note_for(&Vec::from_iter(members.iter().map(|member| zone_of(member.node))))
 }
 
 /// `zones` has an item for each member.

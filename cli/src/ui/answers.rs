@@ -96,7 +96,7 @@ mod tests {
                 standings: Vec::new(),
                 cells: Vec::new(),
                 is_open_to_all: false,
-                replay_warnings: Vec::new(),
+                vitals: Default::default(),
             };
             (name.to_owned(), Ok(status))
         };

@@ -139,12 +139,11 @@ impl Api {
         };
         let entry = listing.journals().iter().find(|listed| listed.name == *journal);
         let copies = entry.iter().flat_map(|entry| &entry.copies);
-        let disks = copies.filter_map(|copy| Some(json!({ "node": copy.node, "bytes": copy.disk_bytes? })));
+        let disks = copies.map(|copy| json!({ "node": copy.node, "bytes": copy.disk_bytes }));
         let leader = leader_among(&survey.responses).filter(|leader| leader.confirmed().is_some());
-        let commits = leader.map(|leader| &leader.identity).and_then(|leader| {
-            let vitals = survey.vitals.get(&leader.node)?;
-            let seconds = vitals.commit_time.as_secs_f64();
-            Some(json!({ "node": leader.name, "count": vitals.commits, "seconds": seconds }))
+        let commits = leader.map(|leader| {
+            let (name, vitals) = (&leader.identity.name, &leader.vitals);
+            json!({ "node": name, "count": vitals.commits, "seconds": vitals.commit_time.as_secs_f64() })
         });
         Some(json!({
             "commits": commits,

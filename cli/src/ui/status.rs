@@ -36,7 +36,6 @@ pub(super) async fn poll(
                 let (known, survey): (&mut Option<Answer>, Survey) = (&mut latest[index], survey);
                 if known.as_ref().is_none_or(|known| known.asked_at < asked_at) {
                     *known = Some(Answer { asked_at, responses: survey.responses });
-                    merged.vitals.extend(survey.vitals);
                     merged.unavailable.remove(&endpoints[index]);
                     merged.unavailable.extend(survey.unavailable);
                     // In the first round, a node that answers a moment later than the leader must not look silent.

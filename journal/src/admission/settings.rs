@@ -6,8 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use redoubt_proto::settings::{edit_from_wire, edit_to_wire, from_wire, to_wire};
 use redoubt_proto::v1;
-use redoubt_types::{Epoch, Settings, SettingsEdit, SettingsTable, SettingsUpdate};
-use std::collections::BTreeSet;
+use redoubt_types::{Epoch, Setting, Settings, SettingsEdit, SettingsTable, SettingsUpdate};
 use std::sync::Arc;
 
 /// The next revision of the settings.
@@ -66,36 +65,18 @@ impl SettingsChange {
         }
     }
 
-    /// Whether an edit closes the connections of a user that it does not delete. A whole entry can't say that.
-    pub(crate) fn closes_existing_user(&self) -> bool {
+    /// Whether this is an edit that only repeats the last changes of `current`. Some libraries send the same `CONFIG SET` at each connection.
+    pub(crate) fn repeats_last_of(&self, current: &SettingsTable) -> bool {
         let SettingsContent::Edit { edit, .. } = &self.content else {
             return false;
         };
-        let deleted = edit
-            .entries
-            .iter()
-            .filter(|entry| entry.name.is_user() && entry.value.is_none());
-        let deleted = BTreeSet::from_iter(deleted.map(|entry| entry.name.as_bytes()));
-        edit.closed_users.iter().any(|user| !deleted.contains(&user[..]))
-    }
-
-    /// Converts an edit of `current` to the entries that an earlier release can read: one if a value changes, and an unchanged one after it
-    /// if the standbys must close connections.
-    pub(crate) fn into_whole(self, current: &SettingsTable) -> Vec<Self> {
-        let (epoch, closes) = (self.epoch, self.closes_existing_user());
-        let SettingsContent::Edit { edit, .. } = self.content else {
-            return vec![self];
+        let mut known = current.entries().rev();
+        let is_known = |new: &Setting| {
+            known
+                .next()
+                .is_some_and(|it| it.name == new.name && it.value == new.value)
         };
-        let mut table = current.clone();
-        table.edit(edit);
-        let count = u64::from(!table.entries().eq(current.entries())) + u64::from(closes);
-        let whole = |step| {
-            let mut settings = table.to_settings();
-            settings.revision = current.revision() + step;
-            let content = SettingsContent::Whole(settings);
-            SettingsChange { epoch, content }
-        };
-        (1..=count).map(whole).collect()
+        edit.closed_users.is_empty() && edit.entries.iter().rev().all(is_known)
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -225,15 +206,44 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_keeps_its_bytes_and_has_a_form_for_earlier_releases() {
+    fn an_edit_keeps_its_bytes() {
         let entry = b"\x0d\x01\x08\x02\x10\x03\x1a\x0b\x08\x01\x12\x01a\x1a\x02on\x20\x01\x22\x01b";
         assert_eq!(edit(2, 3).encode(), entry[..]);
         assert_eq!(SettingsChange::decode(entry), Some(edit(2, 3)));
         assert_eq!(SettingsChange::decode(&[&entry[..], b"\x28\x01"].concat()), None);
-        let mut empty = settings(2);
-        empty.entries.clear();
-        assert_eq!(edit(2, 3).into_whole(&empty.into()), [change(2, 3), change(2, 4)]);
-        assert_eq!(edit(2, 3).into_whole(&settings(2).into()), [change(2, 3)]);
+    }
+
+    #[test]
+    fn only_an_edit_that_repeats_the_last_changes_needs_no_entry() {
+        let parameter = |name: &'static str, value: &'static str| Setting {
+            name: SettingName::Parameter(name.into()),
+            value: Some(value.into()),
+            is_created: false,
+        };
+        let mut current = SettingsTable::default();
+        let known = vec![parameter("a", "1"), parameter("b", "2")];
+        current.edit(SettingsEdit {
+            entries: known.clone(),
+            closed_users: Vec::new(),
+        });
+        for (entries, closed_users, is_needless) in [
+            (known.clone(), vec![], true),
+            (vec![parameter("b", "2")], vec![], true),
+            (vec![parameter("a", "1")], vec![], false),
+            (vec![parameter("b", "3")], vec![], false),
+            ([vec![parameter("c", "1")], known.clone()].concat(), vec![], false),
+            (known, vec!["app".into()], false),
+        ] {
+            let content = SettingsContent::Edit {
+                revision: 2,
+                edit: SettingsEdit {
+                    entries,
+                    closed_users,
+                },
+            };
+            let change = SettingsChange { epoch: None, content };
+            assert_eq!(change.repeats_last_of(&current), is_needless, "{change:?}");
+        }
     }
 
     #[test]

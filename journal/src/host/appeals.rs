@@ -6,7 +6,6 @@
 use super::Host;
 use crate::election::appeals::Appellant;
 use crate::open_copy::OpenCopy;
-use crate::raft::transport::calls::is_from_older_node;
 use redoubt_env::blocking::lock;
 use redoubt_env::{Task, planted};
 use redoubt_proto::v1::raft_progress_client::RaftProgressClient;
@@ -21,8 +20,6 @@ use std::time::Duration;
 const ASK_EVERY: Duration = Duration::from_millis(500);
 /// A node lists an appeal until the cell's next one is overdue.
 const LISTED_FOR: Duration = Duration::from_millis(750);
-/// The pause after a node of version 0.1.2 has refused the request. Such a node may log each refusal.
-const OLDER_NODE_PAUSE: Duration = Duration::from_secs(30);
 
 /// The last appeal of each kind, by the journal's number.
 pub(super) type ReceivedAppeals = BTreeMap<(u64, Appellant), (BootTime, v1::RaftAppeal)>;
@@ -85,7 +82,6 @@ async fn ask(host: Arc<Host>, address: String) {
     let call = peer.list_appeals(v1::RaftListAppealsRequest::default());
     let appeals = match host.env.timeout(RPC_DEADLINE, call).await {
         Ok(Ok(response)) => response.into_inner().appeals,
-        Ok(Err(status)) if is_from_older_node(&status) => return host.env.sleep(OLDER_NODE_PAUSE).await,
         _ => return,
     };
     let job = |appeal: v1::RaftAppeal| {

@@ -40,7 +40,7 @@ pub(crate) enum CopyState {
 }
 
 impl CopyState {
-    /// The reason why the copy does not serve, as a code and in words. Programs of version 0.1.0 match these words.
+    /// The reason why the copy does not serve, as a code and in words.
     pub(crate) fn unavailable_reason(&self) -> (Unavailable, String) {
         let (code, words) = match self {
             CopyState::Opening => (Unavailable::CopyOpening, "this node is opening its log"),

@@ -75,12 +75,7 @@ pub(crate) async fn prepare(
         return prepare_promotion(open, remote, other, revision).await;
     }
     let client = remote.client(copy, other);
-    let mut reading = read(&client, own_id, settings_after).await;
-    if let (RegionAction::Switch | RegionAction::SwitchToNewerServer, Ok(reading)) = (action, &mut reading)
-        && reading.cells.is_none()
-    {
-        reading.cells = Some(cells::of_earlier_release(&client).await);
-    }
+    let reading = read(&client, own_id, settings_after).await;
     let own = copy.state().admission.clone();
     if own.region().revision != revision {
         return Ok(Vec::new());
@@ -93,11 +88,6 @@ pub(crate) async fn prepare(
         ),
     })?;
     check_shard(&copy.state().shard, action)?;
-    if let Some(cell) = open.cells.without_regions(copy.env().now()) {
-        return Err(format!(
-            "cell {cell} runs a release without mirrors: upgrade it first, with its replay"
-        ));
-    }
     match action {
         RegionAction::BecomeMirrorOf(source) => become_mirror(&own, source, &reading).map(|it| vec![it]),
         RegionAction::AddMirror(mirror) => add_mirror(&own, mirror, &reading, only_check).map(|it| vec![it]),

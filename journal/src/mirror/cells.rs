@@ -5,8 +5,6 @@
 
 use crate::admission::{Admission, EventKind};
 use crate::region_link::Reading;
-use crate::reports::cells::{REPORT_FRESH_FOR, region_cell};
-use redoubt_client::{Client, leader_among};
 use redoubt_env::planted;
 use redoubt_resp::configuration::Difference;
 use redoubt_types::warning::fit;
@@ -29,7 +27,7 @@ pub(super) fn check_switch(
     let (Some(session), Some(writer)) = (own.session(), own.writer()) else {
         return Ok(());
     };
-    let running = mirror.cells.as_ref().map_or(&[][..], |cells| &cells.running);
+    let running = &mirror.cells.running;
     let fit = Vec::from_iter(running.iter().filter(|cell| cell.is_fit));
     // A source that has not begun to serve may switch back. The former master is unfit until it has a successor.
     let is_undo = is_of_other_region(own, session);
@@ -133,23 +131,4 @@ fn difference(master: &RegionCell, cell: &RegionCell) -> Option<String> {
         found.join(", ")
     );
     (!found.is_empty()).then(|| fit(&text))
-}
-
-/// Takes the running cells from the status of a mirror whose readings lack them.
-pub(super) async fn of_earlier_release(mirror: &Client) -> RegionCells {
-    let (survey, mut cells) = (mirror.survey(mirror.journal()).await, RegionCells::default());
-    if let Some(leader) = leader_among(&survey.responses) {
-        let vitals = survey.vitals.get(&leader.identity.node);
-        let running = leader.cells.iter().filter(|(_, age)| *age < REPORT_FRESH_FOR);
-        let all_know_regions = running.clone().all(|(it, _)| it.details(vitals).knows_regions);
-        cells.running.extend(running.map(|(it, _)| {
-            region_cell(
-                &it.name,
-                &it.server,
-                all_know_regions && it.unfit.is_empty(),
-                &it.settings,
-            )
-        }));
-    }
-    cells
 }

@@ -166,7 +166,6 @@ pub(super) fn give_up(own: &Admission, other: &Reading) -> Result<Vec<RegionChan
             "the other journal's role is {role}, so it can't replace this one: see `redoubt health`"
         ));
     }
-    // The entries of version 0.1.1 need no check of the other nodes, so they work while a node is down.
     let (source_rank, fence) = (None, RegionChange::Fence(rank));
     Ok(match record.role {
         Source if rank > record.rank && is_partner => vec![fence],

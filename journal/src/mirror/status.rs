@@ -24,8 +24,7 @@ pub(crate) fn of(open: &OpenCopy) -> RegionStatus {
     status.own.master_name_crcs = open.cells.master_name_crcs(now);
     let (servers, last) = (open.cells.fit_servers(now), state.admission.session());
     status.own.newer_server = last.and_then(|last| newer_server(&servers, &last.server));
-    // A cell of an earlier release might win the takeover.
-    if has_space && open.cells.without_regions(now).is_none() {
+    if has_space {
         status.own.fit_cells = servers.len() as u32;
     }
     if let Some(((writer, _), session)) = state.serving_writer(now).zip(last)
@@ -84,10 +83,7 @@ pub(crate) fn if_split(open: &OpenCopy) -> Option<RegionStatus> {
 fn setting_difference(open: &OpenCopy, status: &RegionStatus) -> Option<String> {
     let remote = status.answering_remote().filter(|it| it.partner.is_some())?;
     let reading = lock(&open.copy.consensus.link).last.clone()?;
-    let (own, other) = (
-        open.cells.for_regions(open.copy.env().now()),
-        reading.cells.as_ref()?,
-    );
+    let (own, other) = (open.cells.for_regions(open.copy.env().now()), &reading.cells);
     match (status.own.role, remote.role) {
         (RegionRole::Source, RegionRole::Mirror) => cells::current_difference(&own, other),
         (RegionRole::Mirror, RegionRole::Source) => cells::current_difference(other, &own),

@@ -129,7 +129,7 @@ impl Journal {
             settings: None,
             slots: Default::default(),
             leader: None,
-            cells: None,
+            cells: Default::default(),
             has_diverged: false,
         })
     }

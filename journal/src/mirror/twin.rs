@@ -38,11 +38,9 @@ async fn is_twin(other: &Client) -> Option<bool> {
         Ok(reading) => Some(has_data(&reading.status)),
         Err(WriterError::Refused { .. }) => Some(false),
         Err(_) => {
-            let vitals = other.survey(other.journal()).await.vitals;
-            vitals
-                .values()
-                .filter_map(|it| it.region.as_ref())
-                .any(has_data)
+            let mut statuses = other.status().await.into_iter().flat_map(|(_, status)| status);
+            statuses
+                .any(|it| it.vitals.region.as_ref().is_some_and(has_data))
                 .then_some(true)
         }
     }

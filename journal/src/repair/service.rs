@@ -7,11 +7,13 @@ use crate::raft::transport::envelope::check_envelope;
 use crate::storage::Salvage;
 use crate::{ResponseStream, RpcResult};
 use redoubt_env::blocking::lock;
+use redoubt_proto::closed;
 use redoubt_proto::v1;
 use redoubt_proto::v1::raft_server::Raft;
+use redoubt_types::Unavailable;
 use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
 use std::sync::{Arc, Mutex, Weak};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Streaming};
 
 /// The Raft service of a node under repair.
 pub struct RepairService {
@@ -58,7 +60,10 @@ impl RepairService {
 
 /// Refuses a request with the status of an unreachable node. During a repair, only `FetchEntries` and `Meet` are served.
 fn unavailable<T>() -> RpcResult<T> {
-    Err(Status::unavailable("this node is repairing its log"))
+    Err(closed::refusal(
+        Unavailable::CopyRepairing,
+        "this node is repairing its log",
+    ))
 }
 
 #[tonic::async_trait]

@@ -13,7 +13,7 @@ const CODE_TRIMMED: &str = "trimmed";
 /// The reason why a peer's records can't fill a gap.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FetchError {
-    /// The records lie before the beginning of the peer's log. Nodes of release 0.1.0 match this text, so it must not change.
+    /// The records lie before the beginning of the peer's log.
     #[error("it has trimmed these records")]
     Trimmed,
     /// Any other reason. A later attempt may succeed.
@@ -78,8 +78,6 @@ pub(super) fn from_grpc(
     };
     match metadata.get(CODE_KEY) {
         Some(code) if code == CODE_TRIMMED => Err(FetchError::Trimmed),
-        // An older peer sends only the text.
-        None if why == FetchError::Trimmed.to_string() => Err(FetchError::Trimmed),
         _ => Err(FetchError::Other(why)),
     }
 }
@@ -89,13 +87,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trimmed_log_is_known_by_its_code_or_by_an_older_peers_text() {
+    fn a_trimmed_log_is_known_by_its_code() {
         let mut reworded = to_grpc(Err(FetchError::Trimmed));
-        let text = reworded.get_mut().refused.replace("another text".to_owned());
-        assert_eq!(text.as_deref(), Some("it has trimmed these records"));
+        reworded.get_mut().refused = Some("another text".to_owned());
         assert_eq!(from_grpc(reworded), Err(FetchError::Trimmed));
-        let older = Response::new(to_grpc(Err(FetchError::Trimmed)).into_inner());
-        assert_eq!(from_grpc(older), Err(FetchError::Trimmed));
         let other = || Err(FetchError::Other("no".to_owned()));
         assert_eq!(from_grpc(to_grpc(other())), other());
     }

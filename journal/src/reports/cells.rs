@@ -9,8 +9,6 @@
 
 mod regions;
 
-pub(crate) use regions::region_cell;
-
 use super::writer_clock::WriterClock;
 use crate::admission::WriterState;
 use crate::election::nearness::Location;

@@ -5,7 +5,7 @@ use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_env::net::{host_of, is_loopback};
 use redoubt_proto::v1;
-use redoubt_types::warning::{Topic, Warning, fill_for_older_peer};
+use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{ArchiveStatus, BootTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -50,10 +50,9 @@ impl ReplicaReports {
         &self,
         env: &Env,
         request: v1::ReportReplicasRequest,
-        mut warnings: Vec<Warning>,
+        warnings: Vec<Warning>,
         archive: Option<ArchiveStatus>,
     ) {
-        fill_for_older_peer(&mut warnings, &request.warnings);
         let mut reports = lock(&self.0);
         let received_at = env.now();
         reports.insert(

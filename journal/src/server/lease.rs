@@ -9,8 +9,8 @@ use crate::open_copy::OpenCopy;
 use crate::raft::JournalState;
 use redoubt_env::blocking::lock;
 use redoubt_proto::{InvalidField, holder, lineage_after, reports, v1};
-use redoubt_types::warning::{Topic, fill_for_older_peer};
-use redoubt_types::{CellDetails, HolderId, WallTime, Zone};
+use redoubt_types::warning::Topic;
+use redoubt_types::{HolderId, WallTime, Zone};
 use std::time::Duration;
 use v1::Reason;
 
@@ -175,10 +175,7 @@ impl OpenCopy {
         self.cells.lead(term, now);
         let rejoins = self.copy.state().admission.region().rejoins;
         self.cells.forget_before_rejoin(rejoins);
-        let mut details = r
-            .details
-            .map_or_else(|| CellDetails::of_older_cell(&cell.unfit), reports::details_from);
-        fill_for_older_peer(&mut details.warnings, &cell.warnings);
+        let details = reports::details_from(r.details.unwrap_or_default());
         // Only the master has the result of a command that fails on replicas (H36).
         let gives_way = details.gives_way
             && !self

@@ -228,8 +228,6 @@ fn add_compaction_metrics(page: &mut Page, copy: &JournalCopy, replica_reports: 
         "Compactions that failed in a row (leader only)",
         failures,
     );
-    page.alias("compaction_state", "fold_state");
-    page.alias("compaction_failures", "fold_failures");
     page.gauge(
         "differing_replicas",
         "Live replicas that differ from the journal (leader only)",

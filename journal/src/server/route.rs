@@ -21,7 +21,6 @@ mod settings;
 mod shard_copies;
 mod shard_masters;
 mod shards;
-mod support;
 
 use super::audit::AuditLog;
 use super::authorize::Access;

@@ -6,6 +6,7 @@
 mod fetch;
 mod open;
 mod pipe;
+mod reports;
 mod service;
 mod shards;
 mod tail;

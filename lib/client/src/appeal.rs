@@ -58,18 +58,13 @@ impl Client {
     pub async fn unreached_voters(&self, holder: HolderId, voters: &[Member]) -> Vec<Member> {
         let nodes = &self.inner.nodes;
         let probe = |node| async move {
-            let id = self
-                .clone()
+            self.clone()
                 .send_appeal(nodes.reports_for_probe(node).ok()?, holder, Kind::Probe)
-                .await?;
-            Some((id, nodes.endpoint(node)))
+                .await
         };
         let answers = join_all((0..nodes.known_count()).map(probe)).await;
-        // An older node gives no id, and this cell may know a node under another address.
-        let is_reached = |voter: &&Member| {
-            let mut answers = answers.iter().flatten();
-            answers.any(|(id, address)| *id == voter.node.get() || (*id == 0 && *address == voter.address))
-        };
+        // This cell may know a node under another address.
+        let is_reached = |voter: &&Member| answers.contains(&Some(voter.node.get()));
         let unreached = Vec::from_iter(voters.iter().filter(|voter| !is_reached(voter)).cloned());
         for voter in &unreached {
             // The next test includes a voter that is missing from the endpoints.
@@ -92,11 +87,7 @@ impl Client {
         if kind != Kind::Standby {
             appeal.padding = vec![0; LINK_PROBE_BYTES].into();
         }
-        let response = self
-            .inner
-            .nodes
-            .call_if_known(RPC_DEADLINE, reports.report(request))
-            .await;
-        Some(response.ok()?.map_or(0, |response| response.node_id))
+        let response = self.inner.nodes.call(RPC_DEADLINE, reports.report(request)).await;
+        Some(response.ok()?.node_id)
     }
 }

@@ -9,7 +9,6 @@ use redoubt_proto::v1;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{Unavailable, WallTime};
 use std::collections::BTreeMap;
-use tonic::Code;
 
 /// A request of an administrator. Control characters in the text fields are escaped.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,12 +93,7 @@ impl AuditReader {
         let listing = async {
             let mut audit = inner.nodes.audit(node)?;
             let rpc = audit.list_actions(request);
-            let list = inner
-                .nodes
-                .call_unless(&[Code::Unimplemented], RPC_DEADLINE, rpc)
-                .await?;
-            let list =
-                list.ok_or_else(|| NodeError::fault("the node's version does not record admin actions"))?;
+            let list = inner.nodes.call(RPC_DEADLINE, rpc).await?;
             Refusal::check(&list.refused).map(|()| list)
         };
         let response = match listing.await {

@@ -10,7 +10,7 @@ use crate::health::{NodeSearch, SearchTarget};
 use crate::refusal::{NodeError, NodeFailures, Refusal, RefusalScope};
 use crate::types::CompactionReport;
 use bytes::Bytes;
-use futures_util::future::{TryFutureExt, join_all};
+use futures_util::future::join_all;
 use redoubt_proto::v1::{self, get_base_response, offer_fold_response, put_base_request, put_base_response};
 use redoubt_types::limits::{BASE_SILENCE_MAX, RPC_DEADLINE};
 use redoubt_types::warning::Warning;
@@ -353,8 +353,8 @@ impl Client {
         };
         let nodes = &self.inner.nodes;
         let send_request = |node, cluster_id, timeout| async move {
-            let (mut service, mut journal) = (nodes.reports(node)?, nodes.journal(node)?);
-            let mut offer = tonic::Request::new(v1::OfferFoldRequest {
+            let mut service = nodes.reports(node)?;
+            let offer = v1::OfferFoldRequest {
                 cluster_id,
                 journal: self.inner.journal.clone(),
                 replay: replay.to_owned(),
@@ -363,20 +363,13 @@ impl Client {
                 state: state.into(),
                 message: message.to_owned(),
                 differing: differing.to_vec(),
-            });
-            redoubt_proto::resting::write(offer.metadata_mut(), is_resting);
-            let mut request = v1::ReportCompactionRequest::default();
-            (request.offer, request.is_resting) = (Some(offer.get_ref().clone()), is_resting);
-            request.obstacle = obstacle.map(redoubt_proto::reports::warning_to);
-            let rpc = service.report_compaction(request);
-            let older = journal.offer_fold(offer).map_ok(|response| {
-                response.map(|older| {
-                    let mut answer = v1::ReportCompactionResponse::default();
-                    answer.response = Some(older);
-                    answer
-                })
-            });
-            let answer = nodes.call_or_older(node, timeout, rpc, older).await?;
+            };
+            let request = v1::ReportCompactionRequest {
+                offer: Some(offer),
+                is_resting,
+                obstacle: obstacle.map(redoubt_proto::reports::warning_to),
+            };
+            let answer = nodes.call(timeout, service.report_compaction(request)).await?;
             match answer.response.unwrap_or_default().outcome {
                 Some(offer_fold_response::Outcome::Yours(is_assigned)) => Ok(CompactionAnswer {
                     is_assigned,

@@ -4,7 +4,7 @@
 
 mod list;
 
-pub use list::{ClosedCopies, JournalCopy, JournalList, ListedJournal};
+pub use list::{ClosedCopy, JournalCopy, JournalList, ListedJournal};
 
 use crate::client::Client;
 use crate::error::{ClientError, WriterError};
@@ -16,12 +16,9 @@ use redoubt_proto::v1;
 use redoubt_types::limits::{ROUND_PAUSE_MAX, RPC_DEADLINE};
 use redoubt_types::{JournalName, Quota};
 use std::time::Duration;
-use tonic::Code;
 
 /// How long one node may take to respond. A node first waits for a quorum, and then lists its journals even if it found no quorum.
 const RESPONSE_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
-/// The answer of a node whose version lacks the Catalog service.
-const NO_CATALOG: &[Code] = &[Code::Unimplemented];
 
 impl Client {
     /// Returns the name of the journal that this client reads and writes.
@@ -75,8 +72,8 @@ impl Client {
             };
             let mut catalog = client.inner.nodes.catalog(node)?;
             let rpc = catalog.create_journal(request);
-            let response = client.inner.nodes.call_unless(NO_CATALOG, timeout, rpc).await?;
-            change_outcome(response.map(|a| (a.refused, a.existed)))
+            let response = client.inner.nodes.call(timeout, rpc).await?;
+            change_outcome(response.refused).map(|()| response.existed)
         };
         client.call_leader_within(RESPONSE_DEADLINE, deadline, send).await
     }
@@ -101,8 +98,8 @@ impl Client {
             };
             let mut catalog = client.inner.nodes.catalog(node)?;
             let rpc = catalog.delete_journal(request);
-            let response = client.inner.nodes.call_unless(NO_CATALOG, timeout, rpc).await?;
-            change_outcome(response.map(|a| (a.refused, ())))
+            let response = client.inner.nodes.call(timeout, rpc).await?;
+            change_outcome(response.refused)
         };
         client.call_leader_within(RESPONSE_DEADLINE, deadline, send).await
     }
@@ -126,8 +123,8 @@ impl Client {
             };
             let mut catalog = client.inner.nodes.catalog(node)?;
             let rpc = catalog.set_quota(request);
-            let response = client.inner.nodes.call_unless(NO_CATALOG, timeout, rpc).await?;
-            change_outcome(response.map(|a| (a.refused, ())))
+            let response = client.inner.nodes.call(timeout, rpc).await?;
+            change_outcome(response.refused)
         };
         client.call_leader_within(RESPONSE_DEADLINE, deadline, send).await
     }
@@ -138,24 +135,13 @@ impl Client {
     /// # Errors
     /// [`ClientError::Unavailable`] when no node responds. [`ClientError::Refused`] when the nodes refuse permanently.
     pub async fn journals(&self, deadline: Duration) -> Result<JournalList, ClientError> {
-        Ok(self.journals_with_codes(deadline).await?.0)
-    }
-
-    /// Like [`Client::journals`], and also returns a code for each of [`ListedJournal::troubles`].
-    ///
-    /// # Errors
-    /// As for [`Client::journals`].
-    pub async fn journals_with_codes(
-        &self,
-        deadline: Duration,
-    ) -> Result<(JournalList, ClosedCopies), ClientError> {
         let client = self.default_client();
         let until = self.inner.env.now().plus(deadline);
         let timeout = deadline.clamp(RPC_DEADLINE, RESPONSE_DEADLINE);
         loop {
             let listed = client.list_once(timeout).await;
             let is_final = match &listed {
-                Ok((list, _)) => list.confirmed,
+                Ok(list) => list.confirmed,
                 Err(error) => !matches!(error, ClientError::Unavailable(_)),
             };
             match self.time_left(until).filter(|_| !is_final) {
@@ -165,7 +151,7 @@ impl Client {
         }
     }
 
-    async fn list_once(&self, timeout: Duration) -> Result<(JournalList, ClosedCopies), ClientError> {
+    async fn list_once(&self, timeout: Duration) -> Result<JournalList, ClientError> {
         let nodes = &self.inner.nodes;
         let mut failures = NodeFailures::new(nodes.len());
         let configured = (0..nodes.len()).collect();
@@ -212,13 +198,9 @@ impl Client {
                 roles = redoubt_proto::region::read_roles(response.metadata());
             })
         };
-        let mut list = match self.inner.nodes.call_unless(NO_CATALOG, timeout, rpc).await? {
-            Some(response) => {
-                Refusal::check(&response.refused)?;
-                NodeList::from_wire(&response, &codes)?.with_roles(roles)
-            }
-            None => NodeList::from_older_node(self.ask_node(node, &self.inner.name, false).await?.0),
-        };
+        let response = self.inner.nodes.call(timeout, rpc).await?;
+        Refusal::check(&response.refused)?;
+        let mut list = NodeList::from_wire(&response, &codes)?.with_roles(roles);
         // Remember the cluster id, so that a later deletion goes to the cluster that was listed.
         if let Some(cluster) = list.cluster() {
             list.confirmed = self.inner.learn_cluster(node, cluster, list.confirmed)?;
@@ -235,17 +217,11 @@ impl Client {
 }
 
 /// Interprets the response to a change of the catalog.
-fn change_outcome<T>(response: Option<(Option<v1::Refusal>, T)>) -> Result<T, NodeError> {
-    let refused = match response {
-        Some((None, done)) => return Ok(done),
-        Some((Some(refused), _)) => Refusal {
+fn change_outcome(refused: Option<v1::Refusal>) -> Result<(), NodeError> {
+    refused.map_or(Ok(()), |refused| {
+        Err(NodeError::Refused(Refusal {
             is_from_catalog: true,
             ..Refusal::from_wire(&refused)
-        },
-        None => Refusal::new(
-            Reason::Invalid,
-            "a journal node runs a version without named journals and quotas: upgrade all nodes first",
-        ),
-    };
-    Err(NodeError::Refused(refused))
+        }))
+    })
 }

@@ -7,12 +7,11 @@ use crate::printable;
 use crate::refusal::{NodeError, Refusal};
 use crate::types::{Cell, Member};
 use redoubt_proto::v1::{self, hand_over_response::Outcome};
-use redoubt_proto::{region, reports, service};
-use redoubt_types::warning::fill_for_older_peer;
-use redoubt_types::{CellDetails, Epoch, Offset, RegionRole, Vitals, WallTime, Zone};
+use redoubt_proto::{region, reports};
+use redoubt_types::{Epoch, Offset, RegionRole, WallTime, Zone};
 use std::time::Duration;
 
-/// The leader's response to a cell's report. A leader of version 0.1.0 sets only `hand_over`.
+/// The leader's response to a cell's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CellResponse {
     /// The epoch that the cell must end, because another cell is to take over.
@@ -27,18 +26,8 @@ pub struct CellResponse {
     pub role: RegionRole,
     /// Whether the journal has a partner in another region.
     pub is_paired: bool,
-    /// The voters that work now. A leader of version 0.1.2 lists none.
+    /// The voters that work now.
     pub voters: Vec<Member>,
-}
-
-impl Cell {
-    /// Returns the cell's details, with its warnings. `leader` has the vitals of the node that lists this cell.
-    pub fn details(&self, leader: Option<&Vitals>) -> CellDetails {
-        let sent = leader.and_then(|vitals| vitals.cells.get(&self.holder));
-        let mut details = sent.map_or_else(|| CellDetails::of_older_cell(&self.unfit), Clone::clone);
-        fill_for_older_peer(&mut details.warnings, &self.warnings);
-        details
-    }
 }
 
 impl Client {
@@ -47,38 +36,22 @@ impl Client {
         Client { zone, ..self }
     }
 
-    /// Reports a cell's state to the leader. If the leader wants this cell to hand over to another cell, the result is the epoch that this
-    /// cell must end.
+    /// Reports a cell's state to the leader.
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
-    pub async fn report_cell(&self, cell: &Cell, deadline: Duration) -> Result<Option<Epoch>, WriterError> {
-        Ok(self.report_service(cell, None, deadline).await?.hand_over)
-    }
-
-    /// Like [`Client::report_cell`], but also sends the cell's `details`, and returns the leader's whole response.
-    ///
-    /// # Errors
-    /// When the leader refuses, or does not respond within `deadline`.
-    pub async fn report_service(
-        &self,
-        cell: &Cell,
-        details: Option<&CellDetails>,
-        deadline: Duration,
-    ) -> Result<CellResponse, WriterError> {
+    pub async fn report_cell(&self, cell: &Cell, deadline: Duration) -> Result<CellResponse, WriterError> {
         let nodes = &self.inner.nodes;
         let send_request = |node, cluster_id, timeout| async move {
-            let (mut service, mut journal) = (nodes.reports(node)?, nodes.journal(node)?);
+            let mut service = nodes.reports(node)?;
             let mut report = v1::ReportRequest::default();
             (report.cluster_id, report.journal) = (cluster_id, self.inner.journal.clone());
-            (report.cell, report.details) = (Some(convert::cell_to(cell)), details.map(reports::details_to));
+            (report.cell, report.details) = (
+                Some(convert::cell_to(cell)),
+                Some(reports::details_to(&cell.details)),
+            );
             report.zone = self.zone.as_ref().map_or("", Zone::as_str).to_owned();
-            let rpc = service.report(report.clone());
-            let older_rpc = async {
-                let response = journal.report_cell(service::to_older_request(report)).await;
-                response.map(service::from_older_response)
-            };
-            let response = nodes.call_or_older(node, timeout, rpc, older_rpc).await?;
+            let response = nodes.call(timeout, service.report(report)).await?;
             Refusal::check(&response.refused)?;
             let outage = response.outage.map(reports::warning_from);
             Ok(CellResponse {
@@ -102,7 +75,7 @@ impl Client {
     /// that the leader knows.
     ///
     /// # Errors
-    /// When the leader refuses, as one of version 0.1.2 does, or does not respond within `deadline`.
+    /// When the leader refuses, or does not respond within `deadline`.
     pub async fn released_subscribers(
         &self,
         epoch: Epoch,
@@ -115,8 +88,7 @@ impl Client {
             (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
             let released = request.released_subscribers.get_or_insert_default();
             (released.epoch, released.count) = (epoch.get(), count);
-            let response = nodes.call_if_known(timeout, service.report(request)).await?;
-            let response = response.unwrap_or_default();
+            let response = nodes.call(timeout, service.report(request)).await?;
             Refusal::check(&response.refused)?;
             Ok(response.released_subscribers)
         };

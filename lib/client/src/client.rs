@@ -432,19 +432,6 @@ impl Client {
         }
     }
 
-    /// Returns the description of a node that lacks a method, if a quorum confirms it. Otherwise the missing method proves nothing, because
-    /// the node may be a former member or belong to another cluster (H26).
-    pub(crate) async fn confirm_earlier_release(
-        &self,
-        node: usize,
-        timeout: Duration,
-    ) -> Result<Description, NodeError> {
-        match self.describe_at(node, true, timeout).await? {
-            found if found.confirmed => Ok(found),
-            _ => Err(NodeError::fault("the node's answer is not confirmed by a quorum")),
-        }
-    }
-
     pub(crate) fn record_leader(&self, node: usize, found: &Description) {
         let nodes = &self.inner.nodes;
         match found.leader.as_deref().and_then(|l| nodes.find_or_learn(l)) {

@@ -54,7 +54,7 @@ impl Client {
         let read = |node| async move {
             let mut hosts = nodes.hosts(node).ok()?;
             let call = hosts.read_clock(v1::ReadClockRequest::default());
-            let answer = nodes.call_if_known(RPC_DEADLINE, call).await.ok()??;
+            let answer = nodes.call(RPC_DEADLINE, call).await.ok()?;
             Some(lead(WallTime::from_ms(answer.wall_ms), env.now()))
         };
         let record = |node| async move {

@@ -17,7 +17,6 @@ use crate::client::{Client, ClientShared};
 use crate::error::WriterError;
 use crate::fault::NodeFault;
 use crate::printable::printable;
-use crate::reason::Reason;
 use crate::refusal::{NodeError, NodeFailures, Refusal};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -38,11 +37,8 @@ const PATIENCE_MAX: Duration = Duration::from_millis(200);
 const PREVIOUS_NODES_MARGIN: Duration = Duration::from_millis(2);
 /// The margin before a round delegates.
 const ALL_NODES_MARGIN: Duration = Duration::from_millis(20);
-/// How long a round waits for the other nodes if a majority lacks the method.
-const EARLIER_RELEASE_WAIT: Duration = Duration::from_millis(100);
 
-/// A node's response, or `None` if the node lacks the method.
-type Reply = Result<Option<v1::ConfirmTailResponse>, NodeFault>;
+type Reply = Result<v1::ConfirmTailResponse, NodeFault>;
 
 /// Confirms the journal's tail again and again, at a low cost for each round.
 pub struct TailConfirmer {
@@ -79,9 +75,6 @@ struct Round {
     is_delegated: bool,
     answers: Vec<Answer>,
     failures: NodeFailures,
-    lacks_method: BTreeSet<usize>,
-    /// Whether any node has shown that it has the method.
-    has_response: bool,
 }
 
 impl Client {
@@ -103,8 +96,8 @@ impl TailConfirmer {
     /// Returns a tail that covers everything that was acknowledged, or applied by any node, before the call. Cancel-safe.
     ///
     /// # Errors
-    /// [`WriterError::Unavailable`] when no quorum confirms within `deadline`. [`WriterError::Refused`] when the nodes refuse permanently,
-    /// or run a release without this request. A refusal does not wait for `deadline`.
+    /// [`WriterError::Unavailable`] when no quorum confirms within `deadline`. [`WriterError::Refused`] when the nodes refuse permanently.
+    /// A refusal does not wait for `deadline`.
     pub async fn confirm(&mut self, deadline: Duration) -> Result<ConfirmedTail, WriterError> {
         let inner = self.inner.clone();
         let (env, nodes) = (&inner.env, &inner.nodes);
@@ -115,8 +108,6 @@ impl TailConfirmer {
             is_delegated: false,
             answers: Vec::new(),
             failures: NodeFailures::new(nodes.len()),
-            lacks_method: BTreeSet::new(),
-            has_response: false,
         };
         let mut step = match self.previous.take() {
             // Answers can be combined only if all come from one known cluster (H26).
@@ -135,10 +126,6 @@ impl TailConfirmer {
                 let tail = decision.tail;
                 (self.previous, self.previous_took) = (Some(decision), elapsed);
                 return Ok(tail);
-            }
-            let most_lack_method = !round.has_response && 2 * round.lacks_method.len() > nodes.len();
-            if most_lack_method && (self.busy.is_empty() || elapsed >= EARLIER_RELEASE_WAIT) {
-                return Err(Refusal::new(Reason::Invalid, round.failures.summary(nodes)).into());
             }
         }
         for node in self.busy.keys() {
@@ -232,13 +219,7 @@ impl Round {
         node: usize,
         reply: Reply,
     ) -> Result<Option<Decision>, NodeError> {
-        let Some(response) = reply? else {
-            self.lacks_method.insert(node);
-            let why = "the node does not confirm reads: upgrade it, or check this program's certificate";
-            self.failures.record_transient(node, why.to_owned());
-            return Ok(None);
-        };
-        self.has_response = true;
+        let response = reply?;
         if let Some(leader) = &response.leader {
             inner.nodes.find_or_learn(&printable(leader));
         }
@@ -273,7 +254,7 @@ async fn ask(inner: Arc<ClientShared>, node: usize, is_delegated: bool) -> Reply
     request.confirm = is_delegated;
     let mut service = inner.nodes.reads(node)?;
     let rpc = service.confirm_tail(request);
-    inner.nodes.call_if_known(RPC_DEADLINE, rpc).await
+    inner.nodes.call(RPC_DEADLINE, rpc).await
 }
 
 fn decode_claim(position: v1::LeaderPosition) -> Result<Claim, InvalidField> {

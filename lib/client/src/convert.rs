@@ -6,8 +6,11 @@ use crate::types::{
     Cell, CompactionStatus, Description, DiskStatus, EventKind, Grant, JournalEvent, Member, MemberStanding,
     NodeIdentity, NodeStatus, ReplicaReport, Upstream, Writer,
 };
-use redoubt_proto::{InvalidField, required, v1};
-use redoubt_types::{BootTime, Chain, Db, Epoch, HolderId, Offset, Position, Session, Vitals, WallTime};
+use redoubt_proto::{InvalidField, reports, required, v1};
+use redoubt_types::warning::{Warning, texts};
+use redoubt_types::{
+    BootTime, CellDetails, Chain, Db, Epoch, HolderId, Offset, Position, Session, Vitals, WallTime,
+};
 use std::time::Duration;
 
 pub(crate) fn position(p: &v1::Position) -> Result<Position, InvalidField> {
@@ -61,7 +64,7 @@ pub(crate) fn cell(c: &v1::Cell) -> Result<Cell, InvalidField> {
         tls_address: printable(&c.tls_address),
         tls_sentinel: printable(&c.tls_sentinel),
         tls_stale_reads: printable(&c.tls_stale_reads),
-        warnings: c.warnings.iter().map(|text| printable(text)).collect(),
+        details: CellDetails::default(),
         upstream: c.upstream.clone().map(upstream),
     })
 }
@@ -80,7 +83,7 @@ pub(crate) fn cell_to(c: &Cell) -> v1::Cell {
         tls_address: c.tls_address.clone(),
         tls_sentinel: c.tls_sentinel.clone(),
         tls_stale_reads: c.tls_stale_reads.clone(),
-        warnings: c.warnings.clone(),
+        warnings: texts(&c.details.warnings),
         upstream: c.upstream.clone().map(upstream_to),
     }
 }
@@ -231,43 +234,46 @@ fn member_standing(s: &v1::MemberStanding) -> Result<MemberStanding, InvalidFiel
     })
 }
 
-pub(crate) fn printable_vitals(mut vitals: Vitals) -> Vitals {
-    let mut texts = Vec::from_iter(vitals.certificate_warnings.iter_mut().chain(&mut vitals.warnings));
-    texts.extend(
-        vitals
-            .archive
-            .as_mut()
-            .and_then(|it| it.drill.as_mut()?.failure.as_mut()),
-    );
-    texts.extend(
-        vitals
-            .other_certificates
-            .iter_mut()
-            .flat_map(|(program, cause)| [program, cause]),
-    );
-    let mut warnings = Vec::from_iter(&mut vitals.node_warnings);
-    warnings.extend(&mut vitals.compaction_obstacle);
-    warnings.extend(vitals.cells.values_mut().flat_map(|cell| &mut cell.warnings));
-    for (replay, warning) in &mut vitals.replay_warnings {
-        texts.push(replay);
-        warnings.push(warning);
-    }
-    texts.extend(
-        warnings
-            .into_iter()
-            .flat_map(|it| [&mut it.cause, &mut it.remedy]),
-    );
-    texts.into_iter().for_each(|text| *text = printable(text));
-    vitals
+fn make_printable(warning: &mut Warning) {
+    (warning.cause, warning.remedy) = (printable(&warning.cause), printable(&warning.remedy));
 }
 
-pub(crate) fn status(s: &v1::StatusResponse, known: &KnownLineage) -> Result<NodeStatus, InvalidField> {
+fn vitals(message: v1::Vitals) -> Result<Vitals, InvalidField> {
+    let mut vitals = reports::vitals_from(message)?;
+    let drill = vitals.archive.as_mut().and_then(|it| it.drill.as_mut());
+    let mut texts = Vec::from_iter(drill.and_then(|it| it.failure.as_mut()));
+    let certificates = vitals.other_certificates.iter_mut();
+    texts.extend(certificates.flat_map(|(program, cause)| [program, cause]));
+    for (replay, warning) in &mut vitals.replay_warnings {
+        texts.push(replay);
+        make_printable(warning);
+    }
+    texts.into_iter().for_each(|text| *text = printable(text));
+    vitals
+        .warnings
+        .iter_mut()
+        .chain(&mut vitals.compaction_obstacle)
+        .for_each(make_printable);
+    Ok(vitals)
+}
+
+pub(crate) fn status(
+    response: v1::GetStatusResponse,
+    known: &KnownLineage,
+) -> Result<NodeStatus, InvalidField> {
+    let (s, measured) = (
+        required("status", response.status)?,
+        response.vitals.unwrap_or_default(),
+    );
     let replicas = s.replicas.iter().map(|r| {
         let seen = report(required("replica.report", r.report.as_ref())?)?;
         Ok((printable(&r.replay), seen, Duration::from_millis(r.age_ms)))
     });
     let cells = s.cells.iter().map(|c| {
-        let reported = cell(required("status.cell", c.cell.as_ref())?)?;
+        let mut reported = cell(required("status.cell", c.cell.as_ref())?)?;
+        let details = measured.cells.get(&reported.holder.get());
+        reported.details = reports::details_from(details.cloned().unwrap_or_default());
+        reported.details.warnings.iter_mut().for_each(make_printable);
         Ok((reported, Duration::from_millis(c.age_ms)))
     });
     let standings = s.standings.iter().map(member_standing);
@@ -294,6 +300,6 @@ pub(crate) fn status(s: &v1::StatusResponse, known: &KnownLineage) -> Result<Nod
         standings: standings.collect::<Result<_, _>>()?,
         cells: cells.collect::<Result<_, InvalidField>>()?,
         is_open_to_all: s.is_open_to_all,
-        replay_warnings: s.replay_warnings.iter().map(|text| printable(text)).collect(),
+        vitals: vitals(measured)?,
     })
 }

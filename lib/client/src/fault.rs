@@ -69,8 +69,6 @@ impl From<Status> for NodeFault {
             Some(code) => code,
             None if status.code() == Code::PermissionDenied => Unavailable::Forbidden,
             None if advice.is_some() || causes().any(is_tls_error) => Unavailable::Tls,
-            // A node of version 0.1.0 sends no code.
-            None if text.starts_with("this node ") => Unavailable::of_older_node(&text),
             None => Unavailable::Other,
         };
         if let Some((_, advice)) = advice {
@@ -93,14 +91,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_code_wins_over_the_words_and_an_older_node_is_understood() {
+    fn only_a_code_counts_and_never_the_words() {
         let repairing = "this node is repairing its log";
         for (status, code) in [
             (
                 closed::refusal(Unavailable::CopyOpening, repairing),
                 Unavailable::CopyOpening,
             ),
-            (Status::unavailable(repairing), Unavailable::CopyRepairing),
+            (Status::unavailable(repairing), Unavailable::Other),
             (
                 Status::permission_denied("the certificate is a reader's"),
                 Unavailable::Forbidden,

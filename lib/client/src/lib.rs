@@ -55,7 +55,7 @@ pub use append::{AppendStart, Appended, Appender};
 pub use audit::{AdminAction, AuditBatch, AuditReader};
 pub use base::upload::NoMajority;
 pub use base::{BaseReader, Chunks, CompactionAnswer};
-pub use catalog::{ClosedCopies, JournalCopy, JournalList, ListedJournal};
+pub use catalog::{ClosedCopy, JournalCopy, JournalList, ListedJournal};
 pub use catch_up::CatchUp;
 pub use cells::CellResponse;
 pub use client::{Client, ClientConfig};
@@ -77,7 +77,7 @@ pub use repairs::{Findings, RepairAnswer, RepairResult, RepairState, RepairTask}
 pub use replays::{ReplayResponse, own_network};
 pub use settings::SettingsState;
 pub use shards::{Freshness, JournalSpace, LiveCell, LiveShard};
-pub use status::{Survey, VitalsByNode};
+pub use status::Survey;
 pub use survey::SurveyPace;
 pub use tail::{TailEvent, TailedEntry, Tailer};
 pub use types::{

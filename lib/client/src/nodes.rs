@@ -23,7 +23,6 @@ use redoubt_proto::v1::settings_client::SettingsClient;
 use redoubt_proto::v1::settings_edits_client::SettingsEditsClient;
 use redoubt_proto::v1::shard_masters_client::ShardMastersClient;
 use redoubt_proto::v1::shards_client::ShardsClient;
-use redoubt_types::Unavailable;
 use redoubt_types::limits::{
     CONNECT_DEADLINE, GRPC_CONNECTION_WINDOW_BYTES, GRPC_FRAME_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX,
     GRPC_STREAM_WINDOW_BYTES, KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT,
@@ -39,10 +38,7 @@ use tonic::{Code, ConnectError, Response, Status};
 /// the client started.
 const LEARNED_MAX: usize = 32;
 
-/// The answers of a node that lacks a method. With TLS, it denies every unknown method to all callers except admins.
-const UNKNOWN_METHOD: &[Code] = &[Code::Unimplemented, Code::PermissionDenied];
-
-/// Awaits `short`, a call of `Lineages`, if some steps are `known`. Otherwise it awaits `whole`, and so it does if the node lacks that service.
+/// Awaits `short`, a call of `Lineages`, if some steps are `known`. Otherwise it awaits `whole`, and so it does for an archive, which lacks that service.
 pub(crate) async fn short_or_whole<T>(
     known: Option<v1::KnownSteps>,
     short: impl Future<Output = Result<Response<T>, Status>>,
@@ -50,7 +46,7 @@ pub(crate) async fn short_or_whole<T>(
 ) -> Result<Response<T>, Status> {
     if known.is_some() {
         match short.await {
-            Err(status) if UNKNOWN_METHOD.contains(&status.code()) => {}
+            Err(status) if status.code() == Code::Unimplemented => {}
             response => return response,
         }
     }
@@ -63,8 +59,6 @@ pub(crate) struct Nodes {
     endpoints: Vec<String>,
     learned: [OnceLock<String>; LEARNED_MAX],
     channels: Vec<OnceLock<Channel>>,
-    /// Whether each node lacks the service `Reports`. An upgrade breaks the node's connections, so each new connection clears the mark.
-    is_older: Arc<[AtomicBool]>,
     health: Mutex<Health>,
     pub(crate) user_agent: Option<&'static str>,
     /// Whether a node replied with TLS on the latest connection, although this program does not use TLS.
@@ -82,7 +76,6 @@ impl Nodes {
             env,
             endpoints,
             learned: [const { OnceLock::new() }; LEARNED_MAX],
-            is_older: channels.iter().map(|_| AtomicBool::new(false)).collect(),
             channels,
             health,
             user_agent,
@@ -305,57 +298,6 @@ impl Nodes {
         }
     }
 
-    /// Like [`Nodes::call`], but returns `None` if the node may not know the method.
-    pub(crate) async fn call_if_known<T>(
-        &self,
-        timeout: Duration,
-        rpc: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Result<Option<T>, NodeFault> {
-        self.call_unless(UNKNOWN_METHOD, timeout, rpc).await
-    }
-
-    /// Like [`Nodes::call_if_known`], for a method of `Reports`. Awaits `older_rpc` instead if the node lacks that service.
-    ///
-    /// Only this method may skip a call to an older node. It still sends `older_rpc`, which reconnects after an upgrade and so clears the
-    /// mark. A caller that sent nothing would never notice the upgrade.
-    pub(crate) async fn call_or_older<T>(
-        &self,
-        node: usize,
-        timeout: Duration,
-        rpc: impl Future<Output = Result<Response<T>, Status>>,
-        older_rpc: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Result<T, NodeFault> {
-        let is_older = &self.is_older[node];
-        if !is_older.load(Ordering::Relaxed) {
-            match self.call_if_known(timeout, rpc).await? {
-                Some(response) => return Ok(response),
-                None => is_older.store(true, Ordering::Relaxed),
-            }
-        }
-        let response = self.call(timeout, older_rpc).await;
-        // A node that denies both methods denies this caller, whatever its version.
-        if matches!(&response, Err(fault) if fault.code == Unavailable::Forbidden) {
-            is_older.store(false, Ordering::Relaxed);
-        }
-        response
-    }
-
-    /// Like [`Nodes::call`], but returns `None` if the call fails with one of `codes`.
-    pub(crate) async fn call_unless<T>(
-        &self,
-        codes: &[Code],
-        timeout: Duration,
-        rpc: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Result<Option<T>, NodeFault> {
-        let response = async {
-            match rpc.await {
-                Err(status) if codes.contains(&status.code()) => Ok(Response::new(None)),
-                response => response.map(|response| response.map(Some)),
-            }
-        };
-        self.call(timeout, response).await
-    }
-
     /// Whether the request failed because the node requires TLS. Two kinds of failure never count as such. The first is an error that the
     /// node itself sent; such an error has no `source()`. The second is a failure to connect, which means that the node is down.
     fn is_tls_required(&self, status: &Status) -> bool {
@@ -387,10 +329,9 @@ impl Nodes {
             let named = endpoint.user_agent(agent);
             endpoint = named.map_err(|e| NodeFault::new(e.to_string()))?;
         }
-        let (saw_alert, is_older) = (self.saw_tls_alert.clone(), self.is_older.clone());
+        let saw_alert = self.saw_tls_alert.clone();
         let (env, address) = (self.env.clone(), self.endpoint(node).to_owned());
         let connector = tower::service_fn(move |_: Uri| {
-            is_older[node].store(false, Ordering::Relaxed);
             let (env, address, saw_alert) = (env.clone(), address.clone(), saw_alert.clone());
             async move {
                 let conn = env.connect_to_node(&address, CONNECT_DEADLINE).await;

@@ -17,7 +17,7 @@ pub struct ReplayNotes {
 
 impl Client {
     /// Stores the note of the replay `holder`, and returns the other notes. Each new `content` needs a higher `number`. The leader waits
-    /// for up to a second until the notes differ from `known`. Returns `None` if the node is too old for notes.
+    /// for up to a second until the notes differ from `known`.
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
@@ -27,7 +27,7 @@ impl Client {
         (number, content): (u64, &Bytes),
         known: &ReplayNotes,
         deadline: Duration,
-    ) -> Result<Option<ReplayNotes>, WriterError> {
+    ) -> Result<ReplayNotes, WriterError> {
         let nodes = &self.inner.nodes;
         let send_request = |node, cluster_id, timeout| async move {
             let mut note = v1::ReplayNote::default();
@@ -37,15 +37,13 @@ impl Client {
             (request.note, request.known_version) = (Some(note), known.version);
             let mut service = nodes.reports(node)?;
             let rpc = service.exchange_notes(request);
-            let Some(response) = self.call_if_accepted(timeout, rpc, |it| &it.refused).await? else {
-                return Ok(None);
-            };
+            let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;
             let notes = response.notes.into_iter();
             let notes = notes.filter_map(|note| Some((HolderId::new(note.holder)?, note.content)));
-            Ok(Some(ReplayNotes {
+            Ok(ReplayNotes {
                 notes: notes.collect(),
                 version: response.version,
-            }))
+            })
         };
         self.call_leader(deadline, send_request).await
     }

@@ -4,8 +4,7 @@ use crate::client::Client;
 use crate::convert;
 use crate::error::{ClientError, WriterError};
 use crate::read_ahead::ReadAhead;
-use crate::reason::Reason;
-use crate::refusal::{NodeError, Refusal};
+use crate::refusal::Refusal;
 use crate::types::Description;
 use redoubt_proto::v1::{self, change_region_request::Action};
 use redoubt_proto::{region, required, settings};
@@ -13,7 +12,6 @@ use redoubt_shards::{SlotRecord, wire};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{ClusterId, Offset, RegionCells, RegionRole, RegionState, RegionStatus, SettingsUpdate};
 use std::time::Duration;
-use tonic::Code;
 
 /// A journal's state at one log entry, as a quorum has confirmed it.
 #[derive(Clone, Debug)]
@@ -28,8 +26,8 @@ pub struct RegionReading {
     pub settings: Option<SettingsUpdate>,
     /// A shard's record, without its moves and cells. Any other journal has the default record.
     pub slots: SlotRecord,
-    /// The journal's cells. `None` if the leader runs an earlier release.
-    pub cells: Option<RegionCells>,
+    /// The journal's cells.
+    pub cells: RegionCells,
 }
 
 impl RegionReading {
@@ -161,13 +159,12 @@ impl Client {
             (request.settings_after, request.rival) = (settings_after, rival.cloned());
             let known = self.inner.known_lineage(node);
             request.known = known.to_wire();
-            let response = nodes.call_unless(&[Code::Unimplemented], timeout, service.get_region(request));
-            let response = response.await?.ok_or_else(|| self.lacks_regions(node))?;
+            let response = nodes.call(timeout, service.get_region(request)).await?;
             Refusal::check(&response.refused)?;
             Ok(RegionReading {
                 status: region::from_wire(required("status", response.status)?)?,
                 journal: convert::description(&required("description", response.description)?, &known)?,
-                cells: response.cells.map(region::cells_from),
+                cells: region::cells_from(required("cells", response.cells)?),
                 settings_revision: response.settings_revision,
                 settings: response.settings.map(settings::update_from_wire),
                 slots: required(
@@ -210,8 +207,7 @@ impl Client {
             (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
             (request.revision, request.only_check) = (revision, only_check);
             request.action = Some(action.to_wire());
-            let response = nodes.call_unless(&[Code::Unimplemented], timeout, service.change_region(request));
-            Refusal::check(&response.await?.ok_or_else(|| self.lacks_regions(node))?.refused)
+            Refusal::check(&nodes.call(timeout, service.change_region(request)).await?.refused)
         };
         self.call_leader_within(CHANGE_DEADLINE, 2 * CHANGE_DEADLINE, send)
             .await
@@ -229,11 +225,5 @@ impl Client {
             cluster: journal.cluster.after_rejoins(rejoins.wrapping_neg()),
             ..journal
         })
-    }
-
-    fn lacks_regions(&self, node: usize) -> NodeError {
-        let endpoint = self.inner.nodes.endpoint(node);
-        let why = format!("{endpoint} runs a version that can't have a mirror: upgrade it first");
-        NodeError::Refused(Refusal::new(Reason::Invalid, why))
     }
 }

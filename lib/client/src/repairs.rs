@@ -67,8 +67,7 @@ pub struct Findings {
 }
 
 impl Client {
-    /// Places the order `id`, and returns its state. Repeat the call at least every five seconds, until the state has a result. Returns
-    /// `None` if the leader is too old for repairs.
+    /// Places the order `id`, and returns its state. Repeat the call at least every five seconds, until the state has a result.
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
@@ -76,7 +75,7 @@ impl Client {
         &self,
         (id, task): (u64, RepairTask),
         deadline: Duration,
-    ) -> Result<Option<RepairState>, WriterError> {
+    ) -> Result<RepairState, WriterError> {
         let nodes = &self.inner.nodes;
         let send_request = |node, cluster_id, timeout| async move {
             let mut request = v1::OrderRepairRequest::default();
@@ -86,7 +85,7 @@ impl Client {
             let mut service = nodes.repairs(node)?;
             let rpc = service.order_repair(request);
             let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;
-            Ok(response.map(|it| state_from(it.state.unwrap_or_default())))
+            Ok(state_from(response.state.unwrap_or_default()))
         };
         self.call_leader(deadline, send_request).await
     }
@@ -112,7 +111,6 @@ impl Client {
             let mut service = nodes.repairs(node)?;
             let rpc = service.report_repair(request);
             let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;
-            let response = response.unwrap_or_default();
             let known = |order: v1::RepairOrder| {
                 let (task, _) = TASKS.iter().find(|(_, wire)| *wire == order.task())?;
                 Some((order.id, *task))
@@ -125,7 +123,7 @@ impl Client {
         self.call_leader(deadline, send_request).await
     }
 
-    /// Asks the leader for the findings. A leader that is too old for repairs has none.
+    /// Asks the leader for the findings.
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
@@ -137,7 +135,6 @@ impl Client {
             let mut service = nodes.repairs(node)?;
             let rpc = service.get_findings(request);
             let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;
-            let response = response.unwrap_or_default();
             Ok(Findings {
                 is_master_unique: response.is_master_unique,
                 repaired_at: response.repaired_at.map(Offset::new),

@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::convert;
 use crate::types::{ReplicaReport, Upstream};
-use futures_util::future::{TryFutureExt, join_all};
+use futures_util::future::join_all;
 use redoubt_env::Env;
 use redoubt_env::files::read_small;
 use redoubt_proto::{reports, v1};
@@ -107,23 +107,19 @@ impl Client {
                 return None;
             }
             let sent = async {
-                let (mut service, mut journal) = (nodes.reports(node)?, nodes.journal(node)?);
+                let mut service = nodes.reports(node)?;
                 let mut request = v1::ReportReplayRequest::default();
                 (request.report, request.warnings) = (Some(report.clone()), reports::warnings_to(warnings));
                 request.archive = archive.map(reports::archive_to);
-                let rpc = service.report_replay(request);
-                let rpc = rpc
-                    .map_ok(|response| response.map(|it| (it.response.unwrap_or_default(), it.repaired_at)));
-                let older_rpc = journal.report_replicas(report.clone());
-                let older_rpc = older_rpc.map_ok(|response| response.map(|it| (it, None)));
-                nodes.call_or_older(node, RPC_DEADLINE, rpc, older_rpc).await
+                nodes.call(RPC_DEADLINE, service.report_replay(request)).await
             };
             let sent = sent.await;
             sent.inspect_err(|fault| nodes.record_failure(node, fault)).ok()
         });
         let (mut merged, mut repaired_at) = (ReplayResponse::default(), None);
-        for (response, known) in join_all(sending).await.into_iter().flatten() {
-            repaired_at = repaired_at.max(known);
+        for answer in join_all(sending).await.into_iter().flatten() {
+            repaired_at = repaired_at.max(answer.repaired_at);
+            let response = answer.response.unwrap_or_default();
             merged.differing.extend(response.differing);
             let upstreams = response.upstreams.into_iter().map(convert::upstream);
             merged.upstreams.extend(upstreams);

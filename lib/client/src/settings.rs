@@ -6,8 +6,6 @@ pub use edits::SettingsState;
 
 use crate::client::Client;
 use crate::error::WriterError;
-use crate::reason::Reason;
-use crate::refusal::{NodeError, Refusal};
 use redoubt_proto::settings::{from_wire, to_wire};
 use redoubt_proto::v1;
 use redoubt_types::{Epoch, Settings};
@@ -71,19 +69,10 @@ impl Client {
                 newer_than,
             };
             let rpc = service.get_settings(request);
-            if let Some(response) = self.call_if_accepted(timeout, rpc, |it| &it.refused).await? {
-                return Ok((response.settings.map(from_wire), None));
-            }
-            // An earlier release exits at an entry with settings. So the journal has no settings if this node has applied its whole log.
-            let found = self.confirm_earlier_release(node, timeout).await?;
-            Ok((None, Some((node, found))))
+            let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;
+            Ok(response.settings.map(from_wire))
         };
-        let (settings, earlier_release) = self.call_leader(deadline, send).await?;
-        if let Some((node, description)) = earlier_release {
-            // That node may be a follower.
-            self.record_leader(node, &description);
-        }
-        Ok(settings)
+        self.call_leader(deadline, send).await
     }
 
     /// Returns whether the journal has stored this revision.
@@ -105,19 +94,7 @@ impl Client {
                 }),
             };
             let rpc = service.put_settings(request);
-            let Some(response) = self.call_if_accepted(timeout, rpc, |it| &it.refused).await? else {
-                let why = format!(
-                    "{} runs a version that can't store ACL users and CONFIG parameters: upgrade it first",
-                    nodes.endpoint(node)
-                );
-                // After the first revision, such a node is no member.
-                let reason = if settings.revision == 1 {
-                    Reason::Invalid
-                } else {
-                    Reason::NotReady
-                };
-                return Err(NodeError::Refused(Refusal::new(reason, why)));
-            };
+            let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;
             Ok(response.is_stored)
         };
         self.call_leader(deadline, send).await

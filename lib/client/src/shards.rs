@@ -81,11 +81,7 @@ impl Client {
         let send = |node, cluster_id, timeout| async move {
             let request = self.list_request(cluster_id, freshness);
             let mut service = nodes.shards(node)?;
-            let Some(response) = nodes.call_if_known(timeout, service.list_shards(request)).await? else {
-                // No shard exists beside a current member without the service.
-                self.confirm_earlier_release(node, timeout).await?;
-                return Ok(SlotMap::default());
-            };
+            let response = nodes.call(timeout, service.list_shards(request)).await?;
             Refusal::check(&response.refused)?;
             Ok(map_from(response)?)
         };
@@ -128,9 +124,7 @@ impl Client {
                 journal: self.inner.journal.clone(),
             };
             let mut service = nodes.shards(node)?;
-            let Some(response) = nodes.call_if_known(timeout, service.get_shard(request)).await? else {
-                return self.confirm_earlier_release(node, timeout).await.map(|_| None);
-            };
+            let response = nodes.call(timeout, service.get_shard(request)).await?;
             Refusal::check(&response.refused)?;
             Ok(response.shard.map(shard_from).transpose()?)
         };
@@ -159,24 +153,10 @@ impl Client {
             };
             let mut service = nodes.shards(node)?;
             let rpc = service.change_shard(request);
-            let why = match nodes.call_if_known(timeout, rpc).await? {
-                Some(response) => {
-                    Refusal::check(&response.refused)?;
-                    if let Some(shard) = response.shard {
-                        return Ok(shard_from(shard)?);
-                    }
-                    format!("journal {} is not a shard", self.journal())
-                }
-                None if revision > 0 => {
-                    return Err(NodeError::fault(
-                        "the node refuses to change the shard's hash slots: check the role of this program's certificate",
-                    ));
-                }
-                None => format!(
-                    "{} can't create shards: upgrade it, and use a certificate with the role admin",
-                    nodes.endpoint(node)
-                ),
-            };
+            if let Some(shard) = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?.shard {
+                return Ok(shard_from(shard)?);
+            }
+            let why = format!("journal {} is not a shard", self.journal());
             Err(NodeError::Refused(Refusal::new(Reason::Invalid, why)))
         };
         self.call_leader(deadline, send).await

@@ -2,8 +2,8 @@
 
 use redoubt_types::limits::HEARTBEAT_INTERVAL;
 use redoubt_types::{
-    Base, BootTime, Chain, ClusterId, Epoch, HolderId, Lineage, NodeId, Offset, Position, ReplId, Session,
-    WallTime,
+    Base, BootTime, CellDetails, Chain, ClusterId, Epoch, HolderId, Lineage, NodeId, Offset, Position,
+    ReplId, Session, Vitals, WallTime,
 };
 use std::time::Duration;
 
@@ -67,8 +67,8 @@ pub struct Cell {
     pub tls_sentinel: String,
     /// The TLS counterpart of [`Cell::stale_reads`].
     pub tls_stale_reads: String,
-    /// The cell's unsafe settings, and any other problems that are too minor to stop it from serving. Each item is one sentence.
-    pub warnings: Vec<String>,
+    /// Its codes, clocks and warnings.
+    pub details: CellDetails,
     /// The cell's server. It is set only while that server is the master, or is a replica whose replication link is up.
     pub upstream: Option<Upstream>,
 }
@@ -276,8 +276,8 @@ pub struct NodeStatus {
     pub cells: Vec<(Cell, Duration)>,
     /// Whether the node accepts connections from other machines without TLS. Anyone who can reach the node then has full access.
     pub is_open_to_all: bool,
-    /// Unsafe settings and other warnings that replays reported lately. Each sentence begins with the replay's name.
-    pub replay_warnings: Vec<String>,
+    /// Its measurements and warnings. They are empty if the node has no copy of the journal.
+    pub vitals: Vitals,
 }
 
 /// The leader's view of one member.

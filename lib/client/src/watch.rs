@@ -11,9 +11,9 @@ use crate::types::{JournalEvent, Writer};
 use redoubt_proto::v1;
 use redoubt_types::limits::{RPC_DEADLINE, TAIL_MARK_EVERY, TAIL_SILENCE_MAX};
 use std::time::Duration;
-use tonic::{Code, Streaming};
+use tonic::Streaming;
 
-/// How often to poll a node that can't stream changes.
+/// How often to poll while the stream is silent.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A stream sends the writer at least every [`TAIL_MARK_EVERY`]. After this time without a writer, the watch also polls.
 const HEARTBEAT_OVERDUE: Duration = TAIL_MARK_EVERY.saturating_add(POLL_INTERVAL);
@@ -28,8 +28,6 @@ pub struct WriterWatch {
     health: Health,
     search: NodeSearch,
     stream: Option<(usize, Streaming<v1::WatchWriterResponse>)>,
-    /// Whether the watch polls, because the node runs an earlier version.
-    is_polling: bool,
 }
 
 impl Client {
@@ -40,7 +38,6 @@ impl Client {
             health: Health::new(nodes, self.inner.node_for_tail()),
             search: NodeSearch::new(SearchTarget::Leader),
             stream: None,
-            is_polling: false,
             client: self.clone(),
         }
     }
@@ -164,9 +161,6 @@ impl WriterWatch {
             if self.stream.is_none() {
                 self.open().await;
             }
-            if self.is_polling {
-                return poll_writer(&self.client, POLL_INTERVAL).await;
-            }
             let Some((node, stream)) = &mut self.stream else {
                 continue;
             };
@@ -237,11 +231,7 @@ impl WriterWatch {
         };
         let opening = journal.watch_writer(request);
         match inner.env.timeout(RPC_DEADLINE, opening).await {
-            Ok(Ok(stream)) => {
-                self.stream = Some((node, stream.into_inner()));
-                self.is_polling = false;
-            }
-            Ok(Err(status)) if status.code() == Code::Unimplemented => self.is_polling = true,
+            Ok(Ok(stream)) => self.stream = Some((node, stream.into_inner())),
             _ => drop(self.health.record_failure(node, inner.env.now())),
         }
     }

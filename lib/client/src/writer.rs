@@ -234,15 +234,15 @@ impl Client {
         Ok(sent_at)
     }
 
-    /// Returns a response without a refusal, or `None` if the node may not know the method.
+    /// Returns a response without a refusal.
     pub(crate) async fn call_if_accepted<T>(
         &self,
         timeout: Duration,
         rpc: impl Future<Output = Result<Response<T>, Status>>,
         refused: fn(&T) -> &Option<v1::Refusal>,
-    ) -> Result<Option<T>, NodeError> {
-        let response = self.inner.nodes.call_if_known(timeout, rpc).await?;
-        Refusal::check(response.as_ref().map_or(&None, refused))?;
+    ) -> Result<T, NodeError> {
+        let response = self.inner.nodes.call(timeout, rpc).await?;
+        Refusal::check(refused(&response))?;
         Ok(response)
     }
 

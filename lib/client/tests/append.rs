@@ -241,12 +241,6 @@ async fn a_journal_is_unknown_only_when_no_answering_node_has_it() {
     for _ in 0..3 {
         client.tail(Offset::ZERO, false).next().await.unwrap();
     }
-    // These nodes have no Catalog service, like those of an older version.
-    let listed = client.journals(Duration::ZERO).await.unwrap().journals;
-    assert!(
-        matches!(&listed[..], [only] if only.name.is_default()),
-        "{listed:?}"
-    );
 
     fake.nodes[2].faults().lacks_journal = Some(v1::Reason::UnknownJournal);
     fake.nodes[0].kill().await;

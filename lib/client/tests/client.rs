@@ -284,29 +284,3 @@ async fn h26_a_leader_hint_binds_a_client_only_to_the_cluster_of_a_configured_no
         "{described:?}"
     );
 }
-
-#[tokio::test]
-async fn a_node_of_an_earlier_release_is_reported_as_lacking_admin_actions() {
-    // The fake cluster has no audit service, like the nodes of an earlier release.
-    let fake = FakeCluster::cluster(3).await;
-    let batch = fake.client().audit().read().await;
-    assert!(batch.actions.is_empty() && !batch.is_forbidden);
-    assert_eq!(batch.missing.len(), 3);
-    for (_, why) in batch.missing {
-        assert!(why.to_string().contains("does not record admin actions"), "{why}");
-    }
-}
-
-/// The fake nodes lack the service `Reads`. The deadline is longer than any test may run.
-#[tokio::test]
-async fn nodes_of_an_earlier_release_refuse_to_confirm_a_tail_before_the_deadline() {
-    let mut fake = FakeCluster::cluster(3).await;
-    fake.nodes[0].kill().await;
-    let mut confirmer = fake.client().tail_confirmer();
-    let outcome = confirmer.confirm(Duration::from_secs(3600));
-    let outcome = tokio::time::timeout(Duration::from_secs(30), outcome).await;
-    assert!(
-        matches!(outcome, Ok(Err(WriterError::Refused { .. }))),
-        "{outcome:?}"
-    );
-}

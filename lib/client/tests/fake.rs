@@ -144,8 +144,6 @@ pub(crate) struct Faults {
     pub(crate) foreign: Option<ClusterId>,
     /// Gives no leader hint in its refusals.
     pub(crate) no_hint: bool,
-    /// Fails the methods of `Reports` with this code, as an older node does.
-    pub(crate) lacks_reports: Option<tonic::Code>,
 }
 
 /// The state of a node that survives a restart.

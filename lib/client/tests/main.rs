@@ -11,6 +11,5 @@ mod bootstrap;
 mod client;
 mod codes;
 mod fake;
-mod older_nodes;
 mod send_bounds;
 mod tail;

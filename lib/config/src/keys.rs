@@ -96,7 +96,7 @@ impl Program {
 
 /// Assigns an environment variable to each flag that is a key and has none yet.
 pub(crate) fn with_variables(command: Command, program: Program) -> Command {
-    let command = command.mut_args(|arg| match variable_for(&arg, program) {
+    let command = command.mut_args(|arg| match program.key(&arg).map(|key| program.variable(key)) {
         Some(variable) if arg.get_env().is_none() => arg.env(variable),
         _ => arg,
     });
@@ -114,22 +114,6 @@ fn hide_secret_variable(arg: Arg) -> Arg {
     } else {
         arg.hide_env_values(true)
     }
-}
-
-/// Returns the name of a flag's environment variable. A renamed flag also has a variable for its old name. The function returns the old
-/// variable if that variable is set and the new one is not.
-fn variable_for(arg: &Arg, program: Program) -> Option<String> {
-    let key = program.key(arg)?;
-    let names = std::iter::once(key).chain(arg.get_all_aliases().unwrap_or_default());
-    let set = names
-        .map(|name| program.variable(name))
-        .find(|variable| std::env::var_os(variable).is_some_and(|value| !value.is_empty()));
-    set.or_else(|| Some(program.variable(key)))
-}
-
-/// Whether `key` is the flag's name, or an older name of it.
-pub(crate) fn is_named(arg: &Arg, key: &str) -> bool {
-    arg.get_long() == Some(key) || arg.get_all_aliases().is_some_and(|older| older.contains(&key))
 }
 
 /// Treats empty variables as unset. Containers often have such variables.
@@ -157,7 +141,7 @@ pub(crate) fn key_flags(command: &Command, program: Program) -> Vec<&Arg> {
 /// Returns the problems in the part of a file that applies to this program. Each program checks only its own table.
 pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<String> {
     let keys = key_flags(command, program);
-    let find = |key: &str| keys.iter().find(|arg| is_named(arg, key));
+    let find = |key: &str| keys.iter().find(|arg| arg.get_long() == Some(key));
     let mut problems = Vec::new();
     for (table, line) in &file.tables {
         if !Program::ALL.iter().any(|p| p.table() == table) {
@@ -170,9 +154,7 @@ pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<
             continue;
         }
         problems.extend(match find(&entry.key) {
-            Some(arg) if is_in_own_table || is_shared(&entry.key) => {
-                check_duplicate(file, entry, arg).or_else(|| check_entry(entry, arg))
-            }
+            Some(arg) if is_in_own_table || is_shared(&entry.key) => check_entry(entry, arg),
             None if !is_in_own_table && is_shared(&entry.key) => None,
             Some(_) => Some(format!(
                 "{:?} in line {} applies only to {}: move it below a line [{}]",
@@ -191,16 +173,6 @@ pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<
         });
     }
     problems
-}
-
-/// Returns a problem if an earlier entry in the same table has already set the same flag under another name.
-fn check_duplicate(file: &File, entry: &Entry, arg: &Arg) -> Option<String> {
-    let is_same = |other: &&Entry| other.table == entry.table && is_named(arg, &other.key);
-    let first = file.entries.iter().find(is_same).filter(|e| *e != entry)?;
-    Some(format!(
-        "{:?} in line {} is another name for {:?} in line {}: keep one of them",
-        entry.key, entry.line, first.key, first.line
-    ))
 }
 
 fn unknown_key<'a>(entry: &Entry, known: impl Iterator<Item = &'a str>) -> String {

@@ -15,7 +15,7 @@
 
 use crate::FILE_VARIABLE;
 use crate::file::{Entry, File};
-use crate::keys::{Program, is_named};
+use crate::keys::Program;
 use crate::log::{LOG_LEVEL, Level};
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
@@ -165,7 +165,7 @@ pub(crate) fn entry_for<'a>(arg: &Arg, program: Program, file: &'a File) -> Opti
     let find_in_table = |table: Option<&str>| {
         file.entries
             .iter()
-            .find(|entry| is_named(arg, &entry.key) && entry.table.as_deref() == table)
+            .find(|entry| arg.get_long() == Some(&entry.key) && entry.table.as_deref() == table)
     };
     find_in_table(Some(program.table())).or_else(|| find_in_table(None))
 }

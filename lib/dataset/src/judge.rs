@@ -4,8 +4,8 @@ use crate::survey::survey;
 use futures_util::future::join;
 use futures_util::stream::{self, StreamExt};
 use redoubt_client::{
-    Client, ClientError, ClosedCopies, JournalList, ListedJournal, NodeStatus, Reason, Recovery, Survey,
-    SurveyPace, TwoClusters,
+    Client, ClientError, JournalList, ListedJournal, NodeStatus, Reason, Recovery, Survey, SurveyPace,
+    TwoClusters,
 };
 use redoubt_env::Env;
 use redoubt_types::{ClusterId, JournalName, Offset};
@@ -26,7 +26,6 @@ pub struct Listing {
     pub cluster: Option<ClusterId>,
     /// The recovery, if `cluster` has chosen in its place.
     overruled: Option<Recovery>,
-    closed: ClosedCopies,
 }
 
 impl Listing {
@@ -35,11 +34,7 @@ impl Listing {
     /// A client stays bound to the first cluster that it has seen, and that cluster may be gone. So a failure replaces `nodes`.
     pub async fn read(env: &Env, nodes: &mut Client, cluster: Option<ClusterId>) -> Listing {
         let default = JournalName::default();
-        let (mut list, found) = join(
-            nodes.journals_with_codes(Duration::ZERO),
-            nodes.find_recovery(&default),
-        )
-        .await;
+        let (mut list, found) = join(nodes.journals(Duration::ZERO), nodes.find_recovery(&default)).await;
         let (recovery, overruled) = match cluster {
             Some(_) => (None, found),
             None => (found, None),
@@ -51,7 +46,7 @@ impl Listing {
             .as_ref()
             .map(|recovery| nodes.without_old_nodes(recovery));
         if let Some(recovered) = &recovered {
-            list = recovered.journals_with_codes(Duration::ZERO).await;
+            list = recovered.journals(Duration::ZERO).await;
         }
         Listing {
             recovery,
@@ -61,12 +56,12 @@ impl Listing {
         }
     }
 
-    /// Adds the datasets to a list from `Client::journals_with_codes`. It does not look for a recovery.
-    pub async fn from_list(env: &Env, nodes: &Client, list: Option<(JournalList, ClosedCopies)>) -> Listing {
+    /// Adds the datasets to a list from `Client::journals`. It does not look for a recovery.
+    pub async fn from_list(env: &Env, nodes: &Client, list: Option<JournalList>) -> Listing {
         let mut listing = Listing::default();
-        if let Some((list, closed)) = list {
+        if let Some(list) = list {
             listing.datasets = survey(env, nodes, &list.journals).await;
-            (listing.list, listing.closed) = (Some(list), closed);
+            listing.list = Some(list);
         }
         listing
     }
@@ -131,7 +126,6 @@ pub fn judge(journal: &JournalName, mut survey: Survey, listing: &Listing, needs
     let mut facts = Facts::of(journal, &survey, listing.journals());
     (facts.recovery, facts.old_quorum) = (of_nodes, old_quorum.as_ref());
     facts.two_clusters = two_clusters.as_ref();
-    facts.closed = &listing.closed;
     facts.datasets = &listing.datasets;
     match needs {
         Needs::Standbys(count) => facts.standbys_min = count,

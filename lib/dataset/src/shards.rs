@@ -139,7 +139,7 @@ impl Dataset {
         let tail = check::shard(&self.map().await?, journal)?.tail;
         let why = format!("the archive of {journal} lacks the last writes");
         self.poll(|| async {
-            let responses = self.nodes.status_of(journal).await;
+            let responses = self.nodes.survey(journal).await.responses;
             // Only the leader has the replays' reports.
             let has_leader = leader_among(&responses).is_some();
             let is_done = match archived_end(&Facts::new(journal, &responses, &[])) {

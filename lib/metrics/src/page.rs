@@ -165,15 +165,6 @@ impl Page {
         self
     }
 
-    /// Repeats the metric `name` under its former name `old_name`, which dashboards may still use.
-    pub fn alias(&mut self, name: &str, old_name: &'static str) {
-        let family = self.families.iter().find(|family| family.name == name).cloned();
-        self.families.extend(family.map(|family| Family {
-            name: old_name,
-            ..family
-        }));
-    }
-
     /// Labels every sample with the name of its journal. Samples of the journal `default` get no such label.
     #[must_use]
     pub fn of_journal(mut self, journal: &JournalName) -> Self {

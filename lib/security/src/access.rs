@@ -21,16 +21,12 @@ pub fn needed(path: &str) -> Role {
         ) => Role::Reader,
         // Uploading or committing a base (a snapshot of the dataset) needs the writer role. Nodes delete the part of the log that a base
         // covers, so a forged base could destroy all data.
-        //
-        // Reporting replicas also needs the writer role. During a compaction, a replay logs in to the reported replicas, so a forged report
-        // would make it log in to a stranger's server.
         (
             "redoubt.v1.Journal",
             "AcquireWriter" | "RenewWriter" | "ReleaseWriter" | "RecordSession" | "RecordLineage" | "Append"
-            | "ReportCell" | "ReportReplicas" | "OfferFold" | "PutBase" | "CommitBase",
+            | "PutBase" | "CommitBase",
         ) => Role::Writer,
-        // The service itself refuses a reader, in its response. A caller can thus tell this node from an earlier release, which denies
-        // every unknown method.
+        // The service itself refuses a reader, in its response.
         ("redoubt.v1.Settings", "GetSettings") | ("redoubt.v1.SettingsEdits", "WatchSettings") => {
             Role::Reader
         }
@@ -41,6 +37,7 @@ pub fn needed(path: &str) -> Role {
         ("redoubt.v1.ShardMasters", "NextQuestion") => Role::Writer,
         ("redoubt.v1.Reads", "ConfirmTail") | ("redoubt.v1.Regions", "GetRegion") => Role::Reader,
         ("redoubt.v1.Reports", "GetStatus") => Role::Reader,
+        // During a compaction, a replay logs in to the reported replicas. A forged report would make it log in to a stranger's server.
         ("redoubt.v1.Reports", "Report" | "ReportReplay" | "ReportCompaction" | "ExchangeNotes") => {
             Role::Writer
         }

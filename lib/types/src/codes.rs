@@ -1,6 +1,4 @@
 //! Defines the codes that travel beside a message, so that no program decides by the message's words.
-//!
-//! A program of version 0.1.0 sends no codes, and matches the words. So the messages that this file quotes must not change.
 
 use crate::WallTime;
 use crate::warning::{Topic, Warning};
@@ -62,17 +60,6 @@ impl Unavailable {
             CopyOpening | CopyWaitsForSpace | CopyRepairing | CopyMissing
         )
     }
-
-    /// Returns the code for the `reason` that a node of version 0.1.0 gives for a closed copy.
-    #[must_use]
-    pub fn of_older_node(reason: &str) -> Self {
-        match reason {
-            "this node is opening its log" => Unavailable::CopyOpening,
-            "this node waits for room on its disk" => Unavailable::CopyWaitsForSpace,
-            "this node is repairing its log" => Unavailable::CopyRepairing,
-            _ => Unavailable::CopyFailed,
-        }
-    }
 }
 
 /// The state of a cell's server at the proxy's last inspection.
@@ -89,7 +76,7 @@ pub enum ServerCondition {
     Silent,
 }
 
-/// The part of a cell's report that version 0.1.0 lacks.
+/// The codes, clocks and warnings of a cell's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CellDetails {
     /// The proxy's version and commit.
@@ -100,13 +87,11 @@ pub struct CellDetails {
     pub gives_way: bool,
     /// The cell's wall clock, if the cell serves.
     pub serving_wall: Option<WallTime>,
-    /// Whether the cell never takes over. Such a cell always reports a reason in `unfit`, so no program of any release chooses it.
+    /// Whether the cell never takes over. Such a cell always reports a reason in `unfit`, so no program chooses it.
     pub is_read_replica: bool,
     /// Whether the cell is a read replica whose server is in order. Its `unfit` then only names its role.
     pub is_well_read_replica: bool,
-    /// Whether the proxy knows that a journal can be a mirror.
-    pub knows_regions: bool,
-    /// The checksum of its master's name, if the cell has a Sentinel. The name itself might not fit into gRPC metadata.
+    /// The checksum of its master's name, if the cell has a Sentinel.
     pub master_name_crc: Option<u32>,
     /// The cell's warnings.
     pub warnings: Vec<Warning>,
@@ -137,20 +122,5 @@ impl CellDetails {
     #[must_use]
     pub fn fault<'a>(&self, unfit: &'a str) -> Option<&'a str> {
         (!unfit.is_empty() && !self.is_well_read_replica).then_some(unfit)
-    }
-
-    /// Returns the details that the reason `unfit` shows, for a proxy or a leader of version 0.1.0.
-    #[must_use]
-    pub fn of_older_cell(unfit: &str) -> Self {
-        let server = match unfit {
-            "its server is loading its data" => ServerCondition::Loading,
-            _ if unfit.contains("BUSY ") => ServerCondition::Busy,
-            _ if unfit.starts_with("the server can't be asked") => ServerCondition::Silent,
-            _ => ServerCondition::Answers,
-        };
-        CellDetails {
-            server,
-            ..CellDetails::default()
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! Defines the warnings that programs report for the verdict.
 //!
-//! A [`Warning`] travels as fields. Programs up to version 0.1.1 know only its text, so that travels too. The text has the cause, the
-//! topic's code, and the remedy. The codes and the separator before the remedy must not change:
+//! A [`Warning`] travels as fields. Its text, which `redoubt status` shows, has the cause, the topic's code, and the
+//! remedy. The codes and the separator before the remedy must not change:
 //!
 //! ```text
 //! writes fail: the server answers OOM [writes-fail]. To mend it: Run `CONFIG SET maxmemory SIZE`.
@@ -10,10 +10,6 @@
 use std::fmt;
 use std::time::Duration;
 
-/// Begins a warning about a certificate that expires.
-pub const CERTIFICATE: &str = "a certificate needs renewal: ";
-/// Begins a warning about an archive that lacks old writes.
-pub const LATE_ARCHIVE: &str = "the archive is late: ";
 /// The remedy for a certificate that expires.
 pub const RENEW_CERTIFICATE: &str =
     "Renew it, for example with `redoubt certs`, and replace the file. No restart is needed.";
@@ -77,8 +73,12 @@ const TOPICS: [(Topic, &str, &str); 17] = [
     (Topic::Nodes, " [nodes]", "a task keeps failing: "),
     (Topic::Compaction, " [compaction]", "a compaction would fail: "),
     (Topic::Archive, " [archive]", "the archive can't be written: "),
-    (Topic::LateArchive, " [late-archive]", LATE_ARCHIVE),
-    (Topic::Certificate, " [certificate]", CERTIFICATE),
+    (Topic::LateArchive, " [late-archive]", "the archive is late: "),
+    (
+        Topic::Certificate,
+        " [certificate]",
+        "a certificate needs renewal: ",
+    ),
     (
         Topic::TwoClusters,
         " [two-clusters]",
@@ -120,22 +120,13 @@ impl Topic {
         let known = TOPICS.iter().find(|(topic, ..)| *topic == self);
         known.map_or(("", ""), |(_, code, words)| (code, words))
     }
-
-    /// Returns the topic of a reported text, which may begin with a program's name.
-    pub fn of(text: &str) -> Topic {
-        match text.rsplit_once(BEFORE_REMEDY) {
-            Some((cause, _)) => split_code(cause).1,
-            // Version 0.1.0 sends neither a code nor a remedy.
-            None if text.contains(CERTIFICATE) => Topic::Certificate,
-            None if text.contains(LATE_ARCHIVE) => Topic::LateArchive,
-            None => Topic::Setting,
-        }
-    }
 }
 
-fn split_code(cause: &str) -> (&str, Topic) {
-    let split = |(topic, code, _): &(Topic, &str, &str)| Some((cause.strip_suffix(code)?, *topic));
-    TOPICS.iter().find_map(split).unwrap_or((cause, Topic::Setting))
+fn without_code(cause: &str) -> &str {
+    TOPICS
+        .iter()
+        .find_map(|(_, code, _)| cause.strip_suffix(code))
+        .unwrap_or(cause)
 }
 
 /// A warning with its remedy. `Display` gives the text for a report.
@@ -145,7 +136,7 @@ pub struct Warning {
     pub topic: Topic,
     /// A clause that names the cause.
     pub cause: String,
-    /// Whole sentences that name the program, and the setting or command. Version 0.1.0 sends none.
+    /// Whole sentences that name the program, and the setting or command.
     pub remedy: String,
 }
 
@@ -163,13 +154,6 @@ impl Warning {
     pub fn about_setting(text: &str) -> Self {
         let (cause, remedy) = split_remedy(text);
         Warning::new(Topic::Setting, cause, remedy.unwrap_or_default())
-    }
-
-    /// Reads the text of a peer that sends no fields.
-    pub fn of_older_peer(text: &str) -> Self {
-        let (topic, (cause, remedy)) = (Topic::of(text), split_remedy(text));
-        let cause = cause.strip_prefix(topic.code_and_words().1).unwrap_or(cause);
-        Warning::new(topic, cause, remedy.unwrap_or_default())
     }
 
     /// Returns the cause after the topic's words, as in `writes fail: the server answers OOM`.
@@ -196,13 +180,6 @@ pub fn texts(warnings: &[Warning]) -> Vec<String> {
     warnings.iter().map(Warning::to_string).collect()
 }
 
-/// Fills `warnings` from their `texts`, if the peer has sent only those.
-pub fn fill_for_older_peer<'a>(warnings: &mut Vec<Warning>, texts: impl IntoIterator<Item = &'a String>) {
-    if warnings.is_empty() {
-        warnings.extend(texts.into_iter().map(|text| Warning::of_older_peer(text)));
-    }
-}
-
 /// Joins a cause and its remedy into a text that fits into a report.
 pub fn with_remedy(cause: &str, remedy: &str) -> String {
     join(cause, "", remedy)
@@ -213,10 +190,10 @@ fn join(cause: &str, code: &str, remedy: &str) -> String {
     fit(&format!("{cause}{code}{BEFORE_REMEDY}{remedy}"))
 }
 
-/// Splits a reported text into its cause and its remedy. A program of an earlier release sends no remedy.
+/// Splits a reported text into its cause and its remedy.
 pub fn split_remedy(text: &str) -> (&str, Option<&str>) {
     match text.rsplit_once(BEFORE_REMEDY) {
-        Some((cause, remedy)) => (split_code(cause).0, Some(remedy)),
+        Some((cause, remedy)) => (without_code(cause), Some(remedy)),
         None => (text, None),
     }
 }
@@ -262,41 +239,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_cause_changes_neither_the_topic_nor_the_remedy() {
+    fn a_long_cause_leaves_the_remedy_whole() {
         let cause = format!("clients are not served: [outage] {}", "é".repeat(2000));
         let text = Warning::new(Topic::Retry, cause, "Start it.").to_string();
         assert!(text.len() <= TEXT_BYTES_MAX);
-        assert_eq!(Topic::of(&format!("replay-1: {text}")), Topic::Retry);
         assert_eq!(split_remedy(&text).1, Some("Start it."));
     }
 
     #[test]
-    fn an_older_peers_text_gives_the_same_warning() {
-        for topic in TOPICS
-            .map(|(topic, ..)| topic)
-            .into_iter()
-            .chain([Topic::Setting])
-        {
-            let warning = Warning::new(topic, "it is busy", "Wait.");
-            assert_eq!(Warning::of_older_peer(&warning.to_string()), warning);
-        }
-        assert_eq!(Warning::of_older_peer("it is open").to_string(), "it is open");
-    }
-
-    #[test]
-    fn only_the_code_decides_the_topic() {
-        let text = "any words [writes-fail]. To mend it: Free memory.";
-        assert_eq!(Topic::of(text), Topic::WritesFail);
-        assert_eq!(split_remedy(text), ("any words", Some("Free memory.")));
-        assert_eq!(
-            Topic::of("writes fail: no code. To mend it: Wait."),
-            Topic::Setting
-        );
-    }
-
-    #[test]
-    fn the_text_of_an_earlier_release_is_about_a_setting_and_has_no_remedy() {
-        assert_eq!(Topic::of("it has no password"), Topic::Setting);
+    fn a_text_may_lack_a_remedy() {
         assert_eq!(split_remedy("it has no password"), ("it has no password", None));
     }
 }

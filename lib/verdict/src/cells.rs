@@ -4,7 +4,7 @@ use crate::{Facts, Kind, Level, NO_REMEDY, Problem, upgrade};
 use redoubt_client::{Cell, Description, NodeStatus, Writer};
 use redoubt_resp::configuration::Difference;
 use redoubt_types::warning::{Topic, split_remedy};
-use redoubt_types::{CellDetails, Offset, RegionRole, ServerCondition, Vitals};
+use redoubt_types::{CellDetails, Offset, RegionRole, ServerCondition};
 use std::time::Duration;
 
 /// A cell reports twice a second. One report may wait 2 s for a silent node.
@@ -21,14 +21,13 @@ pub fn is_silent(report_age: Duration) -> bool {
 /// a new leader renews even a dead writer's lease.
 pub fn awaits_cells(facts: &Facts<'_>) -> bool {
     facts.statuses().any(|status| {
-        let vitals = facts.vitals_of(status);
         let cells = status.cells.iter().map(|(cell, _)| cell);
-        let mut cells = cells.filter(|cell| !cell.details(vitals).is_read_replica);
+        let mut cells = cells.filter(|cell| !cell.details.is_read_replica);
         let writer = status.description.as_ref().map(|journal| &journal.writer);
         let holder = writer
             .filter(|writer| !writer.released)
             .and_then(|writer| writer.holder);
-        vitals.is_some_and(|vitals| vitals.is_new_leader)
+        status.vitals.is_new_leader
             && (cells.clone().count() <= facts.standbys_min
                 || holder.is_some_and(|holder| cells.all(|cell| cell.holder != holder)))
     })
@@ -58,8 +57,10 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
         return Vec::new();
     }
     // All cells of a mirror are standbys.
-    let is_source = facts
-        .region_of(leader)
+    let is_source = leader
+        .vitals
+        .region
+        .as_ref()
         .is_none_or(|it| it.own.role == RegionRole::Source);
     let is_writer = |cell: &Cell| is_source && writer.holder == Some(cell.holder);
     let serving = leader
@@ -70,10 +71,9 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
     let mut problems = Vec::from_iter(writer_problem(facts, leader, writer, serving).filter(|_| is_source));
     // A writer without a session uses the gRPC API, and has no cell.
     let has_serving_cell = problems.is_empty() && writer.session.is_some();
-    let vitals = facts.vitals_of(leader);
     let (mut fit, mut unfit, mut read_replicas) = (0, 0, Vec::new());
     for (cell, age) in &leader.cells {
-        let details = cell.details(vitals);
+        let details = &cell.details;
         if is_silent(*age) {
             // A cell that has restarted at another address has two reports. `few_standbys` shows the loss of a namesake.
             let is_namesake = |(other, age): &(Cell, Duration)| other.name == cell.name && !is_silent(*age);
@@ -86,15 +86,9 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             continue;
         }
         problems.extend(upgrade::unloadable_base(cell, leader, writer));
-        problems.extend(
-            facts
-                .region_of(leader)
-                .filter(|_| !details.knows_regions)
-                .map(|_| older_proxy(cell)),
-        );
         let has_fault = details.fault(&cell.unfit).is_some();
         if is_writer(cell) {
-            problems.extend(refused_handover(facts, cell).or_else(|| unfit_writer(facts, cell, &details)));
+            problems.extend(refused_handover(facts, cell).or_else(|| unfit_writer(facts, cell, details)));
         } else if details.is_read_replica {
             read_replicas.push(cell.name.as_str());
             let state = "is a read replica, but can't serve reads";
@@ -113,17 +107,11 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
         problems.extend(warnings.filter(|problem| problem.level < Level::Down || is_writer(cell)));
         // A missing line may have ended the server, so it counts for an unfit cell too.
         if let Some(serving) = serving {
-            problems.extend(crate::lines::problems(facts, leader, cell, serving));
+            problems.extend(crate::lines::problems(facts, cell, serving));
         }
         // An unfit standby has not got the journal's settings yet.
         if let Some(serving) = serving.filter(|_| !has_fault) {
-            problems.extend(differing_settings(
-                facts,
-                vitals,
-                cell,
-                serving,
-                details.is_read_replica,
-            ));
+            problems.extend(differing_settings(facts, cell, serving, details.is_read_replica));
         }
     }
     let running = leader.cells.iter().filter(|(_, age)| !is_silent(*age));
@@ -135,10 +123,9 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
     {
         mention_read_replicas(no_writer, &read_replicas);
     }
-    if !has_serving_cell || vitals.is_some_and(|vitals| vitals.is_new_leader) {
+    if !has_serving_cell || leader.vitals.is_new_leader {
         return problems;
     }
-    // A leader of an earlier release does not say that it is new.
     if is_source && serving.is_none() && !leader.cells.is_empty() {
         let message = format!(
             "Cell {} holds the writer's lease, but does not report its state to the journal's leader.",
@@ -245,8 +232,7 @@ fn unfit_writer(facts: &Facts<'_>, cell: &Cell, details: &CellDetails) -> Option
 }
 
 fn unfit_cell(facts: &Facts<'_>, cell: &Cell, state: &str) -> Problem {
-    let leader = crate::nodes::confirmed_leader(facts).and_then(|(it, _)| facts.vitals_of(it));
-    let is_loading = cell.details(leader).server == ServerCondition::Loading;
+    let is_loading = cell.details.server == ServerCondition::Loading;
     let (cause, remedy) = match split_remedy(&cell.unfit) {
         (cause, None) if is_loading => (cause, "Wait until the server has loaded its data."),
         (cause, remedy) => (cause, remedy.unwrap_or(NO_REMEDY)),
@@ -262,7 +248,7 @@ fn writer_problem(
     cell: Option<&Cell>,
 ) -> Option<Problem> {
     let is_taking_over = match cell {
-        Some(cell) => !writer.serves() || awaits_promotion(facts, leader, cell),
+        Some(cell) => !writer.serves() || awaits_promotion(cell),
         // Without a report, a writer counts as a cell if it has given an address for clients. A writer of the API has data and no session.
         None => {
             // Only an adoption makes a base that no transaction precedes.
@@ -297,31 +283,15 @@ fn writer_problem(
 }
 
 /// Whether the writer's report shows no master, and names no cause for that. A cell records its session before it promotes its server.
-fn awaits_promotion(facts: &Facts<'_>, leader: &NodeStatus, cell: &Cell) -> bool {
-    let details = cell.details(facts.vitals_of(leader));
-    let is_replica = match &cell.upstream {
-        Some(server) => !server.is_master,
-        // A cell leaves out a replica whose link is down. A cell that reports no version may leave out any server.
-        None => details.version.is_some(),
-    };
+fn awaits_promotion(cell: &Cell) -> bool {
+    let details = &cell.details;
+    // A cell leaves out a replica whose link is down.
+    let is_replica = cell.upstream.as_ref().is_none_or(|server| !server.is_master);
     is_replica && cell.unfit.is_empty() && details.warning(Topic::Outage).is_none()
-}
-
-fn older_proxy(cell: &Cell) -> Problem {
-    let message = format!(
-        "Cell {} runs a release without mirrors. In a mirror, it serves old data, and names the wrong master.",
-        cell.name
-    );
-    Problem::new(
-        Kind::CellUnfit,
-        message,
-        "Upgrade and restart that cell's `redoubt-proxy` and `redoubt-replay`.",
-    )
 }
 
 fn differing_settings(
     facts: &Facts<'_>,
-    vitals: Option<&Vitals>,
     cell: &Cell,
     serving: &Cell,
     is_read_replica: bool,
@@ -340,7 +310,7 @@ fn differing_settings(
                              After a change of the administrator's password, run `redoubt setup --install FOLDER --replace` on each host."
                 .to_owned(),
             // The serving cell's value may be the cause of its fault.
-            _ if serving.details(vitals).warning(Topic::WritesFail).is_some() => {
+            _ if serving.details.warning(Topic::WritesFail).is_some() => {
                 format!("Send `CONFIG SET {name} {value}` to a proxy.")
             }
             (_, wanted) => format!("Send `CONFIG SET {name} {}` to a proxy.", wanted.unwrap_or("VALUE")),

@@ -19,7 +19,7 @@ impl Verdict {
                 problems.extend(data::problems(facts, leader, &journal.writer));
                 problems.extend(shards::problems(
                     facts,
-                    facts.region_of(leader),
+                    leader.vitals.region.as_ref(),
                     journal.writer.renewed_wall,
                 ));
                 cells::put_path_first(leader, &journal.writer, &mut problems);

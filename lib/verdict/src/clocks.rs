@@ -34,10 +34,11 @@ fn clocks<'a>(facts: &Facts<'a>) -> Vec<Clock<'a>> {
         nodes::confirmed_leader(facts).map(|(leader, _)| leader.identity.node),
     );
     for status in facts.statuses() {
-        let (node, vitals) = (&status.identity, facts.vitals_of(status));
+        let node = &status.identity;
         clocks.extend(
-            vitals
-                .and_then(|it| it.wall)
+            status
+                .vitals
+                .wall
                 .map(|wall| clock("node", &node.name, &node.address, wall)),
         );
         for (cell, age) in status
@@ -45,7 +46,7 @@ fn clocks<'a>(facts: &Facts<'a>) -> Vec<Clock<'a>> {
             .iter()
             .filter(|(_, age)| leader == Some(node.node) && !is_silent(*age))
         {
-            let wall = cell.details(vitals).wall_after(*age);
+            let wall = cell.details.wall_after(*age);
             clocks.extend(wall.map(|wall| clock("cell", &cell.name, &cell.address, wall)));
         }
     }

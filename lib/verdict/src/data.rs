@@ -39,7 +39,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
             &warning,
         ));
     }
-    let vitals = facts.statuses().filter_map(|node| facts.vitals_of(node));
+    let vitals = facts.statuses().map(|node| &node.vitals);
     for (program, cause) in BTreeSet::from_iter(vitals.flat_map(|it| &it.other_certificates)) {
         let warning = Warning::new(Topic::Certificate, cause, "");
         problems.push(Problem::from_warning(facts, &format!("{program}: "), &warning));
@@ -51,7 +51,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, writer: &Writer) 
 fn replay_warnings(facts: &Facts<'_>) -> impl Iterator<Item = (String, Warning)> {
     let all = facts
         .statuses()
-        .flat_map(|node| node.warnings_of_replays(facts.vitals_of(node)));
+        .flat_map(|node| node.vitals.replay_warnings.clone());
     BTreeMap::from_iter(all.map(|it| (format!("{}: {}", it.0, it.1), it))).into_values()
 }
 
@@ -65,7 +65,7 @@ fn compaction_problem(
     // A mirror gets the source's bases.
     let is_mirror = facts
         .statuses()
-        .filter_map(|node| facts.region_of(node))
+        .filter_map(|node| node.vitals.region.as_ref())
         .any(|it| !it.own.role.leads());
     let effect = if is_mirror {
         "the journal would keep growing as the source"
@@ -74,19 +74,19 @@ fn compaction_problem(
     };
     let has_failed = compaction.state == "failed";
     // The replays' trials say that none could compact, or the leader says that none offers to.
-    let obstacle = facts
-        .vitals_of(leader)
-        .and_then(|it| it.compaction_obstacle.clone());
-    let obstacle = obstacle.unwrap_or_else(|| Warning::of_older_peer(message));
-    if is_mirror && obstacle.topic == Topic::Upgrade {
+    let obstacle = &leader.vitals.compaction_obstacle;
+    if is_mirror && obstacle.as_ref().is_some_and(|it| it.topic == Topic::Upgrade) {
         return None;
     }
-    if matches!(obstacle.topic, Topic::Compaction | Topic::Upgrade) && (has_failed || replay.is_empty()) {
+    if let Some(obstacle) = obstacle
+        && matches!(obstacle.topic, Topic::Compaction | Topic::Upgrade)
+        && (has_failed || replay.is_empty())
+    {
         let subject = match replay.is_empty() {
             true => "The journal keeps growing, because ".to_owned(),
             false => format!("No replay can compact, so {effect}. At replay {replay}, "),
         };
-        return Some(Problem::from_warning(facts, &subject, &obstacle));
+        return Some(Problem::from_warning(facts, &subject, obstacle));
     }
     let compact = facts.command("compact");
     let remedy = match remedy.filter(|_| has_failed && compaction.failures > 0) {
@@ -109,7 +109,7 @@ fn compaction_problem(
 fn quota_problem(facts: &Facts<'_>) -> Option<Problem> {
     let name = facts.journal;
     let listed = facts.listed.iter().find(|listed| listed.name == *name)?;
-    let (used, quota) = (listed.leader()?.disk_bytes?, listed.quota.disk_bytes?.max(1));
+    let (used, quota) = (listed.leader()?.disk_bytes, listed.quota.disk_bytes?.max(1));
     let percent = u128::from(used) * 100 / u128::from(quota);
     let (kind, message) = match percent {
         ..NEAR_QUOTA_PERCENT => return None,

@@ -122,16 +122,11 @@ pub(crate) struct ClosedCopy<'a> {
 /// Returns the closed copies of the journal. A node whose copy of `default` is closed lists nothing, but its refusal has the reason.
 pub(crate) fn closed_copies<'a>(facts: &Facts<'a>) -> Vec<ClosedCopy<'a>> {
     let own = facts.listed.iter().filter(|listed| listed.name == *facts.journal);
-    let listed = own.flat_map(|listed| &listed.troubles).map(|(node, why)| {
-        // A caller that was written for version 0.1.0 passes no codes.
-        let code = facts.closed.get(&(facts.journal.clone(), node.clone())).copied();
-        let code = code.unwrap_or_else(|| Unavailable::of_older_node(why));
-        ClosedCopy {
-            node,
-            has_name: true,
-            why,
-            code,
-        }
+    let listed = own.flat_map(|listed| &listed.closed).map(|copy| ClosedCopy {
+        node: &copy.node,
+        has_name: true,
+        why: &copy.why,
+        code: copy.code,
     });
     let refusals = failures(facts).filter(|failure| failure.code.is_closed_copy());
     let refused = refusals.map(|Failure { endpoint, why, code }| {

@@ -26,12 +26,9 @@ pub use metrics::add_metrics;
 pub use shards::DatasetFacts;
 pub use upgrade::product_and_version;
 
-use redoubt_client::{
-    ClientError, ClosedCopies, ListedJournal, NodeStatus, OldQuorum, Recovery, Survey, TwoClusters,
-    VitalsByNode,
-};
+use redoubt_client::{ClientError, ListedJournal, NodeStatus, OldQuorum, Recovery, Survey, TwoClusters};
 use redoubt_types::warning::{RENEW_CERTIFICATE, Topic, Warning};
-use redoubt_types::{JournalName, RegionStatus, Unavailable, Vitals};
+use redoubt_types::{JournalName, Unavailable};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -187,9 +184,8 @@ impl Kind {
     }
 }
 
-/// Stands in for the remedy that a program of an earlier release does not send.
-const NO_REMEDY: &str =
-    "Fix the cause that the message names. The program that reported it is too old to suggest a remedy.";
+/// Stands in for a missing remedy.
+const NO_REMEDY: &str = "Fix the cause that the message names.";
 
 /// One problem of a journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -262,14 +258,10 @@ pub struct Facts<'a> {
     pub responses: &'a [(String, Result<NodeStatus, ClientError>)],
     /// The list of all journals, or an empty slice if it is unknown.
     pub listed: &'a [ListedJournal],
-    /// The codes of that list's closed copies, from `Client::journals_with_codes`.
-    pub closed: &'a ClosedCopies,
     /// The number of fit standbys that the journal needs.
     pub standbys_min: usize,
     /// Whether the journal should have an archive.
     pub needs_archive: bool,
-    /// The nodes' vitals, from `Client::survey`.
-    pub vitals: &'a VitalsByNode,
     /// The code of each endpoint that gave no status, from `Client::survey`.
     pub unavailable: &'a BTreeMap<String, Unavailable>,
     /// The sharded datasets on the nodes. Only the journal's own dataset counts.
@@ -289,18 +281,14 @@ impl<'a> Facts<'a> {
         responses: &'a [(String, Result<NodeStatus, ClientError>)],
         listed: &'a [ListedJournal],
     ) -> Self {
-        static NO_VITALS: VitalsByNode = VitalsByNode::new();
         static NO_CODES: BTreeMap<String, Unavailable> = BTreeMap::new();
-        static NO_CLOSED_COPIES: ClosedCopies = ClosedCopies::new();
         Facts {
             unavailable: &NO_CODES,
-            closed: &NO_CLOSED_COPIES,
             journal,
             responses,
             listed,
             standbys_min: STANDBYS_MIN,
             needs_archive: false,
-            vitals: &NO_VITALS,
             datasets: &[],
             recovery: None,
             old_quorum: None,
@@ -311,7 +299,6 @@ impl<'a> Facts<'a> {
     /// Like [`Facts::new`], with everything that a survey has found.
     pub fn of(journal: &'a JournalName, survey: &'a Survey, listed: &'a [ListedJournal]) -> Self {
         Facts {
-            vitals: &survey.vitals,
             unavailable: &survey.unavailable,
             ..Facts::new(journal, &survey.responses, listed)
         }
@@ -325,14 +312,6 @@ impl<'a> Facts<'a> {
 
     fn statuses(&self) -> impl Iterator<Item = &'a NodeStatus> + Clone + use<'a> {
         self.responses.iter().filter_map(|(_, s)| s.as_ref().ok())
-    }
-
-    fn vitals_of(&self, node: &NodeStatus) -> Option<&'a Vitals> {
-        self.vitals.get(&node.identity.node)
-    }
-
-    fn region_of(&self, node: &NodeStatus) -> Option<&'a RegionStatus> {
-        self.vitals_of(node)?.region.as_ref()
     }
 
     /// Adds this journal's name to the commands and proxies in a program's remedy.

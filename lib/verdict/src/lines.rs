@@ -1,20 +1,16 @@
 //! Checks that a cell's server has the serving server's lines that must match.
 
 use crate::{Facts, Kind, Problem};
-use redoubt_client::{Cell, NodeStatus};
+use redoubt_client::Cell;
 use redoubt_resp::configuration::{Difference, Renames};
 
 /// Says how a server gets further lines.
 pub const ADD_LINES: &str = "For hosts of `redoubt setup`, run `redoubt setup DIR --server-config FILE`, and install each host's folder \
                              again with --replace.";
 
-pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus, cell: &Cell, serving: &Cell) -> Vec<Problem> {
-    // A cell reports no settings until it has read them, and a proxy before version 0.1.2 reports no renamed commands.
-    let is_complete = |cell: &Cell| {
-        let version = cell.details(facts.vitals_of(leader)).version;
-        let is_recent = version.is_some_and(|version| version.split('+').next() != Some("0.1.1"));
-        !cell.settings.is_empty() && (is_recent || cell.settings.iter().any(|it| Renames::is_report(it)))
-    };
+pub(crate) fn problems(facts: &Facts<'_>, cell: &Cell, serving: &Cell) -> Vec<Problem> {
+    // A cell reports no settings until it has read them.
+    let is_complete = |cell: &Cell| !cell.settings.is_empty();
     let comparable = |of: &Cell| {
         let mut settings = of.settings.clone();
         settings.retain(|it| is_complete(cell) && is_complete(serving) || !Renames::is_report(it));

@@ -5,8 +5,8 @@ use crate::failures::{
 };
 use crate::{Facts, Kind, Problem, slow_disks};
 use redoubt_client::{Description, Follows, Member, MemberStanding, NodeStatus, leader_among};
-use redoubt_types::warning::{Topic, rough_duration, split_remedy};
-use redoubt_types::{HostPort, Unavailable, Vitals};
+use redoubt_types::warning::{Topic, rough_duration};
+use redoubt_types::{HostPort, Unavailable};
 
 /// The fewest voters that survive the loss of a node.
 const VOTERS_MIN: usize = 3;
@@ -21,10 +21,10 @@ pub(crate) fn confirmed_leader<'a>(facts: &Facts<'a>) -> Option<(&'a NodeStatus,
 fn follows(facts: &Facts<'_>, leader: &NodeStatus, standing: &MemberStanding) -> Follows {
     let is_reverted =
         failure_at(facts, &standing.member.address).is_some_and(|it| it.code == Unavailable::CopyReverted);
-    if is_reverted || is_stalled(facts, leader, &standing.member) {
+    if is_reverted || is_stalled(leader, &standing.member) {
         return Follows::Missing;
     }
-    let is_new = facts.vitals_of(leader).is_some_and(|it| it.is_new_leader);
+    let is_new = leader.vitals.is_new_leader;
     let may_run =
         status_of(facts, &standing.member).is_some() || facts.statuses().count() == facts.responses.len();
     match is_new && may_run {
@@ -34,10 +34,8 @@ fn follows(facts: &Facts<'_>, leader: &NodeStatus, standing: &MemberStanding) ->
 }
 
 /// Whether a member answers the leader's heartbeats, but takes no entries.
-fn is_stalled(facts: &Facts<'_>, leader: &NodeStatus, member: &Member) -> bool {
-    facts
-        .vitals_of(leader)
-        .is_some_and(|it| it.stalled_members.contains(&member.node))
+fn is_stalled(leader: &NodeStatus, member: &Member) -> bool {
+    leader.vitals.stalled_members.contains(&member.node)
 }
 
 fn status_of<'a>(facts: &Facts<'a>, member: &Member) -> Option<&'a NodeStatus> {
@@ -120,9 +118,7 @@ fn member_problem(
         Follows::Lags => (Kind::MemberLags, why_lagging(facts, member)),
         Follows::Missing => match closed_copy_of(facts, member) {
             Some(copy) => (Kind::MemberMissing, copy.explain()),
-            None if is_stalled(facts, leader, member) => {
-                (Kind::MemberLags, why_stalled(facts, leader, member))
-            }
+            None if is_stalled(leader, member) => (Kind::MemberLags, why_stalled(facts, leader, member)),
             None => (Kind::MemberMissing, why_missing(facts, leader, member)),
         },
     };
@@ -149,10 +145,10 @@ fn why_stalled(facts: &Facts<'_>, leader: &NodeStatus, member: &Member) -> Expla
         Some(status) if lacks_space(status) => {
             (", because its disk has no space".to_owned(), free_space(name))
         }
-        Some(status) if slow_disks::is_slow(facts, status) => (
+        Some(status) if slow_disks::is_slow(status) => (
             format!(
                 ", because its disk is slow or hangs{}",
-                slow_disks::sync_note(facts, status)
+                slow_disks::sync_note(status)
             ),
             slow_disks::remedy(name),
         ),
@@ -174,11 +170,10 @@ fn why_missing(facts: &Facts<'_>, leader: &NodeStatus, member: &Member) -> Expla
     let silence = format!("Node {name} at {address} does not answer the leader.");
     let unreached = failure_at(facts, address).and_then(Failure::explain);
     let (cause, remedy) = match (status_of(facts, member), unreached) {
-        // A node of an earlier release answers a heartbeat only after its sync.
-        (Some(status), _) if slow_disks::is_slow(facts, status) => (
+        (Some(status), _) if slow_disks::is_slow(status) => (
             format!(
                 "{silence} Its disk is slow or hangs{}.",
-                slow_disks::sync_note(facts, status)
+                slow_disks::sync_note(status)
             ),
             slow_disks::remedy(name),
         ),
@@ -213,7 +208,7 @@ fn lacks_space(status: &NodeStatus) -> bool {
     matches!(&*status.disk.condition, "low" | "full")
 }
 
-fn space_problem(facts: &Facts<'_>, status: &NodeStatus, vitals: &Vitals) -> Option<Problem> {
+fn space_problem(facts: &Facts<'_>, status: &NodeStatus) -> Option<Problem> {
     let disk = format!("The disk of node {}", status.identity.name);
     let remedy = free_space(&status.identity.name);
     if lacks_space(status) {
@@ -227,12 +222,12 @@ fn space_problem(facts: &Facts<'_>, status: &NodeStatus, vitals: &Vitals) -> Opt
             remedy,
         ));
     }
-    if vitals.is_disk_full {
+    if status.vitals.is_disk_full {
         let message =
             format!("{disk} is full. The node can write only until its preallocated files are used up.");
         return Some(Problem::new(Kind::Disk, message, remedy));
     }
-    let time = rough_duration(vitals.disk_full_in?);
+    let time = rough_duration(status.vitals.disk_full_in?);
     let message = format!("{disk} will be full in about {time}.");
     Some(Problem::new(Kind::DiskFilling, message, remedy))
 }
@@ -249,24 +244,19 @@ fn own_host(status: &NodeStatus) -> &str {
 pub(crate) fn own_problems(facts: &Facts<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for status in facts.statuses() {
-        let vitals = facts.vitals_of(status).cloned().unwrap_or_default();
         let name = &status.identity.name;
-        problems.extend(space_problem(facts, status, &vitals));
+        problems.extend(space_problem(facts, status));
         problems.extend(slow_disks::problem(status));
-        for warning in &vitals.certificate_warnings {
-            let message = format!("Node {name}: {}.", split_remedy(warning).0);
-            problems.push(Problem::new(
-                Kind::NodeCertificate,
-                message,
-                renew(own_host(status)),
-            ));
-        }
         let subject = format!("Node {name}: ");
-        let others = vitals
-            .node_warnings
-            .iter()
-            .filter(|it| it.topic != Topic::Certificate);
-        problems.extend(others.map(|it| Problem::from_warning(facts, &subject, it)));
+        problems.extend(status.vitals.warnings.iter().map(|warning| {
+            let problem = Problem::from_warning(facts, &subject, warning);
+            match warning.topic {
+                Topic::Certificate => {
+                    Problem::new(Kind::NodeCertificate, problem.message, renew(own_host(status)))
+                }
+                _ => problem,
+            }
+        }));
     }
     let open = facts.statuses().filter(|status| status.is_open_to_all);
     let open = Vec::from_iter(open.map(|status| status.identity.name.as_str()));

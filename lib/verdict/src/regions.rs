@@ -23,7 +23,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus) -> Vec<Problem> {
     if let Some(two_writers) = stuck::two_writers(facts, leader) {
         return vec![two_writers];
     }
-    let Some(status) = facts.region_of(leader) else {
+    let Some(status) = leader.vitals.region.as_ref() else {
         return Vec::new();
     };
     let run = &Commands::new(facts, status);
@@ -45,7 +45,7 @@ pub(crate) fn problems(facts: &Facts<'_>, leader: &NodeStatus) -> Vec<Problem> {
             // Each of those nodes may become the leader.
             let others = facts
                 .statuses()
-                .filter_map(|node| Some((node, facts.region_of(node)?)));
+                .filter_map(|node| Some((node, node.vitals.region.as_ref()?)));
             let cut_off = others
                 .filter(|(_, status)| status.silence > RegionStatus::SILENCE_MAX && status.error.is_some());
             problems.extend(
@@ -86,7 +86,7 @@ fn if_silent(facts: &Facts<'_>, run: &Commands, status: &RegionStatus) -> String
 
 /// Returns the effect of a lack of space.
 pub(crate) fn if_full(facts: &Facts<'_>) -> &'static str {
-    let mut known = facts.statuses().filter_map(|node| facts.region_of(node));
+    let mut known = facts.statuses().filter_map(|node| node.vitals.region.as_ref());
     match known.any(|it| matches!(it.own.role, Joining | Mirror)) {
         true => "The mirror copies nothing",
         false => "Writes wait",
@@ -95,7 +95,7 @@ pub(crate) fn if_full(facts: &Facts<'_>) -> &'static str {
 
 /// Adds a surviving node's knowledge of the other region.
 pub(crate) fn without_quorum(facts: &Facts<'_>, mut no_quorum: Problem) -> Vec<Problem> {
-    let mut known = facts.statuses().filter_map(|node| facts.region_of(node));
+    let mut known = facts.statuses().filter_map(|node| node.vitals.region.as_ref());
     let Some((status, remote)) = known.find_map(|it| Some((it, it.answering_remote()?))) else {
         return vec![no_quorum];
     };

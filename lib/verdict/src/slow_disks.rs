@@ -19,24 +19,18 @@ pub(crate) fn remedy(name: &str) -> String {
 }
 
 /// Whether the node's disk is slow or hangs, so that it can explain another problem.
-pub(crate) fn is_slow(facts: &Facts<'_>, status: &NodeStatus) -> bool {
-    status.disk.condition == "slow" || sync_time(facts, status) >= SYNC_TIME_MAX
+pub(crate) fn is_slow(status: &NodeStatus) -> bool {
+    status.disk.condition == "slow" || status.vitals.sync_time >= SYNC_TIME_MAX
 }
 
 /// Whether most nodes that answer have a slow disk.
 pub(crate) fn are_most_slow(facts: &Facts<'_>) -> bool {
-    2 * facts.statuses().filter(|status| is_slow(facts, status)).count() > facts.statuses().count()
+    2 * facts.statuses().filter(|status| is_slow(status)).count() > facts.statuses().count()
 }
 
-fn sync_time(facts: &Facts<'_>, status: &NodeStatus) -> Duration {
-    facts
-        .vitals_of(status)
-        .map_or(Duration::ZERO, |vitals| vitals.sync_time)
-}
-
-/// Returns a text such as ` (a sync takes 1.4 s)`. It is empty for an older node, which reports no time.
-pub(crate) fn sync_note(facts: &Facts<'_>, status: &NodeStatus) -> String {
-    match sync_time(facts, status) {
+/// Returns a text such as ` (a sync takes 1.4 s)`. It is empty if the node reports no time.
+pub(crate) fn sync_note(status: &NodeStatus) -> String {
+    match status.vitals.sync_time {
         Duration::ZERO => String::new(),
         time => format!(" (a sync takes {:.1} s)", time.as_secs_f64()),
     }
@@ -48,8 +42,8 @@ pub(crate) fn put_first(facts: &Facts<'_>, problems: &mut [Problem]) {
         return;
     }
     problems.sort_by_key(|problem| problem.kind != Kind::Disk);
-    let slow = facts.statuses().filter(|status| is_slow(facts, status));
-    let slow = slow.map(|status| format!("{}{}", status.identity.name, sync_note(facts, status)));
+    let slow = facts.statuses().filter(|status| is_slow(status));
+    let slow = slow.map(|status| format!("{}{}", status.identity.name, sync_note(status)));
     let slow = Vec::from_iter(slow).join(", ");
     for problem in problems.iter_mut().filter(|it| {
         matches!(

@@ -19,10 +19,8 @@ struct Cluster {
     /// The codes of the silent nodes, by endpoint.
     unavailable: BTreeMap<String, Unavailable>,
     listed: Vec<ListedJournal>,
-    closed: ClosedCopies,
     standbys_min: usize,
     needs_archive: bool,
-    vitals: VitalsByNode,
 }
 
 fn member(number: u64) -> Member {
@@ -47,8 +45,8 @@ fn cell(name: &str, holder: u64) -> (Cell, Duration) {
         tls_address: String::new(),
         tls_sentinel: String::new(),
         tls_stale_reads: String::new(),
-        warnings: Vec::new(),
-        upstream: None,
+        details: Default::default(),
+        upstream: (holder == 1).then(|| upstream(true)),
     };
     (cell, Duration::ZERO)
 }
@@ -112,7 +110,7 @@ fn follower(Member { node, name, address }: Member) -> NodeStatus {
         standings: Vec::new(),
         cells: Vec::new(),
         is_open_to_all: false,
-        replay_warnings: Vec::new(),
+        vitals: Default::default(),
     }
 }
 
@@ -133,10 +131,8 @@ impl Cluster {
             silent: Vec::new(),
             unavailable: BTreeMap::new(),
             listed: Vec::new(),
-            closed: ClosedCopies::new(),
             standbys_min: 1,
             needs_archive: false,
-            vitals: VitalsByNode::new(),
         }
     }
 
@@ -153,7 +149,7 @@ impl Cluster {
     }
 
     fn vitals(&mut self, number: u64) -> &mut redoubt_types::Vitals {
-        self.vitals.entry(member(number).node).or_default()
+        &mut self.nodes[number as usize - 1].vitals
     }
 
     fn stop(&mut self, node: usize) {
@@ -177,8 +173,6 @@ fn after(change: impl FnOnce(&mut Cluster)) -> Verdict {
     Verdict::of(&Facts {
         standbys_min: cluster.standbys_min,
         needs_archive: cluster.needs_archive,
-        vitals: &cluster.vitals,
-        closed: &cluster.closed,
         unavailable: &cluster.unavailable,
         ..Facts::new(&JournalName::default(), &responses, &cluster.listed)
     })
@@ -261,8 +255,7 @@ fn a_new_leader_awaits_the_writers_own_report() {
             JournalName::default(),
             [(String::new(), Ok(cluster.leader().clone()))],
         );
-        let mut facts = Facts::new(&name, &responses, &[]);
-        facts.vitals = &cluster.vitals;
+        let facts = Facts::new(&name, &responses, &[]);
         awaits_cells(&facts)
     };
     assert!(!awaits(true, vec![cell("a", 1), cell("b", 2)]));
@@ -284,22 +277,26 @@ fn a_node_that_runs_is_not_called_stopped() {
         "Keep all other nodes running",
     );
     for (why, code, remedy) in [
-        ("any words", Some(Unavailable::CopyWaitsForSpace), free_space),
-        ("any words", Some(Unavailable::CopyRepairing), keep_running),
-        ("this node waits for room on its disk", None, free_space),
-        ("this node is repairing its log", None, keep_running),
-        ("open vote: Permission denied", None, "writable"),
+        ("any words", Unavailable::CopyWaitsForSpace, free_space),
+        ("any words", Unavailable::CopyRepairing, keep_running),
+        (
+            "open vote: Permission denied",
+            Unavailable::CopyFailed,
+            "writable",
+        ),
     ] {
         assert_finds(&[Kind::MemberMissing], remedy, |c| {
             c.stop(2);
-            c.closed
-                .extend(code.map(|code| ((JournalName::default(), "n3".to_owned()), code)));
             c.listed.push(ListedJournal {
                 name: JournalName::default(),
                 number: 0,
                 quota: Quota::default(),
                 copies: Vec::new(),
-                troubles: vec![("n3".to_owned(), why.to_owned())],
+                closed: vec![redoubt_client::ClosedCopy {
+                    node: "n3".to_owned(),
+                    code,
+                    why: why.to_owned(),
+                }],
                 members_done: None,
                 members_note: String::new(),
             });
@@ -364,17 +361,9 @@ fn a_journal_without_a_serving_writer_is_down() {
 
 #[test]
 fn a_writer_whose_replica_has_lost_its_link_before_the_promotion_is_not_well() {
-    let report_version = |c: &mut Cluster| {
-        let mut details = redoubt_types::CellDetails::default();
-        details.version = Some("0.1.1".to_owned());
-        c.vitals(1).cells.insert(HolderId::new(1).unwrap(), details);
-    };
-    assert_finds(&[Kind::NoWriter], "still taking over", report_version);
-    let promoted = after(|c| {
-        report_version(c);
-        c.leader().cells[0].0.upstream = Some(upstream(true));
+    assert_finds(&[Kind::NoWriter], "still taking over", |c| {
+        c.leader().cells[0].0.upstream = None
     });
-    assert_eq!(promoted, Verdict::default());
 }
 
 #[test]
@@ -475,8 +464,8 @@ fn upstream(is_master: bool) -> redoubt_client::Upstream {
 #[test]
 fn only_the_writers_probe_makes_a_journal_down() {
     use redoubt_types::warning::Warning;
-    let outage = Warning::new(Topic::Outage, "it is busy", "Run `redoubt failover`.").to_string();
-    let fail = |c: &mut Cluster, cell: usize| c.leader().cells[cell].0.warnings.push(outage.clone());
+    let outage = Warning::new(Topic::Outage, "it is busy", "Run `redoubt failover`.");
+    let fail = |c: &mut Cluster, cell: usize| c.leader().cells[cell].0.details.warnings.push(outage.clone());
     assert_finds(&[Kind::NotServed], "it is busy. Run `redoubt failover`.", |c| {
         fail(c, 0)
     });
@@ -550,7 +539,7 @@ fn journals_without_cells_need_no_standby() {
             number: 1,
             quota: Quota::default(),
             copies: Vec::new(),
-            troubles: Vec::new(),
+            closed: Vec::new(),
             members_done: None,
             members_note: String::new(),
         });
@@ -567,12 +556,18 @@ fn unsafe_settings_and_failed_compactions_degrade() {
         c.standby().0.settings = vec!["maxmemory=1".to_owned()]
     });
     assert_finds(&[Kind::Setting], "Cell b: open.", |c| {
-        c.standby().0.warnings.push("open".to_owned())
+        c.standby()
+            .0
+            .details
+            .warnings
+            .push(Warning::about_setting("open"))
     });
     assert_finds(&[Kind::Setting], "Replay r: open.", |c| {
-        c.nodes
-            .iter_mut()
-            .for_each(|node| node.replay_warnings.push("r: open".to_owned()));
+        c.nodes.iter_mut().for_each(|node| {
+            node.vitals
+                .replay_warnings
+                .push(("r".to_owned(), Warning::about_setting("open")))
+        });
     });
     assert_finds(
         &[Kind::CompactionFails, Kind::ReplicaDiffers],
@@ -603,28 +598,31 @@ fn a_compaction_is_a_problem_if_it_can_not_work_but_not_if_it_was_interrupted() 
         };
         move |c: &mut Cluster| c.leader().compaction = Some(status)
     };
-    let (fails, trial) = (
-        [Kind::CompactionFails],
-        "a compaction would fail: NOAUTH [compaction]. To mend it: Set it.",
+    let fails = [Kind::CompactionFails];
+    let with_obstacle = |state, replay| {
+        move |c: &mut Cluster| {
+            status(state, replay, "any words", 0)(c);
+            c.vitals(1).compaction_obstacle = Some(Warning::new(Topic::Compaction, "OOM", "Wait."));
+        }
+    };
+    assert_finds(
+        &fails,
+        "At replay r, a compaction would fail: OOM. Wait.",
+        with_obstacle("failed", "r"),
     );
-    assert_finds(&fails, "NOAUTH. Set it.", status("failed", "r", trial, 0));
-    assert_finds(&fails, "NOAUTH. Set it.", status("idle", "", trial, 0));
-    assert_finds(&fails, "At replay r, a compaction would fail: OOM. Wait.", |c| {
-        use redoubt_types::warning::{Topic, Warning};
-        status("failed", "r", "any words", 0)(c);
-        c.vitals(1).compaction_obstacle = Some(Warning::new(Topic::Compaction, "OOM", "Wait."));
-    });
+    assert_finds(
+        &fails,
+        "because a compaction would fail: OOM. Wait.",
+        with_obstacle("idle", ""),
+    );
+    assert_eq!(after(with_obstacle("idle", "r")), Verdict::default());
     assert_finds(
         &fails,
         "no quorum. Run `redoubt compact`",
         status("failed", "r", "no quorum", 3),
     );
     assert_finds(&fails, "growing. Run", status("folding", "r", "begins", 3));
-    for (state, message, failures) in [
-        ("failed", "no quorum", 2),
-        ("folding", "begins", 1),
-        ("idle", trial, 0),
-    ] {
+    for (state, message, failures) in [("failed", "no quorum", 2), ("folding", "begins", 1)] {
         assert_eq!(after(status(state, "r", message, failures)), Verdict::default());
     }
 }
@@ -660,8 +658,8 @@ fn a_failing_or_missing_archive_degrades() {
     );
     assert_finds(&[Kind::ArchiveFails], "denied. Allow it.", |c| {
         report(c, "failing");
-        let warning = "b: the archive can't be written: denied [archive]. To mend it: Allow it.";
-        c.leader().replay_warnings.push(warning.to_owned());
+        let warning = Warning::new(Topic::Archive, "denied", "Allow it.");
+        c.vitals(1).replay_warnings.push(("b".to_owned(), warning));
     });
     assert_finds(&[Kind::ArchiveFails], "No replay reports", |c| {
         report(c, "online")
@@ -734,17 +732,18 @@ fn a_filling_or_full_disk_degrades_before_writes_wait() {
 
 #[test]
 fn certificates_and_a_late_archive_have_their_own_kinds() {
-    // Programs of other releases send these words.
-    let expired = "a certificate needs renewal: cert.pem has expired";
+    let expired = Warning::new(Topic::Certificate, "cert.pem has expired", "");
     assert_finds(&[Kind::NodeCertificate], "Node n3: a certificate", |c| {
-        c.vitals(3).certificate_warnings.push(expired.to_owned())
+        c.vitals(3).warnings.push(expired.clone())
     });
     assert_finds(&[Kind::Certificate, Kind::Certificate], "`redoubt certs`", |c| {
-        c.standby().0.warnings.push(expired.to_owned());
-        c.leader().replay_warnings.push(format!("r: {expired}"));
+        c.standby().0.details.warnings.push(expired.clone());
+        c.vitals(1)
+            .replay_warnings
+            .push(("r".to_owned(), expired.clone()));
     });
-    let late = "r: the archive is late: it lacks writes [late-archive]. To mend it: Restart it.";
+    let late = Warning::new(Topic::LateArchive, "it lacks writes", "Restart it.");
     assert_finds(&[Kind::ArchiveLate], "writes. Restart it.", |c| {
-        c.leader().replay_warnings.push(late.to_owned())
+        c.vitals(1).replay_warnings.push(("r".to_owned(), late))
     });
 }

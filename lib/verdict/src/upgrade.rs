@@ -30,9 +30,9 @@ pub(crate) fn progress(
     writer: &Writer,
     cells: &[&Cell],
 ) -> Option<Problem> {
-    let (master, region) = (&writer.session.as_ref()?.server, facts.region_of(leader));
+    let (master, region) = (&writer.session.as_ref()?.server, leader.vitals.region.as_ref());
     let is_source = region.is_none_or(|it| it.own.role == RegionRole::Source);
-    let is_read_replica = |cell: &Cell| cell.details(facts.vitals_of(leader)).is_read_replica;
+    let is_read_replica = |cell: &Cell| cell.details.is_read_replica;
     let others = cells
         .iter()
         .copied()

@@ -15,7 +15,7 @@ const OWNED_BY_ALL: &str =
     "name listen config check-config print-config print-completions write-man-pages help version";
 const OWNED_PROXY: &str = "endpoints journal advertise metrics peer-listen replay aside-dir \
     upstream upstream-tls upstream-password-file shard-bus has-virtual-ip";
-const OWNED_REPLAY: &str = "endpoints journal tls-listen compact-dir fold-dir redis-server replica-password-file \
+const OWNED_REPLAY: &str = "endpoints journal tls-listen compact-dir redis-server replica-password-file \
     listen-password-file from-archive into let-go until-tail";
 const OWNED_NODE: &str = "dir";
 const OWNED_ETCD: &str = "data-dir wal-dir config-file";

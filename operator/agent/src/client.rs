@@ -135,14 +135,8 @@ impl Site for AgentSite {
                 workload_json: serde_json::to_string(workload).map_err(Failure::refused)?,
             };
             let mut connection = self.connection(idle).await?;
-            let result = match connection.check(request).await {
-                Ok(response) => decode(&response.get_ref().result_json)?,
-                Err(status) if status.code() == Code::Unimplemented => {
-                    SettingsCheck::Skipped("the host's agent is too old to check settings".to_owned())
-                }
-                Err(status) => return Err(failure(status)),
-            };
-            Ok((result, connection))
+            let response = connection.check(request).await.map_err(failure)?;
+            Ok((decode(&response.get_ref().result_json)?, connection))
         };
         Box::pin(self.agents.executor.run_pooled(command, &self.pool, attempt))
     }

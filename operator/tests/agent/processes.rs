@@ -1,9 +1,8 @@
 //! Tests how a running agent manages processes.
 
 use super::harness::*;
-use crate::lab::{WAIT_TIMEOUT, isolated};
-use redoubt_security::ClusterTls;
-use redoubt_tests::{Scrape, binary, eventually};
+use crate::lab::isolated;
+use redoubt_tests::{Scrape, binary};
 use redoubt_workload::{Action, SettingsCheck, Site, Status};
 use rustix::process::Signal;
 use serde_json::json;
@@ -233,20 +232,4 @@ async fn a_check_names_a_wrong_setting_and_leaves_the_running_server_alone() {
         unreachable!()
     };
     assert!(matches!(host.site.check(&held).await, Ok(SettingsCheck::Passed)));
-}
-
-/// A journal node stands in for an older agent: it answers UNIMPLEMENTED too.
-#[tokio::test]
-async fn a_check_is_skipped_if_the_agent_lacks_the_method() {
-    let Some(scratch) = isolated() else { return };
-    let host = Host::new(&scratch, 1);
-    let _agent = host.start(&[]).await;
-    host.perform(apply("node", "node", json!({ "listen": "127.0.1.1:7100" })))
-        .await;
-    let older = site("a1", "127.0.1.1:7100", &ClusterTls::default());
-    let Action::Apply(workload) = plain("cache", &[]) else {
-        unreachable!()
-    };
-    let result = eventually("an answer", WAIT_TIMEOUT, || older.check(&workload)).await;
-    assert!(matches!(result, SettingsCheck::Skipped(_)), "{result:?}");
 }

@@ -74,8 +74,6 @@ journal:
     requests:
       cpu: 500m
       memory: 512Mi
-  # true probes only a node's port, for an image whose nodes lack /ready. A roll-out then does not wait until a node has caught up.
-  tcpProbe: false
   # Further arguments of redoubt-journal.
   args: []
 

@@ -13,7 +13,7 @@ use redoubt_client::{Cell, CellResponse, Client, CutOff, Upstream, WriterError};
 use redoubt_env::{Env, Retry, planted};
 use redoubt_security::Reloads;
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::warning::{LOOPS_REPORTED_MAX, Topic, Warning, fit, rough_duration, texts, with_remedy};
+use redoubt_types::warning::{LOOPS_REPORTED_MAX, Topic, Warning, fit, rough_duration, with_remedy};
 use redoubt_types::{CellDetails, Epoch, WallTime, payload_crc, version};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -129,15 +129,12 @@ impl Reporter {
         details
             .warnings
             .extend(more.map(|text| Warning::about_setting(&text)));
-        cell.warnings = texts(&details.warnings);
         if self.status.is_read_replica {
             mark_as_read_replica(&mut cell.unfit, &mut details);
         }
         let sent_at = self.env.now();
-        let reported = self
-            .client
-            .report_service(&cell, Some(&details), RPC_DEADLINE)
-            .await;
+        cell.details = details;
+        let reported = self.client.report_cell(&cell, RPC_DEADLINE).await;
         link.is_unanswered = matches!(reported, Err(WriterError::Unavailable(_)));
         if reported.is_ok() {
             link.record_answer(self.env.now().since(sent_at), self.lease);
@@ -215,7 +212,6 @@ impl Reporter {
         let seen = self.status.server.borrow().clone();
         (details.server, details.unsettled_settings) = (seen.condition, seen.unsettled_settings);
         details.inspection_age = seen.asked_at.map(|at| self.env.now().since(at));
-        details.knows_regions = true;
         let has_sentinel = !self.cell.sentinel.is_empty() || !self.cell.tls_sentinel.is_empty();
         details.master_name_crc = has_sentinel.then(|| payload_crc(self.master_name.as_bytes()));
         details.gives_way = service.gives_way.is_some();
@@ -289,14 +285,13 @@ impl Reporter {
     }
 }
 
-/// Makes a report that of a read replica. An earlier release ignores the details, and may choose any cell whose `unfit` is empty.
+/// Makes a report that of a read replica. Every cell whose `unfit` is empty may be chosen to take over.
 fn mark_as_read_replica(unfit: &mut String, details: &mut CellDetails) {
     (details.is_read_replica, details.is_well_read_replica) = (true, unfit.is_empty());
     if unfit.is_empty() {
         *unfit = with_remedy(
             "it is a read replica",
-            "If it should take over, restart its `redoubt-proxy` with `--takeover auto`. Otherwise upgrade the journal nodes and \
-             `redoubt`: an earlier release takes a read replica for an unfit standby.",
+            "If it should take over, restart its `redoubt-proxy` with `--takeover auto`.",
         );
     }
 }

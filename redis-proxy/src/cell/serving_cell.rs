@@ -6,17 +6,9 @@
 //! Each new writer has a higher epoch, and a cell accepts a report only if the report is newer than what the cell already knows. So if cell
 //! A forwards clients to B, and B forwards them to C, each step leads to a higher epoch. Forwarding therefore never forms a loop.
 
-use super::holder;
-use redoubt_client::{CellResponse, Client, Description, Writer};
-use redoubt_env::Env;
-use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_client::{CellResponse, Client, Writer};
 use redoubt_types::{BootTime, ClusterId, Epoch, HolderId, RegionRole};
-use std::time::Duration;
 use tokio::sync::watch;
-
-/// How often this cell checks that the writer still renews its lease. The check is needed only if the writer runs an earlier release, whose
-/// proxy can't prove its identity to this cell.
-const RENEWALS_EVERY: Duration = Duration::from_millis(100);
 
 /// Another cell that serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,8 +45,6 @@ pub struct WriterLocation {
     /// The client whose cluster `writer` belongs to.
     journal: Option<Client>,
     writer: Option<Writer>,
-    /// The epoch whose renewal was last seen, and the end of that lease.
-    renewed: (Option<Epoch>, BootTime),
     /// Whether the nodes have said that the journal does not exist.
     is_journal_gone: bool,
     /// The journal's role in the leader's last answer.
@@ -74,7 +64,6 @@ impl WriterLocation {
             own_address,
             journal: None,
             writer: None,
-            renewed: (None, BootTime::default()),
             is_journal_gone: false,
             role: RegionRole::Source,
             is_paired: false,
@@ -97,20 +86,6 @@ impl WriterLocation {
     /// Returns this process's holder id.
     pub(crate) fn own_holder(&self) -> HolderId {
         self.own_holder
-    }
-
-    /// Whether another cell serves, and that cell can't prove its identity because its proxy runs an earlier release.
-    fn is_unproven(&self) -> bool {
-        self.other_serving_cell()
-            .is_some_and(|other| !holder::confirms_itself(other.holder))
-    }
-
-    /// Whether the serving cell may be dead. That is so if the cell can't prove its identity, and no recent renewal of its lease was seen.
-    /// Another process may now listen at the cell's address, so no new clients are forwarded there (H26).
-    pub(crate) fn may_be_gone(&self, now: BootTime) -> bool {
-        let (epoch, until) = self.renewed;
-        self.is_unproven()
-            && (now >= until || self.writer.as_ref().is_some_and(|writer| writer.epoch != epoch))
     }
 
     /// Returns the newest known writer.
@@ -202,57 +177,12 @@ pub async fn follow_writer(client: Client, location: watch::Sender<WriterLocatio
     }
 }
 
-/// Watches for ever whether a writer that can't prove its identity still renews its lease. Only a renewal shows that the writer is alive. A
-/// valid lease does not, because each new Raft leader restarts the lease, even for a dead writer.
-pub(crate) async fn follow_renewals(env: Env, client: Client, location: watch::Sender<WriterLocation>) {
-    let (mut last, mut was_gone) = (None, false);
-    let mut changes = location.subscribe();
-    loop {
-        was_gone &= location.borrow().is_unproven();
-        // This can't fail, because this function holds the sender.
-        drop(changes.wait_for(WriterLocation::is_unproven).await);
-        let asked_at = env.now();
-        if let Ok(journal) = client.describe(RPC_DEADLINE).await {
-            if let Some((earlier, asked_before)) = &last
-                && has_renewed(earlier, &journal)
-            {
-                let until = BootTime::plus(*asked_before, journal.writer.lease);
-                // Clients poll this value, so no task needs waking.
-                location.send_if_modified(|known| {
-                    known.renewed = (journal.writer.epoch, until);
-                    false
-                });
-            }
-            last = Some((journal, asked_at));
-        }
-        let is_gone = location.borrow().may_be_gone(env.now());
-        if is_gone && !was_gone {
-            tracing::info!(
-                "new clients wait until the writer renews its lease: it runs an older Redoubt, which gives no other sign that it is alive"
-            );
-        }
-        was_gone = is_gone;
-        env.sleep(RENEWALS_EVERY).await;
-    }
-}
-
-/// Whether the writer renewed its lease between two responses.
-///
-/// A renewal usually changes `renewed_wall`. But the journal's wall time never goes back. If an earlier writer's clock was ahead,
-/// `renewed_wall` stays the same until the current writer's clock catches up. So this function also accepts a second sign of a renewal: the
-/// same leader reports more remaining lease time than before.
-fn has_renewed(earlier: &Description, later: &Description) -> bool {
-    let (before, now) = (&earlier.writer, &later.writer);
-    let counts = before.lease_remaining.zip(now.lease_remaining);
-    let has_more_left = earlier.leader == later.leader && counts.is_some_and(|(before, now)| now > before);
-    before.epoch == now.epoch && (before.renewed_wall != now.renewed_wall || has_more_left)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use futures_util::FutureExt;
     use redoubt_types::WallTime;
+    use std::time::Duration;
 
     fn writer(epoch: u64, holder: u64, address: &str) -> Writer {
         Writer {
@@ -311,7 +241,7 @@ mod tests {
         assert_eq!(
             known.other_serving_cell(),
             None,
-            "an earlier version does not say where it is"
+            "a restore is a writer without an address"
         );
     }
 }

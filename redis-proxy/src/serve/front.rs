@@ -10,7 +10,7 @@ use super::ports::{Ports, serve_metrics};
 use super::relay::connect_to_cell;
 use super::relay::watch::CellWatch;
 use crate::cell::holder;
-use crate::cell::serving_cell::{WriterLocation, follow_renewals, follow_writer};
+use crate::cell::serving_cell::{WriterLocation, follow_writer};
 use crate::cell::warnings::remote_ports;
 use crate::error::Error;
 use crate::session::config::Config;
@@ -68,8 +68,7 @@ pub(crate) async fn run(
     );
     let _watches = [
         env.spawn(report_certificates(env.clone(), journal.clone(), reloads)),
-        env.spawn(follow_writer(journal.clone(), location.clone())),
-        env.spawn(follow_renewals(env.clone(), journal, location.clone())),
+        env.spawn(follow_writer(journal, location.clone())),
         env.spawn(status.clone().follow(cell_watch, location.clone())),
     ];
     let _audit = remote_ports(&config).1.map(|port| {

@@ -90,7 +90,7 @@ pub(crate) async fn relay_client(
         Some(reached) => unless_abandoned(common, &mut arrival, ready(reached)).await??,
         None => unless_abandoned(common, &mut arrival, reaching).await??,
     };
-    let link = match reached {
+    let mut link = match reached {
         Ok(reached) => reached,
         Err(error) => {
             if error.kind() != io::ErrorKind::Interrupted {
@@ -110,10 +110,9 @@ pub(crate) async fn relay_client(
             return Some(arrival);
         }
     };
-    let passed = introduction::pass_login(env, link, arrival.login.take(), common.options.release_deadline);
-    let (mut link, mut first_bytes) = Box::pin(passed).await?;
+    let mut first_bytes = link.login_bytes(arrival.login.take())?;
     first_bytes.extend_from_slice(&std::mem::take(&mut arrival.input));
-    // A cell of an earlier release sends no last byte, so it may have closed the client on purpose.
+    // A cell with too many clients sends no last byte, and has closed the client on purpose.
     let without_last_byte = match link.has_last_byte || !arrival.is_kept {
         true => Ending::Interrupted,
         false => Ending::Closed,
@@ -234,9 +233,6 @@ pub(super) async fn reach(
     to: &ServingCell,
     retry: &mut Retry,
 ) -> io::Result<CellLink> {
-    if location.borrow().may_be_gone(env.now()) {
-        return Err(io::ErrorKind::Interrupted.into());
-    }
     let (mut changes, began) = (location.clone(), env.now());
     let reached = tokio::select! {
         biased;
@@ -281,8 +277,7 @@ pub(crate) async fn pause_after(
     tried: Option<&ServingCell>,
     failures: &mut u32,
 ) {
-    // Such an attempt opens no connection, and nothing announces the writer's next renewal.
-    let doublings = *failures * u32::from(!location.borrow().may_be_gone(env.now()));
+    let doublings = *failures;
     *failures = failures.saturating_add(1);
     let (pause, mut location) = (
         backoff(RETRY_PAUSES.0, RETRY_PAUSES.1, doublings),

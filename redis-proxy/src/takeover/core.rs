@@ -206,9 +206,7 @@ impl Takeover {
             }
             (Phase::Acquiring(before_grant), Event::Granted(grant)) => self.on_granted(*grant, before_grant),
             (Phase::Acquiring(_), Event::LeaseHeld(after, why)) => {
-                // A node of version 0.1.0 adds the lease's remaining time, which would change the text at each attempt.
-                let holder_text = why.split(" for another ").next().unwrap_or_default();
-                let why = format!("can't become the writer yet: {holder_text}");
+                let why = format!("can't become the writer yet: {why}");
                 self.wait(after.clamp(INSPECT_EVERY, LEASE_EVERY), why)
             }
             (Phase::Beginning(held), Event::Looked(state)) => {

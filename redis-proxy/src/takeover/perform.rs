@@ -171,9 +171,11 @@ impl Performer {
                 journal_result_event(client.record_lineage(&step, JOURNAL_DEADLINE).await)
             }
             Action::Demote(run_id) => self.demote(run_id, Save::IfPossible).await,
-            Action::Release(epoch) => {
-                journal_result_event(client.release(epoch, context.holder, JOURNAL_DEADLINE).await)
-            }
+            Action::Release(epoch) => journal_result_event(
+                client
+                    .release(epoch, context.holder, None, JOURNAL_DEADLINE)
+                    .await,
+            ),
             Action::Wait { pause, refused, .. } => {
                 if refused {
                     // Close the connection, because the address may lead to a different server by the next inspection.
@@ -270,7 +272,7 @@ impl Performer {
             Err(error) => {
                 // If the release fails, the lease lapses.
                 let _ = client
-                    .release(session.epoch, holder, RELEASE_LEASE_DEADLINE)
+                    .release(session.epoch, holder, None, RELEASE_LEASE_DEADLINE)
                     .await;
                 self.cause = error.root_cause();
                 return Event::Refused(error.to_string());

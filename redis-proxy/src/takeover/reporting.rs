@@ -21,7 +21,7 @@ impl Cell {
         &self,
         reloads: Reloads,
         reached_client_limit: ReachedClientLimit,
-    ) -> ([Task<()>; 10], CellStatus) {
+    ) -> ([Task<()>; 9], CellStatus) {
         let context = &self.context;
         let (env, config, client) = (&context.env, &context.config, &context.client);
         let location = &self.signals.writer_location;
@@ -79,11 +79,6 @@ impl Cell {
             )),
             env.spawn(full_journal.run(offsets)),
             env.spawn(serving_cell::follow_writer(client.clone(), location.clone())),
-            env.spawn(serving_cell::follow_renewals(
-                env.clone(),
-                client.clone(),
-                location.clone(),
-            )),
             env.spawn(Arc::clone(&self.performer.applier).run()),
             env.spawn(observer.run(self.signals.server_observation.clone())),
             env.spawn(replay_check::run(Arc::clone(context), status.server.clone())),
@@ -114,7 +109,7 @@ impl Cell {
             unfit: String::new(),
             server: String::new(),
             settings: Vec::new(),
-            warnings: Vec::new(),
+            details: Default::default(),
             upstream: None,
         }
     }

@@ -18,7 +18,6 @@ use redoubt_types::{BootTime, HolderId};
 use std::io::IoSlice;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 const ADDRESS_BYTES_MAX: usize = 1024;
 

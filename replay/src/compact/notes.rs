@@ -143,7 +143,7 @@ impl Notes {
             let exchange = async {
                 // A single cell has nobody to compare with.
                 if shared.upstreams().len() > 1
-                    && let Ok(Some(notes)) = (shared.client)
+                    && let Ok(notes) = (shared.client)
                         .exchange_notes(self.holder, (number, &content), &known, RPC_DEADLINE)
                         .await
                 {

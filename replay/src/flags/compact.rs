@@ -25,8 +25,8 @@ enum Switch {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Compaction")]
 pub(crate) struct CompactionFlags {
-    /// Whether this replay takes turns at compacting the journal into a new base. Also accepted as --fold.
-    #[arg(long, alias = "fold", value_enum, default_value = "on")]
+    /// Whether this replay takes turns at compacting the journal into a new base.
+    #[arg(long, value_enum, default_value = "on")]
     compact: Switch,
     /// The server program that builds bases. It must be the same product as the replicas, and at least as new as the newest of them.
     #[arg(long, value_name = "PATH", default_value = "redis-server")]
@@ -34,12 +34,12 @@ pub(crate) struct CompactionFlags {
     /// A module for that server to load (can be repeated).
     #[arg(long, value_name = "PATH")]
     redis_module: Vec<PathBuf>,
-    /// Working directory for compaction. It needs space for one RDB file. Also accepted as --fold-dir. [default: the directory for
+    /// Working directory for compaction. It needs space for one RDB file. [default: the directory for
     /// temporary files]
-    #[arg(long, alias = "fold-dir", value_name = "DIR")]
+    #[arg(long, value_name = "DIR")]
     pub(crate) compact_dir: Option<PathBuf>,
-    /// Maximum upload rate of a new base. Unlimited by default. Also accepted as --fold-bytes-per-second.
-    #[arg(long, alias = "fold-bytes-per-second", value_name = "N", value_parser = bytes(clap::value_parser!(u64).range(RATE_MIN..)))]
+    /// Maximum upload rate of a new base. Unlimited by default.
+    #[arg(long, value_name = "N", value_parser = bytes(clap::value_parser!(u64).range(RATE_MIN..)))]
     compact_bytes_per_second: Option<u64>,
     /// Time between comparisons of the master with the journal. Each makes the master fork. 0s turns them off.
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1d")]

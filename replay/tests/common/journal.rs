@@ -1,8 +1,9 @@
-//! A fake journal. It serves Describe, Tail and ReportReplicas for a stream that the test writes, and it stores bases. Several nodes serve
+//! A fake journal. It serves Describe, Tail and ReportReplay for a stream that the test writes, and it stores bases. Several nodes serve
 //! the same stream, and each can corrupt one entry.
 
 use super::bases::Bases;
 use redoubt_proto::v1::journal_server::{Journal, JournalServer};
+use redoubt_proto::v1::reports_server::{Reports, ReportsServer};
 use redoubt_proto::v1::{self, tail_response::Event};
 use redoubt_resp::stream::StreamScanner;
 use redoubt_test_server::unimplemented_calls;
@@ -250,6 +251,7 @@ impl FakeJournal {
             sent: sent.clone(),
         };
         let server = tonic::transport::Server::builder()
+            .add_service(ReportsServer::new(service.clone()))
             .add_service(JournalServer::new(service))
             .serve_with_incoming(TcpListenerStream::new(listener));
         FakeNode {
@@ -299,6 +301,7 @@ struct Node {
     endpoint: String,
 }
 
+#[derive(Clone)]
 struct Service {
     node: Arc<Node>,
     sent: Arc<Mutex<SentCounts>>,
@@ -449,20 +452,6 @@ impl Journal for Service {
         Ok(Response::new(Box::pin(ReceiverStream::new(events))))
     }
 
-    async fn report_replicas(
-        &self,
-        request: Request<v1::ReportReplicasRequest>,
-    ) -> Result<Response<v1::ReportReplicasResponse>, Status> {
-        let request = request.into_inner();
-        let mut state = self.node.journal.state.lock().unwrap();
-        state.reports = request.replicas;
-        state.differing.push(request.differing);
-        Ok(Response::new(v1::ReportReplicasResponse {
-            upstreams: state.upstreams.clone(),
-            ..Default::default()
-        }))
-    }
-
     async fn get_base(
         &self,
         request: Request<v1::GetBaseRequest>,
@@ -482,13 +471,6 @@ impl Journal for Service {
         request: Request<v1::CommitBaseRequest>,
     ) -> Result<Response<v1::CommitBaseResponse>, Status> {
         self.node.journal.bases.commit(request.into_inner())
-    }
-
-    async fn offer_fold(
-        &self,
-        request: Request<v1::OfferFoldRequest>,
-    ) -> Result<Response<v1::OfferFoldResponse>, Status> {
-        self.node.journal.bases.offer(request.into_inner())
     }
 
     async fn list_bases(
@@ -516,7 +498,48 @@ impl Journal for Service {
     unimplemented_calls! { "nobody writes here":
         watch_writer(v1::WatchWriterRequest) -> Self::WatchWriterStream;
         watch_events(v1::WatchEventsRequest) -> Self::WatchEventsStream;
-        report_cell(v1::ReportCellRequest) -> v1::ReportCellResponse;
         hand_over(v1::HandOverRequest) -> v1::HandOverResponse;
+    }
+}
+
+#[tonic::async_trait]
+impl Reports for Service {
+    async fn report_replay(
+        &self,
+        request: Request<v1::ReportReplayRequest>,
+    ) -> Result<Response<v1::ReportReplayResponse>, Status> {
+        let report = request.into_inner().report.unwrap();
+        let mut state = self.node.journal.state.lock().unwrap();
+        state.reports = report.replicas;
+        state.differing.push(report.differing);
+        let response = Some(v1::ReportReplicasResponse {
+            upstreams: state.upstreams.clone(),
+            ..Default::default()
+        });
+        Ok(Response::new(v1::ReportReplayResponse {
+            response,
+            repaired_at: None,
+        }))
+    }
+
+    async fn report_compaction(
+        &self,
+        request: Request<v1::ReportCompactionRequest>,
+    ) -> Result<Response<v1::ReportCompactionResponse>, Status> {
+        let answer = self
+            .node
+            .journal
+            .bases
+            .offer(request.into_inner().offer.unwrap())?;
+        Ok(answer.map(|response| v1::ReportCompactionResponse {
+            response: Some(response),
+            ..Default::default()
+        }))
+    }
+
+    unimplemented_calls! { "the fake journal has no cells":
+        get_status(v1::GetStatusRequest) -> v1::GetStatusResponse;
+        report(v1::ReportRequest) -> v1::ReportResponse;
+        exchange_notes(v1::ExchangeNotesRequest) -> v1::ExchangeNotesResponse;
     }
 }

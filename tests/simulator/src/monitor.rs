@@ -130,7 +130,7 @@ impl Monitor {
                 nodes = client_of(env, endpoints.clone(), &JournalName::default());
             }
             let pause = env.timer(SURVEY_EVERY);
-            let (began, list) = (clock::now(), nodes.journals_with_codes(Duration::ZERO).await);
+            let (began, list) = (clock::now(), nodes.journals(Duration::ZERO).await);
             is_refused = matches!(list, Err(ClientError::Refused { .. }));
             let listing = Listing::from_list(env, &nodes, list.ok()).await;
             let survey = survey(cluster, &nodes, began, &listing).await;

@@ -91,26 +91,13 @@ async fn metrics_follow_writes_compactions_and_kills() {
 
     // Run a compaction.
     succeeded(cluster.admin(&["compact"]).await);
-    let compacted = wait_for_metrics(&cluster, "replay-1", "a fold that is done", |samples| {
-        samples.value("redoubt_replay_folds_done_total") == 1.0
+    let compacted = wait_for_metrics(&cluster, "replay-1", "a compaction that is done", |samples| {
+        samples.value("redoubt_replay_compactions_done_total") == 1.0
     })
     .await;
-    assert_eq!(compacted.value("redoubt_replay_folds_failed_total"), 0.0);
-    assert_eq!(compacted.value("redoubt_replay_last_fold_base_keys"), 100.0);
-    for older in [
-        "folds_done_total",
-        "folds_failed_total",
-        "last_fold_duration_seconds",
-        "last_fold_base_bytes",
-        "last_fold_base_keys",
-    ] {
-        let older = format!("redoubt_replay_{older}");
-        assert_eq!(
-            compacted.value(&older.replace("fold", "compaction")),
-            compacted.value(&older)
-        );
-    }
-    let bytes = compacted.value("redoubt_replay_last_fold_base_bytes");
+    assert_eq!(compacted.value("redoubt_replay_compactions_failed_total"), 0.0);
+    assert_eq!(compacted.value("redoubt_replay_last_compaction_base_keys"), 100.0);
+    let bytes = compacted.value("redoubt_replay_last_compaction_base_bytes");
     for n in 1..=3 {
         let node = format!("journal-{n}");
         let with_base = wait_for_metrics(&cluster, &node, "the base on every node", |samples| {

@@ -6,7 +6,6 @@ use redoubt_tests::{
     Cell, Forward, NodeSet, Program, RawClient, Server, connect, ensure, eventually, free_port, query,
     redoubt_with_env, take_over_and_write, wait_for_log, words_of,
 };
-use redoubt_types::HolderId;
 use rustix::process::Signal;
 use std::time::Duration;
 
@@ -92,43 +91,6 @@ async fn h26_a_standby_that_takes_over_no_longer_reports_that_it_cannot_forward(
     writer.proxy.signal(Signal::TERM);
     client.expect(":1\r\n", SOON).await;
     wait_for_report(false).await;
-}
-
-#[tokio::test]
-async fn h26_a_writer_of_an_earlier_release_gets_clients_only_while_it_renews_its_lease() {
-    let nodes = NodeSet::start(SMALL).await;
-    // A stock server stands in for the proxy of an earlier release, because both answer a standby in the same way. Such a proxy's holder id
-    // lacks the tag that newer proxies put into their ids.
-    let (earlier, holder) = (Server::start(&[]).await, HolderId::new(1).unwrap());
-    let (journal, address) = (nodes.client("default"), earlier.address());
-    let grant = journal
-        .acquire_at(holder, ("earlier", &address), 2 * SOON, SOON)
-        .await
-        .unwrap();
-
-    let standby = Cell::start(&nodes, "default").await;
-    let mut client = send(standby.port, &[b"INCR", b"count"]).await;
-    wait_for_program_log(
-        standby.proxy.program(),
-        "clients wait until the writer renews its lease",
-    )
-    .await;
-    client
-        .assert_silent(Duration::from_millis(500), "the writer may be dead")
-        .await;
-    assert_eq!(keys_at(earlier.port).await, 0);
-
-    let renews = async {
-        loop {
-            journal.renew(grant.epoch, holder, SOON).await.unwrap();
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = client.expect(":1\r\n", SOON) => {}
-        () = renews => {}
-    }
 }
 
 #[tokio::test]

@@ -278,7 +278,18 @@ async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
             replicas,
             ..Default::default()
         };
-        let response = raw.leader.report_replicas(request).await.unwrap().into_inner();
+        let request = v1::ReportReplayRequest {
+            report: Some(request),
+            ..Default::default()
+        };
+        let response = raw
+            .reports
+            .report_replay(request)
+            .await
+            .unwrap()
+            .into_inner()
+            .response
+            .unwrap();
         assert_refused(&format!("report, {case}"), response.refused.as_ref(), Invalid);
     }
     assert_eq!(

@@ -7,7 +7,7 @@ use redoubt_tests::{
     assert_contains, ensure, eventually, exec, query, read_journal_bytes, redoubt, succeeded,
     take_over_and_write, try_exec, wait_for_value, words_of,
 };
-use redoubt_types::{CellDetails, RegionStatus};
+use redoubt_types::RegionStatus;
 use std::time::Duration;
 
 #[tokio::test]
@@ -306,8 +306,7 @@ async fn a_switch_to_a_region_whose_cell_has_died_can_be_undone() {
     b.start_cell(0, "");
     exec(&mut a.connect(CLIENTS).await, ("SET", "key", "kept")).await;
     b.wait_for("a fit cell", |status| status.own.fit_cells == 1).await;
-    let (client, mut details) = (b.client(), CellDetails::default());
-    details.knows_regions = true;
+    let client = b.client();
     let report = eventually("a fit cell's settings", SOON, || async {
         let statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
         let mut cells = statuses.flat_map(|status| status.cells).map(|(cell, _)| cell);
@@ -320,10 +319,7 @@ async fn a_switch_to_a_region_whose_cell_has_died_can_be_undone() {
     // The cell's last report stays fresh, as if it had died just after the check.
     let repeat_report = async {
         loop {
-            client
-                .report_service(&report, Some(&details), SOON)
-                .await
-                .unwrap();
+            client.report_cell(&report, SOON).await.unwrap();
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };

@@ -144,8 +144,8 @@ async fn the_mirror_of_a_recovered_source_saves_its_writes_and_follows_that_sour
     let (survivor, lost) = (data(0), [1, 2].map(data));
     eventually("the pair at the first node", SOON, || async {
         let first = journal_client(&[a.address(7100)], "default");
-        let vitals = first.survey(first.journal()).await.vitals;
-        ensure(vitals.values().any(|it| it.region.is_some()), "not yet")
+        let mut statuses = first.status().await.into_iter().flat_map(|(_, status)| status);
+        ensure(statuses.any(|it| it.vitals.region.is_some()), "not yet")
     })
     .await;
     a.kill("node-0").await;

@@ -3,7 +3,8 @@
 
 use redoubt_client::{Cell, ReplicaReport};
 use redoubt_tests::{NodeSet, redoubt};
-use redoubt_types::{HolderId, Offset, ReplId};
+use redoubt_types::warning::{Topic, Warning};
+use redoubt_types::{CellDetails, HolderId, Offset, ReplId};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -24,7 +25,10 @@ async fn commands_show_the_control_characters_of_a_peer_escaped() {
         unfit: TEXT.to_owned(),
         server: TEXT.to_owned(),
         settings: vec![format!("{TEXT}={TEXT}")],
-        warnings: vec![format!("{TEXT}={TEXT}")],
+        details: CellDetails {
+            warnings: vec![Warning::new(Topic::Setting, TEXT, TEXT)],
+            ..Default::default()
+        },
         upstream: None,
         sentinel: TEXT.to_owned(),
         stale_reads: TEXT.to_owned(),

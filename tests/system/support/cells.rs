@@ -71,7 +71,7 @@ impl Cells {
                 .journal
                 .exchange_notes(holder, (0, &"{}".into()), &none, SOON)
                 .await;
-            let text = format!("{:?}", notes.unwrap().unwrap().notes);
+            let text = format!("{:?}", notes.unwrap().notes);
             let count = |offer: &str| text.matches(offer).count();
             let is_right = (count("Master"), count("Standby")) == (1, standbys)
                 && qualified.is_none_or(|it| it == count("QualifiedStandby"));

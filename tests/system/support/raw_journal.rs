@@ -6,6 +6,7 @@ use redoubt_proto::v1;
 use redoubt_proto::v1::Reason;
 use redoubt_proto::v1::append_response::Outcome;
 use redoubt_proto::v1::journal_client::JournalClient;
+use redoubt_proto::v1::reports_client::ReportsClient;
 use redoubt_tests::{DevCluster, LoadedCluster, Options};
 use redoubt_types::payload_crc;
 use std::time::Duration;
@@ -25,6 +26,8 @@ const GROWTH_BYTES_MAX: u64 = 160 << 20;
 pub struct RawJournal {
     pub loaded: LoadedCluster,
     pub leader: JournalClient<Channel>,
+    /// The leader's service for reports.
+    pub reports: ReportsClient<Channel>,
     pub follower: JournalClient<Channel>,
 }
 
@@ -48,6 +51,9 @@ impl RawJournal {
         };
         RawJournal {
             leader: journal_at(&address_of(true)).await,
+            reports: ReportsClient::connect(format!("http://{}", address_of(true)))
+                .await
+                .unwrap(),
             follower: journal_at(&address_of(false)).await,
             loaded,
         }

@@ -67,7 +67,7 @@ fn status(endpoint: &str, role: &str, description: Description) -> NodeResponse 
     let status = NodeStatus {
         cells: Vec::new(),
         is_open_to_all: false,
-        replay_warnings: Vec::new(),
+        vitals: Default::default(),
         identity,
         role: role.into(),
         leader: description.leader.clone(),

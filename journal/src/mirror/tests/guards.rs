@@ -49,7 +49,7 @@ impl Journal {
         let mut reading = Reading::clone(&self.reading());
         reading.state.lag = Some(Duration::ZERO);
         reading.state.fit_cells = running.iter().filter(|it| it.is_fit).count() as u32;
-        reading.cells.get_or_insert_default().running = running.to_vec();
+        reading.cells.running = running.to_vec();
         reading
     }
 
@@ -289,7 +289,7 @@ fn r14_a_switch_needs_the_masters_settings_at_each_fit_cell() {
     // A change of a user is spreading.
     let mut outdated = [cell("maxmemory=0 users=b"), cell("maxmemory=8 users=a")];
     outdated.iter_mut().for_each(|cell| cell.is_current = false);
-    let mirror = b.with_cells(&outdated).cells.unwrap();
+    let mirror = b.with_cells(&outdated).cells;
     assert_eq!(cells::current_difference(&source, &mirror), None);
     let [users, memory] = outdated;
     assert_refused(check(&source, users), "has not shown the master's users");

@@ -12,16 +12,11 @@ use redoubt_types::limits::{LINK_PROBE_BYTES, RPC_DEADLINE};
 use redoubt_types::{Base, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use tonic::Response;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
 
 /// An echo must end well before the request that has asked for it.
 const ECHO_DEADLINE: Duration = Duration::from_secs(1);
-
-/// Whether a peer lacks the method. With TLS, it denies every unknown method.
-pub(crate) fn is_from_older_node(status: &Status) -> bool {
-    matches!(status.code(), Code::Unimplemented | Code::PermissionDenied)
-}
 
 /// These methods call the other members on behalf of this node's copy of the journal.
 impl Consensus {
@@ -71,10 +66,7 @@ impl Consensus {
             request.padding = vec![0; LINK_PROBE_BYTES].into();
             let mut client = RaftProgressClient::new(channel(&self.env, &peer.address));
             let answer = self.env.timeout(ECHO_DEADLINE, client.echo(request)).await.ok()?;
-            answer
-                .err()
-                .is_none_or(|it| is_from_older_node(&it))
-                .then_some(id.get())
+            answer.is_ok().then_some(id.get())
         };
         let mut echoes = FuturesUnordered::from_iter(self.other_members().map(echo));
         let mut reached = BTreeSet::from([self.identity().node.get()]);
@@ -89,7 +81,7 @@ impl Consensus {
         (is_quorum(&reached), unreached.collect())
     }
 
-    /// Asks a follower whether it could work as the leader. An older node is taken to be able, and to reach every member.
+    /// Asks a follower whether it could work as the leader.
     pub(crate) async fn ask_can_lead(
         &self,
         id: u64,
@@ -97,15 +89,8 @@ impl Consensus {
     ) -> Option<v1::RaftCanLeadResponse> {
         let (mut client, mut request) = (self.progress_client(id)?, v1::RaftCanLeadRequest::default());
         (request.envelope, request.tests_all_links) = (self.envelope_to(id), tests_all_links);
-        match self
-            .env
-            .timeout(RPC_DEADLINE, client.can_lead(request))
-            .await
-            .ok()?
-        {
-            Ok(answer) => Some(answer.into_inner()),
-            Err(status) => is_from_older_node(&status).then(Default::default),
-        }
+        let answer = self.env.timeout(RPC_DEADLINE, client.can_lead(request)).await;
+        Some(answer.ok()?.ok()?.into_inner())
     }
 
     /// Tells a follower that its disk was reverted. Each heartbeat shows the revert again, so a failure needs no retry.

@@ -98,8 +98,6 @@ impl Cells {
 
     /// Returns the facts that the two regions compare.
     pub(crate) fn for_regions(&self, now: BootTime) -> RegionCells {
-        // A cell of an earlier release might win the takeover.
-        let all_know_regions = self.without_regions(now).is_none();
         let (reports, mut cells) = (lock(&self.0), RegionCells::default());
         let known = &reports.known_settings;
         cells.master = known.master.clone().map(|(mut master, at)| {
@@ -109,19 +107,10 @@ impl Cells {
         // A mirror asks its source ten times a second, and needs only the master.
         if !reports.running(now).any(has_session) {
             let running = reports.running(now).filter(|cell| !reports.is_read_replica(cell));
-            let describe = |cell| known.describe(cell, all_know_regions && is_fit(cell));
+            let describe = |cell| known.describe(cell, is_fit(cell));
             cells.running.extend(running.map(describe));
         }
         cells
-    }
-
-    /// Returns the name of a running cell whose release has no mirrors.
-    pub(crate) fn without_regions(&self, now: BootTime) -> Option<String> {
-        let reports = lock(&self.0);
-        let cell = reports
-            .running(now)
-            .find(|cell| !reports.details_of(cell).is_some_and(|it| it.knows_regions))?;
-        Some(cell.name.clone())
     }
 
     /// Returns the report of `holder`, if that cell has just reported that it serves clients.

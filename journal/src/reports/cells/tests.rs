@@ -356,18 +356,6 @@ fn the_other_region_gets_no_earlier_settings_of_a_standby_that_reports_none() {
 }
 
 #[test]
-fn no_cell_is_fit_for_a_switch_beside_a_cell_without_mirrors() {
-    let (cells, mut details) = (Cells::default(), CellDetails::default());
-    let is_fit = || cells.for_regions(at(0)).running.iter().any(|it| it.is_fit);
-    details.knows_regions = true;
-    cells.put(cell(2, 50, ""), at(0));
-    cells.put_details(id(2), details);
-    assert!(is_fit());
-    cells.put(cell(3, 50, ""), at(0));
-    assert!(!is_fit());
-}
-
-#[test]
 fn the_nearest_cell_gets_a_short_head_start() {
     let cells = Cells::default();
     for (holder, offset) in [(2, 50), (3, 80)] {

@@ -1,6 +1,5 @@
 //! Implements the gRPC service `redoubt.v1.Catalog`, which creates, deletes and lists journals, and sets their quotas.
 
-use super::support::failed_check;
 use super::{Router, RpcResult};
 use crate::admission::{AdmissionOutcome, Command};
 use crate::catalog::{CatalogChange, DEFAULT_NUMBER};
@@ -9,7 +8,6 @@ use crate::host::listing;
 use crate::server::authorize::Access;
 use crate::server::request::{check, check_leader, meant};
 use crate::server::responses::{invalid_field, proposal_refusal, refusal};
-use futures_util::future::try_join_all;
 use redoubt_proto::quota_from;
 use redoubt_proto::v1::catalog_server::Catalog;
 use redoubt_proto::v1::{self, Reason, Refusal};
@@ -42,14 +40,6 @@ fn format_quota(quota: Option<v1::Quota>) -> String {
 }
 
 impl Router {
-    /// Checks that the node at `address` can read catalog entries in the Raft log. Returns a refusal if the node is too old or does not
-    /// answer.
-    pub(super) async fn check_catalog_support(&self, name: &str, address: &str) -> Result<(), Refusal> {
-        let (lack, ability) = ("without named journals and quotas", "supports named journals");
-        let listed = self.host.list_journals_at(address).await.map(drop);
-        listed.map_err(|status| failed_check(name, &status, lack, ability))
-    }
-
     fn validate_quota(&self, journal: &JournalName, quota: Option<v1::Quota>) -> Result<Quota, Refusal> {
         let quota = quota_from(quota);
         let storage = if journal.is_default() {
@@ -74,13 +64,6 @@ impl Router {
 
     /// Commits a change, and returns whether it took effect.
     async fn commit(&self, copy: &JournalCopy, change: CatalogChange) -> Result<bool, Refusal> {
-        if copy.state().catalog.is_unused() {
-            // This is the first catalog entry. A node of an earlier version would exit when it reads the entry, so check all nodes first.
-            let (own_id, members) = (copy.identity().node, copy.members());
-            let others = members.iter().filter(|(id, _)| *id != own_id);
-            try_join_all(others.map(|(_, peer)| self.check_catalog_support(&peer.name, &peer.address)))
-                .await?;
-        }
         let command = Command::Catalog(change);
         let outcome = copy.propose_if(|_| Ok::<_, Refusal>(command)).await;
         Ok(outcome.map_err(proposal_refusal)?? == AdmissionOutcome::Done)

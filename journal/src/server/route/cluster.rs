@@ -6,7 +6,7 @@ use crate::members::{Change, ChangeProgress};
 use crate::server::audit;
 use crate::storage::SeedMember;
 use redoubt_proto::v1::cluster_server::Cluster;
-use redoubt_proto::{InvalidField, required, v1, vitals};
+use redoubt_proto::{InvalidField, required, v1};
 use redoubt_types::JournalName;
 use tonic::{Request, Response, Status};
 
@@ -73,15 +73,7 @@ impl Cluster for Router {
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
         let open = self.copy_for(&request, |r| &r.journal).await?;
-        let wants_vitals = vitals::are_requested(request.metadata());
-        let (status, vitals) = self
-            .status_with_vitals(&open, (request.get_ref(), None), wants_vitals)
-            .await;
-        let mut response = Response::new(status);
-        if let Some(vitals) = vitals {
-            vitals::write(response.metadata_mut(), vitals);
-        }
-        Ok(response)
+        Ok(Response::new(open.status(request.get_ref(), None).await))
     }
 
     async fn check(&self, request: Request<v1::CheckRequest>) -> RpcResult<Self::CheckStream> {

@@ -9,10 +9,8 @@ use crate::server::{appends, base, watch_writer};
 use futures_util::TryFutureExt;
 use futures_util::stream::{self, StreamExt};
 use redoubt_frames::Messages;
+use redoubt_proto::v1;
 use redoubt_proto::v1::journal_server::Journal;
-use redoubt_proto::v1::reports_server::Reports;
-use redoubt_proto::{reports, resting, service, v1};
-use redoubt_types::warning::{Topic, Warning};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::Instrument;
 
@@ -192,14 +190,6 @@ impl Journal for Router {
         Ok(Response::new(open.while_open(responses)))
     }
 
-    async fn report_cell(
-        &self,
-        request: Request<v1::ReportCellRequest>,
-    ) -> RpcResult<v1::ReportCellResponse> {
-        let response = self.report(service::from_older_request(request)).await?;
-        Ok(service::to_older_response(response.into_inner()))
-    }
-
     async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> RpcResult<v1::HandOverResponse> {
         use v1::hand_over_response::Outcome;
         let open = self.copy_for(&request, |r| &r.journal).await?;
@@ -210,18 +200,6 @@ impl Journal for Router {
         action.end_with_response(successor.as_ref().err());
         let outcome = Some(successor.map_or_else(Outcome::Refused, Outcome::To));
         Ok(Response::new(v1::HandOverResponse { outcome }))
-    }
-
-    async fn report_replicas(
-        &self,
-        request: Request<v1::ReportReplicasRequest>,
-    ) -> RpcResult<v1::ReportReplicasResponse> {
-        let open = self.copy_for(&request, |r| &r.journal).await?;
-        respond(
-            &open,
-            open.report_replicas(request.into_inner(), Vec::new(), None),
-        )
-        .await
     }
 
     async fn get_base(&self, request: Request<v1::GetBaseRequest>) -> RpcResult<Self::GetBaseStream> {
@@ -250,20 +228,6 @@ impl Journal for Router {
         let refused = commit.instrument(open.span.clone()).await.err();
         action.end_with_response(refused.as_ref());
         Ok(Response::new(v1::CommitBaseResponse { refused }))
-    }
-
-    async fn offer_fold(&self, request: Request<v1::OfferFoldRequest>) -> RpcResult<v1::OfferFoldResponse> {
-        let mut report = v1::ReportCompactionRequest::default();
-        report.is_resting = resting::read(request.metadata());
-        let warning = Warning::of_older_peer(&request.get_ref().message);
-        report.obstacle = matches!(warning.topic, Topic::Compaction | Topic::Upgrade)
-            .then(|| reports::warning_to(&warning));
-        let request = request.map(|offer| {
-            report.offer = Some(offer);
-            report
-        });
-        let response = self.report_compaction(request).await?;
-        Ok(response.map(|it| it.response.unwrap_or_default()))
     }
 
     async fn list_bases(&self, request: Request<v1::ListBasesRequest>) -> RpcResult<v1::ListBasesResponse> {

@@ -2,7 +2,6 @@
 //! members as `default`.
 
 use super::Router;
-use super::support::Feature;
 use crate::copy::JournalCopy;
 use crate::members::{Change, ChangeProgress};
 use crate::server::responses::{invalid, proposal_refusal, refusal};
@@ -32,22 +31,6 @@ impl Router {
             Change::Move { .. } | Change::Align(_) => (None, None),
         };
         let catalog = default.state().catalog.clone();
-        if let Some(new) = new.filter(|_| !catalog.is_unused()) {
-            self.check_catalog_support(&new.name, &new.address).await?;
-        }
-        for feature in [
-            Feature::Settings,
-            Feature::SettingsEdits,
-            Feature::Shards,
-            Feature::Regions,
-            Feature::GiveUp,
-        ] {
-            if let Some(new) = new
-                && self.uses(feature, true).await
-            {
-                self.check_support(feature, &new.name, &new.address).await?;
-            }
-        }
         let has_named = !catalog.journals().is_empty();
         if let Some(old) = old.filter(|_| has_named)
             && let Some(why) = self.removal_blocker(default, old, new).await

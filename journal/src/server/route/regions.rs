@@ -1,8 +1,7 @@
 //! Implements the gRPC service `redoubt.v1.Regions`.
 
-use super::support::Feature;
 use super::{Router, RpcResult};
-use crate::admission::{AdmissionOutcome, RegionChange, RegionEntry};
+use crate::admission::{AdmissionOutcome, RegionEntry};
 use crate::copy::JournalCopy;
 use crate::mirror::{admin, slots, status};
 use crate::open_copy::OpenCopy;
@@ -132,11 +131,6 @@ impl Router {
             }
         }
         for change in prepared.map_err(|why| refusal(Reason::Invalid, why))? {
-            match change {
-                RegionChange::Pair { .. } => self.check_first_use(copy, Feature::Regions).await?,
-                RegionChange::GiveUp { .. } => self.check_first_use(copy, Feature::GiveUp).await?,
-                _ => {}
-            }
             if r.only_check {
                 continue;
             }
@@ -160,6 +154,7 @@ impl regions_server::Regions for Router {
             Access::from_request(&request)?,
         );
         let mut response = v1::GetRegionResponse::default();
+        // A leader of version 0.1.3 refuses to give up without this.
         response.knows_give_up = true;
         response.refused = get(&open, &access, request.get_ref(), &mut response).await.err();
         Ok(Response::new(response))

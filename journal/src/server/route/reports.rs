@@ -10,24 +10,22 @@ use crate::warnings;
 use redoubt_env::blocking::lock;
 use redoubt_proto::v1::{self, NodeRole, reports_server::Reports};
 use redoubt_proto::{closed, reports, required};
-use redoubt_types::warning::texts;
 use redoubt_types::{Base, Vitals, Zone};
 use std::time::Duration;
 use tonic::{Request, Response};
 use tracing::Instrument;
 
 impl Router {
-    /// Returns the status of the copy `open`. It adds the vitals if they are wanted, and if the request names that copy's journal.
-    pub(super) async fn status_with_vitals(
+    /// Returns the status of the copy `open`. It adds the vitals if the request names that copy's journal.
+    async fn status_with_vitals(
         &self,
         open: &OpenCopy,
         (request, known): (&v1::StatusRequest, Option<v1::KnownSteps>),
-        wants_vitals: bool,
     ) -> (v1::StatusResponse, Option<Vitals>) {
         let was_new_leader = open.is_new_leader();
         let status = open.status(request, known).await;
         // A request for an unknown journal reaches `default`, which the caller may have no right to read.
-        if !wants_vitals || meant(&request.journal) != open.copy.journal().as_str() {
+        if meant(&request.journal) != open.copy.journal().as_str() {
             return (status, None);
         }
         let (host, env, commits) = (&self.host, open.copy.env(), &open.copy.appends.durations);
@@ -36,15 +34,13 @@ impl Router {
         let mut failing = warnings::of_copy(env);
         failing.extend(host.other_cluster.warning());
         failing.extend(lock(&host.broken_link).clone());
-        (vitals.certificate_warnings, vitals.warnings) = (texts(&expiring), texts(&failing));
-        vitals.node_warnings = [expiring, failing].concat();
+        vitals.warnings = [expiring, failing].concat();
         vitals.replay_warnings = open.replica_reports.warnings(env);
         vitals.archive = open.replica_reports.archive(env);
         vitals.commits = commits.count();
         vitals.commit_time = Duration::from_secs_f64(commits.sum());
         // The node may have become the leader while it answered.
         vitals.is_new_leader = open.is_new_leader() || was_new_leader;
-        vitals.cells = open.cells.details();
         vitals.sync_time = open.copy.storage.current_sync_time();
         if !redoubt_env::simulation::is_active() {
             vitals.longest_sync = Some(open.copy.storage.longest_sync_time());
@@ -70,7 +66,7 @@ impl Reports for Router {
         };
         let v1::GetStatusRequest { journal, known, .. } = request.into_inner();
         let (status, vitals) = self
-            .status_with_vitals(&open, (&v1::StatusRequest { journal }, known), true)
+            .status_with_vitals(&open, (&v1::StatusRequest { journal }, known))
             .await;
         let mut response = v1::GetStatusResponse::default();
         response.set_role(match open.copy.consensus.role() {
@@ -82,7 +78,10 @@ impl Reports for Router {
             RaftRole::Leader => NodeRole::Leader,
             RaftRole::Stopped => NodeRole::Stopped,
         });
-        (response.status, response.vitals) = (Some(status), vitals.map(reports::vitals_to));
+        (response.status, response.vitals) = (
+            Some(status),
+            vitals.map(|it| reports::vitals_to(it, &open.cells.details())),
+        );
         response.zone = self
             .host
             .config

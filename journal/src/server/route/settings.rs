@@ -1,6 +1,5 @@
 //! Implements the gRPC services `Settings` and `SettingsEdits`, which keep the users and parameters of a journal's servers.
 
-use super::support::Feature;
 use super::{Router, RpcResult};
 use crate::admission::{AdmissionOutcome, SettingsChange};
 use crate::copy::JournalCopy;
@@ -8,7 +7,6 @@ use crate::server::authorize::Access;
 use crate::server::request::{check, check_leader, meant};
 use crate::server::responses::{admission_refusal, proposal_refusal, refusal};
 use crate::value_and_refusal;
-use redoubt_env::planted;
 use redoubt_proto::settings::{to_wire, update_to_wire};
 use redoubt_proto::v1::{self, Reason, Refusal, settings_edits_server, settings_server};
 use redoubt_security::Role;
@@ -16,8 +14,6 @@ use redoubt_types::Settings;
 use std::time::Duration;
 use tonic::{Request, Response};
 
-/// Up to this size, an edit is stored as a whole entry. The nodes of such a journal can return to an earlier release.
-const WHOLE_BYTES_MAX: usize = 16 * 1024;
 /// The longest wait for a newer revision.
 const WATCH_WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -88,10 +84,6 @@ impl Router {
             require(&access, Role::Admin, &r.journal)?;
         }
         check_leader(copy, &r.cluster_id, &r.journal)?;
-        match change.epoch.is_some() && !planted::on("h32_settings_need_every_node") {
-            true => self.check_running_members(copy, Feature::Settings).await?,
-            false => self.check_first_use(copy, Feature::Settings).await?,
-        }
         store(copy, &change).await
     }
 
@@ -107,30 +99,19 @@ impl Router {
             ));
         }
         copy.leads().map_err(proposal_refusal)?;
-        let is_large = change.bytes_after(&copy.state().settings) > WHOLE_BYTES_MAX;
-        let wants_edit = is_large || change.closes_existing_user() || copy.state().settings.has_edits();
-        let is_edit = wants_edit && self.check_first_use(copy, Feature::SettingsEdits).await.is_ok();
-        let (is_next, changes) = {
+        let (is_next, is_needless) = {
             let current = &copy.state().settings;
-            let is_next = current.is_on() && revision == current.revision() + 1;
-            let changes = match is_next {
-                false => Vec::new(),
-                true if is_edit => vec![change],
-                true => change.into_whole(current),
-            };
-            (is_next, changes)
+            (
+                current.is_on() && revision == current.revision() + 1,
+                change.repeats_last_of(current),
+            )
         };
-        if changes.is_empty() {
-            // The caller may acknowledge its change without a record. So a former leader must not answer.
-            copy.confirm().await.map_err(proposal_refusal)?;
-            return Ok(is_next && copy.state().settings.revision() + 1 == revision);
+        if is_next && !is_needless {
+            return store(copy, &change).await;
         }
-        for change in &changes {
-            if !store(copy, change).await? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        // The caller may acknowledge its change without a record. So a former leader must not answer.
+        copy.confirm().await.map_err(proposal_refusal)?;
+        Ok(is_next && copy.state().settings.revision() + 1 == revision)
     }
 }
 

@@ -2,7 +2,6 @@
 
 use super::settings::require;
 use super::shard_copies::ShardCopies;
-use super::support::Feature;
 use super::{Router, RpcResult, default_is_closed};
 use crate::admission::{AdmissionOutcome, ShardChange};
 use crate::copy::JournalCopy;
@@ -198,7 +197,6 @@ impl Router {
         check_leader(copy, &r.cluster_id, &r.journal)?;
         validate(copy, &change)
             .map_err(|why| refusal(Reason::Invalid, format!("{}: {why}", copy.journal())))?;
-        self.check_first_use(copy, Feature::Shards).await?;
         let outcome = copy.proposer.propose_control(change.encode()).await;
         match outcome.map_err(proposal_refusal)? {
             AdmissionOutcome::Refused(refused) => Err(admission_refusal(&refused)),

@@ -7,6 +7,7 @@ use futures_util::stream::{self, StreamExt};
 use redoubt_env::net::{BoxFuture, Conn, Listener, Net};
 use redoubt_env::{Env, Task};
 use redoubt_proto::v1::journal_server::JournalServer;
+use redoubt_proto::v1::reports_server::ReportsServer;
 use redoubt_proto::v1::settings_server::SettingsServer;
 use redoubt_proto::v1::shards_server::ShardsServer;
 use redoubt_types::limits::{
@@ -35,6 +36,7 @@ impl Pipe {
         let (connections, mut accepted) = mpsc::channel::<DuplexStream>(CONNECTIONS_AHEAD);
         let incoming = stream::poll_fn(move |cx| accepted.poll_recv(cx)).map(Ok::<_, io::Error>);
         let settings = SettingsServer::new(service.clone());
+        let reports = ReportsServer::new(service.clone());
         let shards = ShardsServer::new(service.clone());
         let service = JournalServer::new(service).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let server = env.spawn(async move {
@@ -45,6 +47,7 @@ impl Pipe {
                 .add_service(service)
                 .add_service(settings)
                 .add_service(shards)
+                .add_service(reports)
                 .serve_with_incoming(incoming);
             if let Err(e) = serving.await {
                 tracing::error!("this program can't read the archive any more, after an internal error: {e}");

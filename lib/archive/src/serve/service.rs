@@ -16,7 +16,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 pub(super) type RpcResult<T> = Result<Response<T>, Status>;
 
-const NO_CELLS: &str = "this address serves a read-only archive, which has no cells and can't fail over";
+pub(super) const NO_CELLS: &str =
+    "this address serves a read-only archive, which has no cells and can't fail over";
 
 /// Returns the refusal for any request that would change the journal.
 pub(super) fn read_only_refusal() -> v1::Refusal {
@@ -204,14 +205,6 @@ impl Journal for ArchiveService {
         }))
     }
 
-    /// Ignores the report, because nobody reads reports from an archive.
-    async fn report_replicas(
-        &self,
-        _: Request<v1::ReportReplicasRequest>,
-    ) -> RpcResult<v1::ReportReplicasResponse> {
-        Ok(Response::new(v1::ReportReplicasResponse::default()))
-    }
-
     async fn acquire_writer(
         &self,
         _: Request<v1::AcquireWriterRequest>,
@@ -264,20 +257,11 @@ impl Journal for ArchiveService {
         Ok(Response::new(v1::CommitBaseResponse { refused }))
     }
 
-    async fn offer_fold(&self, _: Request<v1::OfferFoldRequest>) -> RpcResult<v1::OfferFoldResponse> {
-        let outcome = Some(v1::offer_fold_response::Outcome::Refused(read_only_refusal()));
-        Ok(Response::new(v1::OfferFoldResponse { outcome }))
-    }
-
     async fn watch_writer(&self, _: Request<v1::WatchWriterRequest>) -> RpcResult<Self::WatchWriterStream> {
         Err(Status::unimplemented(NO_CELLS))
     }
 
     async fn watch_events(&self, _: Request<v1::WatchEventsRequest>) -> RpcResult<Self::WatchEventsStream> {
-        Err(Status::unimplemented(NO_CELLS))
-    }
-
-    async fn report_cell(&self, _: Request<v1::ReportCellRequest>) -> RpcResult<v1::ReportCellResponse> {
         Err(Status::unimplemented(NO_CELLS))
     }
 

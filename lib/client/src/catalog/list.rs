@@ -6,13 +6,20 @@
 use crate::convert;
 use crate::leader::LEADER;
 use crate::printable::printable;
-use crate::types::{Member, NodeStatus, Writer};
+use crate::types::{Member, Writer};
 use redoubt_proto::{InvalidField, v1};
 use redoubt_types::{ClusterId, JournalName, Offset, Quota, RegionRole, Unavailable};
-use std::collections::BTreeMap;
 
-/// The code of each closed copy, by the names of its journal and its node.
-pub type ClosedCopies = BTreeMap<(JournalName, String), Unavailable>;
+/// A node's copy of a journal that is not open.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClosedCopy {
+    /// The node's name.
+    pub node: String,
+    /// The reason, as a code.
+    pub code: Unavailable,
+    /// The reason, as a clause.
+    pub why: String,
+}
 
 /// The journals of a set of nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,8 +50,8 @@ pub struct ListedJournal {
     pub quota: Quota,
     /// Its open copies, by node name.
     pub copies: Vec<JournalCopy>,
-    /// The name of each node whose copy is not open, with the reason.
-    pub troubles: Vec<(String, String)>,
+    /// The copies that are not open.
+    pub closed: Vec<ClosedCopy>,
     /// Whether this journal has the same voters as `default`. `None` if the leader of `default` did not report it.
     pub members_done: Option<bool>,
     /// Describes the step that this journal's membership change is taking, or what the change is waiting for.
@@ -86,8 +93,8 @@ pub struct JournalCopy {
     pub tail: Offset,
     /// The journal's writer.
     pub writer: Option<Writer>,
-    /// The size of the editlogs and bases on this node. `None` from a node of an older version.
-    pub disk_bytes: Option<u64>,
+    /// The size of the editlogs and bases on this node.
+    pub disk_bytes: u64,
     /// The state of the disk, as in [`crate::DiskStatus::condition`].
     pub condition: String,
     region_role: Option<RegionRole>,
@@ -100,10 +107,7 @@ pub struct JournalCopy {
 pub(super) struct NodeList {
     node: String,
     pub(super) confirmed: bool,
-    has_catalog: bool,
     journals: Vec<ListedJournal>,
-    /// The code of each closed copy, by its journal's number.
-    closed: BTreeMap<u64, Unavailable>,
 }
 
 impl NodeList {
@@ -113,18 +117,14 @@ impl NodeList {
         codes: &[Unavailable],
     ) -> Result<Self, InvalidField> {
         let name = printable(&redoubt_proto::required("list.node", list.node.as_ref())?.name);
-        let journals = list.journals.iter().map(|listed| journal(&name, listed));
-        let closed = list.journals.iter().filter(|listed| listed.copy.is_none());
-        let closed = closed.enumerate().map(|(index, listed)| {
-            let code = codes.get(index).copied();
-            let code = code.unwrap_or_else(|| Unavailable::of_older_node(&listed.trouble));
-            (listed.number, code)
-        });
+        let mut codes = codes.iter().copied();
+        let journals = list
+            .journals
+            .iter()
+            .map(|listed| journal(&name, listed, &mut codes));
         Ok(NodeList {
-            closed: closed.collect(),
             node: name.clone(),
             confirmed: list.confirmed,
-            has_catalog: true,
             journals: journals.collect::<Result<_, _>>()?,
         })
     }
@@ -137,38 +137,6 @@ impl NodeList {
         self
     }
 
-    /// Builds the list of a node without the Catalog service. Such a node has only `default`.
-    pub(super) fn from_older_node(status: NodeStatus) -> Self {
-        let described = status.description.as_ref();
-        let copy = JournalCopy {
-            node: status.identity.name.clone(),
-            cluster: status.identity.cluster,
-            role: status.role,
-            members: status.members,
-            tail: described.map_or(Offset::ZERO, |d| d.position.tail),
-            writer: described.map(|d| d.writer.clone()),
-            disk_bytes: None,
-            condition: status.disk.condition,
-            region_role: None,
-            term: 0,
-        };
-        NodeList {
-            node: status.identity.name,
-            confirmed: described.is_some_and(|d| d.confirmed),
-            has_catalog: false,
-            closed: BTreeMap::new(),
-            journals: vec![ListedJournal {
-                name: JournalName::default(),
-                number: 0,
-                quota: Quota::default(),
-                copies: vec![copy],
-                troubles: Vec::new(),
-                members_done: None,
-                members_note: String::new(),
-            }],
-        }
-    }
-
     /// Returns the cluster id of `default`, if the caller may read that journal.
     pub(super) fn cluster(&self) -> Option<ClusterId> {
         let default = self.journals.iter().find(|journal| journal.name.is_default())?;
@@ -176,7 +144,11 @@ impl NodeList {
     }
 }
 
-fn journal(node: &str, listed: &v1::ListedJournal) -> Result<ListedJournal, InvalidField> {
+fn journal(
+    node: &str,
+    listed: &v1::ListedJournal,
+    codes: &mut impl Iterator<Item = Unavailable>,
+) -> Result<ListedJournal, InvalidField> {
     let name =
         JournalName::parse(&listed.name).map_err(|e| InvalidField::new("journal.name", e.to_string()))?;
     let trouble = match (listed.trouble.as_str(), &listed.copy) {
@@ -184,13 +156,18 @@ fn journal(node: &str, listed: &v1::ListedJournal) -> Result<ListedJournal, Inva
         ("", None) => Some("the node has not opened its copy of the journal"),
         (trouble, _) => Some(trouble),
     };
+    let code = listed.copy.is_none().then(|| codes.next()).flatten();
     let copies = listed.copy.iter().map(|c| copy(node, c));
     Ok(ListedJournal {
         name,
         number: listed.number,
         quota: redoubt_proto::quota_from(listed.quota),
         copies: copies.collect::<Result<_, _>>()?,
-        troubles: Vec::from_iter(trouble.map(|why| (node.to_owned(), printable(why)))),
+        closed: Vec::from_iter(trouble.map(|why| ClosedCopy {
+            node: node.to_owned(),
+            code: code.unwrap_or(Unavailable::CopyFailed),
+            why: printable(why),
+        })),
         members_done: listed.members_done,
         members_note: printable(&listed.members_note),
     })
@@ -207,7 +184,7 @@ fn copy(node: &str, copy: &v1::JournalCopy) -> Result<JournalCopy, InvalidField>
         members: members.map(convert::member).collect::<Result<_, _>>()?,
         tail: Offset::new(copy.tail),
         writer: copy.writer.as_ref().map(convert::writer).transpose()?,
-        disk_bytes: Some(copy.disk_bytes),
+        disk_bytes: copy.disk_bytes,
         condition: printable(&copy.condition),
         region_role: None,
         term: copy.term,
@@ -220,7 +197,7 @@ fn best(lists: &[NodeList]) -> Option<&NodeList> {
     lists.iter().max_by_key(|list| {
         let leads = list.journals.iter().any(|journal| journal.members_done.is_some());
         let newest = list.journals.last().map(|journal| journal.number);
-        (list.confirmed, list.has_catalog, leads, newest)
+        (list.confirmed, leads, newest)
     })
 }
 
@@ -239,7 +216,7 @@ pub(super) fn missing_members(lists: &[NodeList]) -> impl Iterator<Item = &Membe
 }
 
 /// Merges the lists. Returns `None` if no node responded.
-pub(super) fn merge(lists: &[NodeList]) -> Option<(JournalList, ClosedCopies)> {
+pub(super) fn merge(lists: &[NodeList]) -> Option<JournalList> {
     let best = best(lists)?;
     // A removed node may still run. Its copies are stale.
     let is_member = |list: &&NodeList| list.node == best.node || members(lists).any(|m| m.name == list.node);
@@ -247,33 +224,28 @@ pub(super) fn merge(lists: &[NodeList]) -> Option<(JournalList, ClosedCopies)> {
     let mut nodes = Vec::from_iter(lists.iter().filter(|list| knows_no_members || is_member(list)));
     nodes.sort_by_key(|list| (&list.node, !list.confirmed));
     nodes.dedup_by_key(|list| &list.node);
-    let (mut journals, mut closed) = (best.journals.clone(), ClosedCopies::new());
+    let mut journals = best.journals.clone();
     for merged in &mut journals {
-        (merged.copies, merged.troubles) = (Vec::new(), Vec::new());
+        (merged.copies, merged.closed) = (Vec::new(), Vec::new());
         for list in &nodes {
-            let code = match list.journals.iter().find(|j| j.number == merged.number) {
+            match list.journals.iter().find(|j| j.number == merged.number) {
                 Some(journal) => {
                     merged.copies.extend_from_slice(&journal.copies);
-                    merged.troubles.extend_from_slice(&journal.troubles);
-                    list.closed.get(&merged.number).copied()
+                    merged.closed.extend_from_slice(&journal.closed);
                 }
-                None => {
-                    merged.troubles.push((
-                        list.node.clone(),
-                        "the node has no copy of the journal yet".to_owned(),
-                    ));
-                    Some(Unavailable::CopyMissing)
-                }
-            };
-            closed.extend(code.map(|code| ((merged.name.clone(), list.node.clone()), code)));
+                None => merged.closed.push(ClosedCopy {
+                    node: list.node.clone(),
+                    code: Unavailable::CopyMissing,
+                    why: "the node has no copy of the journal yet".to_owned(),
+                }),
+            }
         }
     }
-    let list = JournalList {
+    Some(JournalList {
         confirmed: best.confirmed,
         journals,
         silent: missing_members(lists).map(|member| member.name.clone()).collect(),
-    };
-    Some((list, closed))
+    })
 }
 
 #[cfg(test)]
@@ -324,13 +296,13 @@ mod tests {
             // This node was removed.
             list(5, false, 2, 9, None),
         ];
-        let (merged, closed) = merge(&lists).unwrap();
-        assert_eq!(Vec::from_iter(closed.into_values()), [Unavailable::CopyMissing]);
+        let merged = merge(&lists).unwrap();
         let orders = &merged.journals[0];
+        assert_eq!(orders.closed[0].code, Unavailable::CopyMissing);
         assert!(merged.confirmed);
         assert_eq!((orders.number, orders.members_done), (2, Some(false)));
         assert_eq!(orders.leader().unwrap().node, "n2");
-        assert_eq!((orders.copies.len(), orders.troubles[0].0.as_str()), (2, "n3"));
+        assert_eq!((orders.copies.len(), orders.closed[0].node.as_str()), (2, "n3"));
         assert_eq!(merged.silent, ["n4"]);
     }
 }

@@ -1,18 +1,12 @@
-//! Changes and follows a journal's settings at the cost of each change. With a leader of an earlier release, it transfers all settings.
+//! Changes and follows a journal's settings at the cost of each change.
 
 use crate::client::Client;
 use crate::error::WriterError;
 use redoubt_proto::settings::{edit_to_wire, update_from_wire};
 use redoubt_proto::v1;
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{Epoch, Settings, SettingsEdit, SettingsUpdate};
+use redoubt_types::{Epoch, SettingsEdit, SettingsUpdate};
 use std::time::Duration;
-
-/// The pause between two requests to a leader that can't wait for a change.
-const POLL_EVERY: Duration = Duration::from_millis(500);
-
-/// The space for users with a leader that knows no edits.
-const EARLIER_BYTES_FULL: usize = 128 * 1024;
 
 /// The journal's settings without their entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,7 +15,7 @@ pub struct SettingsState {
     pub revision: u64,
     /// Whether the journal keeps changes.
     pub is_on: bool,
-    /// The size that counts towards [`Settings::BYTES_FULL`]. The space that an earlier release lacks counts as used.
+    /// The size that counts towards [`redoubt_types::Settings::BYTES_FULL`].
     pub bytes: usize,
 }
 
@@ -48,9 +42,7 @@ impl Client {
                 let rpc = service.edit_settings(request);
                 self.call_if_accepted(timeout, rpc, |it| &it.refused).await
             };
-            let Some(response) = self.call_leader(deadline, send).await? else {
-                return self.edit_whole_settings(epoch, edit, deadline).await;
-            };
+            let response = self.call_leader(deadline, send).await?;
             revision = response.revision;
             if response.is_stored || !response.is_on {
                 let (is_on, bytes) = (response.is_on, response.bytes as usize);
@@ -61,28 +53,6 @@ impl Client {
                 });
             }
         }
-    }
-
-    async fn edit_whole_settings(
-        &self,
-        epoch: Epoch,
-        edit: &SettingsEdit,
-        deadline: Duration,
-    ) -> Result<SettingsState, WriterError> {
-        let mut changes = Settings::default();
-        changes.entries.clone_from(&edit.entries);
-        let record = |settings: &mut Settings| {
-            if settings.is_on {
-                settings.import(&changes);
-            }
-            settings.is_on
-        };
-        let settings = self.change_settings(Some(epoch), deadline, record).await?;
-        Ok(SettingsState {
-            revision: settings.revision,
-            is_on: settings.is_on,
-            bytes: settings.bytes() + Settings::BYTES_FULL - EARLIER_BYTES_FULL,
-        })
     }
 
     /// Returns the changes after `revision`, as a quorum confirms them.
@@ -133,14 +103,6 @@ impl Client {
             self.call_if_accepted(timeout, rpc, |it| &it.refused).await
         };
         let response = self.call_leader_within(wait + RPC_DEADLINE, deadline, send);
-        let Some(response) = response.await? else {
-            self.inner.env.sleep(wait.min(POLL_EVERY)).await;
-            let mut update = SettingsUpdate::from(self.settings(deadline).await?);
-            if update.revision <= revision {
-                (update.is_whole, update.edit) = (false, SettingsEdit::default());
-            }
-            return Ok(update);
-        };
-        Ok(update_from_wire(response))
+        Ok(update_from_wire(response.await?))
     }
 }

@@ -58,9 +58,8 @@ fn newest<'a>(own: &JournalName, nodes: impl Iterator<Item = &'a Copies> + Clone
 }
 
 impl Client {
-    /// Works like [`Client::follow_slot_map`], but also passes the present state of each shard whose journal has a leader. The map is `None`
-    /// while this shard's journal has no leader. `on_answer` is called whenever a node answers or fails to, so about once a second for each
-    /// node.
+    /// Follows the dataset's slot map for ever, with the present state of each shard whose journal has a leader. The map is `None` while
+    /// this shard's journal has no leader. `on_answer` is called whenever a node answers or fails to, so about once a second for each node.
     pub async fn follow_shards(&self, mut on_answer: impl FnMut(Option<SlotMap>, Vec<LiveShard>)) {
         let poll = |node, known: Option<u64>| async move {
             let freshness = known.map_or(Freshness::Any, Freshness::ChangedFrom);
@@ -143,21 +142,10 @@ impl Client {
         let nodes = &self.inner.nodes;
         let request = self.list_request(self.inner.cluster_id(), freshness);
         let mut service = nodes.shard_masters(node).ok()?;
-        let rpc = service.list_copies(request.clone());
-        let Some(response) = nodes.call_if_known(RPC_DEADLINE, rpc).await.ok()? else {
-            // A node of an earlier release answers only as this journal's leader, and knows nothing about the other leaders.
-            let mut service = nodes.shards(node).ok()?;
-            let listed = nodes.call(RPC_DEADLINE, service.list_shards(request)).await;
-            let map = accepted_map(listed.ok()?)?;
-            let journals = map.shards.iter().map(|shard| shard.journal.clone());
-            let live = journals.map(LiveShard::unknown).collect();
-            return Some(Copies {
-                map,
-                led: vec![self.journal().to_string()],
-                live,
-                other_leaders: Vec::new(),
-            });
-        };
+        let response = nodes
+            .call(RPC_DEADLINE, service.list_copies(request))
+            .await
+            .ok()?;
         let state_of = |name: &String| {
             let journal = JournalName::parse(name).ok()?;
             Some(match response.live.iter().find(|live| live.journal == *name) {

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A shard, as the leader of its journal sees it now. A leader of an earlier release tells only the journal's name.
+/// A shard, as the leader of its journal sees it now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LiveShard {
     /// The shard's journal.

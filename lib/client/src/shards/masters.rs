@@ -3,8 +3,7 @@
 use crate::client::Client;
 use crate::error::WriterError;
 use crate::fault::NodeFault;
-use crate::reason::Reason;
-use crate::refusal::{NodeError, Refusal};
+use crate::refusal::Refusal;
 use redoubt_proto::v1;
 use redoubt_shards::{Answer, Question, wire};
 use redoubt_types::Epoch;
@@ -23,14 +22,8 @@ pub struct JournalSpace {
     pub free: Option<u64>,
 }
 
-fn unknown_method() -> NodeError {
-    let why =
-        "the leader can't forward requests to a shard's master: upgrade it, and check the certificate's role";
-    NodeError::Refused(Refusal::new(Reason::Invalid, why))
-}
-
 impl Client {
-    /// Returns this journal's disk space. A node of an earlier release shows no limit.
+    /// Returns this journal's disk space.
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
@@ -39,7 +32,7 @@ impl Client {
         let send = |node, cluster_id, timeout| async move {
             let (journal, mut service) = (self.inner.journal.clone(), nodes.shard_masters(node)?);
             let rpc = service.get_space(v1::GetShardRequest { cluster_id, journal });
-            let response = nodes.call_if_known(timeout, rpc).await?.unwrap_or_default();
+            let response = nodes.call(timeout, rpc).await?;
             Refusal::check(&response.refused)?;
             Ok(JournalSpace {
                 quota: response.quota_bytes,
@@ -64,8 +57,7 @@ impl Client {
             (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
             request.question = Some(wire::question_to(question));
             let mut service = nodes.shard_masters(node)?;
-            let response = nodes.call_if_known(timeout, service.ask_master(request)).await?;
-            let response = response.ok_or_else(unknown_method)?;
+            let response = nodes.call(timeout, service.ask_master(request)).await?;
             let answer = wire::answer_from(response.answer.unwrap_or_default());
             let answer = answer
                 .ok_or_else(|| NodeFault::new("the node sent an invalid answer from the shard's master"))?;
@@ -94,7 +86,6 @@ impl Client {
             let mut service = nodes.shard_masters(node)?;
             let rpc = service.next_question(request);
             let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;
-            let response = response.ok_or_else(unknown_method)?;
             let question = response.question.and_then(wire::question_from);
             Ok(question.map(|it| (response.id, it)))
         };

@@ -31,6 +31,10 @@ impl LeaderWatch {
     /// Waits until a configured node other than `node` leads, and returns that leader.
     pub(super) async fn other_leader(&mut self, node: usize) -> usize {
         let inner = &self.client.inner;
+        // An archive is a single node, and confirms no tail.
+        if inner.nodes.len() == 1 {
+            return std::future::pending().await;
+        }
         loop {
             inner.env.sleep(CHECK_EVERY).await;
             // While no leader is confirmed, the tail stays at its node.

@@ -1,8 +1,8 @@
 //! Implements `redoubt.v1.Cluster` for a fake node.
 
 use super::service::{Service, refusal};
+use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_server::Cluster;
-use redoubt_proto::{v1, vitals};
 use redoubt_test_server::unimplemented_calls;
 use tonic::{Request, Response, Status};
 
@@ -57,23 +57,19 @@ impl Cluster for Service {
         change_member(v1::ChangeMemberRequest) -> v1::ChangeMemberResponse;
     }
 
-    async fn status(&self, r: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
+    async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         self.hang_if_silent().await;
         let identity = self.identify(Request::new(v1::IdentifyRequest {})).await?;
         let is_deposed = self.faults.lock().unwrap().deposed;
         let leader = is_deposed.then_some(self.index).or(self.shared().leader);
         let leads = leader == Some(self.index);
         let leader = leader.map(|node| self.shared().addresses[node].clone());
-        let mut response = Response::new(v1::StatusResponse {
+        Ok(Response::new(v1::StatusResponse {
             identity: Some(identity.into_inner()),
             role: if leads { "leader" } else { "follower" }.to_owned(),
             leader,
             description: Some(self.description(!is_deposed)),
             ..Default::default()
-        });
-        if vitals::are_requested(r.metadata()) {
-            vitals::write(response.metadata_mut(), super::reports::vitals());
-        }
-        Ok(response)
+        }))
     }
 }

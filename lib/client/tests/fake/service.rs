@@ -427,14 +427,6 @@ impl Journal for Service {
         Ok(Response::new(ReceiverStream::new(rx)))
     }
 
-    async fn report_replicas(
-        &self,
-        r: Request<v1::ReportReplicasRequest>,
-    ) -> Result<Response<v1::ReportReplicasResponse>, Status> {
-        self.shared().reports.push((self.index, r.into_inner().replay));
-        Ok(Response::new(v1::ReportReplicasResponse::default()))
-    }
-
     type GetBaseStream = ResponseStream<v1::GetBaseResponse>;
     type PutBaseStream = ResponseStream<v1::PutBaseResponse>;
 
@@ -443,15 +435,13 @@ impl Journal for Service {
         get_base(v1::GetBaseRequest) -> Self::GetBaseStream;
         put_base(Streaming<v1::PutBaseRequest>) -> Self::PutBaseStream;
         commit_base(v1::CommitBaseRequest) -> v1::CommitBaseResponse;
-        offer_fold(v1::OfferFoldRequest) -> v1::OfferFoldResponse;
         list_bases(v1::ListBasesRequest) -> v1::ListBasesResponse;
         compact(v1::CompactRequest) -> v1::CompactResponse;
     }
 
-    unimplemented_calls! { "as an earlier version":
+    unimplemented_calls! { "the fake journal has no cells":
         watch_writer(v1::WatchWriterRequest) -> Self::WatchWriterStream;
         watch_events(v1::WatchEventsRequest) -> Self::WatchEventsStream;
-        report_cell(v1::ReportCellRequest) -> v1::ReportCellResponse;
         hand_over(v1::HandOverRequest) -> v1::HandOverResponse;
     }
 }

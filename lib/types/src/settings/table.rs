@@ -98,7 +98,7 @@ impl SettingsTable {
         self.is_on
     }
 
-    /// Whether the table has ever had an edit. A node of an earlier release can't read the log from then on.
+    /// Whether the table has ever had an edit. That decides a checkpoint's format.
     pub const fn has_edits(&self) -> bool {
         self.has_edits
     }
@@ -116,7 +116,7 @@ impl SettingsTable {
     }
 
     /// Returns the entries in the order of their last changes.
-    pub fn entries(&self) -> impl ExactSizeIterator<Item = &Setting> {
+    pub fn entries(&self) -> impl ExactSizeIterator<Item = &Setting> + DoubleEndedIterator {
         self.entries.values()
     }
 

@@ -9,18 +9,21 @@ use redoubt_types::{Offset, RegionState, RegionStatus};
 
 /// One node's knowledge is enough, because the leader may be cut off from the other region.
 pub(super) fn two_writers(facts: &Facts<'_>, leader: &NodeStatus) -> Option<Problem> {
-    let status_of = |node: &NodeStatus| {
-        facts
-            .region_of(node)
-            .or(facts.vitals_of(node)?.unpaired_region.as_ref())
-    };
+    fn status_of(node: &NodeStatus) -> Option<&RegionStatus> {
+        node.vitals
+            .region
+            .as_ref()
+            .or(node.vitals.unpaired_region.as_ref())
+    }
     let of_leader = status_of(leader).map(|it| &it.own);
     let statuses = facts.statuses().filter_map(status_of);
     let mut current = statuses.filter(|it| of_leader.is_none_or(|own| own.revision == it.own.revision));
     let named = current.find_map(|it| Some((it, it.rival.as_ref()?)));
     let (status, rival) = named.or_else(|| {
-        facts
-            .region_of(leader)
+        leader
+            .vitals
+            .region
+            .as_ref()
             .and_then(|it| Some((it, unnamed_rival(it)?)))
     })?;
     let message = "Both regions take writes, and neither copies the other's.";
@@ -47,7 +50,7 @@ pub(super) fn two_writers(facts: &Facts<'_>, leader: &NodeStatus) -> Option<Prob
     Some(Problem::new(Kind::TwoWriters, message, remedy))
 }
 
-/// A leader of version 0.1.1 names no rival. A follower's own state may be outdated, so only a leader's reading counts.
+/// A follower's own state may be outdated, so only a leader's reading counts.
 fn unnamed_rival(status: &RegionStatus) -> Option<&RegionState> {
     let has_left = |it: &&RegionState| it.role == Source && it.partner.is_none() && it.tail > Offset::ZERO;
     let serves = status.own.role == Source && !status.is_replaced;

@@ -150,12 +150,12 @@ fn a_hung_disk_is_not_blamed_on_the_firewall() {
         &["hangs (a sync takes 12.0 s)", "faster disk"],
         &["firewall"],
     );
-    let older_node = after(|c| {
+    let without_a_time = after(|c| {
         c.leader().standings[2].heard = None;
         c.slow_down(2, 0);
     });
     assert_first(
-        &older_node,
+        &without_a_time,
         Kind::MemberMissing,
         &["slow or hangs."],
         &["firewall"],

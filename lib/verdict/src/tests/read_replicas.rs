@@ -9,7 +9,7 @@ impl Cluster {
         let (mut report, mut details) = (cell("r", 9), CellDetails::default());
         (details.is_read_replica, details.is_well_read_replica) = (true, is_well);
         report.0.unfit = "any reason".to_owned();
-        self.vitals(1).cells.insert(report.0.holder, details);
+        report.0.details = details;
         self.leader().cells.push(report);
         self.leader().cells.last_mut().unwrap()
     }

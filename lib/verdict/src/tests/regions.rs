@@ -2,7 +2,7 @@
 
 use super::*;
 use redoubt_types::RegionRole::{self, Fenced, Joining, Mirror, Source, Yielded};
-use redoubt_types::{RegionMaster, RegionState};
+use redoubt_types::{RegionMaster, RegionState, RegionStatus};
 
 impl Cluster {
     /// Gives the first node a reading of the other journal. Each journal has a role and a rank.
@@ -14,9 +14,6 @@ impl Cluster {
             state.forced_at = (rank == 2).then(Default::default);
             state
         };
-        for holder in Vec::from_iter(self.leader().cells.iter().map(|(cell, _)| cell.holder)) {
-            self.vitals(1).cells.entry(holder).or_default().knows_regions = true;
-        }
         let status = self.vitals(1).region.get_or_insert_default();
         status.remote_endpoints = "far:1".to_owned();
         (status.own, status.remote) = (state(own), Some(state(remote)));
@@ -44,14 +41,6 @@ fn only_a_source_and_its_mirror_are_well() {
             "{own:?} {remote:?}"
         );
     }
-}
-
-#[test]
-fn a_pair_needs_proxies_that_know_it() {
-    assert_finds(&[Kind::CellUnfit], "a release without mirrors", |c| {
-        c.pair((Source, 0), (Mirror, 0));
-        c.vitals(1).cells.pop_first();
-    });
 }
 
 #[test]
@@ -130,10 +119,13 @@ fn the_mirrors_servers_are_upgraded_before_the_sources_handover() {
     ] {
         assert_finds(&[Kind::VersionsDiffer], words, |c| {
             c.pair((Source, 0), (Mirror, 0));
-            for vitals in c.vitals.values_mut() {
-                let mirror = vitals.region.as_mut().and_then(|it| it.remote.as_mut()).unwrap();
-                (mirror.fit_cells, mirror.newer_server) = (2, mirrors_server.map(str::to_owned));
-            }
+            let mirror = c
+                .vitals(1)
+                .region
+                .as_mut()
+                .and_then(|it| it.remote.as_mut())
+                .unwrap();
+            (mirror.fit_cells, mirror.newer_server) = (2, mirrors_server.map(str::to_owned));
             c.standby().0.server = "redis 8.0.0".to_owned();
             let writer = &mut c.leader().description.as_mut().unwrap().writer;
             writer.session.as_mut().unwrap().server = "redis 7.0.15".to_owned();

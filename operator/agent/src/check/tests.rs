@@ -29,7 +29,7 @@ fn a_description_is_accepted_or_refused_with_the_reason() {
         ("cell",  json!({ "config": ["bind 0.0.0.0"] }), "can't set bind"),
         ("cell",  json!({ "proxy": { "upstream": "x:1" } }), "upstream can't be set"),
         ("cell",  json!({ "proxy": { "name=b": "" } }), "not the name of a flag"),
-        ("cell",  json!({ "replay": { "fold-dir": "/x" } }), "fold-dir can't be set"),
+        ("cell",  json!({ "replay": { "compact-dir": "/x" } }), "compact-dir can't be set"),
         ("cell",  json!({ "replay": { "archive": "hunter2\n" } }), "control character"),
         ("node",  json!({ "listen": "7100" }), "not an address"),
         ("node",  json!({}), "its own cluster-cert"),

@@ -8,7 +8,7 @@ use redoubt_client::{Cell, Client, ClientError, Description, EventKind, NodeStat
 use redoubt_executor::Failure;
 use redoubt_resp::compatibility::{ServerCapabilities, is_older};
 use redoubt_types::warning::Topic;
-use redoubt_types::{Epoch, RegionRole, RegionStatus, ServerCondition, Vitals};
+use redoubt_types::{Epoch, RegionRole, RegionStatus, ServerCondition};
 use redoubt_verdict::product_and_version;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -123,23 +123,20 @@ impl JournalReader {
             Some(writer) => Some(writer.holder_name.clone()),
             None => self.last_release.clone().and_then(|(_, cell)| cell),
         };
-        let vitals = survey.vitals.get(&status.identity.node);
-        let mut roles = roles(&status, vitals);
+        let mut roles = roles(&status);
         let reporting_cells = roles.keys().cloned().collect();
         let writer_report = writer.as_deref().and_then(|name| latest_report(&status, name));
         if let Some(name) = &writer {
-            roles.insert(name.clone(), role_of_writer(writer_report, vitals));
+            roles.insert(name.clone(), role_of_writer(writer_report));
         }
         let fresh = status.cells.iter().filter(|(_, age)| *age < REPORT_AGE_MAX);
-        let read_replicas = fresh
-            .clone()
-            .filter(|(cell, _)| cell.details(vitals).is_read_replica);
+        let read_replicas = fresh.clone().filter(|(cell, _)| cell.details.is_read_replica);
         let read_replicas = read_replicas.map(|(cell, _)| cell.name.clone()).collect();
         let versions = fresh.filter_map(|(cell, _)| {
             Some((cell.name.clone(), ServerCapabilities::parse(&cell.server)?.name()))
         });
         Ok(JournalView {
-            fault: writer_report.and_then(|cell| fault(cell, vitals)),
+            fault: writer_report.and_then(fault),
             restore: restore_state(&description),
             data_version: data_version(&description),
             versions: versions.collect(),
@@ -151,7 +148,10 @@ impl JournalReader {
                 is_paired: region.as_ref().is_some_and(is_paired),
                 is_mirror: is_mirror(region.as_ref()),
                 is_fenced: region.is_some_and(|it| it.own.role == RegionRole::Fenced),
-                has_unique_master: (status.warnings_of_replays(vitals).iter())
+                has_unique_master: status
+                    .vitals
+                    .replay_warnings
+                    .iter()
                     .any(|(_, it)| Topic::OF_UNIQUE_MASTER.contains(&it.topic)),
             }),
             roles,
@@ -203,11 +203,9 @@ pub(crate) fn serving_cell(writer: &Writer) -> Option<String> {
 
 /// Returns the role of the cell that holds the lease. When a server hangs, its proxy keeps the lease for a while, but the proxy's reports
 /// arrive late. So this function uses the latest report, even if that report is old.
-fn role_of_writer(latest_report: Option<&Cell>, vitals: Option<&Vitals>) -> Role {
+fn role_of_writer(latest_report: Option<&Cell>) -> Role {
     match latest_report {
-        Some(cell) if cell.details(vitals).server == ServerCondition::Silent => {
-            Role::Silent(cell.unfit.clone())
-        }
+        Some(cell) if cell.details.server == ServerCondition::Silent => Role::Silent(cell.unfit.clone()),
         _ => Role::Master,
     }
 }
@@ -218,8 +216,8 @@ fn latest_report<'a>(status: &'a NodeStatus, name: &str) -> Option<&'a Cell> {
 }
 
 /// Returns the worst fault among a serving cell's warnings.
-fn fault(cell: &Cell, vitals: Option<&Vitals>) -> Option<ServiceFault> {
-    let details = cell.details(vitals);
+fn fault(cell: &Cell) -> Option<ServiceFault> {
+    let details = &cell.details;
     let outage = details.warning(Topic::Outage);
     Some(ServiceFault {
         cell: cell.name.clone(),
@@ -228,12 +226,12 @@ fn fault(cell: &Cell, vitals: Option<&Vitals>) -> Option<ServiceFault> {
     })
 }
 
-fn roles(status: &NodeStatus, vitals: Option<&Vitals>) -> BTreeMap<String, Role> {
+fn roles(status: &NodeStatus) -> BTreeMap<String, Role> {
     let fresh = status.cells.iter().filter(|(_, age)| *age < REPORT_AGE_MAX);
     let roles = fresh.map(|(cell, _)| {
         let mut replays = status.replicas.iter();
         let has_replay = replays.any(|(replay, _, age)| *replay == cell.name && *age < REPORT_AGE_MAX);
-        let details = cell.details(vitals);
+        let details = &cell.details;
         let will_answer = matches!(details.server, ServerCondition::Loading | ServerCondition::Busy);
         let is_well = details.fault(&cell.unfit).is_none();
         let role = match (has_replay && !cell.server.is_empty(), is_well) {

@@ -2,7 +2,7 @@
 
 use super::cells::{REQUEST_TIMEOUT, command, to_failure};
 use super::job::TaskContext;
-use redoubt_client::{Client, SETTINGS_FILE_BYTES_MAX, WriterError, settings_from_file};
+use redoubt_client::{Client, SETTINGS_FILE_BYTES_MAX, settings_from_file};
 use redoubt_env::files::{Files, read_small};
 use redoubt_executor::{Failure, Weight};
 use redoubt_types::{Epoch, Settings};
@@ -42,17 +42,8 @@ pub(super) async fn restore(client: &Client, epoch: Epoch, source: &Settings) ->
         (settings.is_on, settings.entries) = (true, source.entries.clone());
         true
     };
-    match client
+    let changed = client
         .change_settings(Some(epoch), REQUEST_TIMEOUT, replace)
-        .await
-    {
-        // Nodes of an earlier release can still restore a dataset without settings.
-        Err(WriterError::Refused { message, .. }) if source.entries.is_empty() => {
-            tracing::warn!(
-                "the nodes can't store ACL users and CONFIG parameters, so only the data is restored: {message}"
-            );
-            Ok(())
-        }
-        result => result.map(drop).map_err(to_failure),
-    }
+        .await;
+    changed.map(drop).map_err(to_failure)
 }

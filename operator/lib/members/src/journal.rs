@@ -3,8 +3,8 @@
 use crate::observed::{Health, Member, MemberResponse, Peer, Roster, ServiceReport, Targets};
 use crate::step::Change;
 use redoubt_client::{
-    Client, ClientConfig, ClientError, ClosedCopies, Follows, JournalList, MemberChange, MemberStanding,
-    NodeStatus, Reason, Replacing, WriterError,
+    Client, ClientConfig, ClientError, Follows, JournalList, MemberChange, MemberStanding, NodeStatus,
+    Reason, Replacing, WriterError,
 };
 use redoubt_env::Env;
 use redoubt_executor::{Command, Executor, Failure, Weight};
@@ -19,7 +19,7 @@ const TARGET: &str = "journal nodes";
 /// How long a request may take. The client or the leader may first wait for a node that hangs.
 const DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
 
-type Listing = Result<(JournalList, ClosedCopies), ClientError>;
+type Listing = Result<JournalList, ClientError>;
 
 pub(crate) struct JournalAdapter {
     env: Env,
@@ -127,7 +127,7 @@ impl JournalAdapter {
     }
 
     async fn list(&self, node: &Client) -> Result<Listing, Failure> {
-        let attempt = || async { Ok(node.journals_with_codes(Duration::ZERO).await) };
+        let attempt = || async { Ok(node.journals(Duration::ZERO).await) };
         let command = command(Weight::Low, "list the journals");
         self.executor.run(command, attempt).await
     }
@@ -222,7 +222,7 @@ impl JournalAdapter {
 fn unfinished(list: &Listing) -> BTreeMap<String, String> {
     let unknown = |why| BTreeMap::from([(JournalName::DEFAULT.to_owned(), why)]);
     let list = match list {
-        Ok((list, _)) if list.confirmed => list,
+        Ok(list) if list.confirmed => list,
         Ok(_) => return unknown("no quorum confirms the list of journals".to_owned()),
         Err(error) => return unknown(format!("can't list the journals: {error}")),
     };
@@ -242,14 +242,13 @@ fn unfinished(list: &Listing) -> BTreeMap<String, String> {
 
 /// Returns each named journal whose copy on `node` is closed, with the reason and its code.
 fn closed_copies(list: &Listing, node: &Peer) -> Vec<(String, String, Unavailable)> {
-    let (Ok((list, codes)), Some(node)) = (list, &node.name) else {
+    let (Ok(list), Some(node)) = (list, &node.name) else {
         return Vec::new();
     };
     let named = list.journals.iter().filter(|journal| !journal.name.is_default());
     let closed = named.filter_map(|journal| {
-        let (_, why) = journal.troubles.iter().find(|(name, _)| name == node)?;
-        let code = codes.get(&(journal.name.clone(), node.clone()))?;
-        Some((journal.name.to_string(), why.clone(), *code))
+        let copy = journal.closed.iter().find(|copy| copy.node == *node)?;
+        Some((journal.name.to_string(), copy.why.clone(), copy.code))
     });
     closed.collect()
 }

@@ -89,14 +89,9 @@ spec:
           # Ready means that another node may stop. The delay lets DNS caches forget this pod's former address.
           # minReadySeconds would not do: a drain ignores it.
           readinessProbe:
-            {{- if .Values.journal.tcpProbe }}
-            tcpSocket:
-              port: journal
-            {{- else }}
             httpGet:
               path: /ready?or-others-down
               port: metrics
-            {{- end }}
             initialDelaySeconds: {{ include "redoubt.dnsCacheSeconds" . }}
             periodSeconds: 2
             timeoutSeconds: 5

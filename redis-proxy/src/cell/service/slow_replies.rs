@@ -54,7 +54,7 @@ pub(crate) async fn log_slow_replies(context: Arc<CellContext>, session: Arc<Ses
         } else {
             match Journal::of(&context.client.survey(&context.config.journal).await) {
                 Some(journal) => journal.blame(hold),
-                None => "for the journal, whose leader does not answer, or has an older version".to_owned(),
+                None => "for the journal, whose leader does not answer".to_owned(),
             }
         };
         let ms = wait.as_millis();
@@ -73,12 +73,11 @@ impl Journal {
     fn of(survey: &Survey) -> Option<Journal> {
         let mut statuses = survey.responses.iter().flat_map(|(_, status)| status);
         let leader = statuses.find(|status| status.role == "leader")?;
-        let vitals = survey.vitals.get(&leader.identity.node)?;
+        let vitals = &leader.vitals;
         let voter = |name: &str, node| Voter {
             name: name.to_owned(),
             longest_sync: survey
-                .vitals
-                .get(&node)
+                .vitals_of(node)
                 .map(|it| it.longest_sync.unwrap_or(it.sync_time)),
         };
         let followers =

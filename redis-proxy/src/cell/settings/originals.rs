@@ -252,8 +252,6 @@ impl Originals {
         }
         let seen = match self.client.region(RPC_DEADLINE).await {
             Ok(seen) => Some(seen),
-            // A leader of version 0.1.0 has no mirror.
-            Err(WriterError::Refused { .. }) => None,
             Err(_) if missing.is_empty() => None,
             Err(error) => return Err(error),
         };

@@ -260,7 +260,7 @@ impl Recorder {
         let (mut revision, mut edit) = (self.journal().revision, edit.clone());
         if revision == 0 && (unkept.is_some() || !edit.entries.is_empty()) {
             let mut why = "the journal does not store users and parameters yet".to_owned();
-            if self.is_journal_new && !planted::on("h32_settings_need_every_node") {
+            if self.is_journal_new {
                 match turn_on(&self.client, epoch, RPC_DEADLINE).await {
                     Err(WriterError::Refused { message, .. }) => why = message,
                     result => drop(result?),

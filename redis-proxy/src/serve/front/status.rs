@@ -96,7 +96,7 @@ impl Status {
             .cells
             .iter()
             .find(|(cell, _)| cell.holder == serving.holder)?;
-        let details = cell.details(survey.vitals.get(&leader.identity.node));
+        let details = &cell.details;
         Some((serving.cell, details.warning(Topic::Outage)?.to_string()))
     }
 

@@ -13,27 +13,22 @@
 //! only if the other proxy confirms both. The holder id alone proves too little: a journal that an earlier release has recovered still names
 //! the last writer of the old cluster, and that writer may go on serving the old cluster.
 //!
-//! A proxy that [keeps](super::keep) the client asks for the last byte in its introduction. A writer of an earlier release refuses that
-//! introduction, and gets the plain one on a second connection. A writer that accepts it answers the marker itself, once it serves. The
-//! keeping proxy then sends the client's [`FormerLogin`] behind its length, or the length 0, and goes on with the client's commands.
-//!
-//! A writer of a still earlier release can't confirm a holder id. It can confirm only its journal's name, and only if that name is not
-//! `default`. The standby forwards clients to such a writer only while that writer keeps renewing its lease.
+//! A proxy that [keeps](super::keep) the client asks for the last byte in its introduction. The writer then answers the marker itself,
+//! once it serves. The keeping proxy then sends the client's [`FormerLogin`] behind its length, or the length 0, and goes
+//! on with the client's commands.
 
 use super::{CONNECT_DEADLINE, link_patience};
-use crate::cell::holder;
 use crate::cell::serving_cell::{ServingCell, WriterLocation};
 use crate::protocol::client_state::FormerLogin;
 use crate::protocol::subscriptions;
 use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS};
 use crate::serve::accept::thread_state::{Options, ThreadContext};
-use crate::session::upstream::Control;
 use bytes::{Buf, BytesMut};
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, planted};
 use redoubt_resp::stream::encoded;
 use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, REQUEST_HOLD_BYTES_MAX};
-use redoubt_types::{ClusterId, HolderId, JournalName};
+use redoubt_types::{ClusterId, HolderId};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -44,9 +39,9 @@ use tokio::sync::watch;
 const FORWARD_MARKER: &[u8] = b"*2\r\n$4\r\nECHO\r\n$27\r\nREDOUBT-PASSED-ON-BY-A-CELL\r\n";
 /// A standby's reply to `FORWARD_MARKER`.
 const STANDBY: &[u8] = b"-STANDBY this cell does not serve\r\n";
-/// The start of an introduction. The name of a holder or of a journal follows. A server replies to it with an error.
+/// The start of an introduction. The name of a holder follows. A server replies to it with an error.
 const INTRODUCTION: &[u8] = b"*3\r\n$4\r\nECHO\r\n$15\r\nREDOUBT-JOURNAL\r\n";
-/// A proxy's reply to an introduction that names it or its journal. No server sends this reply.
+/// A proxy's reply to an introduction that names it. No server sends this reply.
 const CONFIRMED: &[u8] = b"+SAME-JOURNAL\r\n";
 /// How long a cell of the journal `default` waits for an introduction on a new connection. After this time, the cell serves the connection
 /// as an ordinary client. A standby whose introduction arrives too late tries again.
@@ -58,27 +53,7 @@ const REPLY_BYTES_MAX: usize = 1024;
 /// The longest [`FormerLogin`]. It has at most eight commands beside its subscriptions, and a proxy records no command that it can't hold.
 const LOGIN_BYTES_MAX: usize = 8 * REQUEST_HOLD_BYTES_MAX + subscriptions::BYTES_MAX;
 
-/// Returns the most specific introduction that `writer` can confirm: its holder id if possible, and otherwise the journal's name.
-fn introduction_for(
-    journal: &JournalName,
-    cluster: Option<ClusterId>,
-    writer: HolderId,
-    wants_ending: bool,
-) -> Option<Vec<u8>> {
-    match holder::confirms_itself(writer) {
-        _ if planted::on("h26_forwards_to_any_server") => None,
-        true => Some(introduction_of_holder(writer, cluster, wants_ending)),
-        false => introduction_of_journal(journal),
-    }
-}
-
-/// Returns `None` for the journal `default`. In earlier releases, the cells of that journal neither send nor confirm an introduction.
-fn introduction_of_journal(journal: &JournalName) -> Option<Vec<u8>> {
-    (!journal.is_default()).then(|| introduction(journal.as_str()))
-}
-
-/// Returns the introduction that names `holder` and its cluster. This name contains a space character and a journal's name never does, so
-/// the two can't be confused.
+/// Returns the introduction that names `holder` and its cluster.
 fn introduction_of_holder(holder: HolderId, cluster: Option<ClusterId>, wants_ending: bool) -> Vec<u8> {
     let wish = if wants_ending { " for a kept client" } else { "" };
     match cluster.filter(|_| !planted::on("h26_writer_of_any_cluster")) {
@@ -109,15 +84,14 @@ pub(crate) async fn begins_with(
     Some(input.starts_with(expected))
 }
 
-/// Confirms an introduction that names this process or its journal, unless [`answer_keeper`] will. Returns `None` when the client is gone,
+/// Confirms an introduction that names this process, unless [`answer_keeper`] will. Returns `None` when the client is gone,
 /// or is a cell that looks for another writer. The wait for an introduction begins only when `is_due` is ready.
 pub(crate) async fn confirm_introduction(
     common: &ThreadContext,
     arrival: &mut IncomingClient,
     is_due: impl Future<Output = ()>,
 ) -> Option<()> {
-    let journal_introduction = introduction_of_journal(&common.options.journal);
-    if journal_introduction.is_none() {
+    if common.options.journal.is_default() {
         let begun = begins_with(&mut arrival.conn, &mut arrival.input, INTRODUCTION);
         // Serve the connection as an ordinary client unless it begins with an introduction. This includes a client that sends part of a
         // command and then closes. The server decides what to do with those bytes.
@@ -142,10 +116,7 @@ pub(crate) async fn confirm_introduction(
             wants_ending,
         )
     });
-    for (introduction, wants_ending) in of_holder
-        .into_iter()
-        .chain(journal_introduction.map(|it| (it, false)))
-    {
+    for (introduction, wants_ending) in of_holder {
         if begins_with(&mut arrival.conn, &mut arrival.input, &introduction).await? {
             arrival.input.advance(introduction.len());
             (arrival.is_forwarded, arrival.wants_ending) = (true, wants_ending);
@@ -194,28 +165,6 @@ pub(crate) async fn answer_keeper(arrival: &mut IncomingClient, is_served: bool)
     Some(())
 }
 
-/// Gives the serving cell the `login` of a kept client. Returns the link, and the bytes to send in front of the client's commands. Returns
-/// `None` if a cell of an earlier release does not accept the login within `deadline`.
-pub(super) async fn pass_login(
-    env: &Env,
-    mut link: CellLink,
-    login: Option<Box<FormerLogin>>,
-    deadline: Duration,
-) -> Option<(CellLink, Vec<u8>)> {
-    if link.has_last_byte {
-        let login = login.map(|login| login.encode()).unwrap_or_default();
-        let length = u32::try_from(login.len()).ok()?.to_be_bytes();
-        return Some((link, [&length, &login[..]].concat()));
-    }
-    if let Some(login) = login.filter(|_| !is_full(&link.early)) {
-        login.subscriber.is_none().then_some(())?;
-        let mut control = Control::over(env, link.conn);
-        control.repeat(&login.into_state(), deadline).await.ok()?;
-        link.conn = control.into_idle_conn().ok()?;
-    }
-    Some((link, Vec::new()))
-}
-
 /// Reads a client's first bytes. Returns `None` when the client is gone. If the client is another cell, refuses that cell and returns
 /// `None` too.
 pub(crate) async fn read_first_bytes(common: &ThreadContext, arrival: &mut IncomingClient) -> Option<()> {
@@ -245,6 +194,18 @@ pub(crate) struct CellLink {
     pub(super) has_waited: bool,
 }
 
+impl CellLink {
+    /// Returns the bytes that give the cell the `login` of a kept client. They go in front of the client's commands. Returns `None` if the
+    /// commands would run without that login.
+    pub(super) fn login_bytes(&self, login: Option<Box<FormerLogin>>) -> Option<Vec<u8>> {
+        if !self.has_last_byte {
+            return (login.is_none() || is_full(&self.early)).then(Vec::new);
+        }
+        let login = login.map(|login| login.encode()).unwrap_or_default();
+        Some([&u32::try_from(login.len()).ok()?.to_be_bytes(), &login[..]].concat())
+    }
+}
+
 /// Connects to the cell `to` for the client at `peer`, and waits for the reply to `FORWARD_MARKER`.
 pub(crate) async fn connect_to_cell(
     env: &Env,
@@ -253,27 +214,16 @@ pub(crate) async fn connect_to_cell(
     (peer, is_kept): (&str, bool),
     to: &ServingCell,
 ) -> io::Result<CellLink> {
-    let wants_ending = is_kept && holder::confirms_itself(to.holder);
     let found = location.borrow().forwarding.borrow().needs_header;
     let has_header = found.unwrap_or(options.proxy_protocol) || options.peer_port.is_some();
-    let attempt = |wants_ending, has_header: bool| {
-        introduce(
-            env,
-            options,
-            location,
-            (has_header.then_some(peer), wants_ending),
-            to,
-        )
-    };
+    let attempt =
+        |has_header: bool| introduce(env, options, location, (has_header.then_some(peer), is_kept), to);
     // Only a confirmed introduction shows that the header was right.
-    let may_guess = found.is_some() && options.peer_port.is_none() && holder::confirms_itself(to.holder);
+    let may_guess = found.is_some() && options.peer_port.is_none();
     let is_refusal = |kind| matches!(kind, io::ErrorKind::InvalidData | io::ErrorKind::ConnectionReset);
-    match attempt(wants_ending, has_header).await {
-        Err(error) if wants_ending && error.kind() == io::ErrorKind::Unsupported => {
-            attempt(false, has_header).await
-        }
+    match attempt(has_header).await {
         Err(error) if may_guess && is_refusal(error.kind()) => {
-            let link = attempt(wants_ending, !has_header).await.map_err(|_| error)?;
+            let link = attempt(!has_header).await.map_err(|_| error)?;
             location
                 .borrow()
                 .record_forwarding(|it| it.needs_header = Some(!has_header));
@@ -305,7 +255,8 @@ async fn introduce(
         conn.write_all(proxy_header(peer).as_bytes()).await?;
     }
     let cluster = location.borrow().cluster();
-    let introduction = introduction_for(&options.journal, cluster, to.holder, wants_ending);
+    let introduction = (!planted::on("h26_forwards_to_any_server"))
+        .then(|| introduction_of_holder(to.holder, cluster, wants_ending));
     conn.write_all(&[introduction.as_deref().unwrap_or_default(), FORWARD_MARKER].concat())
         .await?;
     let mut reply = BytesMut::with_capacity(REPLY_BYTES_MAX);
@@ -394,27 +345,6 @@ fn end_of_reply(reply: &[u8]) -> io::Result<Option<usize>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test]
-    async fn h31_a_cell_of_an_earlier_release_must_accept_the_login_before_it_gets_a_command() {
-        let auth = encoded(&[b"AUTH", b"u", b"pw"]);
-        for (reply, is_accepted) in [("+OK\r\n", true), ("-WRONGPASS\r\n", false)] {
-            let (conn, mut cell) = tokio::io::duplex(1024);
-            cell.write_all(reply.as_bytes()).await.unwrap();
-            let link = CellLink {
-                conn: Box::new(conn),
-                early: BytesMut::new(),
-                has_waited: false,
-                has_last_byte: false,
-            };
-            let login = FormerLogin::decode(&auth).map(Box::new);
-            let passed = pass_login(&Env::real(), link, login, CONNECT_DEADLINE).await;
-            assert_eq!(passed.map(|(_, bytes)| bytes), is_accepted.then(Vec::new));
-            let mut received = Vec::new();
-            cell.read_to_end(&mut received).await.unwrap();
-            assert_eq!(received, auth);
-        }
-    }
 
     #[test]
     fn end_of_the_marker_reply_is_found() {

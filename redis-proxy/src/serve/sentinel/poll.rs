@@ -9,8 +9,8 @@ use super::links::Links;
 use super::topology::{DOWN_AFTER, LeaderReport, remote_master};
 use crate::session::context::CellContext;
 use redoubt_client::{Client, ClientConfig, NodeStatus};
+use redoubt_types::ClusterId;
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{ClusterId, Vitals};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,7 +123,7 @@ impl Poller {
         (endpoint, client): (String, Client),
         cluster: ClusterId,
     ) -> Option<LeaderReport> {
-        let mut survey = client.survey(client.journal()).await;
+        let survey = client.survey(client.journal()).await;
         // A node without a quorum still reads the other region, which may have been promoted.
         let statuses = survey
             .responses
@@ -135,8 +135,7 @@ impl Poller {
                 .as_ref()
                 .is_some_and(|it| it.cluster == cluster)
         });
-        if let Some(master) = own.find_map(|status| remote_master(survey.vitals.get(&status.identity.node)?))
-        {
+        if let Some(master) = own.find_map(|status| remote_master(status.vitals.region.as_ref()?)) {
             self.common
                 .update(|topology, now| topology.record_unconfirmed_master(master, now));
         }
@@ -148,8 +147,7 @@ impl Poller {
             true => (endpoint, client),
             false => self.single_node_client(responder),
         };
-        let vitals = survey.vitals.remove(&status.identity.node);
-        let report = confirmed_report(&leader.1, status, vitals, cluster).await?;
+        let report = confirmed_report(&leader.1, status, cluster).await?;
         self.leader = Some(leader);
         Some(report)
     }
@@ -166,12 +164,7 @@ impl Poller {
 
 /// Accepts a status only if it comes from our cluster's leader, and a quorum has confirmed that leader. The cluster is checked because a
 /// node of another cluster would respond to `Status` too.
-async fn confirmed_report(
-    leader: &Client,
-    status: NodeStatus,
-    vitals: Option<Vitals>,
-    cluster: ClusterId,
-) -> Option<LeaderReport> {
+async fn confirmed_report(leader: &Client, status: NodeStatus, cluster: ClusterId) -> Option<LeaderReport> {
     let mut journal = status.description.filter(|journal| journal.cluster == cluster)?;
     let node = journal.node;
     if !journal.confirmed {
@@ -184,6 +177,6 @@ async fn confirmed_report(
         is_just_recovered: journal.lineage.recovered_in(cluster) == Some(journal.lineage.last().replid),
         writer: journal.writer,
         cells: status.cells,
-        vitals,
+        region: status.vitals.region,
     })
 }

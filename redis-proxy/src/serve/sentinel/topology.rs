@@ -20,9 +20,7 @@ use crate::serve::lettuce;
 use peers::{Peer, Peers};
 use redoubt_client::{Cell, Writer};
 use redoubt_types::warning::Topic;
-use redoubt_types::{
-    BootTime, HolderId, NodeId, RegionMaster, RegionRole, RegionSentinel, RegionStatus, Vitals,
-};
+use redoubt_types::{BootTime, HolderId, NodeId, RegionMaster, RegionRole, RegionSentinel, RegionStatus};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -43,13 +41,13 @@ pub(super) struct LeaderReport {
     pub(super) is_just_recovered: bool,
     /// Each cell's last report, and its age.
     pub(super) cells: Vec<(Cell, Duration)>,
-    /// The leader's vitals, which have the cells' details.
-    pub(super) vitals: Option<Vitals>,
+    /// The journal's pair, if it has a mirror or is one.
+    pub(super) region: Option<RegionStatus>,
 }
 
 impl LeaderReport {
     pub(super) fn region(&self) -> Option<&RegionStatus> {
-        self.vitals.as_ref()?.region.as_ref()
+        self.region.as_ref()
     }
 
     /// Whether the journal is fenced, or a mirror that lags by seconds.
@@ -68,8 +66,8 @@ impl LeaderReport {
 }
 
 /// Returns the other region's serving cell, if that region is the source.
-pub(super) fn remote_master(vitals: &Vitals) -> Option<&RegionMaster> {
-    vitals.region.as_ref()?.remote_source()?.master.as_ref()
+pub(super) fn remote_master(region: &RegionStatus) -> Option<&RegionMaster> {
+    region.remote_source()?.master.as_ref()
 }
 
 #[derive(Debug)]
@@ -217,7 +215,7 @@ impl Topology {
             self.master = Master::of_writer(&report.writer, now).filter(|master| master.epoch <= epoch);
         }
         self.set_writer(Some(&report.writer), now);
-        match report.vitals.as_ref().and_then(remote_master) {
+        match report.region().and_then(remote_master) {
             Some(remote) => self.set_remote_master(remote, now),
             None => self.update_master(report, now),
         }
@@ -321,7 +319,7 @@ impl Topology {
             .cells
             .iter()
             .find(|(cell, _)| Some(cell.holder) == master.holder);
-        let details = serving.map(|(cell, _)| cell.details(report.vitals.as_ref()));
+        let details = serving.map(|(cell, _)| &cell.details);
         let has_outage = is_silent || details.is_some_and(|it| it.warning(Topic::Outage).is_some());
         if master.epoch == epoch
             && writer.serves()
@@ -337,7 +335,7 @@ impl Topology {
     }
 
     fn update_replica(&mut self, ports: PortKind, cell: &Cell, report: &LeaderReport, now: BootTime) {
-        let (writer, details) = (&report.writer, cell.details(report.vitals.as_ref()));
+        let (writer, details) = (&report.writer, &cell.details);
         let is_master = matches!(&self.master, Some(master) if master.cell == cell.address);
         // A former master's last report still says that its cell could take over. Such a report must not mark the cell's replica as up.
         let was_master = cell.upstream.as_ref().is_some_and(|server| server.is_master);

@@ -1,6 +1,6 @@
 //! Holds the state of one restore or merge.
 
-use super::options::{Existing, RestoreRequest, Selection};
+use super::options::{RestoreRequest, Selection};
 use super::outcome::Tally;
 use super::router::Router;
 use redoubt_env::Env;

@@ -49,11 +49,17 @@ impl Cluster {
         let adopting = async {
             for _ in 0..random.below(3) {
                 drop(
-                    env.timeout(random.millis(16..=2047), adopt(env, &client, &adoption, &drop))
-                        .await,
+                    env.timeout(
+                        random.millis(16..=2047),
+                        adopt(env, &client, &adoption, Default::default(), &drop),
+                    )
+                    .await,
                 );
             }
-            repeat(env, "adopt", || adopt(env, &client, &adoption, &drop)).await
+            repeat(env, "adopt", || {
+                adopt(env, &client, &adoption, Default::default(), &drop)
+            })
+            .await
         };
         let writing = async {
             loop {

@@ -110,7 +110,7 @@ pub(super) fn join_histories(cluster: &Cluster, histories: [&Shared<History>; 2]
 
 async fn check_verdict(cluster: &Cluster, journal: &Journal) -> Result<(), String> {
     let nodes = client_of(&cluster.env, addresses(journal.members), &JournalName::default());
-    let list = nodes.journals_with_codes(Duration::ZERO).await;
+    let list = nodes.journals(Duration::ZERO).await;
     let listing = redoubt_dataset::Listing::from_list(&cluster.env, &nodes, list.ok()).await;
     let survey = monitor::survey(cluster, &nodes, clock::now(), &listing).await;
     if survey.is_well(&journal.name) == cluster.regions.closed.lock().is_empty() {

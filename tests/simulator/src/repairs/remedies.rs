@@ -107,7 +107,7 @@ async fn order(cluster: &Cluster, journal: &Journal, task: RepairTask) -> Option
         let state = client.order_repair((id, task), DEADLINE).await;
         let state = state
             .inspect_err(|error| tracing::info!("the order fails: {error}"))
-            .ok()??;
+            .ok()?;
         let patience = if state.replay.is_empty() {
             Duration::from_secs(2)
         } else {

@@ -72,35 +72,3 @@ async fn the_error_names_each_wrong_key_of_the_sample() {
     }
     assert!(checked > 100, "only {checked} keys were found");
 }
-
-#[tokio::test]
-async fn renamed_settings_keep_their_older_flag_variable_and_key() {
-    let dir = tempfile::tempdir().unwrap();
-    let [node, _, replay, ..] = PROGRAMS;
-    for ((program, table), older, value) in [
-        (node, "segment-bytes", "1MiB"),
-        (node, "fold-at-bytes", "1MiB"),
-        (node, "fold-at-editlogs", "7"),
-        (replay, "fold", "off"),
-        (replay, "fold-dir", "/somewhere"),
-        (replay, "fold-bytes-per-second", "1MiB"),
-    ] {
-        let newer = older.replace("fold", "compact").replace("segment", "editlog");
-        let check = async |keys: &str, flags: &[&str]| {
-            let file = write_config(&dir, &format!("endpoints = 'a:1'\n[{table}]\nname = 'n'\n{keys}"));
-            let args = [&["--check-config", "--config", &file], flags].concat();
-            run(program, &args, &[("REDOUBT_NODE_DIR", "d")]).await
-        };
-        for (key, flag) in [(older, &*newer), (&*newer, older)] {
-            for flags in [&[][..], &[&*format!("--{flag}={value}")]] {
-                let (code, printed) = check(&format!("{key} = '{value}'"), flags).await;
-                assert_eq!(code, 0, "{printed}");
-            }
-            let variable = format!("redoubt-{table}-{key}").to_uppercase().replace('-', "_");
-            let (_, help) = run(program, &["--help"], &[(&variable, value)]).await;
-            assert!(help.contains(&format!("{variable}={value}")), "{help}");
-        }
-        let (code, printed) = check(&format!("{older} = '{value}'\n{newer} = '{value}'"), &[]).await;
-        assert!(code == 2 && printed.contains("is another name for"), "{printed}");
-    }
-}

@@ -14,11 +14,11 @@ async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_addres
     standby.wait_until_serving().await;
 
     for journal in ["order", "default"] {
-        // Simulate a dead writer that ran an earlier release. The journal records an address for that writer, but a cell of `orders` now
+        // Simulate a dead writer. The journal records an address for that writer, but a cell of `orders` now
         // serves at that address.
         let (address, holder) = (format!("127.0.0.1:{}", serving.port), HolderId::new(1).unwrap());
         let writer = nodes.client(journal);
-        let grant = writer
+        writer
             .acquire_at(holder, ("dead", &address), 10 * SOON, SOON)
             .await
             .unwrap();
@@ -30,8 +30,6 @@ async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_addres
         let mut client = RawClient::connect(stranger.port).await;
         client.send(&[b"SET", b"stray", b"1"]).await;
         eventually("a refusal by the other cell", SOON, || async {
-            // Renew the lease, because a standby connects to a writer of an earlier release only while that writer renews its lease.
-            writer.renew(grant.epoch, holder, SOON).await.unwrap();
             let log = stranger.proxy.log();
             ensure(log.contains("can't forward clients to dead"), log)
         })

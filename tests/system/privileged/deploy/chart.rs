@@ -18,7 +18,7 @@ const PASSWORD: &str = "$(cat /volumes/redoubt-password/password)";
 const ZONE_FIELD: &str = "metadata.labels['topology.kubernetes.io/zone']";
 /// Helm values that enable the template branches that the default values skip.
 const OTHER_VALUES: &str = "--set tls.enabled=false,journal.nodes=5,journal.antiAffinity=preferred,\
-    cells.readReplicas=2,ipv6=true,journal.tcpProbe=true,journal.leaderPlacement=false,cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
+    cells.readReplicas=2,ipv6=true,journal.leaderPlacement=false,cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
     --set 'imagePullSecrets[0].name=registry,cells.replay.envFrom[0].secretRef.name=store' \
     --set 'cells.replay.args={--archive=/mnt},cells.server.args={--maxmemory,4gb}' \
     --set 'cells.secondPasswordSecret=old,cells.server.resources.limits.memory=1Gi,podLabels.team=1,admin.podAnnotations.a=b,nodeSelector.a=b' \
@@ -92,21 +92,6 @@ fn the_bootstrap_record_can_have_its_own_storage_class() {
             .iter()
             .find(|resource| resource["kind"] == "PersistentVolumeClaim");
         assert_eq!(record.unwrap()["spec"]["storageClassName"], expected);
-    }
-}
-
-#[test]
-fn the_chart_can_run_an_image_of_the_last_release() {
-    let [_, _, install, _] = Page::read("helm.md").take("Install");
-    let yaml = render(&install, "--set journal.tcpProbe=true");
-    assert!(yaml.contains("path: /ready?caught-up&after=30s") && yaml.contains("tcpSocket:"));
-    for unknown in [
-        "path: /caught-up",
-        "or-others-down",
-        "--listen-password-file",
-        "--zone",
-    ] {
-        assert!(!yaml.contains(unknown), "{unknown}");
     }
 }
 

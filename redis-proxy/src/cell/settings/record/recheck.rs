@@ -75,7 +75,6 @@ impl Recorder {
 /// Returns the journal's state, if an administrator has changed the settings since `revision`.
 fn replaced_state(revision: u64, update: SettingsUpdate) -> Option<SettingsState> {
     // Only an administrator's change replaces all entries.
-    // An older leader always sends all entries. Its smaller limit is part of the known size, and must not be lost.
     (update.is_whole && update.revision != revision).then(|| {
         let mut table = SettingsTable::default();
         table.update(update);

@@ -28,7 +28,7 @@ impl Room {
         }
     }
 
-    /// Returns the arguments of the answer to `OFFER`. An earlier release sends and understands only the first.
+    /// Returns the arguments of the answer to `OFFER`.
     pub(super) fn encode(&self) -> Command {
         let word = |bytes: Option<u64>| bytes.map_or("unlimited".into(), |bytes| bytes.to_string().into());
         [self.memory, self.backlog, self.quota, self.disk]

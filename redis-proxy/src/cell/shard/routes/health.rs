@@ -160,7 +160,7 @@ impl ShardHealth {
             });
             match live.is_served {
                 _ if live.is_collecting => {}
-                // A leader of an earlier release passes on no reports.
+                // The leader has passed on no reports.
                 None => (cell.health, cell.listed_at) = (Health::Online, now),
                 // The record may be a moment newer than the reports.
                 Some(_) if now.since(cell.listed_at) <= SILENCE_MAX => {}

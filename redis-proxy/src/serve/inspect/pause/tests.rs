@@ -1,4 +1,5 @@
 use super::*;
+use crate::session::pause::Pause;
 use crate::test_support::{at, entry, head};
 use redoubt_resp::reply::Value;
 

@@ -22,7 +22,7 @@ fn cell(host: char) -> Cell {
         tls_address: format!("{host}:11"),
         tls_sentinel: format!("{host}:13"),
         tls_stale_reads: format!("{host}:12"),
-        warnings: Vec::new(),
+        details: Default::default(),
         upstream: None,
     }
 }
@@ -64,7 +64,7 @@ impl History {
                 leader: NodeId::new(1).unwrap(),
                 writer: writer(1, 'a'),
                 cells: vec![(cell('a'), Duration::ZERO), (cell('b'), Duration::ZERO)],
-                vitals: None,
+                region: None,
             },
             now: BootTime::default(),
             ports: PortKind::Plain,
@@ -82,8 +82,7 @@ impl History {
     pub(in crate::serve::sentinel) fn report_read_replica(&mut self, is_well: bool) {
         let mut details = CellDetails::default();
         (details.is_read_replica, details.is_well_read_replica) = (true, is_well);
-        let vitals = self.report.vitals.get_or_insert_default();
-        vitals.cells.insert(cell('b').holder, details);
+        self.report.cells[1].0.details = details;
         self.report.cells[1].0.unfit = "any reason".to_owned();
     }
 
@@ -324,8 +323,7 @@ fn a_new_sentinel_of_a_mirror_does_not_name_its_last_writer() {
     let mut history = History::new();
     history.topology = Topology::new("a:3".to_owned());
     history.report.writer.released = true;
-    let vitals = history.report.vitals.get_or_insert_default();
-    vitals.region.get_or_insert_default().own.role = RegionRole::Mirror;
+    history.report.region.get_or_insert_default().own.role = RegionRole::Mirror;
     history.poll(0);
     assert_eq!(history.topology.view(PortKind::Plain).master, None);
 }
@@ -425,12 +423,7 @@ fn the_replicas_of_a_lagging_mirror_are_down() {
         (6, "+sdown slave b:2 b 2 @ m a 1"),
         (1, "-sdown slave b:2 b 2 @ m a 1"),
     ] {
-        let region = history
-            .report
-            .vitals
-            .get_or_insert_default()
-            .region
-            .get_or_insert_default();
+        let region = history.report.region.get_or_insert_default();
         region.own.lag = Some(Duration::from_secs(seconds));
         assert_eq!(history.poll(1), [event]);
     }
@@ -439,12 +432,7 @@ fn the_replicas_of_a_lagging_mirror_are_down() {
 #[test]
 fn a_mirror_lists_the_sources_sentinel_and_sees_that_region_end() {
     fn region(history: &mut History) -> &mut RegionStatus {
-        history
-            .report
-            .vitals
-            .get_or_insert_default()
-            .region
-            .get_or_insert_default()
+        history.report.region.get_or_insert_default()
     }
     let up = |history: &History| {
         PortKind::ALL.map(|ports| {

@@ -91,7 +91,7 @@ fn a_switch_means_the_same_in_every_spelling() {
     let render = |flag: &str, on: &str, off: &str| {
         let flags = format!(
             "--is-upgrade {flag} ipv6={on},tls.enabled={off},journal.bootstrapOnUpgrade={off},journal.leaderPlacement={off},\
-             journal.tcpProbe={off},cells.shareProcessNamespace={off}"
+             cells.shareProcessNamespace={off}"
         );
         template("", &flags).unwrap()
     };

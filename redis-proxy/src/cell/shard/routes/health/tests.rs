@@ -99,7 +99,7 @@ fn cells_stay_as_they_are_until_a_new_leader_has_all_reports() {
     }
     routes.update_health(&[live(1, Some(false), Vec::new())], at(7));
     assert_eq!(cells(&routes), [("a:1", Failed)]);
-    // A node of an earlier release leads.
+    // The leader passes on no reports.
     routes.update_health(&[live(1, None, Vec::new())], at(8));
     assert_eq!(cells(&routes), [("a:1", Online)]);
 }

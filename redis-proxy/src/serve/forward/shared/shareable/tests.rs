@@ -1,5 +1,6 @@
 use super::*;
 use crate::test_support::{entry, head};
+use redoubt_resp::reply::Value;
 
 fn plain() -> ShareableCommands {
     let object = [

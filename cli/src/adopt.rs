@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::output;
 use redoubt_client::{Client, ClientError};
 use redoubt_env::Env;
-use redoubt_proxy::adopt::{AdoptError, Adoption, adopt_with_lines};
+use redoubt_proxy::adopt::{AdoptError, Adoption};
 use redoubt_proxy::upstream::Upstream;
 use redoubt_resp::configuration::Lines;
 use redoubt_types::JournalName;
@@ -122,7 +122,7 @@ pub(crate) async fn until_served(
     let print_progress = output::progress_printer(env);
     let progress = |text: String| print_progress(format!("{prefix}{text}"));
     let serving = async {
-        let adopted = adopt_with_lines(env, client, adoption, lines, &progress).await;
+        let adopted = redoubt_proxy::adopt::adopt(env, client, adoption, lines, &progress).await;
         let adopted = adopted.map_err(|e| explain(&e, client.journal(), scope))?;
         output::note(&format!(
             "  {prefix}{} has the server, and the writes that it acknowledges are durable: waiting until it serves",

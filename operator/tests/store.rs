@@ -208,7 +208,14 @@ async fn renewals_alone_do_not_make_the_journal_grow() {
             began.elapsed() < 2 * SOON,
             "the journal has grown to {size} bytes"
         );
-        let renewals = (0..100).map(|_| journal.renew(writer.epoch.unwrap(), writer.holder.unwrap(), SOON));
+        let renewals = (0..100).map(|_| {
+            journal.renew(
+                writer.epoch.unwrap(),
+                writer.holder.unwrap(),
+                redoubt_types::limits::RPC_DEADLINE,
+                SOON,
+            )
+        });
         assert!(join_all(renewals).await.iter().all(Result::is_ok));
         let listed = nodes.listed_journal(0, JOURNAL).await.unwrap();
         let now = listed.copy.unwrap().disk_bytes;

@@ -46,7 +46,7 @@ async fn run(mut config: Config, service: Service) -> Result<(), Box<dyn std::er
     let watch = tokio::select! {
         biased;
         () = &mut stop_signal => return Ok(()),
-        begun = RecoveryWatch::begin_with(&env, nodes, Some(&config.aside_dir)) => begun,
+        begun = RecoveryWatch::begin(&env, nodes, Some(&config.aside_dir)) => begun,
     };
     config.cluster = watch.cluster();
     let (fail, mut failure) = oneshot::channel();

@@ -41,7 +41,7 @@ pub use batch::Failure;
 pub use detach::{DetachReport, detach};
 pub use endpoint::{Endpoint, EndpointError};
 pub use filter::Filter;
-pub use follow::{follow, follow_with_certificates};
+pub use follow::follow;
 pub use position::Unfollowable;
 pub use transactions::TransactionError;
 pub use translate::TranslateError;

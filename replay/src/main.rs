@@ -159,7 +159,7 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
             journal: config.journal.clone(),
             cluster: config.cluster,
         };
-        let begun = RecoveryWatch::begin_with(&env, nodes, config.aside_dir.as_deref()).await;
+        let begun = RecoveryWatch::begin(&env, nodes, config.aside_dir.as_deref()).await;
         config.cluster = watch.insert(begun).cluster();
     }
     let _archiving = flags.archiving.start(&config, scratch, &env)?;

@@ -19,6 +19,8 @@ pub struct ReplayResponse {
     pub differing: Vec<String>,
     /// The servers that cells reported lately.
     pub upstreams: Vec<Upstream>,
+    /// The offset of the last repair's base that any node knows.
+    pub repaired_at: Option<Offset>,
 }
 
 /// Identifies this machine and network namespace. Processes with the same value share their loopback addresses. Empty if unknown.
@@ -34,45 +36,20 @@ pub fn own_network(env: &Env) -> String {
 }
 
 impl Client {
-    /// Calls [`Client::report_as_replay`] with an empty list of warnings. Returns the replicas that differ from the journal, according to
-    /// another replay.
-    pub async fn report_replicas(
-        &self,
-        replay: &str,
-        replicas: &[ReplicaReport],
-        differing: &[String],
-    ) -> Vec<String> {
-        let response = self.report_as_replay(replay, replicas, differing, &[]).await;
-        response.differing
-    }
-
     /// Sends a replay's report to every node, and ignores failures. The report lists the progress of the replay's replicas, the replicas
     /// that differ from the journal, and warnings for the verdict.
-    pub async fn report_as_replay(
+    pub async fn report_replay(
         &self,
         replay: &str,
         replicas: &[ReplicaReport],
         differing: &[String],
         warnings: &[Warning],
     ) -> ReplayResponse {
-        self.report_as_feeder(replay, replicas, differing, warnings)
-            .await
-            .0
-    }
-
-    /// Like [`Client::report_as_replay`]. Also returns the offset of the last repair's base that any node knows.
-    pub async fn report_as_feeder(
-        &self,
-        replay: &str,
-        replicas: &[ReplicaReport],
-        differing: &[String],
-        warnings: &[Warning],
-    ) -> (ReplayResponse, Option<Offset>) {
         self.send_report(replay, replicas, differing, warnings, None)
             .await
     }
 
-    /// Like [`Client::report_as_replay`], for a replay's archive.
+    /// Like [`Client::report_replay`], for a replay's archive.
     pub async fn report_archive(
         &self,
         replay: &str,
@@ -91,7 +68,7 @@ impl Client {
         differing: &[String],
         warnings: &[Warning],
         archive: Option<&ArchiveStatus>,
-    ) -> (ReplayResponse, Option<Offset>) {
+    ) -> ReplayResponse {
         let nodes = &self.inner.nodes;
         let now = self.inner.env.now();
         let report = &v1::ReportReplicasRequest {
@@ -116,14 +93,14 @@ impl Client {
             let sent = sent.await;
             sent.inspect_err(|fault| nodes.record_failure(node, fault)).ok()
         });
-        let (mut merged, mut repaired_at) = (ReplayResponse::default(), None);
+        let mut merged = ReplayResponse::default();
         for answer in join_all(sending).await.into_iter().flatten() {
-            repaired_at = repaired_at.max(answer.repaired_at);
+            merged.repaired_at = merged.repaired_at.max(answer.repaired_at.map(Offset::new));
             let response = answer.response.unwrap_or_default();
             merged.differing.extend(response.differing);
             let upstreams = response.upstreams.into_iter().map(convert::upstream);
             merged.upstreams.extend(upstreams);
         }
-        (merged, repaired_at.map(Offset::new))
+        merged
     }
 }

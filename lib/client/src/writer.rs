@@ -78,23 +78,11 @@ impl Client {
 
     /// Extends the lease of `epoch`. Only a successful attempt extends the lease. The new lease starts at the time when that attempt was
     /// sent.
+    /// The call tries the next node when a node has not responded within `node_timeout`.
     ///
     /// # Errors
     /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
     pub async fn renew(
-        &self,
-        epoch: Epoch,
-        holder: HolderId,
-        deadline: Duration,
-    ) -> Result<Renewed, WriterError> {
-        self.renew_within(epoch, holder, RPC_DEADLINE, deadline).await
-    }
-
-    /// Like [`Client::renew`], but tries the next node when a node has not responded within `node_timeout`.
-    ///
-    /// # Errors
-    /// The same as for [`Client::renew`].
-    pub async fn renew_within(
         &self,
         epoch: Epoch,
         holder: HolderId,
@@ -145,24 +133,11 @@ impl Client {
     }
 
     /// Releases the lease of `epoch`, so that the next writer need not wait for it to expire. The epoch does not change.
+    /// `ended` is the time at which the writer stopped serving clients, by this machine's wall clock (H10).
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
     pub async fn release(
-        &self,
-        epoch: Epoch,
-        holder: HolderId,
-        deadline: Duration,
-    ) -> Result<(), WriterError> {
-        self.release_ended(epoch, holder, None, deadline).await
-    }
-
-    /// Like [`Client::release`], but also records `ended`, the time at which the writer stopped serving clients. The time comes from this
-    /// machine's wall clock (H10).
-    ///
-    /// # Errors
-    /// The same as for [`Client::release`].
-    pub async fn release_ended(
         &self,
         epoch: Epoch,
         holder: HolderId,

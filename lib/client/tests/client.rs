@@ -5,6 +5,7 @@ use redoubt_client::{Client, ClientConfig, ClientError, Reason, ReplicaReport, W
 use redoubt_env::Env;
 use redoubt_env::net::{BoxFuture, Conn, Listener, Net};
 use redoubt_proto::v1;
+use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{ClusterId, Epoch, HolderId, LineageStep, Offset};
 use std::io;
 use std::sync::Arc;
@@ -81,7 +82,9 @@ async fn a_network_that_swallows_everything_does_not_hang_a_call() {
     let began = env.now();
     let described = client.describe(SHORT_DEADLINE).await;
     assert!(matches!(described, Err(ClientError::Unavailable(_))));
-    let renewed = client.renew(Epoch::FIRST, holder(1), SHORT_DEADLINE).await;
+    let renewed = client
+        .renew(Epoch::FIRST, holder(1), RPC_DEADLINE, SHORT_DEADLINE)
+        .await;
     assert!(matches!(renewed, Err(WriterError::Unavailable(_))));
     let took = env.now().since(began);
     assert!(took < SHORT_DEADLINE * 4, "{took:?}");
@@ -95,13 +98,22 @@ async fn writer_operations_find_the_leader_and_follow_it() {
     let grant = client.acquire(holder(9), "me", DEADLINE, DEADLINE).await.unwrap();
     assert_eq!(grant.epoch.get(), 2);
     assert!(grant.sent_at >= before && grant.sent_at <= fake.env.now());
-    let renewed = client.renew(grant.epoch, holder(9), DEADLINE).await.unwrap();
+    let renewed = client
+        .renew(grant.epoch, holder(9), RPC_DEADLINE, DEADLINE)
+        .await
+        .unwrap();
     assert!(renewed.sent_at >= grant.sent_at);
     fake.change(|s| s.leader = Some(2));
-    client.renew(grant.epoch, holder(9), DEADLINE).await.unwrap();
+    client
+        .renew(grant.epoch, holder(9), RPC_DEADLINE, DEADLINE)
+        .await
+        .unwrap();
     fake.nodes[2].kill().await;
     fake.change(|s| s.leader = Some(1));
-    client.renew(grant.epoch, holder(9), DEADLINE).await.unwrap();
+    client
+        .renew(grant.epoch, holder(9), RPC_DEADLINE, DEADLINE)
+        .await
+        .unwrap();
     assert_eq!(fake.calls("renew").last(), Some(&1));
     let step = LineageStep {
         replid: replid(5),
@@ -110,7 +122,10 @@ async fn writer_operations_find_the_leader_and_follow_it() {
     };
     client.record_lineage(&step, DEADLINE).await.unwrap();
     assert_eq!(fake.shared().lineage.len(), 2);
-    client.release(grant.epoch, holder(9), DEADLINE).await.unwrap();
+    client
+        .release(grant.epoch, holder(9), None, DEADLINE)
+        .await
+        .unwrap();
     assert_eq!(fake.shared().holder, 0);
 }
 
@@ -120,7 +135,7 @@ async fn h14_a_renewal_counts_from_the_attempt_that_succeeded() {
     fake.nodes[0].faults().refuse = Some(v1::Reason::NotReady);
     let client = fake.client();
     let began = fake.env.now();
-    let renewal = client.renew(Epoch::FIRST, holder(1), DEADLINE);
+    let renewal = client.renew(Epoch::FIRST, holder(1), RPC_DEADLINE, DEADLINE);
     let ready = async {
         fake.env.sleep(SHORT_DEADLINE).await;
         fake.nodes[0].faults().refuse = None;
@@ -137,7 +152,9 @@ async fn h14_a_renewal_counts_from_the_attempt_that_succeeded() {
 async fn permanent_refusals_are_returned_at_once() {
     let fake = FakeCluster::cluster(3).await;
     let client = fake.client();
-    let fenced = client.renew(Epoch::new(7).unwrap(), holder(1), DEADLINE).await;
+    let fenced = client
+        .renew(Epoch::new(7).unwrap(), holder(1), RPC_DEADLINE, DEADLINE)
+        .await;
     assert!(matches!(fenced, Err(WriterError::Fenced(_))), "{fenced:?}");
     fake.change(|s| s.holder = 5);
     let held = client.acquire(holder(6), "", DEADLINE, DEADLINE).await;
@@ -225,12 +242,12 @@ async fn reports_reach_every_live_node_and_a_restarted_node() {
         full_syncs: 0,
     };
     client
-        .report_replicas("replay-1", std::slice::from_ref(&report), &[])
+        .report_replay("replay-1", std::slice::from_ref(&report), &[], &[])
         .await;
     assert_eq!(fake.shared().reports.len(), 2);
     fake.start(1).await;
     fake.env.sleep(Duration::from_millis(100)).await;
-    client.report_replicas("replay-1", &[report], &[]).await;
+    client.report_replay("replay-1", &[report], &[], &[]).await;
     assert_eq!(fake.shared().reports.len(), 5, "the node is welcomed back");
 }
 

@@ -15,12 +15,17 @@ fn every_call_is_a_future_that_any_task_may_run() {
         let (holder, epoch) = (HolderId::new(1).unwrap(), Epoch::FIRST);
         drop(sendable(client.describe(d)));
         drop(sendable(client.acquire(holder, "", d, d)));
-        drop(sendable(client.renew(epoch, holder, d)));
-        drop(sendable(client.release(epoch, holder, d)));
+        drop(sendable(client.renew(
+            epoch,
+            holder,
+            redoubt_types::limits::RPC_DEADLINE,
+            d,
+        )));
+        drop(sendable(client.release(epoch, holder, None, d)));
         drop(sendable(client.bootstrap(d)));
         drop(sendable(client.status()));
         drop(sendable(client.tail_confirmer().confirm(d)));
-        drop(sendable(client.report_replicas("", &[], &[])));
+        drop(sendable(client.report_replay("", &[], &[], &[])));
         drop(sendable(appender.next()));
         drop(sendable(tailer.next()));
         drop(sendable(client.tail(Offset::ZERO, true)));

@@ -107,13 +107,7 @@ impl Context {
             SiteAccess::Agent(address) => (self.hosts)(&self.executor, name, address),
             SiteAccess::Kubernetes(settings) => {
                 let (config, pods) = &**settings;
-                let site = Arc::new(KubernetesSite::with_pods(
-                    &self.env,
-                    &self.executor,
-                    name,
-                    config,
-                    pods,
-                ));
+                let site = Arc::new(KubernetesSite::new(&self.env, &self.executor, name, config, pods));
                 lock(&self.clusters).insert(name.to_owned(), Arc::clone(&site));
                 site
             }

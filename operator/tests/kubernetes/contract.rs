@@ -85,7 +85,13 @@ fn site(cluster: &Cluster, name: &str, storage: &str) -> Arc<KubernetesSite> {
     let env = Env::real();
     let executor = Executor::new(&env, &ExecutorFlags::default()).unwrap();
     let config = from_value(config).unwrap();
-    Arc::new(KubernetesSite::new(&env, &executor, name, &config))
+    Arc::new(KubernetesSite::new(
+        &env,
+        &executor,
+        name,
+        &config,
+        &Default::default(),
+    ))
 }
 
 fn control(site: &Arc<KubernetesSite>) -> tokio::task::JoinHandle<()> {

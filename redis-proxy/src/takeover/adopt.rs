@@ -101,23 +101,11 @@ struct Adopter<'a> {
 }
 
 /// Makes the server's dataset the journal's first base, and follows its stream until a proxy serves it. Resumes an interrupted adoption.
+/// It first records the server's `lines`. The cells and the scratch servers learn the new names of commands from them.
 ///
 /// # Errors
 /// When the server, the journal or the working directory prevents the adoption. [`AdoptError`] lists the cases.
 pub fn adopt<'a>(
-    env: &'a Env,
-    client: &'a Client,
-    adoption: &'a Adoption,
-    progress: &'a (dyn Fn(String) + Send + Sync),
-) -> BoxFuture<'a, Result<Adopted, AdoptError>> {
-    adopt_with_lines(env, client, adoption, Lines::default(), progress)
-}
-
-/// Like [`adopt`], and first records the server's `lines`. The cells and the scratch servers learn the new names of commands from them.
-///
-/// # Errors
-/// As [`adopt`].
-pub fn adopt_with_lines<'a>(
     env: &'a Env,
     client: &'a Client,
     adoption: &'a Adoption,
@@ -396,7 +384,7 @@ impl Adopter<'_> {
             }
             drop((appender, keeper));
             self.client
-                .release(grant.epoch, self.holder, JOURNAL_DEADLINE)
+                .release(grant.epoch, self.holder, None, JOURNAL_DEADLINE)
                 .await?;
             (self.progress)(
                 "the journal has caught up with the server: its proxy can serve now. If it does not, `redoubt status` says why".to_owned(),
@@ -457,7 +445,7 @@ impl Adopter<'_> {
         self.env.spawn(async move {
             loop {
                 let report = status.borrow().clone();
-                client.report_replicas("redoubt adopt", &[report], &[]).await;
+                client.report_replay("redoubt adopt", &[report], &[], &[]).await;
                 env.sleep(REPORT_EVERY).await;
             }
         })

@@ -44,9 +44,7 @@ impl CellLease {
         let context = &self.context;
         let Some(epoch) = self.epoch else { return };
         let ended = self.served.then(|| context.client.common_time());
-        let released = context
-            .client
-            .release_ended(epoch, context.holder, ended, deadline);
+        let released = context.client.release(epoch, context.holder, ended, deadline);
         match released.await {
             Ok(()) => {
                 tracing::info!(%epoch, "released the writer's lease");
@@ -77,7 +75,7 @@ impl CellLease {
             return;
         };
         let (client, epoch, holder) = (&self.context.client, previous.epoch, previous.holder);
-        let released = client.release_ended(epoch, holder, ended, RELEASE_LEASE_DEADLINE);
+        let released = client.release(epoch, holder, ended, RELEASE_LEASE_DEADLINE);
         match released.await {
             Ok(()) => tracing::info!(%epoch, "released the lease of the previous proxy process"),
             Err(WriterError::Unavailable(_)) => {

@@ -96,22 +96,11 @@ pub(crate) struct Follower {
 
 /// Applies the journal to the target for ever. If configured to stop at the tail, it returns the offset reached. The future may be dropped
 /// at any moment. The future is boxed, so that its code is compiled only in this crate and not again in each calling crate.
+/// It warns the journal's nodes when a certificate in `reloads` expires soon.
 ///
 /// # Errors
 /// When a failure is permanent. Temporary failures are retried.
 pub fn follow(
-    config: SinkConfig,
-    net: Arc<dyn Net>,
-    env: Env,
-) -> BoxFuture<'static, Result<Offset, SinkError>> {
-    follow_with_certificates(config, net, env, Reloads::default())
-}
-
-/// Works like [`follow`], and warns the journal's nodes when a certificate in `reloads` expires soon.
-///
-/// # Errors
-/// The same as for [`follow`].
-pub fn follow_with_certificates(
     config: SinkConfig,
     net: Arc<dyn Net>,
     env: Env,

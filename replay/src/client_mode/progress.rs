@@ -108,7 +108,7 @@ pub(crate) async fn report_periodically(
         let applied = *progress.lock();
         let warnings = warnings(&env, &reloads, &[]);
         let send = async |report: Option<ReplicaReport>| {
-            let sending = client.report_as_replay(&config.name, report.as_slice(), &[], &warnings);
+            let sending = client.report_replay(&config.name, report.as_slice(), &[], &warnings);
             let _late = env.timeout(RPC_DEADLINE, sending).await;
         };
         let Some(offset) = applied.offset else {

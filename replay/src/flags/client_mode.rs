@@ -6,7 +6,7 @@ use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_env::net::tls::{ClientFiles, Identity};
 use redoubt_replay::Config;
-use redoubt_replay::client_mode::{Endpoint, Filter, SinkConfig, detach, follow_with_certificates};
+use redoubt_replay::client_mode::{Endpoint, Filter, SinkConfig, detach, follow};
 use redoubt_types::Db;
 use std::path::PathBuf;
 
@@ -145,7 +145,7 @@ impl ClientModeFlags {
             name: config.name,
             metrics: config.metrics,
         };
-        let at = follow_with_certificates(config, net, env, reloads).await?;
+        let at = follow(config, net, env, reloads).await?;
         tracing::info!(offset = at.get(), "the target has reached the journal's tail");
         Ok(())
     }

@@ -29,12 +29,12 @@ pub(crate) async fn report(shared: Arc<Shared>, name: String) {
         let mut all = lock(&shared.findings).clone();
         all.extend(warnings(&shared.env, &shared.reloads, &exposures));
         all.truncate(WARNINGS_REPORTED_MAX);
-        let (response, repaired_at) = shared
+        let response = shared
             .client
-            .report_as_feeder(&name, &replicas, &differing_replicas, &all)
+            .report_replay(&name, &replicas, &differing_replicas, &all)
             .await;
         // Without a quorum no server takes over, and the next report tries again.
-        if repaired_at > shared.registry().reloads.repair.map(|repair| repair.at)
+        if response.repaired_at > shared.registry().reloads.repair.map(|repair| repair.at)
             && let Ok(journal) = shared.client.describe(RPC_DEADLINE).await
         {
             shared.learn_repair(&journal);

@@ -190,7 +190,7 @@ async fn h01_a_race_for_the_epoch_has_a_single_winner() {
         assert!(epochs.last().is_none_or(|last: &Grant| last.epoch < grant.epoch));
         epochs.push(grant.clone());
         journal
-            .release(grant.epoch, *holder, Duration::from_secs(10))
+            .release(grant.epoch, *holder, None, Duration::from_secs(10))
             .await
             .expect("released");
     }

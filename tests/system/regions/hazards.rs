@@ -135,7 +135,12 @@ async fn r05_r06_after_a_rejoin_no_reader_gets_an_abandoned_byte() {
     );
 
     // This watch has never seen the former id, but its process has the old reader.
-    let watch = RecoveryWatch::begin(&Env::real(), &[a.endpoints()], old_reader.journal()).await;
+    let nodes = redoubt_client::ClientConfig {
+        endpoints: vec![a.endpoints()],
+        journal: old_reader.journal().clone(),
+        cluster: None,
+    };
+    let watch = RecoveryWatch::begin(&Env::real(), nodes, None).await;
     tokio::time::timeout(SOON, watch.wait_for_successor())
         .await
         .unwrap();

@@ -53,7 +53,7 @@ async fn commands_show_the_control_characters_of_a_peer_escaped() {
         "failover",
     ] {
         journal.report_cell(&cell, SOON).await.unwrap();
-        journal.report_replicas(TEXT, &replicas, &[]).await;
+        journal.report_replay(TEXT, &replicas, &[], &[]).await;
         let words: Vec<_> = command.split(' ').chain(["--endpoints", &endpoints]).collect();
         let (_, out, err) = redoubt(&words).await;
         let shown = out + &err;

@@ -51,7 +51,7 @@ pub(crate) async fn take_over_at(journal: &Client, times: impl IntoIterator<Item
         });
         appender.push(bytes.clone(), time);
         appender.next().await.unwrap();
-        journal.release(epoch, holder, SOON).await.unwrap();
+        journal.release(epoch, holder, None, SOON).await.unwrap();
     }
 }
 

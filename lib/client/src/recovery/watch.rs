@@ -32,20 +32,11 @@ pub struct RecoveryWatch {
 
 impl RecoveryWatch {
     /// Looks at all endpoints. A silent node delays this by a second.
+    /// The call returns at once if `config` names a cluster. A file in `dir` makes the wait outlast a restart.
     ///
     /// If an old cluster has a quorum and later writes in any journal, this call waits until an administrator has chosen one cluster. It
     /// also waits if two clusters have a quorum, and either may be the old one.
-    pub async fn begin(env: &Env, endpoints: &[String], journal: &JournalName) -> RecoveryWatch {
-        let config = ClientConfig {
-            endpoints: endpoints.to_vec(),
-            journal: journal.clone(),
-            cluster: None,
-        };
-        RecoveryWatch::begin_with(env, config, None).await
-    }
-
-    /// Like [`RecoveryWatch::begin`], but returns at once if `config` names a cluster. A file in `dir` makes the wait outlast a restart.
-    pub async fn begin_with(env: &Env, mut config: ClientConfig, dir: Option<&Path>) -> RecoveryWatch {
+    pub async fn begin(env: &Env, mut config: ClientConfig, dir: Option<&Path>) -> RecoveryWatch {
         let mut awaited = Awaited::read(env, dir, &config.journal, &config.endpoints).await;
         let named = config.cluster.take();
         let client = Client::new(env.clone(), config);

@@ -198,7 +198,7 @@ pub(super) async fn delete_journal(job: &TaskContext, end: &JournalEnd) -> Resul
         {
             if let Some(grant) = grant {
                 client
-                    .release(grant.epoch, holder, REQUEST_TIMEOUT)
+                    .release(grant.epoch, holder, None, REQUEST_TIMEOUT)
                     .await
                     .map_err(to_failure)?;
             }

@@ -94,7 +94,7 @@ async fn restore_file(job: &TaskContext, path: PathBuf) -> Result<String, Failur
             .await
             .map_err(to_failure)?;
         client
-            .release(grant.epoch, holder, REQUEST_TIMEOUT)
+            .release(grant.epoch, holder, None, REQUEST_TIMEOUT)
             .await
             .map_err(to_failure)?;
         Ok(commands.outcome())

@@ -15,12 +15,8 @@ pub struct KubernetesSite(Cluster);
 
 impl KubernetesSite {
     /// Creates the site for the cluster that is called `name` in the declaration. Does no I/O.
-    pub fn new(env: &Env, executor: &Executor, name: &str, config: &KubernetesConfig) -> Self {
-        Self::with_pods(env, executor, name, config, &PodSettings::default())
-    }
-
-    /// Works like [`KubernetesSite::new`], and gives all Pods the settings `pods`.
-    pub fn with_pods(
+    /// All Pods get the settings `pods`.
+    pub fn new(
         env: &Env,
         executor: &Executor,
         name: &str,

@@ -90,7 +90,11 @@ impl Writer {
     pub(crate) async fn release(&self) {
         // Invalidate the lease locally first, before another operator can take it.
         self.record_renewal(Err(StoreError::Lost("this operator released it".to_owned())));
-        if let Err(error) = self.client.release(self.epoch, self.holder, RPC_DEADLINE).await {
+        if let Err(error) = self
+            .client
+            .release(self.epoch, self.holder, None, RPC_DEADLINE)
+            .await
+        {
             tracing::debug!("can't release the operator's lease, so it will expire: {error}");
         }
     }
@@ -102,7 +106,7 @@ impl Writer {
                 let deadline = self.remaining() + RENEWAL_GRACE;
                 let renewed = self
                     .client
-                    .renew_within(self.epoch, self.holder, attempt_timeout, deadline)
+                    .renew(self.epoch, self.holder, attempt_timeout, deadline)
                     .await?;
                 self.record_renewal(Ok(renewed.sent_at));
                 self.env

@@ -110,9 +110,7 @@ async fn renew_until_fenced(env: Env, client: Client, epoch: Epoch, holder: Hold
         if let Some(session) = shared.session.get() {
             session.outage.on_renewing(env.now());
         }
-        let renewed = client
-            .renew_within(epoch, holder, node_timeout, RPC_DEADLINE)
-            .await;
+        let renewed = client.renew(epoch, holder, node_timeout, RPC_DEADLINE).await;
         // If the journal was deleted, treat the epoch as fenced.
         let renewed = renewed.map_err(|error| match error {
             WriterError::Refused { reason, .. } => client.why_gone(reason).map_or(error, WriterError::Fenced),

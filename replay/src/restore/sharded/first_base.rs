@@ -91,7 +91,7 @@ impl MergedRdb {
             server,
         };
         target.record_session(&session, DEADLINE).await?;
-        Ok(target.release(epoch, holder, DEADLINE).await?)
+        Ok(target.release(epoch, holder, None, DEADLINE).await?)
     }
 
     fn manifest(&self) -> Base {

@@ -96,7 +96,7 @@ fn in_chosen_cluster(
         ..journal.client_config()
     };
     Box::pin(async move {
-        let watch = RecoveryWatch::begin_with(&env, config, Some(Path::new(DIR))).await;
+        let watch = RecoveryWatch::begin(&env, config, Some(Path::new(DIR))).await;
         tokio::select! {
             biased;
             successor = watch.wait_for_successor() => tracing::info!("{successor}: the program exits"),

@@ -150,7 +150,12 @@ async fn journals_are_created_and_deleted_while_a_node_is_down() {
     old_writer.push(payload("again", 1, 0), WallTime::from_ms(1));
     eventually("all copies", SOON, || nodes.all_copies_vote()).await;
     let renewed = old_client
-        .renew(old.writer.epoch.unwrap(), old.writer.holder.unwrap(), SOON)
+        .renew(
+            old.writer.epoch.unwrap(),
+            old.writer.holder.unwrap(),
+            redoubt_types::limits::RPC_DEADLINE,
+            SOON,
+        )
         .await;
     assert!(
         matches!(

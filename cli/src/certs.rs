@@ -5,7 +5,7 @@ use crate::failure::Failure;
 use crate::{output, small_files};
 use CertificateRole::{Front, Mirror, Plain};
 use redoubt_env::Env;
-use redoubt_env::files::write_private;
+use redoubt_env::files::{RealFiles, write_private};
 use redoubt_security::{Authority, AuthorityError, Caller, ClusterTls, Pem, Role, Subject};
 use redoubt_types::JournalName;
 use std::io;
@@ -233,7 +233,7 @@ pub(crate) fn read(env: &Env, path: &Path) -> Result<String, Failure> {
 }
 
 pub(crate) fn write(path: &Path, text: &str) -> Result<(), Failure> {
-    write_private(path, text.as_bytes()).map_err(Failure::at("write", path))
+    write_private(&RealFiles, path, text.as_bytes()).map_err(Failure::at("write", path))
 }
 
 fn now(env: &Env) -> OffsetDateTime {

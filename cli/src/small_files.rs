@@ -2,9 +2,9 @@
 //!
 //! The calls block, like all methods of [`Files`]. The CLI needs no storage thread, because a few microseconds don't matter here.
 
-use redoubt_env::files::{Files, Mode, read_small, remove_if_present};
+use redoubt_env::files::{Files, Mode, read_small};
 use std::io::{self, IoSlice};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The maximum size of a file that is read. The expected files have a few KB, and an unexpected one must not fill the memory.
 const FILE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -20,18 +20,6 @@ pub(crate) fn read(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
 /// Works like [`read`], and replaces invalid UTF-8.
 pub(crate) fn read_text(files: &dyn Files, path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&read(files, path)?).into_owned())
-}
-
-/// Replaces `path` with `content` atomically, so a reader sees either the old or the new content. It does not sync, because these files are
-/// meaningless after a reboot.
-pub(crate) fn replace(files: &dyn Files, path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".new");
-    let new = PathBuf::from(name);
-    remove_if_present(files, &new)?;
-    let file = files.open(&new, Mode::CreateNew)?;
-    file.write_at(&[IoSlice::new(content)], 0)?;
-    files.rename(&new, path)
 }
 
 /// Creates the file `path` with `content`. It is durable once its directory is synced.

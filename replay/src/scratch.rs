@@ -29,7 +29,7 @@ use crate::source::{HistoryError, StreamPosition};
 use configuration::MasterConfiguration;
 use content::ContentError;
 use redoubt_client::{Client, Description};
-use redoubt_env::files::{read_small, write_private};
+use redoubt_env::files::{RealFiles, read_small, write_private};
 use redoubt_env::net::UNIX;
 use redoubt_env::{Child, Env, planted};
 use redoubt_rdb::Summary;
@@ -249,7 +249,7 @@ impl Process {
         let prepared = in_directory(env, config, move |env, parent| {
             let dir = WorkDir::create(env, parent)?;
             let linked = rdb.map_or(Ok(()), |rdb| std::fs::hard_link(rdb, dir.path.join(RDB)));
-            let write = |file: &str| write_private(&dir.path.join(file), lines.as_bytes());
+            let write = |file: &str| write_private(&RealFiles, &dir.path.join(file), lines.as_bytes());
             let written = linked.and_then(|()| file.map_or(Ok(()), write));
             Ok((dir, written))
         });

@@ -7,7 +7,7 @@ use crate::{connect, output};
 use redoubt_archive::{Archive, ArchiveError, ENDPOINT, Focus, Overview, serve_for};
 use redoubt_client::Client;
 use redoubt_env::Env;
-use redoubt_env::files::{Mode, read_small};
+use redoubt_env::files::{Mode, decode_exact_text, read_small};
 use redoubt_types::{ClusterId, JournalName};
 use std::io::ErrorKind;
 use std::path::Path;
@@ -79,8 +79,7 @@ fn host_variables(
 /// Reads a file of environment variables. An error names the file and the line, and quotes nothing.
 pub(crate) fn read_variables(env: &Env, file: &Path) -> Result<Vec<(String, String)>, Failure> {
     let bytes = read_small(&**env.files(), file, VARIABLES_BYTES_MAX).map_err(Failure::at("read", file))?;
-    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| Failure::failed(format!("{} is not text in UTF-8", file.display())))?;
+    let text = decode_exact_text(&bytes).map_err(Failure::at("read", file))?;
     variables::parse(&text).map_err(|e| Failure::failed(format!("{}, {e}", file.display())))
 }
 
@@ -150,7 +149,6 @@ pub(crate) fn describe_all(found: &[Overview]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::small_files;
 
     #[test]
     fn the_hosts_file_counts_only_without_a_variable_of_that_store() {
@@ -159,7 +157,7 @@ mod tests {
         let read = |url: &str, set: &str| host_variables(&env, url, &[set.to_owned()], &file);
         assert_eq!(read("s3://bucket", "HOME").unwrap(), None);
 
-        small_files::replace(&**env.files(), &file, b"AWS_REGION=moon\n").unwrap();
+        redoubt_env::files::write_private(&**env.files(), &file, b"\xef\xbb\xbfAWS_REGION=moon\r\n").unwrap();
         let variables = vec![("AWS_REGION".to_owned(), "moon".to_owned())];
         for unread in ["GOOGLE_SERVICE_ACCOUNT", "AWS_PROFILE", "AWS_PAGER"] {
             assert_eq!(
@@ -170,7 +168,7 @@ mod tests {
         }
         assert_eq!(read("s3://bucket", "AWS_ACCESS_KEY_ID").unwrap(), None);
 
-        small_files::replace(&**env.files(), &file, b"A=b\nhunter2\n").unwrap();
+        redoubt_env::files::write_private(&**env.files(), &file, b"A=b\nhunter2\n").unwrap();
         assert_eq!(read("/backup", "HOME").unwrap(), None);
         let error = read("s3://bucket", "HOME").unwrap_err().to_string();
         assert!(

@@ -1,9 +1,8 @@
 //! Parses a file of environment variables, in the syntax of systemd's `EnvironmentFile`. This module is pure.
 //!
-//! It also accepts `export` before a name, a comment after a space, a byte order mark and any line ending. It refuses the lines that
+//! It also accepts `export` before a name, and a comment after a space. It refuses the lines that
 //! systemd would ignore. An error never quotes the file, because any part of it may be a secret.
 
-use redoubt_env::files::trim_boms;
 use std::iter::Peekable;
 use std::str::Chars;
 
@@ -23,7 +22,6 @@ struct Input<'a> {
 
 /// Returns the names and values. A later value of a name replaces the earlier one.
 pub(super) fn parse(text: &str) -> Result<Vec<(String, String)>, BadLine> {
-    let text = trim_boms(text).replace("\r\n", "\n").replace('\r', "\n");
     let mut input = Input {
         chars: text.chars().peekable(),
         line: 1,
@@ -130,7 +128,7 @@ mod tests {
     fn values_are_read_as_systemd_reads_them() {
         for (text, expected) in [
             ("A=b/c+d==", "b/c+d=="),
-            ("\u{feff}# note\r\n; note\r\n\r\n export A = b c \r\n", "b c"),
+            ("# note\n; note\n\n export A = b c \n", "b c"),
             ("A=old\nA=", ""),
             ("A=old\rA=b  # checked\r", "b"),
             ("A='b #' # checked", "b #"),

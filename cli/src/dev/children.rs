@@ -10,7 +10,6 @@ use super::layout::ComponentSpec;
 use super::paths::Paths;
 use super::proc;
 use super::programs::CommandLine;
-use crate::small_files;
 use redoubt_env::Env;
 use redoubt_security::ClusterTls;
 use std::collections::BTreeMap;
@@ -73,7 +72,7 @@ impl Children {
         if let Some(process) = proc::open(pid) {
             let identity = proc::identify(&process, &program.to_string_lossy());
             let record = serde_json::to_vec(&identity).unwrap_or_default();
-            small_files::replace(files, &paths.pid(&component.name), &record)?;
+            redoubt_env::files::write_private(files, &paths.pid(&component.name), &record)?;
         }
         Ok(pid)
     }

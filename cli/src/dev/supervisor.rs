@@ -19,7 +19,6 @@ use super::up::remove_cluster_file;
 use crate::args::RestartPolicy;
 use crate::failure::Failure;
 use crate::output;
-use crate::small_files;
 use redoubt_env::files::remove_if_present;
 use redoubt_env::{Env, Task, planted};
 use redoubt_types::BootTime;
@@ -298,7 +297,9 @@ impl Supervisor {
     fn publish(&self) {
         let path = self.setup.paths.cluster();
         let content = self.cluster().to_json() + "\n";
-        if let Err(e) = small_files::replace(self.env.files().as_ref(), &path, content.as_bytes()) {
+        if let Err(e) =
+            redoubt_env::files::write_private(self.env.files().as_ref(), &path, content.as_bytes())
+        {
             output::note(&format!("can't write {}: {e}", path.display()));
         }
     }

@@ -208,7 +208,7 @@ fn load_or_store_layout(files: &dyn Files, paths: &Paths, options: &Up) -> Resul
         mirrored: layout.mirrored(),
     };
     if stored != Some(current) {
-        small_files::replace(files, &path, &serde_json::to_vec(&current).unwrap_or_default())
+        redoubt_env::files::write_private(files, &path, &serde_json::to_vec(&current).unwrap_or_default())
             .map_err(failed)?;
     }
     Ok(layout)

@@ -9,7 +9,7 @@ use super::plan::{
 use crate::failure::Failure;
 use crate::{output, small_files};
 use redoubt_env::Env;
-use redoubt_env::files::{if_found, write_private};
+use redoubt_env::files::{RealFiles, if_found, write_private};
 use redoubt_resp::configuration::Lines;
 use std::fs::{Permissions, set_permissions};
 use std::io;
@@ -340,7 +340,7 @@ impl<'a> Machine<'a> {
         };
         // A running service must never find a file that it can't read.
         let staged = format!("{path}.setup");
-        write_private(Path::new(&staged), text.as_bytes())?;
+        write_private(&RealFiles, Path::new(&staged), text.as_bytes())?;
         set_access(Path::new(&staged), group, mode)?;
         self.env.files().rename(Path::new(&staged), Path::new(path))?;
         self.env.files().sync_dir(folder)

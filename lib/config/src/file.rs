@@ -3,7 +3,7 @@
 //! Editors and copied text introduce variations. The parser accepts those that are unambiguous: a byte order mark, Windows line endings,
 //! `Lease_MS` for `lease-ms`, and comments in Latin-1. It rejects all other variations, and reports the line.
 
-use redoubt_env::files::{read_through, without_bom};
+use redoubt_env::files::{decode_text, read_through};
 use std::collections::BTreeMap;
 use std::path::Path;
 use toml::Spanned;
@@ -72,13 +72,10 @@ impl File {
     /// # Errors
     /// In the same cases as [`File::read`].
     pub(crate) fn parse(bytes: &[u8]) -> Result<File, Vec<String>> {
-        if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") || bytes.contains(&0) {
+        let text = decode_text(bytes);
+        if text.contains('\0') {
             return Err(vec!["seems to be saved as UTF-16: save it as UTF-8".to_owned()]);
         }
-        let text = String::from_utf8_lossy(without_bom(bytes));
-        let is_utf8 = matches!(text, std::borrow::Cow::Borrowed(_));
-        // Convert all line endings to `\n`, because line numbers are computed by counting that character.
-        let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let (root, errors) = DeTable::parse_recoverable(&text);
         if !errors.is_empty() {
             let line = |e: &toml::de::Error| e.span().map_or(1, |at| line_at(&text, at.start));
@@ -94,7 +91,6 @@ impl File {
         }
         let mut parser = FileParser {
             text: &text,
-            is_utf8,
             file: File::default(),
             problems: Vec::new(),
         };
@@ -111,7 +107,6 @@ impl File {
 
 struct FileParser<'a> {
     text: &'a str,
-    is_utf8: bool,
     file: File,
     problems: Vec<String>,
 }
@@ -176,7 +171,7 @@ impl FileParser<'_> {
                 return Err("takes a value, or a list of values".to_owned());
             }
         };
-        if !self.is_utf8 && text.contains(char::REPLACEMENT_CHARACTER) {
+        if text.contains(char::REPLACEMENT_CHARACTER) {
             return Err("is not saved as UTF-8".to_owned());
         }
         Ok(text)

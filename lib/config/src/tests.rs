@@ -1,6 +1,6 @@
 use super::*;
 use clap::value_parser;
-use redoubt_env::files::write_private;
+use redoubt_env::files::{RealFiles, write_private};
 
 /// A program with every kind of flag.
 #[derive(Debug, PartialEq, Parser)]
@@ -343,6 +343,13 @@ fn the_parser_accepts_common_editor_variations() {
                 .into_bytes(),
         ),
         (
+            "in UTF-16",
+            format!("\u{feff}{plain}")
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect(),
+        ),
+        (
             "in Latin-1",
             plain.chars().map(|c| u8::try_from(c).unwrap()).collect(),
         ),
@@ -357,7 +364,6 @@ fn the_parser_accepts_common_editor_variations() {
 fn an_unparsable_file_is_reported_with_the_cause() {
     let utf16 = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
     for (bytes, expected) in [
-        (utf16("\u{feff}endpoints = 'a'"), "UTF-16"),
         (utf16("endpoints = 'a'"), "UTF-16"),
         (
             b"\n[proxy]\nname = 'caf\xe9'".to_vec(),
@@ -488,8 +494,8 @@ fn the_host_file_counts_only_if_nothing_else_names_the_nodes() {
         }
     };
     assert_eq!(settings(Program::Cli, &[]), None);
-    write_private(&host_file, b"endpoints = ['a:1']\njournal = 'orders'").unwrap();
-    write_private(&empty, b"").unwrap();
+    write_private(&RealFiles, &host_file, b"endpoints = ['a:1']\njournal = 'orders'").unwrap();
+    write_private(&RealFiles, &empty, b"").unwrap();
     assert_eq!(settings(Program::Cli, &[]).unwrap(), "a:1 orders");
     assert_eq!(
         settings(Program::Cli, &["--endpoints=b:1"]).unwrap(),

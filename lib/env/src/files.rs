@@ -6,7 +6,7 @@ use rustix::fs::Advice;
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
-use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::io::{self, ErrorKind, IoSlice, Read};
 use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -252,23 +252,17 @@ pub fn read_small(files: &dyn Files, path: &Path, bytes_max: usize) -> io::Resul
     check_size(bytes, bytes_max)
 }
 
-/// Replaces `path` with a file that only its owner can read.
+/// Replaces `path` atomically with a file that only its owner can read. After a crash, the file has its old or its new content.
 ///
 /// # Errors
 /// When a system call fails.
-pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".new");
-    let new = PathBuf::from(name);
-    if_found(fs::remove_file(&new))?;
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&new)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&new, path)
+pub fn write_private(files: &dyn Files, path: &Path, content: &[u8]) -> io::Result<()> {
+    let new = path.with_added_extension("new");
+    remove_if_present(files, &new)?;
+    let file = files.create_private(&new)?;
+    file.write_at(&[IoSlice::new(content)], 0)?;
+    file.sync_data()?;
+    files.rename(&new, path)
 }
 
 /// Reads a whole file without an `Env`, for a process that has not created its `Env` yet. Reads sequentially, because the file may be a
@@ -293,14 +287,26 @@ fn check_size(bytes: Vec<u8>, bytes_max: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Returns `text` without the byte order mark that some editors put at the start of a file.
-pub fn without_bom(text: &[u8]) -> &[u8] {
-    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
+/// Decodes a file that a person has saved: UTF-8, or UTF-16 with a byte order mark. Every line then ends with `\n`. Invalid bytes become
+/// [`char::REPLACEMENT_CHARACTER`], so a caller can accept them in a comment and refuse them in a value.
+pub fn decode_text(bytes: &[u8]) -> String {
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    // Files that were joined have a mark in each part.
+    text.replace('\u{feff}', "")
+        .replace("\r\n", "\n")
+        .replace('\r', "\n")
 }
 
-/// Returns `text` without any byte order marks at its start. Unlike [`without_bom`], it also removes repeated marks.
-pub fn trim_boms(text: &str) -> &str {
-    text.trim_start_matches('\u{feff}')
+/// Works like [`decode_text`], for a file in which every character counts.
+///
+/// # Errors
+/// When the file has another encoding.
+pub fn decode_exact_text(bytes: &[u8]) -> io::Result<String> {
+    let text = decode_text(bytes);
+    match text.contains(['\0', char::REPLACEMENT_CHARACTER]) {
+        true => Err(io::Error::other("it is not UTF-8 text: save the file as UTF-8")),
+        false => Ok(text),
+    }
 }
 
 /// Reads a password from a file that has one line. A byte order mark is not part of the password, but spaces are.
@@ -308,12 +314,8 @@ pub fn trim_boms(text: &str) -> &str {
 /// # Errors
 /// When the file can't be read, is empty, is too long, is not UTF-8, or has more than one line.
 pub fn read_password(files: &dyn Files, path: &Path) -> io::Result<String> {
-    let bytes = read_small(files, path, PASSWORD_BYTES_MAX)?;
-    if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
-        return Err(io::Error::other("the file is in UTF-16; save it as UTF-8"));
-    }
-    let text = str::from_utf8(without_bom(&bytes)).map_err(io::Error::other)?;
-    let password = text.trim_end_matches(['\r', '\n']);
+    let text = decode_exact_text(&read_small(files, path, PASSWORD_BYTES_MAX)?)?;
+    let password = text.trim_end_matches('\n');
     if password.is_empty() {
         return Err(io::Error::other("the file is empty"));
     }
@@ -568,7 +570,10 @@ mod tests {
         assert_eq!(read("\u{feff}secret\r\n".as_bytes()).unwrap(), "secret");
         assert_eq!(read(b"secret \n").unwrap(), "secret ");
         assert_eq!(read("\u{feff}\n".as_bytes()).unwrap_err(), "the file is empty");
-        assert!(read(b"\xff\xfes\0").unwrap_err().contains("UTF-16"));
+        assert_eq!(read(b"\xff\xfes\0\r\0\n\0").unwrap(), "s");
+        for other in [&b"caf\xe9"[..], b"s\0e\0"] {
+            assert!(read(other).unwrap_err().contains("save the file as UTF-8"));
+        }
     }
 
     #[test]

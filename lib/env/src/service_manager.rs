@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The environment variable that names the service manager's socket. It is unset when a person starts the program.
 const SOCKET: &str = "NOTIFY_SOCKET";
-/// How long a send may block if the service manager does not read its socket. A report of the activity never blocks.
+/// How long a send may block if the service manager does not read its socket. A repeated report never blocks.
 const SEND_DEADLINE: Duration = Duration::from_secs(1);
 
 /// A state that a program reports to its service manager.
@@ -19,6 +19,8 @@ pub enum ServiceState<'a> {
     Ready,
     /// The program is shutting down cleanly.
     Stopping,
+    /// The program still works. A unit with `WatchdogSec` expects this regularly.
+    Alive,
     /// A sentence about the program's current activity, which `systemctl status` shows.
     Doing(&'a str),
 }
@@ -29,6 +31,7 @@ impl ServiceState<'_> {
         match self {
             ServiceState::Ready => "READY=1".to_owned(),
             ServiceState::Stopping => "STOPPING=1".to_owned(),
+            ServiceState::Alive => "WATCHDOG=1".to_owned(),
             // The datagram holds one `NAME=value` assignment per line, so the text must not contain a newline.
             ServiceState::Doing(activity) => format!("STATUS={}", activity.replace('\n', " ")),
         }
@@ -53,7 +56,7 @@ fn send(socket: &OsStr, state: ServiceState<'_>) -> io::Result<()> {
     };
     let sender = UnixDatagram::unbound()?;
     sender.set_write_timeout(Some(SEND_DEADLINE))?;
-    sender.set_nonblocking(matches!(state, ServiceState::Doing(_)))?;
+    sender.set_nonblocking(matches!(state, ServiceState::Alive | ServiceState::Doing(_)))?;
     sender
         .send_to_addr(state.message().as_bytes(), &address)
         .map(drop)

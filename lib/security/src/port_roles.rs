@@ -7,7 +7,7 @@
 use crate::caller::PREFIX;
 use crate::{Caller, ClusterTls, Role};
 use redoubt_env::Env;
-use redoubt_env::files::{read_small, without_bom};
+use redoubt_env::files::{decode_text, read_small};
 use redoubt_types::limits::PEM_BYTES_MAX;
 use std::io;
 use std::path::Path;
@@ -77,7 +77,8 @@ impl PortRoles {
 /// Applies `name` to each certificate of a PEM file, and returns the results.
 fn read_names(env: &Env, file: &Path, name: fn(&X509Certificate<'_>) -> Vec<u8>) -> io::Result<Vec<Vec<u8>>> {
     let text = read_small(&**env.files(), file, PEM_BYTES_MAX)?;
-    let blocks = Pem::iter_from_buffer(without_bom(&text)).map_while(Result::ok);
+    let text = decode_text(&text);
+    let blocks = Pem::iter_from_buffer(text.as_bytes()).map_while(Result::ok);
     Ok(blocks
         .filter_map(|pem| Some(name(&pem.parse_x509().ok()?)))
         .collect())

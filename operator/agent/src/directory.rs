@@ -12,7 +12,7 @@
 use crate::record::Record;
 use crate::render::Role;
 use redoubt_env::Env;
-use redoubt_env::files::{DirLock, Files, if_found, read_through, write_private};
+use redoubt_env::files::{DirLock, Files, RealFiles, if_found, read_through, write_private};
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use serde_json::{Value, json};
 use std::fs::DirBuilder;
@@ -218,7 +218,7 @@ pub(crate) fn read_text(path: &Path) -> io::Result<String> {
 
 /// Replaces a file atomically. Only the agent's user can read it.
 pub(crate) fn write_text(path: &Path, text: &str) -> io::Result<()> {
-    write_private(path, text.as_bytes()).map_err(failed("write", path))
+    write_private(&RealFiles, path, text.as_bytes()).map_err(failed("write", path))
 }
 
 /// Returns a function that prefixes an error with the failed operation and its path.

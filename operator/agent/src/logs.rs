@@ -1,6 +1,6 @@
 //! Rotates and reads the logs of processes. A process appends to its file directly, because a pipe would break when the agent ends.
 
-use redoubt_env::files::{Files, Mode, if_found, read_end, write_private};
+use redoubt_env::files::{Files, Mode, RealFiles, if_found, read_end, write_private};
 use redoubt_security::redact;
 use std::io;
 use std::path::Path;
@@ -20,7 +20,7 @@ pub(crate) fn rotate(files: &dyn Files, path: &Path) -> io::Result<()> {
         let older = read_end(&*log, LOG_BYTES_MAX)?;
         // Truncate the log first, so that rotation works on a full disk.
         log.set_len(0)?;
-        write_private(&path.with_extension("log.1"), &older)?;
+        write_private(&RealFiles, &path.with_extension("log.1"), &older)?;
     }
     Ok(())
 }

@@ -104,12 +104,13 @@ fn dates_need_no_quotes_and_survive_the_store() {
 }
 
 #[test]
-fn a_byte_order_mark_and_crlf_are_accepted_but_utf16_is_not() {
+fn a_byte_order_mark_crlf_and_utf16_are_accepted_but_latin1_is_not() {
     let windows = format!("\u{feff}{}", FILE.replace('\n', "\r\n"));
     let expected = parse(FILE.as_bytes()).unwrap();
     assert_eq!(parse(windows.as_bytes()).unwrap(), expected);
     let utf16: Vec<_> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    let refusal = parse(&utf16).unwrap_err();
+    assert_eq!(parse(&utf16).unwrap(), expected);
+    let refusal = parse(b"name = 'caf\xe9'").unwrap_err();
     assert_eq!(refusal, "it is not UTF-8 text: save the file as UTF-8");
 }
 

@@ -1,17 +1,15 @@
 //! Decodes the files in which users ask for workloads: the declaration and the members files. This module is pure.
 
-use redoubt_env::files::trim_boms;
+use redoubt_env::files::decode_exact_text;
 use serde::de::DeserializeOwned;
 
-/// Decodes TOML with any kind of line end, and with or without a byte order mark.
+/// Decodes TOML as a person has saved it.
 ///
 /// # Errors
-/// When the file is not UTF-8, or can't be decoded. A decoding error gives the line's number and the cause. It leaves out the line itself,
+/// When the file is no text, or can't be decoded. A decoding error gives the line's number and the cause. It leaves out the line itself,
 /// which may hold a password.
 pub fn from_toml<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or("it is not UTF-8 text: save the file as UTF-8")?;
-    let text = trim_boms(text).replace("\r\n", "\n").replace('\r', "\n");
+    let text = decode_exact_text(bytes).map_err(|error| error.to_string())?;
     toml::from_str(&text).map_err(|error| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
         let index = before.filter(|byte| *byte == b'\n').count();

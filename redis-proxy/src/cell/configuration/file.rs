@@ -2,7 +2,7 @@
 
 use crate::protocol::glob;
 use redoubt_env::Env;
-use redoubt_env::files::{Files, if_found, read_small, without_bom};
+use redoubt_env::files::{Files, decode_text, if_found, read_small};
 use redoubt_resp::configuration::Lines;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,13 +23,13 @@ pub fn read_file(env: &Env, path: &Path) -> io::Result<Lines> {
 
 /// Returns the file's text, in which the included files replace the `include` lines.
 fn expand(files: &dyn Files, path: &Path, depth: usize) -> io::Result<String> {
-    let bytes = read_small(files, path, FILE_BYTES_MAX)?;
-    // A file in UTF-16 would seem to have no lines that must match.
-    if bytes.contains(&0) {
+    let content = decode_text(&read_small(files, path, FILE_BYTES_MAX)?);
+    // A file in UTF-16 without a byte order mark would seem to have no lines that must match.
+    if content.contains('\0') {
         return Err(io::Error::other("it is not a text file in UTF-8"));
     }
     let mut text = String::new();
-    for line in String::from_utf8_lossy(without_bom(&bytes)).split(['\n', '\r']) {
+    for line in content.lines() {
         let (directive, words) = Lines::split(line);
         let ("include", [pattern]) = (directive.as_str(), words.as_slice()) else {
             text.extend([line, "\n"]);
@@ -67,13 +67,13 @@ fn matching(files: &dyn Files, pattern: &Path) -> io::Result<Vec<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use redoubt_env::files::write_private;
+    use redoubt_env::files::{RealFiles, write_private};
 
     #[test]
     fn included_files_count_in_their_order() {
         let dir = tempfile::tempdir().unwrap();
         let read = |main: &str| {
-            write_private(&dir.path().join("main"), main.as_bytes()).unwrap();
+            write_private(&RealFiles, &dir.path().join("main"), main.as_bytes()).unwrap();
             read_file(&Env::real(), &dir.path().join("main")).map(|lines| lines.to_string())
         };
         for (name, text) in [
@@ -81,7 +81,7 @@ mod tests {
             ("1.conf", "databases 8\nrename-command KEYS ''"),
             ("3.old", "databases 4"),
         ] {
-            write_private(&dir.path().join(name), text.as_bytes()).unwrap();
+            write_private(&RealFiles, &dir.path().join(name), text.as_bytes()).unwrap();
         }
         let main = format!(
             "\u{feff}include {}/*.conf\r\ninclude none/*.conf",

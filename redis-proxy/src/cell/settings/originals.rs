@@ -10,14 +10,13 @@ use super::server::{self, CallError};
 use crate::session::upstream::{Control, DEFAULT_USER};
 use redoubt_client::{Client, SETTINGS_FILE_BYTES_MAX, WriterError, settings_from_file, settings_to_file};
 use redoubt_env::blocking::lock;
-use redoubt_env::files::{read_small, remove_if_present};
+use redoubt_env::files::{read_small, write_private};
 use redoubt_env::{Env, Task, planted};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{
     ClusterId, RegionRole, RunId, Setting, SettingName, Settings, SettingsTable, WallTime, payload_crc,
 };
 use std::collections::BTreeMap;
-use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -162,14 +161,7 @@ impl Originals {
     fn save(&self, record: &Record) {
         let (bytes, (done, saved)) = (record.encode(), oneshot::channel::<()>());
         let saving = self.env.write_in_background(&self.path, move |env, path| {
-            let (files, part) = (env.files(), path.with_extension("new"));
-            let write = || -> io::Result<()> {
-                remove_if_present(&**files, &part)?;
-                let file = files.create_private(&part)?;
-                file.write_at(&[IoSlice::new(&bytes)], 0)?;
-                files.rename(&part, path)
-            };
-            if let Err(error) = write() {
+if let Err(error) = write_private(&**env.files(), path, &bytes) {
                 tracing::info!(%error, "can't write to --aside-dir, so this cell's server must restart after a `redoubt mirror rejoin`");
             }
             drop(done);

@@ -1,6 +1,6 @@
 //! Reads and parses the PEM files of one TLS server or client.
 
-use crate::files::{Files, read_small};
+use crate::files::{Files, decode_text, read_small};
 use redoubt_types::limits::PEM_BYTES_MAX;
 use std::collections::BTreeSet;
 use std::io;
@@ -75,11 +75,9 @@ pub(super) struct PemFile {
 impl PemFile {
     fn read(files: &dyn Files, path: &Path) -> io::Result<Self> {
         let text = read_small(files, path, PEM_BYTES_MAX).map_err(|error| file_error(path, error))?;
-        // The PEM parser skips a block whose `-----BEGIN` is not at the start of a line. Repair the two cases in which this happens: the
-        // file starts with a byte order mark, or a user has appended a revocation list to a file that did not end with a line break.
-        let text = String::from_utf8_lossy(&text)
-            .replace('\u{feff}', "")
-            .replace("----------BEGIN ", "-----\n-----BEGIN ");
+        // The PEM parser skips a block whose `-----BEGIN` is not at the start of a line. That happens if a user has appended a
+        // revocation list to a file that did not end with a line break.
+        let text = decode_text(&text).replace("----------BEGIN ", "-----\n-----BEGIN ");
         Ok(PemFile {
             path: path.to_owned(),
             text: text.into_bytes(),

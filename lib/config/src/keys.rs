@@ -65,6 +65,26 @@ impl Program {
         }
     }
 
+    /// Whether `-h` shows the flag. A service shows only the flags that a usual deployment needs, and `--help` shows all.
+    pub(crate) fn is_in_short_help(self, flag: &str) -> bool {
+        let own = match self {
+            Program::Cli => return true,
+            Program::Node => "listen advertise dir zone retain-seconds retain-bytes",
+            Program::Proxy => {
+                "listen advertise upstream upstream-user upstream-password-file replay journal aside-dir sentinel \
+                               tls-listen tls-cert tls-key peer-listen front"
+            }
+            Program::Replay => {
+                "listen listen-password-file journal redis-server compact-dir replica-user replica-password-file archive"
+            }
+            Program::Operator => "declaration members bases-dir secrets-dir",
+            Program::Agent => "listen advertise dir secrets-dir servers-dir virtual-ip",
+        };
+        let common =
+            "name endpoints metrics cluster-ca cluster-cert cluster-key config check-config print-config";
+        own.split(' ').chain(common.split(' ')).any(|shown| shown == flag)
+    }
+
     /// Returns the name of the program's binary.
     pub fn binary(self) -> &'static str {
         match self {

@@ -285,4 +285,8 @@ fn command<T: Parser>(program: Program) -> Command {
         .version(redoubt_types::version::full())
         .args(config_flags)
         .args(manual::flags())
+        .mut_args(|arg| {
+            let is_shown = arg.get_long().is_none_or(|flag| program.is_in_short_help(flag));
+            arg.hide_short_help(!is_shown)
+        })
 }

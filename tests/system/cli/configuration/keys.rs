@@ -1,4 +1,4 @@
-//! Puts a mistake into each key of each program's sample file, one key at a time. Also tests the older names of renamed keys.
+//! Puts a mistake into each key of each program's sample file, one key at a time. Also tests which keys the help shows.
 
 use super::{PROGRAMS, run, sample, uncomment_keys, write_config};
 
@@ -71,4 +71,28 @@ async fn the_error_names_each_wrong_key_of_the_sample() {
         }
     }
     assert!(checked > 100, "only {checked} keys were found");
+}
+
+#[tokio::test]
+async fn the_short_help_of_a_service_shows_few_flags_and_the_long_help_shows_every_key() {
+    for (program, _) in PROGRAMS.into_iter().filter(|(program, _)| *program != "redoubt") {
+        let ((_, short), (_, long)) = (
+            run(program, &["-h"], &[]).await,
+            run(program, &["--help"], &[]).await,
+        );
+        let flags = short.lines().filter(|line| line.trim_start().starts_with("--"));
+        assert!((10..=25).contains(&flags.count()), "{short}");
+        assert!(
+            short.contains("--cluster-ca <") && short.contains("'--help'"),
+            "{short}"
+        );
+        let sample = uncomment_keys(&sample(program).await);
+        let settings = sample.lines().filter(|line| !line.starts_with('#'));
+        for (key, _) in settings.filter_map(|line| line.split_once(" = ")) {
+            assert!(
+                long.contains(&format!("  --{key}")),
+                "{program} --help lacks {key}"
+            );
+        }
+    }
 }

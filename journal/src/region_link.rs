@@ -57,7 +57,7 @@ impl Stream {
             return true;
         }
         let follows = self.role.leads() && mirror.role == RegionRole::Mirror && mirror.rank == self.rank;
-        let is_prefix = (mirror.lineage.steps()).eq(self.lineage.steps().take(mirror.lineage.len()))
+        let is_prefix = self.lineage.begins_with(&mirror.lineage)
             && mirror.lineage.shared_end(mirror.tail, (&self.lineage, self.tail)) == mirror.tail
             && (mirror.tail < self.tail || mirror.chain == self.chain);
         // An adoption gives an unused source another first replid.

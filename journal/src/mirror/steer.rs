@@ -29,7 +29,7 @@ pub(super) fn decide(own: &Admission, remote: &Reading) -> Option<Step> {
         .rank_over(own)
         .filter(|_| !planted::on("r16_yielded_ignores_a_removal"));
     let (record, rank, lineage) = (own.region(), remote.leading_rank().or(higher)?, own.lineage()?);
-    let has_own_steps = lineage.steps().eq(remote.lineage.steps().take(lineage.len()));
+    let has_own_steps = remote.lineage.begins_with(lineage);
     if rank > record.rank {
         let is_prefix = has_own_steps && remote.shared_end(own) == Some(own.position().tail);
         // An adoption gives the source another first replid.

@@ -107,9 +107,7 @@ impl CellDetails {
     /// Returns the cell's wall clock now, if the report has the age `age`.
     #[must_use]
     pub fn wall_after(&self, age: Duration) -> Option<WallTime> {
-        Some(WallTime::from_ms(
-            self.wall?.ms().saturating_add(age.as_millis() as u64),
-        ))
+        Some(self.wall?.plus(age))
     }
 
     /// Returns the cell's first warning about `topic`.

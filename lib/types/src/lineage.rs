@@ -119,6 +119,11 @@ impl Lineage {
         self.steps.len()
     }
 
+    /// Whether this lineage has all steps of `earlier` as its first steps.
+    pub fn begins_with(&self, earlier: &Lineage) -> bool {
+        self.steps().take(earlier.len()).eq(earlier.steps())
+    }
+
     /// Returns the exclusive end of the range in which `replid` is valid. That is the offset where the next replid begins, or `tail` for
     /// the newest replid. Returns `None` if `replid` is not in this lineage.
     pub fn end_of(&self, replid: &ReplId, tail: Offset) -> Option<Offset> {

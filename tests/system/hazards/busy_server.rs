@@ -1,15 +1,14 @@
 //! Tests H11 and H25 with real processes. The proxy releases replies after the server has answered a barrier (`INFO replication`). A server
 //! that is busy with a script can't answer the barrier. That delays the replies, but does not end the proxy's session.
 
-use crate::support::scripts::slow_script;
 use redoubt_tests::{
     DevCluster, Options, RawClient, TokenWriters, assert_catches, config_set, contains, eventually,
     info_field, query, read_journal_bytes, try_connect, try_query,
 };
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
-/// How long a busy script runs. The server reports it as busy after 20 ms.
+/// How long a busy script runs at least. The server reports it as busy after 20 ms.
 const SCRIPT_DURATION: Duration = Duration::from_millis(2500);
 
 /// Starts a cluster whose server has a short busy threshold.
@@ -42,19 +41,28 @@ async fn wait_until_busy(master: redis::aio::MultiplexedConnection) {
     .await;
 }
 
-/// Starts a script that writes, publishes and then keeps the server busy. It goes through the proxy. Returns once the server reports that it is busy.
-async fn start_script(cluster: &DevCluster, key: &[u8]) -> (RawClient, Instant) {
+/// Starts a script that writes, publishes and then keeps the server busy. It goes through the proxy. Returns once the server reports that it
+/// is busy. The script runs until the returned future ends it.
+async fn start_script(cluster: &DevCluster, key: &[u8]) -> (RawClient, impl Future<Output = ()> + use<>) {
     let mut scripts = RawClient::connect(cluster.port("proxy-1")).await;
     scripts.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
-    let master = cluster.connect("master-1").await;
+    let mut master = cluster.connect("master-1").await;
     let write = "redis.call('SET', KEYS[1], ARGV[1]) redis.call('PUBLISH', 'news', ARGV[1])";
-    let script = slow_script(write, SCRIPT_DURATION.as_secs_f64(), "'done'");
-    let began = Instant::now();
+    // A busy server counts the commands that it refuses, so a test can end the script with `LOLWUT`.
+    let script = format!(
+        "{write} repeat for _ = 1, 100000 do end until redis.call('INFO', 'commandstats'):find('lolwut') return 'done'"
+    );
     scripts
         .send(&[b"EVAL", script.as_bytes(), b"1", key, b"told"])
         .await;
-    wait_until_busy(master).await;
-    (scripts, began)
+    wait_until_busy(master.clone()).await;
+    let ends_at = tokio::time::Instant::now() + SCRIPT_DURATION;
+    let end = async move {
+        tokio::time::sleep_until(ends_at).await;
+        let refused = try_query::<String>(&mut master, "LOLWUT").await.unwrap_err();
+        assert_eq!(refused.code(), Some("BUSY"));
+    };
+    (scripts, end)
 }
 
 #[tokio::test]
@@ -68,21 +76,14 @@ async fn h11_a_busy_script_delays_no_busy_error_and_ends_no_session() {
         let mut reader = RawClient::connect(port).await;
         reader.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
 
-        let (mut scripts, began) = start_script(&cluster, b"busy:1").await;
+        let (mut scripts, end_script) = start_script(&cluster, b"busy:1").await;
         let mut new_client = RawClient::connect(port).await;
         for client in [&mut reader, &mut new_client] {
             client.send(&[b"GET", b"busy:1"]).await;
             client.expect_prefix("-BUSY ", SOON).await;
         }
-        assert!(
-            began.elapsed() < SCRIPT_DURATION,
-            "this machine is too slow for this test"
-        );
+        end_script.await;
         scripts.expect("$4\r\ndone\r\n", SOON).await;
-        assert!(
-            began.elapsed() >= SCRIPT_DURATION,
-            "the script was not busy for long enough"
-        );
         // The same connections still work, under the same epoch.
         for client in [&mut reader, &mut new_client, &mut scripts] {
             client.send(&[b"GET", b"busy:1"]).await;
@@ -103,18 +104,16 @@ async fn h25_a_busy_scripts_message_waits_for_the_scripts_effects() {
     direct.subscribe("news", SOON).await;
 
     let message = "*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$4\r\ntold\r\n";
-    let (mut scripts, began) = start_script(&cluster, b"effect").await;
+    let (mut scripts, end_script) = start_script(&cluster, b"effect").await;
     direct.expect(message, SOON).await;
-    assert!(
-        began.elapsed() < SCRIPT_DURATION,
-        "the server held its own message back"
-    );
-    subscriber.expect(message, SOON).await;
-    let journal = read_journal_bytes(&cluster.journal()).await;
+    let journal_at_message = async {
+        subscriber.expect(message, SOON).await;
+        read_journal_bytes(&cluster.journal()).await
+    };
+    let (journal, ()) = tokio::join!(journal_at_message, end_script);
     assert!(
         contains(&journal, b"effect"),
-        "a message was seen {:?} after its script began, and the journal does not have the script's write",
-        began.elapsed()
+        "a message was seen, and the journal does not have the script's write"
     );
     scripts.expect("$4\r\ndone\r\n", SOON).await;
     cluster.down().await;

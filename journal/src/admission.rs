@@ -19,14 +19,14 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use command::{Acquire, Adopt, AppendEntry, Command, DecodeError, Genesis, NewBase};
-pub use events::{Event, EventKind, Events};
-pub use index::{EntryIndex, IndexEntry, Seek};
-pub use lease::{LeaseDecision, LeaseKeeper};
+pub(crate) use command::{Acquire, Adopt, AppendEntry, Command, DecodeError, Genesis, NewBase};
+pub(crate) use events::{Event, EventKind, Events};
+pub(crate) use index::{EntryIndex, IndexEntry, Seek};
+pub(crate) use lease::{LeaseDecision, LeaseKeeper};
 pub(crate) use log_entry::LogEntry;
-pub use outcome::{AdmissionOutcome, AdmissionState, Frame, Granted, Refused, WriterState};
-pub use redoubt_types::{Position, Session};
+pub(crate) use outcome::{AdmissionOutcome, AdmissionState, Refused, WriterState};
+pub(crate) use redoubt_types::{Position, Session};
 pub(crate) use region::{RegionChange, RegionEntry, RegionRecord, SourceWriter};
 pub(crate) use settings::{SettingsChange, copy_settings};
 pub(crate) use shard::{ShardChange, await_other_shards, copy_slots};
-pub use state::Admission;
+pub(crate) use state::Admission;

@@ -6,13 +6,13 @@
 //! A node either has a complete base with matching checksums, or does not have that base at all. This holds even after a crash at any step.
 
 mod checksums;
-pub mod commit;
+pub(crate) mod commit;
 mod directory;
 pub(crate) mod fetch;
 mod store;
 
 #[cfg(test)]
 pub(crate) use directory::tests::base_of;
-pub use directory::{BaseSpaceReport, PutError, ReadBaseError};
+pub(crate) use directory::{PutError, ReadBaseError};
 pub(crate) use store::BASE_IN_USE_FOR;
-pub use store::{BaseStore, Incoming};
+pub(crate) use store::{BaseStore, Incoming};

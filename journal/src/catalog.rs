@@ -20,18 +20,18 @@ use redoubt_types::{JournalName, Quota};
 use std::collections::BTreeMap;
 
 /// The number of the journal `default`.
-pub const DEFAULT_NUMBER: u64 = 0;
+pub(crate) const DEFAULT_NUMBER: u64 = 0;
 
 /// The directory, within a data directory, that holds the copies of named journals.
-pub const JOURNALS: &str = "journals";
+pub(crate) const JOURNALS: &str = "journals";
 
 /// The name of a copy's directory: `NAME.NUMBER`.
-pub fn copy_dir(name: &JournalName, number: u64) -> String {
+pub(crate) fn copy_dir(name: &JournalName, number: u64) -> String {
     format!("{name}.{number}")
 }
 
 /// The inverse of [`copy_dir`].
-pub fn parse_copy_dir(dir: &str) -> Option<(JournalName, u64)> {
+pub(crate) fn parse_copy_dir(dir: &str) -> Option<(JournalName, u64)> {
     let (name, number) = dir.split_once('.')?;
     let (name, number) = (JournalName::parse(name).ok()?, number.parse().ok()?);
     (!name.is_default() && number != DEFAULT_NUMBER && copy_dir(&name, number) == dir)

@@ -181,7 +181,7 @@ pub enum NodeError {
 
 impl NodeError {
     /// Whether the node failed only for lack of disk space.
-    pub fn is_for_want_of_space(&self) -> bool {
+    pub(crate) fn is_for_want_of_space(&self) -> bool {
         match self {
             NodeError::Open(e) => e.is_out_of_space(),
             NodeError::Bases(e) => is_out_of_space(e.kind()),

@@ -21,10 +21,10 @@ use crate::base::commit::{BaseCheckError, BaseChecker, BaseCommand, StreamPositi
 use crate::base::fetch::BaseFetcher;
 use crate::base::{BaseStore, ReadBaseError};
 use crate::catalog::Catalog;
+use crate::compaction::CompactionSchedule;
 use crate::compaction::history::HistoryFetcher;
-use crate::compaction::leader::{Compaction, Routine};
+use crate::compaction::leader::Compaction;
 use crate::compaction::trim::Trimmer;
-use crate::compaction::{CompactionSchedule, Offer};
 use crate::config::{NodeConfig, NodeError};
 use crate::raft::ProposeError;
 use crate::raft::completion::wait_for_completion;
@@ -168,7 +168,7 @@ impl JournalCopy {
     }
 
     /// Returns the offset at which this node's log begins, and the chain checksum of the stream up to that offset.
-    pub fn begins_at(&self) -> (Offset, Chain) {
+    pub(crate) fn begins_at(&self) -> (Offset, Chain) {
         // Read the journal's first offset first, and the trimming point second. A journal can adopt a base as its starting point only while
         // the journal is empty. So any trimming point lies after the first offset.
         let began = self.state().admission.begins();
@@ -180,7 +180,7 @@ impl JournalCopy {
     }
 
     /// The counts of disk faults since the node was opened.
-    pub fn disk_counters(&self) -> DiskTally {
+    pub(crate) fn disk_counters(&self) -> DiskTally {
         self.storage.tally()
     }
 
@@ -198,7 +198,7 @@ impl JournalCopy {
     }
 
     /// Whether corruption is the disk's only fault. A repair can fix corruption, so the node need not exit.
-    pub fn can_be_repaired(&self) -> bool {
+    pub(crate) fn can_be_repaired(&self) -> bool {
         self.storage.rot().borrow().is_some() && self.storage.failed().borrow().is_none()
     }
 
@@ -410,7 +410,7 @@ impl JournalCopy {
     }
 
     /// Proposes the command that `decide` derives from the current state, and waits for its outcome.
-    pub async fn propose_if<R>(
+    pub(crate) async fn propose_if<R>(
         &self,
         decide: impl FnOnce(&JournalState) -> Result<Command, R>,
     ) -> Result<Result<AdmissionOutcome, R>, ProposeError> {
@@ -451,7 +451,7 @@ impl JournalCopy {
 
     /// Returns the size of the stream after the base in two units: in bytes, and in whole editlogs (the log's files). For example, 200 MiB
     /// of stream count as 3 editlogs if this node's editlogs hold 64 MiB each.
-    pub fn since_base(&self) -> (u64, u64) {
+    pub(crate) fn since_base(&self) -> (u64, u64) {
         self.space.since_base()
     }
 
@@ -461,40 +461,40 @@ impl JournalCopy {
     }
 
     /// The total size of this node's complete bases.
-    pub fn bases_bytes(&self) -> u64 {
+    pub(crate) fn bases_bytes(&self) -> u64 {
         self.space.quota.bases_bytes()
     }
 
     /// Returns the total size of the log's files, without blocking the runtime.
-    pub async fn editlogs_bytes(&self) -> std::io::Result<u64> {
+    pub(crate) async fn editlogs_bytes(&self) -> std::io::Result<u64> {
         self.space.quota.editlogs_bytes().await
     }
 
     /// Returns the stream's state at `at`, according to this node's log.
-    pub async fn standpoint(&self, at: Offset) -> Result<StreamPosition, BaseCheckError> {
+    pub(crate) async fn standpoint(&self, at: Offset) -> Result<StreamPosition, BaseCheckError> {
         self.checker.stream_position_at(at).await
     }
 
     /// Checks that this node holds `base`, and that the base agrees with this node's log. At the base's offset, both must have the same
     /// chain, txid and database (H19).
-    pub async fn vouch_for(&self, base: &Base) -> Result<(), BaseCheckError> {
+    pub(crate) async fn vouch_for(&self, base: &Base) -> Result<(), BaseCheckError> {
         self.checker.vouch_for(base).await
     }
 
     /// Checks only that this node holds `base`, which is the first base of a journal that adopts a running server's dataset. Unlike
     /// [`JournalCopy::vouch_for`], this function can't compare the base with the log, because no log covers the history before such a base.
-    pub fn vouch_for_first(&self, base: &Base) -> Result<(), BaseCheckError> {
+    pub(crate) fn vouch_for_first(&self, base: &Base) -> Result<(), BaseCheckError> {
         self.checker.vouch_for_first(base)
     }
 
     /// Returns the bases that this node holds and that agree with its log, oldest first. Bases newer than the journal's current base are
     /// left out.
-    pub async fn bases_vouched_for(&self) -> Vec<Base> {
+    pub(crate) async fn bases_vouched_for(&self) -> Vec<Base> {
         self.checker.bases_vouched_for().await
     }
 
     /// The leader's schedule of compactions.
-    pub fn compaction_schedule(&self) -> MutexGuard<'_, CompactionSchedule> {
+    pub(crate) fn compaction_schedule(&self) -> MutexGuard<'_, CompactionSchedule> {
         self.compaction.schedule()
     }
 
@@ -506,13 +506,8 @@ impl JournalCopy {
         self.compaction.commit_base(command).await
     }
 
-    /// Records a replay's offer to compact, and returns whether the compaction is assigned to that replay.
-    pub fn hear_offer(&self, offer: Offer) -> Result<bool, ProposeError> {
-        self.compaction.hear_offer(offer, Routine::Takes)
-    }
-
     /// Requests a compaction now. Returns `false` if there is nothing to compact.
-    pub fn want_compaction(&self) -> Result<bool, ProposeError> {
+    pub(crate) fn want_compaction(&self) -> Result<bool, ProposeError> {
         self.compaction.request_compaction()
     }
 
@@ -522,7 +517,7 @@ impl JournalCopy {
     }
 
     /// Waits until damage is found on this node's disk, and the other nodes can form a quorum without this node.
-    pub async fn must_step_aside(&self) -> Rot {
+    pub(crate) async fn must_step_aside(&self) -> Rot {
         self.repair.must_step_aside().await
     }
 }

@@ -6,7 +6,7 @@
 pub mod server;
 
 // The host opens and closes the copies of all journals.
-pub mod host;
+mod host;
 
 // A mirror copies the journal to the nodes of another region.
 mod mirror;
@@ -28,10 +28,10 @@ pub mod tail;
 pub mod copy;
 
 // A copy repairs its damage with data from its peers.
-pub mod repair;
+mod repair;
 
 // The leader adds and removes members.
-pub mod members;
+mod members;
 
 // The configuration has a part for each job below.
 pub mod config;
@@ -40,16 +40,16 @@ pub mod config;
 pub mod compaction;
 
 // The leader proposes an entry.
-pub mod proposal;
+mod proposal;
 
 // Heartbeats and elections choose the leader.
 mod election;
 
 // The log and the bases share the disk.
-pub mod space;
+mod space;
 
 // A node stores bases beside its log, and checks them against the log.
-pub mod base;
+mod base;
 
 // Raft replicates the entry.
 pub mod raft;
@@ -58,8 +58,8 @@ pub mod raft;
 mod region_link;
 
 // Entries join the journal in the order of the Raft log. The log of `default` also lists the other journals.
-pub mod admission;
-pub mod catalog;
+mod admission;
+mod catalog;
 
 // The storage writes the entry to the disk.
 pub use redoubt_journal_storage::{self as storage, workers};

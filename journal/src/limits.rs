@@ -3,7 +3,7 @@
 use redoubt_security::limits::{LOBBY_MAX, ROLE_CONNECTIONS_MAX};
 
 /// The maximum number of members. A larger Raft group only gets slower.
-pub const MEMBERS_MAX: usize = 9;
+pub(crate) const MEMBERS_MAX: usize = 9;
 
 /// Some connection limits are derived from the limit on open files. Such a limit is never lower than this value.
 const LIMIT_MIN: usize = 128;

@@ -22,8 +22,7 @@ mod plan;
 #[cfg(test)]
 mod model;
 
-pub use crate::limits::MEMBERS_MAX;
-pub use plan::Change;
+pub(crate) use plan::Change;
 
 use super::election::leader_transfer::LeaderTransfer;
 use super::proposal::Proposer;

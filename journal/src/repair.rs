@@ -23,14 +23,14 @@ pub(crate) mod go_offline;
 mod service;
 pub(crate) mod wire;
 
-pub use service::RepairService;
+pub(crate) use service::RepairService;
 
 use super::raft::checkpoint::Checkpoint;
 use super::raft::transport::connections::Peers;
 use super::raft::transport::envelope::{call_within, envelope};
 use super::raft::types::{Membership, Peer, entry_from_disk};
 use crate::base::BaseStore;
-use crate::config::{CopyConfig, NodeConfig, NodeError};
+use crate::config::{CopyConfig, NodeError};
 use crate::members::addresses::Caller;
 use crate::storage::{ClusterMembershipSeed, Gap, LogRecord, Metadata, RecordKind, Salvage};
 use crate::workers;
@@ -108,7 +108,7 @@ fn peers_on_disk(salvage: &Salvage, metadata: &dyn Metadata, seed: &ClusterMembe
 }
 
 /// The repair of a log that has gaps.
-pub struct Repair {
+pub(crate) struct Repair {
     env: Env,
     peers: Peers,
     caller: Caller,
@@ -121,15 +121,11 @@ pub struct Repair {
 
 impl Repair {
     /// Opens the directory for repair. Returns `None` if the node belongs to no cluster, because then no peer can have the lost records.
+    /// The call blocks.
     ///
     /// # Errors
     /// When the directory can't be read, or the data around the damage doesn't show what is missing.
-    pub fn open(env: &Env, config: &NodeConfig) -> Result<Option<Repair>, NodeError> {
-        Repair::open_copy(&CopyConfig::for_default_journal(env.clone(), config.clone()))
-    }
-
-    /// Like [`Repair::open`], but for the copy of any journal. Blocks.
-    pub(crate) fn open_copy(copy: &CopyConfig) -> Result<Option<Repair>, NodeError> {
+    pub(crate) fn open(copy: &CopyConfig) -> Result<Option<Repair>, NodeError> {
         let (env, config, metadata) = (&copy.env, &copy.config, copy.metadata());
         let salvage = Salvage::open(env, &config.dir, &*metadata, &mut |_| {})?;
         let Some(seed) = salvage.identity().cluster.clone() else {
@@ -159,7 +155,7 @@ impl Repair {
     }
 
     /// Returns the service that the node runs during the repair.
-    pub fn service(&self) -> RepairService {
+    pub(crate) fn service(&self) -> RepairService {
         RepairService {
             caller: self.caller.clone(),
             others: self.others.clone(),
@@ -202,7 +198,7 @@ impl Repair {
     ///
     /// # Errors
     /// When a patch can't be written. A full disk is no error: the repair waits for space.
-    pub async fn run(&self) -> Result<Vec<Gap>, NodeError> {
+    pub(crate) async fn run(&self) -> Result<Vec<Gap>, NodeError> {
         let copy = (self.caller.cluster, self.caller.me);
         simulation::observe(|| Fact::Repairs { copy });
         let gaps = lock(&self.salvage).gaps().to_vec();

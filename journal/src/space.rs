@@ -1,5 +1,5 @@
 //! Tracks the space on a node's disk, and divides it between logs, bases and journals.
 
 pub(crate) mod budget;
-pub mod quota;
+pub(crate) mod quota;
 pub(crate) mod trend;

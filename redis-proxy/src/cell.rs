@@ -4,7 +4,7 @@
 //! decides where clients go: the journal's epochs decide which cell may write. [`service`] measures whether clients are served, and
 //! [`report`] tells the journal's leader. [`settings`] keeps users and parameters in the journal, and [`shard`] keeps a shard's slots.
 
-pub mod compatibility;
+pub(crate) mod compatibility;
 pub mod configuration;
 pub(crate) mod durations;
 mod fitness;
@@ -13,11 +13,11 @@ pub(crate) mod holder;
 pub(crate) mod keep_backlog;
 pub(crate) mod links;
 pub(crate) mod observe;
-pub mod peer_tls;
+pub(crate) mod peer_tls;
 pub(crate) mod replay_check;
 pub(crate) mod report;
 pub(crate) mod server;
-pub mod server_state;
+pub(crate) mod server_state;
 pub(crate) mod service;
 pub mod serving_cell;
 pub(crate) mod settings;

@@ -3,7 +3,7 @@
 pub(crate) mod client_names;
 pub(crate) mod client_state;
 pub(crate) mod cluster_commands;
-pub mod command_keys;
+pub(crate) mod command_keys;
 pub(crate) mod command_kind;
 pub(crate) mod glob;
 pub(crate) mod identity;

@@ -8,11 +8,11 @@
 //! [`sentinel`] answers Sentinel clients, [`health`] answers load balancers, and [`metrics`] answers Prometheus.
 
 pub mod accept;
-pub mod forward;
+pub(crate) mod forward;
 pub(crate) mod front;
 mod health;
 mod incoming_link;
-pub mod inspect;
+pub(crate) mod inspect;
 pub(crate) mod keep;
 mod lettuce;
 mod mend;
@@ -23,6 +23,6 @@ mod redirect;
 mod refused_logins;
 pub(crate) mod relay;
 mod replica;
-pub mod rewrite;
+pub(crate) mod rewrite;
 mod sentinel;
 pub(crate) mod start;

@@ -44,7 +44,7 @@ pub struct EntryIndex {
 
 impl EntryIndex {
     /// Returns an empty index that begins at `log_index`. `tail` is the journal's tail at that log index.
-    pub fn beginning_at(log_index: u64, tail: Offset) -> Self {
+    pub(crate) fn beginning_at(log_index: u64, tail: Offset) -> Self {
         EntryIndex {
             begins: (log_index, tail),
             end: tail,
@@ -53,7 +53,7 @@ impl EntryIndex {
     }
 
     /// The first log index that this index covers.
-    pub fn begins_at(&self) -> u64 {
+    pub(crate) fn begins_at(&self) -> u64 {
         self.begins.0
     }
 
@@ -76,12 +76,12 @@ impl EntryIndex {
     }
 
     /// Drops the fragments of an unfinished transaction.
-    pub fn discard_pending(&mut self) {
+    pub(crate) fn discard_pending(&mut self) {
         self.pending.clear();
     }
 
     /// Drops the entries before `log_index`. `tail` is the tail that the journal had at that log index.
-    pub fn forget_before(&mut self, log_index: u64, tail: Offset) {
+    pub(crate) fn forget_before(&mut self, log_index: u64, tail: Offset) {
         while self.whole.front().is_some_and(|e| e.log_index < log_index) {
             self.whole.pop_front();
         }

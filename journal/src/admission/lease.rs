@@ -38,7 +38,7 @@ pub struct LeaseKeeper {
 
 impl LeaseKeeper {
     /// Records that an entry of Raft term `term` was applied at `now`. `renewals` is the total after that entry.
-    pub fn on_applied(&mut self, term: u64, renewals: u64, now: BootTime) {
+    pub(crate) fn on_applied(&mut self, term: u64, renewals: u64, now: BootTime) {
         if self.term != Some(term) || self.renewals != renewals {
             self.renewed_at = now;
         }

@@ -2,6 +2,7 @@
 //! commands, such as the sequences that the hazards describe.
 
 use super::AdmissionOutcome::{Admitted, Adopted, Done, Duplicate};
+use super::outcome::Granted;
 use super::*;
 use bytes::Bytes;
 use proptest::prelude::*;

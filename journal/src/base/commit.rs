@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 
 /// The reason why this node can't vouch for a base.
 #[derive(Debug, thiserror::Error)]
-pub enum BaseCheckError {
+pub(crate) enum BaseCheckError {
     /// This node doesn't hold the RDB.
     #[error("this node does not hold the base")]
     NotHeld,
@@ -58,7 +58,7 @@ impl From<BaseCommand> for Command {
 
 /// The stream's state at an offset between two transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StreamPosition {
+pub(crate) struct StreamPosition {
     /// The chain (the stream's running checksum) at the offset.
     pub chain: Chain,
     /// The number of transactions before the offset.

@@ -16,7 +16,7 @@
 mod error;
 mod part;
 
-pub use error::{PutError, ReadBaseError};
+pub(crate) use error::{PutError, ReadBaseError};
 pub(super) use part::PartialBase;
 
 use super::checksums;
@@ -76,7 +76,7 @@ impl StoredBase {
 
 /// A report on the disk space for bases.
 #[derive(Clone, Debug)]
-pub struct BaseSpaceReport {
+pub(crate) struct BaseSpaceReport {
     /// The size of the last RDB that didn't fit. Storing a base resets it to 0.
     pub refused: u64,
     /// The bases that have been complete for at least a minute.

@@ -181,7 +181,11 @@ impl BaseStore {
     ///
     /// # Errors
     /// When files can't be removed.
-    pub async fn tidy(&self, min_free_bytes: u64, log_lacks_space: bool) -> io::Result<BaseSpaceReport> {
+    pub(crate) async fn tidy(
+        &self,
+        min_free_bytes: u64,
+        log_lacks_space: bool,
+    ) -> io::Result<BaseSpaceReport> {
         self.run_job(move |directory| directory.remove_abandoned(min_free_bytes, log_lacks_space))
             .await?
     }

@@ -35,7 +35,7 @@ pub struct RetainedHistory {
 
 impl Retention {
     /// Keeps only the newest base and the stream after it, for a disk that has no space for more.
-    pub const NEWEST: Retention = Retention {
+    pub(crate) const NEWEST: Retention = Retention {
         age: Duration::ZERO,
         bytes: 0,
     };
@@ -54,7 +54,7 @@ impl Retention {
     /// A restore starts from a base, or from the empty dataset at offset 0. The oldest of these starting points is dropped once the base
     /// after it has reached the retention age. It is also dropped when the history exceeds the byte limit. If the clock steps back, the
     /// bases seem younger, so the node keeps more history.
-    pub fn history_to_keep(
+    pub(crate) fn history_to_keep(
         &self,
         beginning: Offset,
         tail: Offset,

@@ -84,7 +84,7 @@ pub struct Offer {
 
 impl Offer {
     /// A replay with this load gets a compaction only if no other replay has offered for a while.
-    pub const LAST_RESORT: u32 = u32::MAX;
+    pub(crate) const LAST_RESORT: u32 = u32::MAX;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -186,12 +186,12 @@ impl CompactionSchedule {
     }
 
     /// Drops the request, because the base already covers the whole stream.
-    pub fn cancel_request(&mut self) {
+    pub(crate) fn cancel_request(&mut self) {
         self.wanted = false;
     }
 
     /// Records a replay's offer, and returns whether the compaction is assigned to that replay. `due` says whether a threshold is reached.
-    pub fn hear(&mut self, offer: Offer, due: bool, now: BootTime) -> bool {
+    pub(crate) fn hear(&mut self, offer: Offer, due: bool, now: BootTime) -> bool {
         let holder = offer.holder;
         self.reports_without_offer = None;
         let since = *self.collecting_since.get_or_insert(now);
@@ -353,7 +353,7 @@ impl CompactionSchedule {
     /// Removes `replica` from the divergent replicas. Call this when the replay that feeds the replica reports the divergence itself, which
     /// shows that this replay is handling the problem. An earlier removal is unsafe, because the response that notifies the replay may be
     /// lost.
-    pub fn heard_differing(&mut self, replica: &str) {
+    pub(crate) fn heard_differing(&mut self, replica: &str) {
         self.differing.remove(replica);
     }
 

@@ -146,7 +146,7 @@ impl<'a> Lifecycle<'a> {
     async fn repair(&mut self, rot: OpenError) -> Result<Option<Vec<Gap>>, NodeError> {
         tracing::error!("{rot}");
         simulation::observe(|| Fact::FoundDamage);
-        let Some(repair) = self.run_blocking(Repair::open_copy).await? else {
+        let Some(repair) = self.run_blocking(Repair::open).await? else {
             return Err(rot.into());
         };
         tracing::warn!(

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, Weak};
 use tonic::{Request, Response, Streaming};
 
 /// The Raft service of a node under repair.
-pub struct RepairService {
+pub(crate) struct RepairService {
     pub(super) caller: Caller,
     pub(super) others: Arc<Mutex<KnownPeers>>,
     /// A weak reference, because a connection that outlives the repair must not keep the directory locked.

@@ -297,7 +297,8 @@ impl Storage {
     }
 
     /// Removes the files of trimmed editlogs, as a worker does with [`Execution::Threads`]. Returns how many were removed. The call blocks.
-    pub fn remove_trimmed(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn remove_trimmed(&self) -> usize {
         background::remove_trimmed(&self.handle.core, &mut |_| true)
     }
 
@@ -404,7 +405,8 @@ impl Storage {
     }
 
     /// Works like [`Storage::read`], but only from memory. Returns `None` if `start` is not cached.
-    pub fn read_cached(&self, start: u64, end: u64, max_bytes: u64) -> Option<Vec<LogRecord>> {
+    #[cfg(test)]
+    pub(crate) fn read_cached(&self, start: u64, end: u64, max_bytes: u64) -> Option<Vec<LogRecord>> {
         let log = lock(&self.handle.core.shared);
         let end = end.min(log.ids.end);
         if start >= end {

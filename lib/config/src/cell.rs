@@ -134,7 +134,7 @@ impl Cell {
 
     /// Returns the lines with which the server starts as a replica of its replay. A server in cluster mode refuses `replicaof`, so its proxy
     /// makes it a replica.
-    pub fn replication_lines(&self) -> Vec<String> {
+    pub(crate) fn replication_lines(&self) -> Vec<String> {
         match (self.shard_buses, &self.replica_of) {
             (Some((_, port)), _) => shard_lines(port),
             (None, (host, port)) => vec![format!("replicaof {host} {port}")],

@@ -66,7 +66,7 @@ impl Child {
     }
 
     /// Kills the process, and does not wait for its end.
-    pub fn start_kill(&mut self) {
+    pub(crate) fn start_kill(&mut self) {
         match (&mut self.process, simulator()) {
             // An error means that the process has already ended.
             (Some(process), _) => drop(process.start_kill()),

@@ -34,7 +34,7 @@ pub fn held(name: &str) -> bool {
 /// Returns how much time this process's boot-time clock has missed. A test plants `clock_loses=PATH`, and the file PATH holds a process id
 /// and then a number of milliseconds. In this way a test makes a paused process look like a virtual machine whose clock stopped.
 #[cfg(feature = "planted-bugs")]
-pub fn lost_time() -> Duration {
+pub(crate) fn lost_time() -> Duration {
     Duration::from_millis(own_milliseconds("clock_loses=").unsigned_abs())
 }
 
@@ -60,7 +60,7 @@ fn own_milliseconds(switch: &str) -> i64 {
 /// Returns zero: without the `planted-bugs` feature, the boot-time clock misses no time.
 #[cfg(not(feature = "planted-bugs"))]
 #[inline(always)]
-pub const fn lost_time() -> Duration {
+pub(crate) const fn lost_time() -> Duration {
     Duration::ZERO
 }
 

@@ -76,7 +76,7 @@ impl RdbCheck {
         if self.is_newer() {
             return Ok(None);
         }
-        match self.reader.feed_until_end_with(bytes, seen) {
+        match self.reader.feed_until_end(bytes, seen) {
             Ok(taken) => {
                 self.add_to_checksums(&bytes[..taken]);
                 Ok(Some(taken))

@@ -145,20 +145,11 @@ impl RdbReader {
         Ok(())
     }
 
-    /// Consumes `bytes` up to the end of the file, and returns how many it consumed. Use it when other data follows the file on a
-    /// connection.
+    /// Consumes `bytes` up to the end of the file, and returns how many it consumed. Calls `seen` for each key.
     ///
     /// # Errors
     /// In the same cases as [`feed`](Self::feed), except for bytes after the end.
-    pub fn feed_until_end(&mut self, bytes: &[u8]) -> Result<usize, RdbError> {
-        self.feed_until_end_with(bytes, |_| {})
-    }
-
-    /// Consumes `bytes` up to the end of the file, and calls `seen` for each key.
-    ///
-    /// # Errors
-    /// In the same cases as [`feed_until_end`](Self::feed_until_end).
-    pub fn feed_until_end_with(
+    pub(crate) fn feed_until_end(
         &mut self,
         bytes: &[u8],
         seen: impl FnMut(&KeySeen<'_>),

@@ -136,7 +136,7 @@ impl ServerCapabilities {
     }
 
     /// Whether this server's product or version could lack a command of `other`. It can't take over once `other` has served.
-    pub fn is_older_than(&self, other: &ServerCapabilities) -> bool {
+    pub(crate) fn is_older_than(&self, other: &ServerCapabilities) -> bool {
         if self.flavor == other.flavor {
             return self.version < other.version;
         }

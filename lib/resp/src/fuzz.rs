@@ -47,7 +47,7 @@ pub fn run(name: &str, bytes: &[u8]) {
 }
 
 /// The number of leading input bytes that specify how the rest is split.
-pub const SPLIT_HEADER_BYTES: usize = 4;
+pub(crate) const SPLIT_HEADER_BYTES: usize = 4;
 /// In a fuzz input, this byte starts a three-byte code that expands to a run of equal bytes. The second byte of the code is a count, and
 /// the third byte is the value to repeat.
 const RUN_ESCAPE: u8 = 0xf5;

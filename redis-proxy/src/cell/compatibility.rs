@@ -22,7 +22,7 @@ pub struct Settings {
 }
 
 /// Returns the version, databases and modules of the server in `state`.
-pub fn fitness_of(state: &ServerState) -> ServerCapabilities {
+pub(crate) fn fitness_of(state: &ServerState) -> ServerCapabilities {
     let settings = &state.settings;
     ServerCapabilities::new(&state.server, settings.databases, settings.modules.clone())
 }
@@ -34,7 +34,7 @@ impl ServerState {
     }
 
     /// Returns why this server must not replicate from a journal whose last session is `last`, or `None` if it may.
-    pub fn not_to_be_fed(&self, last: Option<&Session>) -> Option<String> {
+    pub(crate) fn not_to_be_fed(&self, last: Option<&Session>) -> Option<String> {
         let last = ServerCapabilities::parse(&last?.server)?;
         // An earlier release or a restore may have recorded a number of databases for a shard.
         let databases = match self.settings.databases {
@@ -50,7 +50,7 @@ impl ServerState {
     /// Returns why this replica must not be promoted, even if it has the whole journal. A cell's server starts as a replica, so every
     /// command that has failed on it came from the journal. A single failure forbids the promotion, even if it happened long before this
     /// takeover.
-    pub fn not_to_be_promoted(&self, last: Option<&Session>) -> Option<String> {
+    pub(crate) fn not_to_be_promoted(&self, last: Option<&Session>) -> Option<String> {
         if let Some(why) = self.not_to_be_fed(last) {
             return Some(why);
         }

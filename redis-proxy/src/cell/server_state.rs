@@ -55,7 +55,7 @@ impl LastWriter {
     ///
     /// A proxy records a session before it appends a byte, and an adoption never records a session. So a journal that has bytes but no
     /// session must come from an adoption.
-    pub fn is_unserved(&self) -> bool {
+    pub(crate) fn is_unserved(&self) -> bool {
         self.session.is_none() && self.tail > Offset::ZERO
     }
 }
@@ -74,7 +74,7 @@ pub struct Promotion {
 /// Why a replica may not be promoted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub enum NotPromotable {
+pub(crate) enum NotPromotable {
     /// It is still being fed. Inspect it again.
     Feeding(String),
     /// It has changed since the takeover began. Start over.
@@ -125,7 +125,7 @@ impl ServerState {
     ///
     /// If there is a session, both the run_id and the replid are checked, for safety. The replid alone already identifies the process. The
     /// run_id alone would be enough if nothing but the proxy ever changed a server.
-    pub fn resumable(&self, last_writer: &LastWriter) -> bool {
+    pub(crate) fn resumable(&self, last_writer: &LastWriter) -> bool {
         let last = last_writer.lineage.last().replid;
         let replication = &self.replication;
         let has_last_replid = replication.replid == last;
@@ -210,7 +210,7 @@ impl ServerState {
     ///
     /// # Errors
     /// When the server may not be promoted. The error says whether waiting can help.
-    pub fn promotable(&self, promotion: &Promotion) -> Result<(), NotPromotable> {
+    pub(crate) fn promotable(&self, promotion: &Promotion) -> Result<(), NotPromotable> {
         let replication = &self.replication;
         if self.server.run_id != promotion.run_id {
             let why = format!(

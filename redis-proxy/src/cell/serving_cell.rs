@@ -94,7 +94,7 @@ impl WriterLocation {
     }
 
     /// Returns the other cell that holds the epoch, if there is one. This cell forwards its clients there.
-    pub fn other_serving_cell(&self) -> Option<ServingCell> {
+    pub(crate) fn other_serving_cell(&self) -> Option<ServingCell> {
         let writer = self.writer.as_ref()?;
         let address = writer.holder_address.clone()?;
         let is_other = writer.holder != Some(self.own_holder) && self.own_address.as_ref() != Some(&address);
@@ -154,7 +154,7 @@ impl WriterLocation {
     }
 
     /// Records `writer` if it is newer than the known one. Returns whether it was.
-    pub fn record_writer(&mut self, writer: Writer) -> bool {
+    pub(crate) fn record_writer(&mut self, writer: Writer) -> bool {
         let order_key = |w: &Writer| {
             let session = w.session.as_ref().map(|s| s.epoch);
             (w.epoch, w.released, session)
@@ -169,7 +169,7 @@ impl WriterLocation {
 }
 
 /// Keeps `location` up to date, for ever.
-pub async fn follow_writer(client: Client, location: watch::Sender<WriterLocation>) {
+pub(crate) async fn follow_writer(client: Client, location: watch::Sender<WriterLocation>) {
     let mut watch = client.watch_writer();
     loop {
         let writer = watch.next().await;

@@ -53,7 +53,7 @@ impl KeyedCommands {
     }
 
     /// Whether a client's command is a read whose reply depends only on the keys that it names.
-    pub fn reads_only_named(&self, head: &RequestHead) -> bool {
+    pub(crate) fn reads_only_named(&self, head: &RequestHead) -> bool {
         self.0
             .find(head.name(), head.arg(1))
             .is_some_and(reads_only_named)

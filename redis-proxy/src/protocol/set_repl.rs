@@ -4,6 +4,6 @@
 pub(crate) const NAME: &[u8] = b"set_repl";
 
 /// Whether a command's bytes contain `set_repl`.
-pub fn names_set_repl(bytes: &[u8]) -> bool {
+pub(crate) fn names_set_repl(bytes: &[u8]) -> bool {
     bytes.windows(NAME.len()).any(|w| w == NAME)
 }

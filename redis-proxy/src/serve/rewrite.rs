@@ -2,7 +2,7 @@
 
 pub(crate) mod clients;
 pub(crate) mod cursors;
-pub mod monitor;
+pub(crate) mod monitor;
 pub(crate) mod prefixes;
 mod proxy_commands;
-pub mod server_info;
+pub(crate) mod server_info;

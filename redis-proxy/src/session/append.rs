@@ -42,7 +42,7 @@ impl Append {
     }
 
     /// Sends the entries that are ready in `buffer`, while the appender has space.
-    pub fn push_from(&mut self, buffer: &mut DoubleBuffer) {
+    pub(crate) fn push_from(&mut self, buffer: &mut DoubleBuffer) {
         while self.appender.has_space()
             && let Some(cut) = buffer.next_cut()
         {

@@ -419,7 +419,7 @@ impl Config {
     }
 
     /// Whether clients may connect without TLS.
-    pub fn listens_plainly(&self) -> bool {
+    pub(crate) fn listens_plainly(&self) -> bool {
         self.listen != "none"
     }
 
@@ -431,7 +431,7 @@ impl Config {
     }
 
     /// Returns the address to which other cells forward clients. `bound_address` is the address on which this proxy actually listens.
-    pub fn reached_at(&self, bound_address: &str) -> Option<String> {
+    pub(crate) fn reached_at(&self, bound_address: &str) -> Option<String> {
         let default_address = || {
             let listen = match self.listens_plainly() {
                 true => &self.listen,
@@ -472,7 +472,7 @@ impl Config {
     ///
     /// # Errors
     /// When the TLS files can't be loaded, or a unix socket has no server name.
-    pub fn upstream_net(&self, env: &Env) -> Result<Option<TlsNet>, String> {
+    pub(crate) fn upstream_net(&self, env: &Env) -> Result<Option<TlsNet>, String> {
         let Some(ca) = self.upstream_ca.clone().filter(|_| self.upstream_tls) else {
             return Ok(None);
         };
@@ -538,12 +538,12 @@ impl Config {
 
     /// Returns the safety margin that the writer subtracts from its lease, because clocks run at different rates. It is a tenth of the
     /// lease.
-    pub fn lease_margin(&self) -> Duration {
+    pub(crate) fn lease_margin(&self) -> Duration {
         scale_to_lease(LEASE_MARGIN, self.lease())
     }
 
     /// Returns the time between renewals. It is a quarter of the lease, so that two renewals in a row may be lost.
-    pub fn lease_renew_every(&self) -> Duration {
+    pub(crate) fn lease_renew_every(&self) -> Duration {
         scale_to_lease(LEASE_RENEW_EVERY, self.lease())
     }
 
@@ -559,7 +559,7 @@ impl Config {
     }
 
     /// Returns how far out of date the reply to a stale read may be.
-    pub fn stale_reads_max(&self) -> Duration {
+    pub(crate) fn stale_reads_max(&self) -> Duration {
         Duration::from_millis(self.stale_reads_max_ms)
     }
 

@@ -170,7 +170,7 @@ impl Hold {
     }
 
     /// Requests a barrier although no reply waits for one.
-    pub fn request_barrier(&self) {
+    pub(crate) fn request_barrier(&self) {
         self.lock().gate.join();
         self.shared.joined.notify_one();
     }
@@ -179,7 +179,11 @@ impl Hold {
     ///
     /// # Errors
     /// When the offset is below an earlier one. The session must then end.
-    pub fn on_barrier_reply(&self, batch: BatchId, barrier_offset: Offset) -> Result<(), BarrierWentBack> {
+    pub(crate) fn on_barrier_reply(
+        &self,
+        batch: BatchId,
+        barrier_offset: Offset,
+    ) -> Result<(), BarrierWentBack> {
         let at = self.shared.env.now();
         let round = self.begin_round();
         let mut is_awaited = false;
@@ -201,7 +205,7 @@ impl Hold {
 
     /// Records that replies depend on a barrier that was answered at `at`. Shared connections call this directly, and
     /// [`Hold::on_barrier_reply`] calls it for dedicated connections.
-    pub fn note_barrier_reply(&self, at: BootTime) {
+    pub(crate) fn note_barrier_reply(&self, at: BootTime) {
         self.shared.barrier_replied_at.send_if_modified(|newest| {
             let is_newer = *newest < at;
             *newest = at.max(*newest);
@@ -213,7 +217,7 @@ impl Hold {
     ///
     /// Before the proxy releases the replies that depend on a barrier, it needs proof that it was still the only writer after the server
     /// answered that barrier. This function returns when the proxy lacks that proof for the newest such barrier.
-    pub async fn wants_round(&self) {
+    pub(crate) async fn wants_round(&self) {
         let release_point = self.release_point();
         let mut barrier_replied_at = self.shared.barrier_replied_at.subscribe();
         // This can't fail, because `self` holds the sender.
@@ -224,12 +228,12 @@ impl Hold {
 
     /// Begins a round of invalidations, after a barrier was answered. The replies that depend on the barrier wait until all caching clients
     /// confirm the round.
-    pub fn begin_round(&self) -> Round {
+    pub(crate) fn begin_round(&self) -> Round {
         self.shared.caches.begin_round()
     }
 
     /// Subscribes to the last round that all caching clients have confirmed.
-    pub fn confirmed_round(&self) -> watch::Receiver<Round> {
+    pub(crate) fn confirmed_round(&self) -> watch::Receiver<Round> {
         self.shared.caches.confirmed_round()
     }
 
@@ -259,7 +263,7 @@ impl Hold {
     }
 
     /// Runs the rounds of invalidations for the caching clients. The rounds continue while the caller polls this future.
-    pub async fn run_invalidation_rounds(&self) {
+    pub(crate) async fn run_invalidation_rounds(&self) {
         let (caches, env) = (&self.shared.caches, &self.shared.env);
         let mut confirmed = caches.confirmed_round();
         let forward_rounds = async {
@@ -302,7 +306,7 @@ impl Hold {
     }
 
     /// Records that a quorum confirmed that this epoch is still the newest. The quorum was asked at `sent_at` or later.
-    pub fn on_confirmed(&self, sent_at: BootTime) {
+    pub(crate) fn on_confirmed(&self, sent_at: BootTime) {
         self.change(|gate| gate.round(sent_at));
     }
 
@@ -342,7 +346,7 @@ impl Hold {
     /// Records that the server refused one of the proxy's own commands with `error`, because a script keeps the server busy. The command
     /// was sent at `asked_at`, and `times_free` is the count of `BusyTracker` at that moment. The refusal is ignored if the server
     /// was found free since then.
-    pub fn server_is_busy(&self, error: &str, times_free: u64, asked_at: BootTime) {
+    pub(crate) fn server_is_busy(&self, error: &str, times_free: u64, asked_at: BootTime) {
         if self.shared.busy.on_refused(error, times_free, asked_at) {
             // Keep sending barriers, to detect when the script ends.
             self.request_barrier();

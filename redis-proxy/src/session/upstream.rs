@@ -28,7 +28,7 @@ pub use login::{DEFAULT_USER, Login, Upstream};
 
 /// The last argument of the proxy's own commands. The server ignores it, and the proxy uses it to hide those commands from a client's
 /// MONITOR.
-pub const OWN: &[u8] = b"redoubt";
+pub(crate) const OWN: &[u8] = b"redoubt";
 
 /// Begins the key of the probe's write. That write never creates or changes the key.
 pub(crate) const PROBE_KEY: &str = "redoubt:probe";

@@ -260,7 +260,7 @@ impl Takeover {
     }
 
     /// Whether the cell holds an epoch in which it serves or is about to serve. The cell's lease must then be renewed.
-    pub fn holds_epoch(&self) -> bool {
+    pub(crate) fn holds_epoch(&self) -> bool {
         self.phase.holds_epoch()
     }
 

@@ -182,7 +182,7 @@ const REMOVE_EVERY: Duration = Duration::from_millis(500);
 /// The pause between two removals, because the log's syncs wait while a file's blocks are freed.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(20);
 
-/// Implements [`Storage::remove_trimmed`](crate::Storage::remove_trimmed). Before each file, `on_progress` says whether to continue.
+/// Removes the files of trimmed editlogs, and returns their number. Before each file, `on_progress` says whether to continue.
 pub(crate) fn remove_trimmed(core: &WriteQueue, on_progress: &mut dyn FnMut(u64) -> bool) -> usize {
     let first = lock(&core.shared).first_editlog;
     if first <= core.removed_before.load(Ordering::SeqCst) {

@@ -118,16 +118,6 @@ impl Archive {
         Ok(found)
     }
 
-    /// Returns the newest header of each archive that is named like a shard of `dataset`. This includes removed shards, so a name may
-    /// appear with several cluster ids.
-    ///
-    /// # Errors
-    /// When the store fails, or a header is damaged.
-    pub async fn find_shards(&self, dataset: &str) -> Result<Vec<Span>, ArchiveError> {
-        let found = self.overview_of(self.shards_of(dataset).await?).await?;
-        Ok(found.into_iter().map(|found| found.last).collect())
-    }
-
     /// Returns those of [`Archive::journals`] that are named like a shard of `dataset`, in the order of their numbers.
     ///
     /// # Errors

@@ -46,8 +46,8 @@ async fn clusters_are_told_apart_by_their_dates_and_an_empty_one_does_not_count(
         lines.contains(&format!("{old}  default  from 1970-01-01T00:00:40.")),
         "{lines}"
     );
-    let shards = place.find_shards("data").await.unwrap();
-    assert_eq!(shards, [found[0].last.clone(), found[1].last.clone()]);
+    let shards = place.shards_of("data").await.unwrap();
+    assert_eq!(place.overview_of(shards).await.unwrap(), found[..2]);
 }
 
 #[tokio::test]

@@ -113,7 +113,7 @@ impl ClientLimit {
     }
 
     /// Returns the bytes of replies that count against the memory budget.
-    pub fn reply_bytes(&self) -> u64 {
+    pub(crate) fn reply_bytes(&self) -> u64 {
         self.budget.used() as u64
     }
 

@@ -12,8 +12,8 @@
 
 pub(crate) mod connection;
 mod pairing;
-pub mod replies;
-pub mod requests;
+pub(crate) mod replies;
+pub(crate) mod requests;
 mod resumed;
 mod sharing_rules;
 mod while_busy;

@@ -20,7 +20,7 @@ mod in_flight_limit;
 mod link;
 mod pipeline;
 mod ready;
-pub mod shareable;
+pub(crate) mod shareable;
 mod transaction;
 mod worker;
 

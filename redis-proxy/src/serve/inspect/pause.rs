@@ -12,9 +12,9 @@
 
 mod watcher;
 
-pub use crate::protocol::writes::WriteCommands;
-pub use crate::session::pause::{PauseKind, PauseRequest};
-pub use watcher::Watcher;
+pub(crate) use crate::protocol::writes::WriteCommands;
+pub(crate) use crate::session::pause::{PauseKind, PauseRequest};
+pub(crate) use watcher::Watcher;
 pub(crate) use watcher::propagate_pause;
 
 use super::options::is_option;
@@ -23,7 +23,7 @@ use redoubt_resp::request::RequestHead;
 
 /// The proxy's action on a `CLIENT PAUSE` or `UNPAUSE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PauseAction {
+pub(crate) enum PauseAction {
     /// The command is valid, and the proxy executes it.
     Asks(PauseRequest),
     /// The command is invalid, and the server returns the error.
@@ -33,7 +33,7 @@ pub enum PauseAction {
 }
 
 /// Classifies a `CLIENT PAUSE` or `UNPAUSE`. Returns `None` for any other command.
-pub fn classify_pause_command(head: &RequestHead) -> Option<PauseAction> {
+pub(crate) fn classify_pause_command(head: &RequestHead) -> Option<PauseAction> {
     if !head.is(0, "client") {
         return None;
     }
@@ -70,7 +70,7 @@ impl PauseRequest {
     }
 
     /// Decodes the result of `code`.
-    pub fn of_code(code: &str) -> Option<Self> {
+    pub(crate) fn of_code(code: &str) -> Option<Self> {
         if code == "unpause" {
             return Some(PauseRequest::Unpause);
         }

@@ -24,7 +24,7 @@ pub(crate) const MONITOR_PREFIXES: [&str; 2] = [
 
 /// The replacement for a `WAIT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wait {
+pub(crate) struct Wait {
     /// The script that returns the reply.
     pub script: &'static str,
     /// The client's command, which MONITOR shows.
@@ -37,7 +37,7 @@ pub struct Wait {
 impl Wait {
     /// Appends the `EVAL_RO` command to `output`. It takes the place of the client's command in a pipeline or a transaction, so the server
     /// returns the reply at that place.
-    pub fn encode(&self, output: &mut BytesMut) {
+    pub(crate) fn encode(&self, output: &mut BytesMut) {
         let mut args: Vec<&[u8]> = vec![b"EVAL_RO", self.script.as_bytes(), b"0"];
         args.extend(self.asked.iter().map(|arg| &arg[..]));
         encode_command(&args, output);
@@ -46,7 +46,7 @@ impl Wait {
 
 /// Returns the replacement for a `WAIT` or `WAITAOF`. Returns `None` for any other command, and for invalid arguments, which the server
 /// refuses.
-pub fn replacement_for(head: &RequestHead) -> Option<Wait> {
+pub(crate) fn replacement_for(head: &RequestHead) -> Option<Wait> {
     let (script, replicas_at) = match head.name().len() {
         4 if head.is(0, "wait") => (WAIT, 1),
         7 if head.is(0, "waitaof") => (WAITAOF, 2),

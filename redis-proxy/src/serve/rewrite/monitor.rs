@@ -19,7 +19,7 @@ const OWN_LINE_BYTES_MAX: usize = 512;
 
 /// A filter that removes lines from a server's replies.
 #[derive(Debug)]
-pub struct Monitor {
+pub(crate) struct Monitor {
     /// The start of a frame that may show one of the proxy's commands. It is held back. `None` while a frame is passed on as it arrives.
     undecided: Option<BytesMut>,
     own: OwnCommands,
@@ -32,7 +32,7 @@ pub struct Monitor {
 impl Monitor {
     /// Creates a filter. `at_boundary` says whether the next byte starts a new frame. `authenticates` says whether the proxy's own
     /// connections log in.
-    pub fn new(at_boundary: bool, authenticates: bool) -> Self {
+    pub(crate) fn new(at_boundary: bool, authenticates: bool) -> Self {
         Monitor {
             undecided: at_boundary.then(BytesMut::new),
             own: OwnCommands::default(),
@@ -42,7 +42,7 @@ impl Monitor {
     }
 
     /// Appends the visible part of `bytes` to `out`. `frames` lists the frames that end in `bytes`.
-    pub fn filter(&mut self, bytes: &[u8], frames: &[FrameEnd], out: &mut BytesMut) {
+    pub(crate) fn filter(&mut self, bytes: &[u8], frames: &[FrameEnd], out: &mut BytesMut) {
         let mut start = 0;
         for frame in frames {
             self.append_part(&bytes[start..frame.end], out);

@@ -28,7 +28,7 @@ const SLOWLOG_ENTRIES: usize = 10;
 
 /// A kind of reply that is redacted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Redacted {
+pub(crate) enum Redacted {
     /// The reply to `ROLE`.
     Role,
     /// The reply to `INFO`, or a description of the cluster from a shard's server.
@@ -49,7 +49,7 @@ impl Redacted {
     const KNOWN: [Redacted; 3] = [Redacted::Role, Redacted::Info, Redacted::ClientList];
 
     /// Returns the kind of this command's reply, if it is redacted.
-    pub fn of(head: &RequestHead) -> Option<Self> {
+    pub(crate) fn of(head: &RequestHead) -> Option<Self> {
         let is = |word: &str| head.is(0, word);
         let (is_slowlog, is_commandlog) = (is("slowlog"), is("commandlog"));
         match head.arg_count {
@@ -67,7 +67,7 @@ impl Redacted {
 
     /// Returns the command to send in place of the client's command, if the proxy needs more data to redact the reply. For example,
     /// `SLOWLOG LEN` becomes `SLOWLOG GET -1`, so that the proxy can count only the clients' entries.
-    pub fn question(&self, head: &RequestHead) -> Option<Vec<Bytes>> {
+    pub(crate) fn question(&self, head: &RequestHead) -> Option<Vec<Bytes>> {
         if let Some(args) = crate::protocol::cluster_commands::marked(head) {
             return Some(args);
         }
@@ -134,7 +134,7 @@ fn entries(count: &[u8]) -> Option<Redacted> {
 
 /// A filter that redacts some of a client's replies.
 #[derive(Debug, Default)]
-pub struct Redactor {
+pub(crate) struct Redactor {
     /// The replies to redact, with their numbers.
     awaited: VecDeque<(u64, Redacted)>,
     /// The queries about clients among those replies.
@@ -149,23 +149,23 @@ pub struct Redactor {
 
 impl Redactor {
     /// Marks the reply with this number, counted from 1, for redaction. The numbers must grow.
-    pub fn expect(&mut self, number: u64, redacted: Redacted) {
+    pub(crate) fn expect(&mut self, number: u64, redacted: Redacted) {
         self.awaited.push_back((number, redacted));
     }
 
     /// Expects a reply whose position is unknown, so that it must be recognised by its content.
-    pub fn expect_any(&mut self) {
+    pub(crate) fn expect_any(&mut self) {
         self.replies_to_examine = REPLIES_TO_EXAMINE;
     }
 
     /// Whether a reply to redact may still come.
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.replies_to_examine > 0 || !self.awaited.is_empty()
     }
 
     /// Redacts `bytes`, and appends the result to `out`. `frames` lists the frames that end in `bytes`. Redacting can change a frame's
     /// length, so this function updates the end position of each frame. `answered` is the number of replies before these frames.
-    pub fn show(
+    pub(crate) fn show(
         &mut self,
         bytes: &[u8],
         frames: &mut [FrameEnd],

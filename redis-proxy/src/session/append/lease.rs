@@ -51,7 +51,7 @@ impl Lease {
     }
 
     /// Returns when the next renewal is due.
-    pub fn renewal_due(&self) -> BootTime {
+    pub(crate) fn renewal_due(&self) -> BootTime {
         self.renewed_at.plus(self.terms.renew_every)
     }
 }

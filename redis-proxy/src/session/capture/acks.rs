@@ -39,7 +39,7 @@ impl Acks {
     }
 
     /// Whether to repeat the last ACK at `now`.
-    pub fn should_repeat(&self, now: BootTime) -> bool {
+    pub(crate) fn should_repeat(&self, now: BootTime) -> bool {
         match (self.max_lag, self.waiting_since) {
             (Some(max_lag), Some(since)) => now.since(since) < max_lag,
             _ => true,

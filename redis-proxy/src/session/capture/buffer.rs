@@ -222,7 +222,7 @@ impl DoubleBuffer {
     ///
     /// # Panics
     /// When `end` lies beyond the captured bytes, which only a bug can cause.
-    pub fn committed_to(&mut self, end: Offset) {
+    pub(crate) fn committed_to(&mut self, end: Offset) {
         assert!(
             end <= self.captured,
             "committed up to {end}, but captured only up to {}",
@@ -242,12 +242,12 @@ impl DoubleBuffer {
     }
 
     /// Whether all whole transactions that were captured are committed.
-    pub fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         self.whole_end == 0 && self.committed >= self.cut_end
     }
 
     /// Whether a fragment was cut off a transaction that is still incomplete. Only the rest of that transaction can follow.
-    pub fn is_inside_transaction(&self) -> bool {
+    pub(crate) fn is_inside_transaction(&self) -> bool {
         self.inside_transaction
     }
 

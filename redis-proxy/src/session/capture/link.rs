@@ -293,7 +293,7 @@ impl Link {
     }
 
     /// Puts back bytes that were read but not used.
-    pub fn put_back(&mut self, bytes: BytesMut) {
+    pub(crate) fn put_back(&mut self, bytes: BytesMut) {
         debug_assert!(self.buffered.is_empty(), "unread bytes would get out of order");
         self.buffered = bytes;
     }

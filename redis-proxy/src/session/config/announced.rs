@@ -14,7 +14,7 @@ pub(crate) struct TlsAddresses {
 impl Config {
     /// Returns the plain Sentinel address that this cell reports to other cells. If the address has a wildcard host such as `0.0.0.0`, the
     /// host from `--advertise` is used instead.
-    pub fn sentinel_at(&self) -> String {
+    pub(crate) fn sentinel_at(&self) -> String {
         match self.sentinel_tls_listen {
             // If there is a TLS Sentinel port, report the plain address only if other hosts can reach it. The reported address identifies
             // this Sentinel, and all cells may have the same loopback address. When no plain address is reported, the TLS address

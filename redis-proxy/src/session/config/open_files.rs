@@ -47,7 +47,7 @@ impl Config {
 
     /// Reserves files for the stale-reads port, and returns its connection limit. Each of its connections takes two files from the budget
     /// for dedicated connections.
-    pub fn take_stale_readers(&mut self) -> usize {
+    pub(crate) fn take_stale_readers(&mut self) -> usize {
         let readers = (self.own_max / 4).min(STALE_READERS_MAX);
         self.own_max -= 2 * readers;
         readers

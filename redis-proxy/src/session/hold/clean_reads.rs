@@ -20,9 +20,7 @@
 
 pub(crate) mod dirty_keys;
 
-pub use crate::protocol::command_keys;
-
-use command_keys::KeyedCommands;
+use crate::protocol::command_keys::KeyedCommands;
 use dirty_keys::{DirtyKeys, ReadKeys};
 use redoubt_types::Offset;
 use std::fmt;
@@ -49,7 +47,7 @@ impl CleanReads {
     }
 
     /// Sets the server's command table. The table does not change within a session, so later calls have no effect.
-    pub fn set_keyed(&self, keyed: KeyedCommands) {
+    pub(crate) fn set_keyed(&self, keyed: KeyedCommands) {
         let _ = self.command_table.set(keyed);
     }
 
@@ -71,7 +69,7 @@ impl CleanReads {
     }
 
     /// Returns a receiver for the offset up to which the stream is indexed.
-    pub fn indexed(&self) -> watch::Receiver<Offset> {
+    pub(crate) fn indexed(&self) -> watch::Receiver<Offset> {
         self.indexed.subscribe()
     }
 
@@ -81,7 +79,7 @@ impl CleanReads {
     }
 
     /// Whether these keys are clean. They are not clean if any indexed effect beyond `committed` may have touched them.
-    pub fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool {
+    pub(crate) fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool {
         self.lock().are_clean(keys, committed)
     }
 

@@ -124,7 +124,7 @@ pub struct ReplyClass {
 
 impl ReplyClass {
     /// The properties to assume for a reply whose command is unknown.
-    pub const ANYTHING: ReplyClass = ReplyClass {
+    pub(crate) const ANYTHING: ReplyClass = ReplyClass {
         reveals_nothing: false,
         changes: true,
     };
@@ -148,7 +148,7 @@ impl ExpectedReplies {
     }
 
     /// Stops matching replies to commands. Call it when the client sends a command whose number of replies is unknown.
-    pub fn lose_count(&mut self) {
+    pub(crate) fn lose_count(&mut self) {
         *self = ExpectedReplies {
             is_out_of_step: true,
             ..ExpectedReplies::default()
@@ -156,12 +156,12 @@ impl ExpectedReplies {
     }
 
     /// Records that the connection starts inside a transaction.
-    pub fn begun_in_multi(&mut self) {
+    pub(crate) fn begun_in_multi(&mut self) {
         self.transaction.record(Boundary::Multi, false);
     }
 
     /// Classifies the next complete reply, which must not be a push.
-    pub fn classify_reply(&mut self, reply: &[u8]) -> ReplyClass {
+    pub(crate) fn classify_reply(&mut self, reply: &[u8]) -> ReplyClass {
         let Some(kind) = self.pending.pop_front() else {
             return ReplyClass::ANYTHING;
         };

@@ -143,7 +143,7 @@ impl Gate {
     }
 
     /// Whether the open batch is empty.
-    pub fn open_is_empty(&self) -> bool {
+    pub(crate) fn open_is_empty(&self) -> bool {
         !self.open_joined
     }
 
@@ -153,7 +153,7 @@ impl Gate {
     }
 
     /// Seals the open batch. The caller MUST send the barrier only after this.
-    pub fn seal_now(&mut self) -> BatchId {
+    pub(crate) fn seal_now(&mut self) -> BatchId {
         let batch = self.open;
         (self.open, self.open_joined) = (BatchId(batch.0 + 1), false);
         batch
@@ -167,7 +167,7 @@ impl Gate {
     ///
     /// # Panics
     /// When `batch` is open or already has an offset, which only a bug can cause.
-    pub fn on_barrier_reply(
+    pub(crate) fn on_barrier_reply(
         &mut self,
         mut batch: BatchId,
         barrier_offset: Offset,
@@ -224,7 +224,7 @@ impl Gate {
     }
 
     /// Records that all caching clients have confirmed `round`.
-    pub fn confirmed_round(&mut self, round: Round) {
+    pub(crate) fn confirmed_round(&mut self, round: Round) {
         self.confirmed_round = round;
         self.advance();
     }
@@ -263,12 +263,12 @@ impl Gate {
     }
 
     /// Returns the first batch that is not yet both committed and current.
-    pub fn released_end(&self) -> BatchId {
+    pub(crate) fn released_end(&self) -> BatchId {
         BatchId(self.released().end)
     }
 
     /// Returns the first batch that has no barrier offset yet.
-    pub fn barrier_end(&self) -> BatchId {
+    pub(crate) fn barrier_end(&self) -> BatchId {
         self.barrier_end
     }
 

@@ -238,7 +238,7 @@ impl Cache {
     /// - Since the confirmation was requested, the caller has read all bytes that the server had sent for the client.
     /// - Each invalidation that is still unsent either waits only for the client to read its socket, or is queued behind a reply that waits
     ///   for `round`.
-    pub fn confirm_round(&self, round: Round) {
+    pub(crate) fn confirm_round(&self, round: Round) {
         self.report(round, false);
     }
 

@@ -133,7 +133,7 @@ pub struct Outbox {
 
 impl Outbox {
     /// Creates an outbox that begins with the result of another outbox's [`Outbox::take_released`].
-    pub fn with_released(bytes: BytesMut) -> Self {
+    pub(crate) fn with_released(bytes: BytesMut) -> Self {
         Outbox {
             released_end: bytes.len(),
             held_end: bytes.len(),
@@ -265,13 +265,13 @@ impl Outbox {
     ///
     /// # Panics
     /// When some bytes are not released.
-    pub fn take_released(&mut self) -> BytesMut {
+    pub(crate) fn take_released(&mut self) -> BytesMut {
         assert_eq!(self.released_end, self.bytes.len(), "a held reply would leave");
         std::mem::take(self).bytes
     }
 
     /// Whether an invalidation is held.
-    pub fn has_invalidations(&self) -> bool {
+    pub(crate) fn has_invalidations(&self) -> bool {
         self.invalidations > 0
     }
 
@@ -286,7 +286,7 @@ impl Outbox {
     }
 
     /// Returns when the oldest waiting bytes were received.
-    pub fn held_since(&self) -> Option<BootTime> {
+    pub(crate) fn held_since(&self) -> Option<BootTime> {
         self.held
             .front()
             .map(|piece| piece.received)
@@ -294,7 +294,7 @@ impl Outbox {
     }
 
     /// Whether some bytes are not released.
-    pub fn has_held(&self) -> bool {
+    pub(crate) fn has_held(&self) -> bool {
         self.released_end < self.bytes.len()
     }
 

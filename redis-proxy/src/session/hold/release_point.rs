@@ -29,7 +29,7 @@ impl ReleasePoint {
     }
 
     /// Creates the release point of a session that begins at the offset `committed` and trusts no lease.
-    pub fn by_rounds(committed: Offset) -> Self {
+    pub(crate) fn by_rounds(committed: Offset) -> Self {
         ReleasePoint {
             committed,
             sole_writer_until: BootTime::default(),

@@ -85,7 +85,7 @@ impl Waiter {
     ///   confirmed yet. Waiting for the invalidation would cause a deadlock: the invalidation waits for the replies, the replies wait for
     ///   the confirmation, and the confirmation would wait for the invalidation.
     /// - This client has not read its released bytes yet, so the client itself delays the invalidation.
-    pub fn has_delivered_invalidations(&self, outbox: &Outbox, round: Round) -> bool {
+    pub(crate) fn has_delivered_invalidations(&self, outbox: &Outbox, round: Round) -> bool {
         let released = self.hold.lock().gate.released_after(round);
         outbox.would_deliver_invalidations(&released, self)
     }
@@ -99,7 +99,7 @@ impl Waiter {
     }
 
     /// Whether any client caches its reads.
-    pub fn has_caches(&self) -> bool {
+    pub(crate) fn has_caches(&self) -> bool {
         !self.hold.shared.caches.is_empty()
     }
 

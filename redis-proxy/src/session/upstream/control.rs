@@ -176,7 +176,7 @@ impl Control {
     }
 
     /// Whether the connection is still open and has received nothing. `cx` is woken when that changes.
-    pub fn poll_is_idle(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(crate) fn poll_is_idle(&mut self, cx: &mut Context<'_>) -> bool {
         pin!(
             self.server
                 .connection

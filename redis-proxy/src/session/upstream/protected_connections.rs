@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 /// The name of a shared connection, for people who read `CLIENT LIST`. The proxy's other connections have no name.
-pub const SHARED_NAME: &str = "redoubt-shared";
+pub(crate) const SHARED_NAME: &str = "redoubt-shared";
 
 /// The purpose of one of the proxy's own connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,12 +128,12 @@ impl OwnConnection {
 
     /// Whether `addr` is the address of this connection and of no other. This is never true for a unix socket, because all its connections
     /// share one address.
-    pub fn is_all_from(&self, addr: &[u8]) -> bool {
+    pub(crate) fn is_all_from(&self, addr: &[u8]) -> bool {
         self.addr.as_bytes() == addr && self.addr.parse().is_ok_and(|addr: SocketAddr| addr.port() != 0)
     }
 
     /// Whether the server shows this connection as the replica at this address.
-    pub fn is_replica_at(&self, ip: &str, port: &str) -> bool {
+    pub(crate) fn is_replica_at(&self, ip: &str, port: &str) -> bool {
         let Purpose::Captures(own_port) = self.purpose else {
             return false;
         };
@@ -220,7 +220,7 @@ impl Peers {
     }
 
     /// Records the replication bugs that the server's version has. Returns `true` if nothing was recorded before.
-    pub fn set_faults(&self, faults: Faults) -> bool {
+    pub(crate) fn set_faults(&self, faults: Faults) -> bool {
         lock(&self.shared).faults.replace(faults).is_none()
     }
 
@@ -298,7 +298,7 @@ impl Registered {
     }
 
     /// Changes the connection's purpose.
-    pub fn set_purpose(&self, purpose: Purpose) {
+    pub(crate) fn set_purpose(&self, purpose: Purpose) {
         if let Some(own) = lock(&self.peers.shared).own.get_mut(&self.id) {
             own.purpose = purpose;
         }

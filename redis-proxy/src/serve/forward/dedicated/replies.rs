@@ -31,7 +31,7 @@ use std::collections::VecDeque;
 const PARTIAL_BYTES_MAX: usize = 1024;
 
 /// The state of one client's reply path.
-pub struct Replies {
+pub(crate) struct Replies {
     rewriter: ReplyRewriter,
     /// The number of markers whose errors have not come back from the server. Under CLIENT REPLY OFF, the errors never come back. The only
     /// consequence is that all later replies on the connection take the slower path, which searches them for markers.
@@ -74,7 +74,7 @@ pub struct Replies {
 
 impl Replies {
     /// Creates the reply path of a new connection.
-    pub fn new(waiter: Waiter, marker_prefix: &str) -> Self {
+    pub(crate) fn new(waiter: Waiter, marker_prefix: &str) -> Self {
         Replies {
             rewriter: ReplyRewriter::new(marker_prefix),
             markers: 0,
@@ -100,12 +100,12 @@ impl Replies {
     }
 
     /// Returns the commands that the next replies belong to.
-    pub fn expected(&mut self) -> &mut ExpectedReplies {
+    pub(crate) fn expected(&mut self) -> &mut ExpectedReplies {
         &mut self.expected
     }
 
     /// Records commands that were sent. `None` means that replies can no longer be matched to commands.
-    pub fn expect(&mut self, kinds: Option<impl Iterator<Item = RequestKind>>) {
+    pub(crate) fn expect(&mut self, kinds: Option<impl Iterator<Item = RequestKind>>) {
         match kinds {
             Some(kinds) => kinds.for_each(|kind| self.expected.ask(kind)),
             None => self.expected.lose_count(),
@@ -135,7 +135,7 @@ impl Replies {
     }
 
     /// Returns the number of whole replies received, without pushes.
-    pub fn reply_count(&self) -> u64 {
+    pub(crate) fn reply_count(&self) -> u64 {
         self.reply_count
     }
 
@@ -145,22 +145,22 @@ impl Replies {
     }
 
     /// Returns how many replies have arrived since the last reply that was too large for a shared connection.
-    pub fn small_reply_streak(&self) -> u64 {
+    pub(crate) fn small_reply_streak(&self) -> u64 {
         self.reply_count - self.last_large_reply
     }
 
     /// Returns the waiter, which wakes this connection when held replies may be released.
-    pub fn waiter(&self) -> &Waiter {
+    pub(crate) fn waiter(&self) -> &Waiter {
         &self.waiter
     }
 
     /// Records that `n` markers were sent, whose errors must be replaced.
-    pub fn expect_markers(&mut self, n: usize) {
+    pub(crate) fn expect_markers(&mut self, n: usize) {
         self.markers += n;
     }
 
     /// Takes the client's pause requests that the server has allowed since the last call.
-    pub fn take_asked(&mut self) -> Vec<PauseRequest> {
+    pub(crate) fn take_asked(&mut self) -> Vec<PauseRequest> {
         std::mem::take(&mut self.pause_requests)
     }
 
@@ -170,7 +170,7 @@ impl Replies {
 
     /// Records that MONITOR was sent, and hides the proxy's own commands from now on. `authenticates` says whether the proxy sends AUTH
     /// too.
-    pub fn expect_monitor(&mut self, authenticates: bool) {
+    pub(crate) fn expect_monitor(&mut self, authenticates: bool) {
         let at_boundary = self.partial_len == 0;
         self.monitor
             .get_or_insert_with(|| Monitor::new(at_boundary, authenticates));
@@ -178,7 +178,7 @@ impl Replies {
 
     /// Marks the replies with the given numbers for redaction. If `any` is true, one more reply must be redacted, but its number is
     /// unknown.
-    pub fn expect_redacted(&mut self, replies: Vec<(u64, Redacted)>, any: bool, peers: &Peers) {
+    pub(crate) fn expect_redacted(&mut self, replies: Vec<(u64, Redacted)>, any: bool, peers: &Peers) {
         if replies.is_empty() && !any {
             return;
         }
@@ -208,12 +208,12 @@ impl Replies {
     }
 
     /// Whether the outbox has space for more replies, so that the proxy may read from the server connection.
-    pub fn has_space(&self) -> bool {
+    pub(crate) fn has_space(&self) -> bool {
         self.outbox.len() < CLIENT_HELD_BYTES_MAX && self.outbox.pieces() < CLIENT_HELD_PIECES_MAX
     }
 
     /// Returns the buffer for the next read, with space for `at_least` bytes.
-    pub fn tail(&mut self, at_least: usize) -> &mut impl BufMut {
+    pub(crate) fn tail(&mut self, at_least: usize) -> &mut impl BufMut {
         self.outbox.tail(at_least)
     }
 
@@ -455,7 +455,7 @@ impl Replies {
     }
 
     /// Holds the incoming bytes as they are, without waiting for the end of their reply.
-    pub fn end_begun(&mut self, now: BootTime) {
+    pub(crate) fn end_begun(&mut self, now: BootTime) {
         let len = self.outbox.incoming().len();
         if len > 0 {
             self.outbox
@@ -474,48 +474,49 @@ impl Replies {
     ///
     /// The proxy may not yet have read an invalidation that follows a very large reply. Such an invalidation is ignored, because a server
     /// without a proxy would deliver it just as late.
-    pub fn has_delivered_invalidations(&self, round: Round) -> bool {
+    pub(crate) fn has_delivered_invalidations(&self, round: Round) -> bool {
         !self.has_invalidations() || self.waiter.has_delivered_invalidations(&self.outbox, round)
     }
 
     /// Whether an invalidation is held.
-    pub fn has_invalidations(&self) -> bool {
+    pub(crate) fn has_invalidations(&self) -> bool {
         self.outbox.has_invalidations()
     }
 
     /// Whether no byte of the next reply has arrived.
-    pub fn is_between_replies(&self) -> bool {
+    pub(crate) fn is_between_replies(&self) -> bool {
         !self.is_partly_held && self.outbox.incoming().is_empty() && self.rewriter.at_boundary()
     }
 
     /// Appends a line of the proxy's own, given without its CR LF. It waits like any reply.
-    pub fn append_line(&mut self, line: &str, now: BootTime) {
+    pub(crate) fn append_line(&mut self, line: &str, now: BootTime) {
         self.outbox.receive(format!("{line}\r\n").as_bytes(), now);
         self.end_begun(now);
     }
 
     /// Adds `error` as the reply to a command that was not sent to the server. All earlier commands MUST already have their replies.
-    pub fn refuse(&mut self, error: &str) {
+    pub(crate) fn refuse(&mut self, error: &str) {
         self.outbox.refuse(format!("-{error}\r\n").as_bytes());
     }
 
-    /// Returns the bytes that may be written to the client now.
-    pub fn released(&mut self) -> &[u8] {
+    /// Works like [`Replies::release`], without clean reads.
+    #[cfg(test)]
+    pub(crate) fn released(&mut self) -> &[u8] {
         self.outbox.release(&self.waiter.progress(), &self.waiter)
     }
 
-    /// Works like [`Replies::released`], and also releases the reads that `index` finds clean.
+    /// Returns the bytes that may be written to the client now. They include the reads that `index` finds clean.
     pub(super) fn release(&mut self, index: &impl EarlyRelease) -> &[u8] {
         self.outbox.release(&self.waiter.progress(), index)
     }
 
     /// Records that the client has taken the first `n` released bytes.
-    pub fn written(&mut self, n: usize) {
+    pub(crate) fn written(&mut self, n: usize) {
         self.outbox.written(n);
     }
 
     /// Returns when the oldest held bytes were received.
-    pub fn held_since(&self) -> Option<BootTime> {
+    pub(crate) fn held_since(&self) -> Option<BootTime> {
         self.outbox.held_since()
     }
 
@@ -530,7 +531,7 @@ impl Replies {
     }
 
     /// Whether everything received has been written.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.outbox.is_empty()
     }
 }

@@ -70,7 +70,7 @@ enum Route {
 
 /// The events of one call to [`Requests::pass`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Passed {
+pub(crate) struct Passed {
     /// The number of markers that were sent.
     pub markers: usize,
     /// Whether MONITOR was sent.
@@ -92,7 +92,7 @@ pub struct Passed {
 
 /// A client's protocol error, or a refusal in the middle of a long command. The bytes that the client sends after the error are not forwarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ProtocolError {
+pub(crate) enum ProtocolError {
     /// The server got bytes that make it reply with the same error and close the connection.
     LeftToServer,
     /// The error is inside a command that the server has partly received. The server must get no more bytes, so that it never executes the
@@ -103,7 +103,7 @@ pub enum ProtocolError {
 /// Why a command is not forwarded now. This applies only to commands whose own reply could look like the `BUSY` error of a busy server. A
 /// script is such a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotForwarded {
+pub(crate) enum NotForwarded {
     /// The server is busy. The proxy must refuse the command once all earlier commands are answered.
     Refusable,
     /// The proxy must first ask whether the server is busy.
@@ -143,7 +143,7 @@ struct WritePause {
 
 /// The state of one client's request path.
 #[derive(Debug)]
-pub struct Requests {
+pub(crate) struct Requests {
     scanner: RequestScanner,
     pub(super) peers: Peers,
     /// Whether commands wait here until an earlier blocking command has its reply. The server would run them once a drain has ended that
@@ -219,7 +219,7 @@ pub struct Requests {
 
 impl Requests {
     /// Creates the request path of a new connection.
-    pub fn new(peers: Peers, marker_prefix: Arc<str>) -> Self {
+    pub(crate) fn new(peers: Peers, marker_prefix: Arc<str>) -> Self {
         Requests {
             scanner: RequestScanner::new(),
             peers,
@@ -266,18 +266,18 @@ impl Requests {
 
     /// Sets the table of commands whose replies come from the server itself, and not from a script or module. Until the table is set, the
     /// proxy assumes that any command may return any reply.
-    pub fn know_server(&mut self, commands: Option<Arc<ServerCommands>>) {
+    pub(crate) fn know_server(&mut self, commands: Option<Arc<ServerCommands>>) {
         self.server = commands;
     }
 
     /// Whether the server's commands are known.
-    pub fn knows_server(&self) -> bool {
+    pub(crate) fn knows_server(&self) -> bool {
         self.server.is_some()
     }
 
     /// Takes the kinds of the commands that were sent since the last call. Returns `None` when replies can no longer be matched to
     /// commands.
-    pub fn take_asked(&mut self) -> Option<impl Iterator<Item = RequestKind>> {
+    pub(crate) fn take_asked(&mut self) -> Option<impl Iterator<Item = RequestKind>> {
         let has_only_replies = self.has_only_replies();
         has_only_replies.then_some(self.asked.drain(..))
     }
@@ -301,14 +301,19 @@ impl Requests {
     }
 
     /// Whether a WAIT is pending. It is sent when its pause ends, even without new input.
-    pub fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.paused.is_some()
     }
 
     /// Takes commands from `input`, as far as their route can be decided, and appends the bytes for the server to `output`. Stops when
     /// `output` holds `output_bytes_max` bytes. This limit bounds the memory for a client that sends faster than the server reads. Forwards
     /// nothing after a [`ProtocolError`]. If the result contains a pause, call this function again when the pause is over, and not before.
-    pub fn pass(&mut self, input: &mut BytesMut, output: &mut BytesMut, output_bytes_max: usize) -> Passed {
+    pub(crate) fn pass(
+        &mut self,
+        input: &mut BytesMut,
+        output: &mut BytesMut,
+        output_bytes_max: usize,
+    ) -> Passed {
         let (mut passed, commands_before) = (Passed::default(), self.counts.commands);
         (self.write_pause.stalled, self.not_forwarded) = (false, None);
         if let Some(wait) = self.paused.take() {

@@ -7,12 +7,11 @@
 use crate::protocol::resp_version::is_plain_name;
 use crate::serve::rewrite::cursors::cursor_position;
 use redoubt_resp::command_table::{CommandInfo, CommandTable, Fact};
-use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 
 /// The kind of connection that a command needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConnectionNeed {
+pub(crate) enum ConnectionNeed {
     /// The command may use a shared connection.
     Plain,
     /// The command sets the client's name, library name or library version. The proxy must remember that value.
@@ -25,7 +24,7 @@ pub enum ConnectionNeed {
 
 /// Knows the kind of connection that each of the server's commands needs.
 #[derive(Clone, Debug, Default)]
-pub struct ShareableCommands {
+pub(crate) struct ShareableCommands {
     commands: CommandTable,
     users: Users,
     /// Whether scans need a dedicated connection, which tags their cursors.
@@ -46,7 +45,8 @@ enum Users {
 
 impl ShareableCommands {
     /// Builds the table from the reply to `COMMAND`. A command whose entry can't be parsed is not plain.
-    pub fn from_command_reply(reply: &Value) -> Self {
+    #[cfg(test)]
+    pub(crate) fn from_command_reply(reply: &redoubt_resp::reply::Value) -> Self {
         Self::new(CommandTable::from_reply(reply))
     }
 
@@ -82,7 +82,7 @@ impl ShareableCommands {
     }
 
     /// Whether the table lets no command use the shared connection.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.commands.is_empty() || self.users == Users::Nobody
     }
 
@@ -92,14 +92,14 @@ impl ShareableCommands {
     }
 
     /// Whether the server has this subcommand, given in lower case as `command|subcommand`.
-    pub fn knows(&self, name: &str) -> bool {
+    pub(crate) fn knows(&self, name: &str) -> bool {
         self.commands
             .get(name.as_bytes())
             .is_some_and(|command| !command.has_subcommands)
     }
 
     /// Returns what this command needs from its connection.
-    pub fn connection_need(&self, head: &RequestHead) -> ConnectionNeed {
+    pub(crate) fn connection_need(&self, head: &RequestHead) -> ConnectionNeed {
         match (self.users, self.anonymous_need(head)) {
             (Users::Nobody, _) | (Users::Group, ConnectionNeed::Names) => ConnectionNeed::Needs,
             (Users::Group, _) if head.is(0, "select") => ConnectionNeed::Needs,

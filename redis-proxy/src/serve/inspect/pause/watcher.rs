@@ -17,7 +17,7 @@ pub(crate) async fn propagate_pause(session: Arc<Session>, env: Env) {
 }
 
 /// One task's view of the pause.
-pub struct Watcher {
+pub(crate) struct Watcher {
     env: Env,
     session: Arc<Session>,
     paused: Watched<Option<ActivePause>>,
@@ -27,7 +27,7 @@ pub struct Watcher {
 
 impl Watcher {
     /// Creates a view of this session's pause.
-    pub fn new(session: Arc<Session>, env: Env) -> Self {
+    pub(crate) fn new(session: Arc<Session>, env: Env) -> Self {
         let paused = Watched::new(session.pause.paused.subscribe());
         Watcher {
             env,
@@ -39,7 +39,7 @@ impl Watcher {
 
     /// Returns the kind of the current pause, and wakes the task when the pause changes. Until the proxy knows which commands may write, a
     /// write pause covers all commands.
-    pub fn poll(&mut self, cx: &mut Context<'_>) -> Option<PauseKind> {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Option<PauseKind> {
         let Some(ActivePause { until, kind }) = self.paused.follow(cx) else {
             self.end = None;
             return None;
@@ -64,7 +64,7 @@ impl Watcher {
     }
 
     /// Returns the commands that may write, if they are paused.
-    pub fn held_writes(&self, paused: Option<PauseKind>) -> Option<Arc<WriteCommands>> {
+    pub(crate) fn held_writes(&self, paused: Option<PauseKind>) -> Option<Arc<WriteCommands>> {
         paused.and(self.session.pause.writes()).cloned()
     }
 }

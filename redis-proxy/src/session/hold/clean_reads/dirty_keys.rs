@@ -73,7 +73,7 @@ impl DirtyKeys {
     }
 
     /// Indexes the stream's next transaction, which ends at `end`. `bytes` is `None` if the transaction's bytes are no longer available.
-    pub fn index_transaction(
+    pub(crate) fn index_transaction(
         &mut self,
         bytes: Option<&[u8]>,
         end: Offset,
@@ -109,12 +109,12 @@ impl DirtyKeys {
     }
 
     /// Returns the end of the indexed stream. Effects beyond it may have touched any key.
-    pub fn indexed(&self) -> Offset {
+    pub(crate) fn indexed(&self) -> Offset {
         self.indexed
     }
 
     /// Whether all indexed effects on these keys ended at or before `committed`.
-    pub fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool {
+    pub(crate) fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool {
         let is_dirty = |slot: u32| self.ends[slot as usize] > committed;
         let by_name = keys.slots().any(is_dirty) && !planted::on("h21_keys_are_not_asked");
         let unclear = self.all_keys_end > committed && !planted::on("h21_unclear_touches_nothing");

@@ -24,7 +24,7 @@ impl Requests {
     }
 
     /// Holds back the commands that may write. `None` lets them pass again.
-    pub fn hold_writes(&mut self, writes: Option<Arc<WriteCommands>>) {
+    pub(crate) fn hold_writes(&mut self, writes: Option<Arc<WriteCommands>>) {
         self.write_pause.held_writes = writes;
         self.write_pause.is_outage = false;
     }
@@ -36,7 +36,7 @@ impl Requests {
     }
 
     /// Whether the next command waits because it may write.
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.write_pause.stalled
     }
 
@@ -59,12 +59,12 @@ impl Requests {
     /// Records whether a script keeps the server busy. A busy server refuses other scripts with a `BUSY` error. But a script that did run
     /// could return the same error, so that error would not prove that the script did not run. Scripts are therefore forwarded only to a
     /// server that is not busy. While the server is busy, the proxy refuses scripts itself, and so knows that they did not run.
-    pub fn server_is(&mut self, busy_state: BusyState) {
+    pub(crate) fn server_is(&mut self, busy_state: BusyState) {
         self.busy_state = busy_state;
     }
 
     /// Returns why the next command is not forwarded, if that depends on whether the server is busy.
-    pub fn not_forwarded(&self) -> Option<NotForwarded> {
+    pub(crate) fn not_forwarded(&self) -> Option<NotForwarded> {
         self.not_forwarded
     }
 
@@ -91,7 +91,7 @@ impl Requests {
     }
 
     /// Drops the next command, which the proxy has refused.
-    pub fn refuse_next(&mut self) {
+    pub(crate) fn refuse_next(&mut self) {
         (self.drops_next, self.has_asked_for_map) = (true, false);
         self.not_forwarded = None;
     }

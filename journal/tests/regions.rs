@@ -37,9 +37,11 @@ async fn a_request_is_not_refused_while_its_first_attempt_may_take_effect() {
     let source_id = "ab".repeat(16);
     start(&mut source, &source_id).await;
     let client = start(&mut mirror, &"cd".repeat(16)).await;
-    let mut request = v1::ChangeRegionRequest::default();
-    request.journal = "default".into();
-    request.action = Some(Action::BecomeMirrorOf(source_id.clone()));
+    let request = v1::ChangeRegionRequest {
+        journal: "default".into(),
+        action: Some(Action::BecomeMirrorOf(source_id.clone())),
+        ..Default::default()
+    };
     let mut regions = RegionsClient::connect(format!("http://{}", mirror.address))
         .await
         .unwrap();

@@ -12,15 +12,17 @@ use std::time::Duration;
 fn cell_report(trio: &Trio, holder: u64, text: &str, warnings: &[Warning]) -> v1::ReportRequest {
     let mut details = CellDetails::default();
     (details.version, details.warnings) = (Some("7".to_owned()), warnings.to_vec());
-    let mut report = v1::ReportRequest::default();
-    (report.cluster_id, report.details) = (trio.cluster_id.clone(), Some(reports::details_to(&details)));
-    report.cell = Some(v1::Cell {
-        name: format!("cell-{holder}"),
-        holder,
-        warnings: vec![text.to_owned()],
+    v1::ReportRequest {
+        cluster_id: trio.cluster_id.clone(),
+        details: Some(reports::details_to(&details)),
+        cell: Some(v1::Cell {
+            name: format!("cell-{holder}"),
+            holder,
+            warnings: vec![text.to_owned()],
+            ..Default::default()
+        }),
         ..Default::default()
-    });
-    report
+    }
 }
 
 #[tokio::test]
@@ -43,8 +45,11 @@ async fn the_leader_shows_the_warnings_of_cells_and_replays() {
         warnings: vec![text.to_owned()],
         ..Default::default()
     };
-    let mut request = v1::ReportReplayRequest::default();
-    (request.report, request.warnings) = (Some(replay_report("a", "any words")), wire.clone());
+    let request = v1::ReportReplayRequest {
+        report: Some(replay_report("a", "any words")),
+        warnings: wire.clone(),
+        ..Default::default()
+    };
     message(node.report_replay(request)).await;
     let empty = message(node.report_replay(v1::ReportReplayRequest::default())).await;
     assert_eq!(
@@ -107,8 +112,10 @@ async fn the_status_of_an_unknown_journal_has_no_vitals() {
     let mut node = ReportsClient::connect(format!("http://{}", trio.nodes[0].address))
         .await
         .unwrap();
-    let mut request = v1::GetStatusRequest::default();
-    request.journal = "unknown".to_owned();
+    let request = v1::GetStatusRequest {
+        journal: "unknown".to_owned(),
+        ..Default::default()
+    };
     let response = message(node.get_status(request)).await;
     assert_eq!(
         (response.role(), response.vitals),

@@ -121,17 +121,19 @@ pub fn to_wire(status: &RegionStatus) -> v1::RegionStatus {
 /// When a field is missing or malformed.
 pub fn from_wire(m: v1::RegionStatus) -> Result<RegionStatus, InvalidField> {
     let one_line = |text: String| text.replace(char::is_control, " ");
-    let mut status = RegionStatus::default();
-    status.own = state_from(required("own", m.own)?)?;
-    status.remote = m.remote.map(state_from).transpose()?;
-    status.relative = m.relative.map(state_from).transpose()?;
-    status.rival = m.rival.map(state_from).transpose()?;
-    status.silence = Duration::from_millis(m.silence_ms);
-    (status.error, status.remote_endpoints) = (m.error.map(one_line), one_line(m.remote_endpoints));
-    status.fork = m.fork.map(Offset::new);
-    (status.is_replaced, status.has_diverged) = (m.is_replaced, m.has_diverged);
-    status.setting_difference = m.setting_difference.map(one_line);
-    Ok(status)
+    Ok(RegionStatus {
+        own: state_from(required("own", m.own)?)?,
+        remote: m.remote.map(state_from).transpose()?,
+        relative: m.relative.map(state_from).transpose()?,
+        rival: m.rival.map(state_from).transpose()?,
+        silence: Duration::from_millis(m.silence_ms),
+        error: m.error.map(one_line),
+        remote_endpoints: one_line(m.remote_endpoints),
+        fork: m.fork.map(Offset::new),
+        is_replaced: m.is_replaced,
+        has_diverged: m.has_diverged,
+        setting_difference: m.setting_difference.map(one_line),
+    })
 }
 
 /// Converts a journal's cells to their message.
@@ -157,8 +159,10 @@ pub fn cells_from(m: v1::RegionCells) -> RegionCells {
         (cell.is_fit, cell.is_current) = (m.is_fit, m.is_current);
         cell
     };
-    let mut cells = RegionCells::default();
-    cells.master = m.master.map(convert);
+    let mut cells = RegionCells {
+        master: m.master.map(convert),
+        ..Default::default()
+    };
     cells.running.extend(m.running.into_iter().map(convert));
     cells
 }

@@ -93,19 +93,19 @@ pub fn details_to(details: &CellDetails) -> v1::CellDetails {
 /// Converts a message to a cell's details. It drops a version that is too long or not printable.
 pub fn details_from(m: v1::CellDetails) -> CellDetails {
     let is_valid = |v: &String| v.len() <= VERSION_BYTES_MAX && v.bytes().all(|b| b.is_ascii_graphic());
-    let mut details = CellDetails::default();
-    details.version = m.version.filter(is_valid);
-    details.server = CONDITIONS.get(m.server as usize).copied().unwrap_or_default();
-    details.gives_way = m.gives_way;
-    details.serving_wall = m.serving_wall_ms.map(WallTime::from_ms);
-    details.is_read_replica = m.is_read_replica;
-    details.is_well_read_replica = m.is_well_read_replica;
-    details.master_name_crc = m.master_name_crc;
-    details.warnings = warnings_from(m.warnings);
-    details.unsettled_settings = m.unsettled_settings;
-    details.inspection_age = m.inspection_age_ms.map(Duration::from_millis);
-    details.wall = m.wall_ms.map(WallTime::from_ms);
-    details
+    CellDetails {
+        version: m.version.filter(is_valid),
+        server: CONDITIONS.get(m.server as usize).copied().unwrap_or_default(),
+        gives_way: m.gives_way,
+        serving_wall: m.serving_wall_ms.map(WallTime::from_ms),
+        is_read_replica: m.is_read_replica,
+        is_well_read_replica: m.is_well_read_replica,
+        master_name_crc: m.master_name_crc,
+        warnings: warnings_from(m.warnings),
+        unsettled_settings: m.unsettled_settings,
+        inspection_age: m.inspection_age_ms.map(Duration::from_millis),
+        wall: m.wall_ms.map(WallTime::from_ms),
+    }
 }
 
 /// Converts the result of an archive's check to its message.
@@ -121,13 +121,13 @@ pub fn archive_check_to(check: &ArchiveCheck) -> v1::ArchiveCheck {
 
 /// Converts a message to the result of an archive's check.
 pub fn archive_check_from(m: v1::ArchiveCheck) -> ArchiveCheck {
-    let mut check = ArchiveCheck::default();
-    check.ended = WallTime::from_ms(m.ended_wall_ms);
-    check.duration = Duration::from_millis(m.duration_ms);
-    check.end = Offset::new(m.end);
-    check.keys = m.keys;
-    check.failure = m.failure.as_deref().map(fit);
-    check
+    ArchiveCheck {
+        ended: WallTime::from_ms(m.ended_wall_ms),
+        duration: Duration::from_millis(m.duration_ms),
+        end: Offset::new(m.end),
+        keys: m.keys,
+        failure: m.failure.as_deref().map(fit),
+    }
 }
 
 /// Converts an archive's status to its message.
@@ -140,10 +140,10 @@ pub fn archive_to(status: &ArchiveStatus) -> v1::ArchiveStatus {
 
 /// Converts a message to an archive's status.
 pub fn archive_from(m: v1::ArchiveStatus) -> ArchiveStatus {
-    let mut status = ArchiveStatus::default();
-    status.restorable_until = m.restorable_until_wall_ms.map(WallTime::from_ms);
-    status.drill = m.drill.map(archive_check_from);
-    status
+    ArchiveStatus {
+        restorable_until: m.restorable_until_wall_ms.map(WallTime::from_ms),
+        drill: m.drill.map(archive_check_from),
+    }
 }
 
 /// Converts the programs and causes of certificates that expire to their messages.
@@ -197,25 +197,24 @@ pub fn vitals_to(vitals: Vitals, cells: &BTreeMap<HolderId, CellDetails>) -> v1:
 /// When the state of the regions can't be read.
 pub fn vitals_from(m: v1::Vitals) -> Result<Vitals, InvalidField> {
     let of_replay = |it: v1::ReplayWarning| Some((it.replay, warning_from(it.warning?)));
-    let mut vitals = Vitals::default();
-    vitals.warnings = warnings_from(m.warnings);
-    vitals.is_disk_full = m.is_disk_full;
-    vitals.disk_full_in = m.disk_full_in_seconds.map(Duration::from_secs);
-    vitals.commits = m.commits;
-    vitals.commit_time = Duration::from_micros(m.commit_microseconds);
-    vitals.is_new_leader = m.is_new_leader;
-    vitals.replay_warnings = m.replay_warnings.into_iter().filter_map(of_replay).collect();
-    vitals.region = m.region.map(region::from_wire).transpose()?;
-    vitals.unpaired_region = m.unpaired_region.map(region::from_wire).transpose()?;
-    vitals.compaction_obstacle = m.compaction_obstacle.map(warning_from);
-    vitals.archive = m.archive.map(archive_from);
-    vitals.sync_time = Duration::from_micros(m.sync_microseconds);
-    vitals.wall = m.wall_ms.map(WallTime::from_ms);
-    vitals.zone = Zone::parse(&m.zone).ok();
-    vitals.longest_sync = m.longest_sync_ms.map(Duration::from_millis);
-    vitals.longest_commit = m.longest_commit_ms.map(Duration::from_millis);
-    vitals.other_certificates =
-        Vec::from_iter(m.other_certificates.into_iter().map(|it| (it.program, it.cause)));
-    vitals.stalled_members = m.stalled_members.into_iter().filter_map(NodeId::new).collect();
-    Ok(vitals)
+    Ok(Vitals {
+        warnings: warnings_from(m.warnings),
+        is_disk_full: m.is_disk_full,
+        disk_full_in: m.disk_full_in_seconds.map(Duration::from_secs),
+        commits: m.commits,
+        commit_time: Duration::from_micros(m.commit_microseconds),
+        is_new_leader: m.is_new_leader,
+        replay_warnings: m.replay_warnings.into_iter().filter_map(of_replay).collect(),
+        region: m.region.map(region::from_wire).transpose()?,
+        unpaired_region: m.unpaired_region.map(region::from_wire).transpose()?,
+        compaction_obstacle: m.compaction_obstacle.map(warning_from),
+        archive: m.archive.map(archive_from),
+        sync_time: Duration::from_micros(m.sync_microseconds),
+        wall: m.wall_ms.map(WallTime::from_ms),
+        zone: Zone::parse(&m.zone).ok(),
+        longest_sync: m.longest_sync_ms.map(Duration::from_millis),
+        longest_commit: m.longest_commit_ms.map(Duration::from_millis),
+        other_certificates: Vec::from_iter(m.other_certificates.into_iter().map(|it| (it.program, it.cause))),
+        stalled_members: m.stalled_members.into_iter().filter_map(NodeId::new).collect(),
+    })
 }

@@ -41,11 +41,11 @@ pub fn to_wire(settings: &Settings) -> v1::ServerSettings {
 
 /// Converts a message to settings.
 pub fn from_wire(message: v1::ServerSettings) -> Settings {
-    let mut settings = Settings::default();
-    settings.revision = message.revision;
-    settings.is_on = message.is_on;
-    settings.entries = message.entries.into_iter().map(entry_from_wire).collect();
-    settings
+    Settings {
+        revision: message.revision,
+        is_on: message.is_on,
+        entries: message.entries.into_iter().map(entry_from_wire).collect(),
+    }
 }
 
 /// Converts an edit to its message.
@@ -60,10 +60,10 @@ pub fn edit_to_wire(epoch: u64, revision: u64, edit: &SettingsEdit) -> v1::Setti
 
 /// Converts a message to an edit.
 pub fn edit_from_wire(message: v1::SettingsEdit) -> SettingsEdit {
-    let mut edit = SettingsEdit::default();
-    edit.entries = message.entries.into_iter().map(entry_from_wire).collect();
-    edit.closed_users = message.closed_users.iter().map(|user| user.to_vec()).collect();
-    edit
+    SettingsEdit {
+        entries: message.entries.into_iter().map(entry_from_wire).collect(),
+        closed_users: message.closed_users.iter().map(|user| user.to_vec()).collect(),
+    }
 }
 
 /// Converts an update to its message.

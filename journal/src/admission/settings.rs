@@ -160,8 +160,10 @@ fn edited_into(current: &SettingsTable, settings: &Settings) -> Option<SettingsT
         .entries
         .iter()
         .skip_while(|entry| earlier.any(|it| it == *entry));
-    let mut edit = SettingsEdit::default();
-    edit.entries = changed.cloned().collect();
+    let mut edit = SettingsEdit {
+        entries: changed.cloned().collect(),
+        ..Default::default()
+    };
     let deleted = edit.entries.iter().filter(|entry| entry.value.is_none());
     edit.closed_users = deleted.map(|entry| entry.name.as_bytes().to_vec()).collect();
     let mut table = (!edit.entries.is_empty()).then(|| current.clone())?;

@@ -57,8 +57,10 @@ impl Orders {
         open.repeated_at = now;
         if open.taker.is_some_and(|(_, at)| now.since(at) > SILENCE_MAX) {
             let why = "the replay has stopped reporting: check that it runs, and repeat the command";
-            let mut result = v1::RepairResult::default();
-            result.failure = Some(why.to_owned());
+            let result = v1::RepairResult {
+                failure: Some(why.to_owned()),
+                ..Default::default()
+            };
             open.state.result.get_or_insert(result);
         }
         Some(open.state.clone())
@@ -106,8 +108,11 @@ mod tests {
     }
 
     fn report(holder: u64, is_able: bool, done: Option<u64>) -> v1::ReportRepairRequest {
-        let mut report = v1::ReportRepairRequest::default();
-        (report.holder, report.taken) = (holder, done.unwrap_or(0));
+        let mut report = v1::ReportRepairRequest {
+            holder,
+            taken: done.unwrap_or(0),
+            ..Default::default()
+        };
         report.tasks.extend(is_able.then_some(order(0).task));
         report.state.get_or_insert_default().result = done.map(|_| v1::RepairResult::default());
         report

@@ -44,11 +44,12 @@ impl Host {
             _ => return,
         };
         appeals.record_arrival(from);
-        let mut relayed = v1::RaftAppeal::default();
-        relayed.envelope = consensus
-            .leader_and_address()
-            .and_then(|(leader, _)| consensus.envelope_to(leader));
-        relayed.is_from_writer = from == Appellant::Writer;
+        let relayed = v1::RaftAppeal {
+            envelope: consensus
+                .leader_and_address()
+                .and_then(|(leader, _)| consensus.envelope_to(leader)),
+            is_from_writer: from == Appellant::Writer,
+        };
         lock(&self.appeals).insert((consensus.number, from), (self.env.now(), relayed));
     }
 

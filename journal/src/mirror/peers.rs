@@ -130,8 +130,10 @@ async fn ask(copy: &JournalCopy, is_chosen: impl Fn(u64) -> bool) -> Vec<PeerVie
 
 async fn ask_peer(copy: &JournalCopy, id: NodeId, address: &str) -> Option<PeerView> {
     let mut client = ReportsClient::new(copy.consensus.peers.channel(address));
-    let mut request = GetStatusRequest::default();
-    request.journal = copy.journal().to_string();
+    let request = GetStatusRequest {
+        journal: copy.journal().to_string(),
+        ..Default::default()
+    };
     let response = copy.env().timeout(RPC_DEADLINE, client.get_status(request)).await;
     let response = response.ok()?.ok()?.into_inner();
     let journal = response.status?.description?;

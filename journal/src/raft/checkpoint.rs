@@ -235,10 +235,12 @@ impl Checkpoint {
         let shard = v1::CheckpointShard {
             record: (self.shard.revision > 0).then(|| wire::record_to(&self.shard)),
         };
-        let mut edits = v1::CheckpointEdits::default();
-        edits.has_settings_edits = self.settings.has_edits();
-        let mut region = v1::CheckpointRegion::default();
-        region.record = self.region.is_used().then(|| self.region.to_wire());
+        let edits = v1::CheckpointEdits {
+            has_settings_edits: self.settings.has_edits(),
+        };
+        let region = v1::CheckpointRegion {
+            record: self.region.is_used().then(|| self.region.to_wire()),
+        };
         let mut bytes = vec![version_of(&message, &extension, &shard, edits, &region)];
         bytes.extend_from_slice(&message.encode_to_vec());
         bytes.extend_from_slice(&extension.encode_to_vec());

@@ -26,8 +26,11 @@ impl QuorumReads {
             .public_cluster()
             .ok_or(ProposeError::NotBootstrapped)?;
         let me = self.consensus.identity().node.get();
-        let mut response = v1::ConfirmTailResponse::default();
-        (response.cluster_id, response.node_id) = (cluster.to_string(), me);
+        let mut response = v1::ConfirmTailResponse {
+            cluster_id: cluster.to_string(),
+            node_id: me,
+            ..Default::default()
+        };
         let is_unconfirmed = planted::on("h33_tail_is_unconfirmed");
         if is_delegated || is_unconfirmed {
             if !is_unconfirmed {

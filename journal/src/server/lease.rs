@@ -245,12 +245,15 @@ impl OpenCopy {
         let wall = writer.map(|writer| self.cells.time_to_pass(writer, self.copy.env().now()));
         let role =
             lock(&self.copy.consensus.link).role_for_cells(state.admission.region(), self.copy.env().now());
-        let mut service = v1::ReportResponse::default();
-        (service.hand_over, service.tail) = (hand_over, Some(state.admission.position().tail.get()));
-        service.outage = outage.as_ref().map(reports::warning_to);
-        service.writer_wall_ms = wall.map(WallTime::ms);
-        service.region_role = redoubt_proto::region::role_to(role);
-        service.is_paired = state.admission.region().partner.is_some();
+        let mut service = v1::ReportResponse {
+            hand_over,
+            tail: Some(state.admission.position().tail.get()),
+            outage: outage.as_ref().map(reports::warning_to),
+            writer_wall_ms: wall.map(WallTime::ms),
+            region_role: redoubt_proto::region::role_to(role),
+            is_paired: state.admission.region().partner.is_some(),
+            ..Default::default()
+        };
         let voters = self.copy.consensus.working_voters().into_iter();
         service.voters = Vec::from_iter(voters.map(|(id, peer)| peer.to_wire(id)));
         service

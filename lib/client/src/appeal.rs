@@ -80,8 +80,11 @@ impl Client {
         holder: HolderId,
         kind: Kind,
     ) -> Option<u64> {
-        let mut request = v1::ReportRequest::default();
-        (request.cluster_id, request.journal) = (self.inner.cluster_id(), self.inner.journal.clone());
+        let mut request = v1::ReportRequest {
+            cluster_id: self.inner.cluster_id(),
+            journal: self.inner.journal.clone(),
+            ..Default::default()
+        };
         let appeal = request.appeal.insert(v1::Appeal::default());
         (appeal.kind, appeal.holder) = (kind.into(), holder.get());
         if kind != Kind::Standby {

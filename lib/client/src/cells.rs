@@ -44,13 +44,14 @@ impl Client {
         let nodes = &self.inner.nodes;
         let send_request = |node, cluster_id, timeout| async move {
             let mut service = nodes.reports(node)?;
-            let mut report = v1::ReportRequest::default();
-            (report.cluster_id, report.journal) = (cluster_id, self.inner.journal.clone());
-            (report.cell, report.details) = (
-                Some(convert::cell_to(cell)),
-                Some(reports::details_to(&cell.details)),
-            );
-            report.zone = self.zone.as_ref().map_or("", Zone::as_str).to_owned();
+            let report = v1::ReportRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                cell: Some(convert::cell_to(cell)),
+                details: Some(reports::details_to(&cell.details)),
+                zone: self.zone.as_ref().map_or("", Zone::as_str).to_owned(),
+                ..Default::default()
+            };
             let response = nodes.call(timeout, service.report(report)).await?;
             Refusal::check(&response.refused)?;
             let outage = response.outage.map(reports::warning_from);

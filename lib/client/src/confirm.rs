@@ -249,9 +249,11 @@ impl Round {
 }
 
 async fn ask(inner: Arc<ClientShared>, node: usize, is_delegated: bool) -> Reply {
-    let mut request = v1::ConfirmTailRequest::default();
-    (request.cluster_id, request.journal) = (inner.cluster_id(), inner.journal.clone());
-    request.confirm = is_delegated;
+    let request = v1::ConfirmTailRequest {
+        cluster_id: inner.cluster_id(),
+        journal: inner.journal.clone(),
+        confirm: is_delegated,
+    };
     let mut service = inner.nodes.reads(node)?;
     let rpc = service.confirm_tail(request);
     inner.nodes.call(RPC_DEADLINE, rpc).await

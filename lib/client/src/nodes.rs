@@ -210,8 +210,10 @@ impl Nodes {
         known: &KnownLineage,
     ) -> Result<impl Future<Output = Result<Response<v1::DescribeResponse>, Status>> + use<>, NodeFault> {
         let (mut journal, mut lineages, known) = (self.journal(node)?, self.lineages(node)?, known.to_wire());
-        let mut short = v1::ShortDescribeRequest::default();
-        (short.request, short.known) = (known.map(|_| request.clone()), known);
+        let short = v1::ShortDescribeRequest {
+            request: known.map(|_| request.clone()),
+            known,
+        };
         // Unboxed, this call would make the future of every caller tens of KB larger.
         Ok(Box::pin(async move {
             short_or_whole(known, lineages.describe(short), journal.describe(request)).await

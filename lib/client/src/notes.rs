@@ -30,11 +30,17 @@ impl Client {
     ) -> Result<ReplayNotes, WriterError> {
         let nodes = &self.inner.nodes;
         let send_request = |node, cluster_id, timeout| async move {
-            let mut note = v1::ReplayNote::default();
-            (note.holder, note.number, note.content) = (holder.get(), number, content.clone());
-            let mut request = v1::ExchangeNotesRequest::default();
-            (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
-            (request.note, request.known_version) = (Some(note), known.version);
+            let note = v1::ReplayNote {
+                holder: holder.get(),
+                number,
+                content: content.clone(),
+            };
+            let request = v1::ExchangeNotesRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                note: Some(note),
+                known_version: known.version,
+            };
             let mut service = nodes.reports(node)?;
             let rpc = service.exchange_notes(request);
             let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;

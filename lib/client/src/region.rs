@@ -138,8 +138,10 @@ impl Client {
         state: &RegionState,
         deadline: Duration,
     ) -> Result<(), WriterError> {
-        let mut rival = v1::RegionRival::default();
-        (rival.cluster_id, rival.state) = (cluster.to_string(), Some(region::state_to(state)));
+        let rival = v1::RegionRival {
+            cluster_id: cluster.to_string(),
+            state: Some(region::state_to(state)),
+        };
         self.get_region(None, Some(&rival), RPC_DEADLINE, deadline)
             .await
             .map(drop)

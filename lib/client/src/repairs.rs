@@ -78,8 +78,11 @@ impl Client {
     ) -> Result<RepairState, WriterError> {
         let nodes = &self.inner.nodes;
         let send_request = |node, cluster_id, timeout| async move {
-            let mut request = v1::OrderRepairRequest::default();
-            (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
+            let mut request = v1::OrderRepairRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                ..Default::default()
+            };
             let order = request.order.get_or_insert_default();
             (order.id, order.task) = (id, task_to(task));
             let mut service = nodes.repairs(node)?;
@@ -103,11 +106,14 @@ impl Client {
     ) -> Result<RepairAnswer, WriterError> {
         let nodes = &self.inner.nodes;
         let send_request = |node, cluster_id, timeout| async move {
-            let mut request = v1::ReportRepairRequest::default();
-            (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
-            (request.holder, request.taken) = (holder.get(), taken.unwrap_or(0));
-            request.tasks = tasks.iter().copied().map(task_to).collect();
-            request.state = Some(state_to(state));
+            let request = v1::ReportRepairRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                holder: holder.get(),
+                taken: taken.unwrap_or(0),
+                tasks: tasks.iter().copied().map(task_to).collect(),
+                state: Some(state_to(state)),
+            };
             let mut service = nodes.repairs(node)?;
             let rpc = service.report_repair(request);
             let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;
@@ -130,8 +136,10 @@ impl Client {
     pub async fn findings(&self, deadline: Duration) -> Result<Findings, WriterError> {
         let nodes = &self.inner.nodes;
         let send_request = |node, cluster_id, timeout| async move {
-            let mut request = v1::GetFindingsRequest::default();
-            (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
+            let request = v1::GetFindingsRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+            };
             let mut service = nodes.repairs(node)?;
             let rpc = service.get_findings(request);
             let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;
@@ -150,15 +158,17 @@ fn task_to(task: RepairTask) -> i32 {
 }
 
 fn state_to(state: &RepairState) -> v1::RepairState {
-    let mut message = v1::RepairState::default();
-    (message.replay, message.progress) = (state.replay.clone(), state.progress.clone());
+    let mut message = v1::RepairState {
+        replay: state.replay.clone(),
+        progress: state.progress.clone(),
+        ..Default::default()
+    };
     if let Some(result) = state.result.clone() {
         let wire = message.result.get_or_insert_default();
         (wire.failure, wire.lines) = (result.failure, result.lines);
         wire.master_differs = result.master_differs;
         for (db, name) in result.keys {
-            let mut key = v1::DifferingKey::default();
-            (key.db, key.name) = (db.get(), name);
+            let key = v1::DifferingKey { db: db.get(), name };
             wire.keys.push(key);
         }
     }

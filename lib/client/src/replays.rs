@@ -85,9 +85,11 @@ impl Client {
             }
             let sent = async {
                 let mut service = nodes.reports(node)?;
-                let mut request = v1::ReportReplayRequest::default();
-                (request.report, request.warnings) = (Some(report.clone()), reports::warnings_to(warnings));
-                request.archive = archive.map(reports::archive_to);
+                let request = v1::ReportReplayRequest {
+                    report: Some(report.clone()),
+                    warnings: reports::warnings_to(warnings),
+                    archive: archive.map(reports::archive_to),
+                };
                 nodes.call(RPC_DEADLINE, service.report_replay(request)).await
             };
             let sent = sent.await;

@@ -62,8 +62,10 @@ impl Client {
             // for this client, which is safe.
             let sent_at = self.inner.env.now();
             let (mut lineages, known) = (self.inner.nodes.lineages(node)?, self.inner.known_lineage(node));
-            let mut short = v1::ShortAcquireWriterRequest::default();
-            (short.request, short.known) = (Some(request.clone()), known.to_wire());
+            let short = v1::ShortAcquireWriterRequest {
+                request: Some(request.clone()),
+                known: known.to_wire(),
+            };
             let short = lineages.acquire_writer(self.writer_request(short));
             let whole = journal.acquire_writer(self.writer_request(request));
             let rpc = Box::pin(short_or_whole(known.to_wire(), short, whole));

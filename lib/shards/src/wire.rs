@@ -305,14 +305,15 @@ pub fn answer_to(result: &Result<Answer, String>) -> v1::MasterAnswer {
         message.pause_ms = slow.pause.as_millis() as u64;
         message
     };
-    let mut message = v1::MasterAnswer::default();
-    message.error = result.as_ref().err().cloned();
-    message.pause_ms = answer.pause.as_millis() as u64;
-    message.slow_slots = answer.slow_slots.iter().map(slow_slot).collect();
-    (message.keys, message.measured_keys) = (answer.keys, answer.measured_keys);
-    message.leftover_slots = Some(slots_to(&answer.leftover_slots));
-    message.leftover_keys = answer.leftover_keys;
-    message
+    v1::MasterAnswer {
+        error: result.as_ref().err().cloned(),
+        pause_ms: answer.pause.as_millis() as u64,
+        slow_slots: answer.slow_slots.iter().map(slow_slot).collect(),
+        keys: answer.keys,
+        measured_keys: answer.measured_keys,
+        leftover_slots: Some(slots_to(&answer.leftover_slots)),
+        leftover_keys: answer.leftover_keys,
+    }
 }
 
 /// Reads an answer.

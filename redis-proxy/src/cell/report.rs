@@ -207,8 +207,10 @@ impl Reporter {
     }
 
     fn details(&self, service: &Service) -> CellDetails {
-        let mut details = CellDetails::default();
-        details.version = Some(version::full().to_owned());
+        let mut details = CellDetails {
+            version: Some(version::full().to_owned()),
+            ..Default::default()
+        };
         let seen = self.status.server.borrow().clone();
         (details.server, details.unsettled_settings) = (seen.condition, seen.unsettled_settings);
         details.inspection_age = seen.asked_at.map(|at| self.env.now().since(at));

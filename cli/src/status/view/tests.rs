@@ -368,7 +368,8 @@ fn a_wiped_node_has_one_row_and_a_replaced_node_is_no_member() {
 }
 
 fn survey(responses: &[NodeResponse]) -> Survey {
-    let mut survey = Survey::default();
-    survey.responses = responses.to_vec();
-    survey
+    Survey {
+        responses: responses.to_vec(),
+        ..Default::default()
+    }
 }

@@ -171,9 +171,11 @@ mod tests {
             slots: Slots::from_iter([5_u16]),
             generation_before: 1,
         };
-        let mut record = SlotRecord::default();
-        record.transfers = vec![transfer(100), transfer(200)];
-        record.transfers_from = Offset::new(10);
+        let record = SlotRecord {
+            transfers: vec![transfer(100), transfer(200)],
+            transfers_from: Offset::new(10),
+            ..Default::default()
+        };
         let owned = [9, 10, 99, 100, 199, 200].map(|at| may_own(&record, 5, Offset::new(at)));
         assert_eq!(owned, [true, false, false, true, true, false]);
         assert!(!may_own(&record, 6, Offset::new(150)));

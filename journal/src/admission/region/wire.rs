@@ -16,54 +16,57 @@ const HEAD: [u8; 2] = [kind::REGION, VERSION];
 /// This bit of the revision marks a note. Version 0.1.1 reads a note as an entry of another revision, which has no effect.
 const NOTE: u64 = 1 << 63;
 
-/// Builds a message that is `non_exhaustive`.
-fn message<M: Default>(fill: impl FnOnce(&mut M)) -> M {
-    let mut message = M::default();
-    fill(&mut message);
-    message
-}
-
 fn change_to(change: &RegionChange) -> Change {
     match change {
-        RegionChange::Pair { partner, source_rank } => Change::Pair(message(|m: &mut wire::Pair| {
-            (m.partner, m.source_rank) = (partner.to_string(), *source_rank);
-        })),
-        RegionChange::GiveUp { partner, rank } => Change::GiveUp(message(|m: &mut wire::Pair| {
-            (m.partner, m.source_rank) = (partner.to_string(), Some(*rank));
-        })),
-        RegionChange::Remember(Some(id)) => {
-            Change::Pair(message(|m: &mut wire::Pair| m.partner = id.to_string()))
-        }
-        RegionChange::CatchUpTo(tail) => {
-            Change::Promote(message(|m: &mut wire::Promote| m.tail = tail.get()))
-        }
+        RegionChange::Pair { partner, source_rank } => Change::Pair(wire::Pair {
+            partner: partner.to_string(),
+            source_rank: *source_rank,
+        }),
+        RegionChange::GiveUp { partner, rank } => Change::GiveUp(wire::Pair {
+            partner: partner.to_string(),
+            source_rank: Some(*rank),
+        }),
+        RegionChange::Remember(Some(id)) => Change::Pair(wire::Pair {
+            partner: id.to_string(),
+            ..Default::default()
+        }),
+        RegionChange::CatchUpTo(tail) => Change::Promote(wire::Promote {
+            tail: tail.get(),
+            ..Default::default()
+        }),
         RegionChange::Unpair | RegionChange::Remember(None) => Change::Unpair(true),
-        RegionChange::Yield { seen_renewals, ended } => Change::Yields(message(|m: &mut wire::Yield| {
-            (m.seen_renewals, m.ended_wall_ms) = (*seen_renewals, ended.ms());
-        })),
+        RegionChange::Yield { seen_renewals, ended } => Change::Yields(wire::Yield {
+            seen_renewals: *seen_renewals,
+            ended_wall_ms: ended.ms(),
+        }),
         RegionChange::Follow(rank) => Change::Follow(*rank),
         RegionChange::Fence(rank) => Change::Fence(*rank),
-        RegionChange::Promote(tail, chain) => Change::Promote(message(|m: &mut wire::Promote| {
-            (m.tail, m.tail_chain) = (tail.get(), chain.get());
-        })),
+        RegionChange::Promote(tail, chain) => Change::Promote(wire::Promote {
+            tail: tail.get(),
+            tail_chain: chain.get(),
+        }),
         RegionChange::Force(replid) => Change::Force(replid.to_string()),
         RegionChange::Rejoin => Change::Rejoin(true),
-        RegionChange::Writer(writer) => Change::Writer(message(|m: &mut wire::Writer| {
-            (m.epoch, m.renewed_wall_ms) = (writer.epoch.get(), writer.renewed_wall.ms());
-            m.lease_ms = writer.lease.as_millis() as u64;
-            m.session = writer.session.as_ref().map(proto::session);
-        })),
-        RegionChange::Settings { after, update } => Change::Settings(message(|m: &mut wire::Settings| {
-            (m.after, m.update) = (*after, Some(update_to_wire(update)));
-        })),
-        RegionChange::Step { index, step } => Change::Step(message(|m: &mut wire::Step| {
-            (m.index, m.step) = (*index, Some(proto::lineage_step(step)));
-        })),
+        RegionChange::Writer(writer) => Change::Writer(wire::Writer {
+            epoch: writer.epoch.get(),
+            renewed_wall_ms: writer.renewed_wall.ms(),
+            lease_ms: writer.lease.as_millis() as u64,
+            session: writer.session.as_ref().map(proto::session),
+        }),
+        RegionChange::Settings { after, update } => Change::Settings(wire::Settings {
+            after: *after,
+            update: Some(update_to_wire(update)),
+        }),
+        RegionChange::Step { index, step } => Change::Step(wire::Step {
+            index: *index,
+            step: Some(proto::lineage_step(step)),
+        }),
         RegionChange::Slots(record) => Change::Slots(record_to(record)),
         RegionChange::WantBase(base) => Change::WantBase(proto::base(base)),
-        RegionChange::Reset { lineage, base } => Change::Reset(message(|m: &mut wire::Reset| {
-            (m.lineage, m.base) = (proto::lineage_to(lineage), base.as_ref().map(proto::base));
-        })),
+        RegionChange::Reset { lineage, base } => Change::Reset(wire::Reset {
+            lineage: proto::lineage_to(lineage),
+            base: base.as_ref().map(proto::base),
+        }),
     }
 }
 
@@ -116,9 +119,10 @@ fn change_from(change: Change, is_note: bool) -> Result<RegionChange, InvalidFie
 impl RegionEntry {
     pub(crate) fn encode(&self) -> Bytes {
         let mark = if self.change.is_note() { NOTE } else { 0 };
-        let entry = message(|m: &mut v1::RegionEntry| {
-            (m.revision, m.change) = (self.revision | mark, Some(change_to(&self.change)))
-        });
+        let entry = v1::RegionEntry {
+            revision: self.revision | mark,
+            change: Some(change_to(&self.change)),
+        };
         [&HEAD[..], &entry.encode_to_vec()].concat().into()
     }
 
@@ -135,17 +139,23 @@ impl RegionEntry {
 
 impl RegionRecord {
     pub(crate) fn to_wire(&self) -> v1::RegionRecord {
-        message(|m: &mut v1::RegionRecord| {
-            (m.revision, m.role, m.rank) = (self.revision, role_to(self.role), self.rank);
-            (m.partner, m.rejoins) = (self.partner.map(|id| id.to_string()), self.rejoins);
-            (m.stream_index, m.copied_settings) = (self.stream_index, self.copied_settings);
-            m.wanted_base = self.wanted_base.as_ref().map(proto::base);
-            (m.copied_slots, m.captured_wall_ms) = (self.copied_slots, self.captured.ms());
-            m.forced_transactions = self.forced_at.map(|(transactions, _)| transactions);
-            m.forced_wall_ms = self.forced_at.map_or(0, |(_, at)| at.ms());
-            m.former_partner = self.former_partner.map(|id| id.to_string());
-            (m.catch_up_to, m.has_given_up) = (self.catch_up_to.map(Offset::get), self.has_given_up);
-        })
+        v1::RegionRecord {
+            revision: self.revision,
+            role: role_to(self.role),
+            rank: self.rank,
+            partner: self.partner.map(|id| id.to_string()),
+            rejoins: self.rejoins,
+            stream_index: self.stream_index,
+            copied_settings: self.copied_settings,
+            wanted_base: self.wanted_base.as_ref().map(proto::base),
+            copied_slots: self.copied_slots,
+            captured_wall_ms: self.captured.ms(),
+            forced_transactions: self.forced_at.map(|(transactions, _)| transactions),
+            forced_wall_ms: self.forced_at.map_or(0, |(_, at)| at.ms()),
+            former_partner: self.former_partner.map(|id| id.to_string()),
+            catch_up_to: self.catch_up_to.map(Offset::get),
+            has_given_up: self.has_given_up,
+        }
     }
 
     pub(crate) fn from_wire(m: v1::RegionRecord) -> Result<Self, InvalidField> {

@@ -74,9 +74,10 @@ fn cell(settings: &str) -> RegionCell {
 }
 
 fn with_master(master: RegionCell) -> RegionCells {
-    let mut cells = RegionCells::default();
-    cells.master = Some(master);
-    cells
+    RegionCells {
+        master: Some(master),
+        ..Default::default()
+    }
 }
 
 #[track_caller]

@@ -198,8 +198,10 @@ fn version_0_1_1_reads_a_note_as_an_entry_of_another_revision() {
         assert_eq!(encode(3, note), encode(3 + (1 << 63), disguise));
     }
     // No other entry may have that mark.
-    let mut marked = v1::RegionEntry::default();
-    (marked.revision, marked.change) = (1 << 63, Some(v1::region_entry::Change::Fence(2)));
+    let marked = v1::RegionEntry {
+        revision: 1 << 63,
+        change: Some(v1::region_entry::Change::Fence(2)),
+    };
     assert!(LogEntry::decode(&[&[15, 1], &marked.encode_to_vec()[..]].concat().into()).is_err());
 }
 

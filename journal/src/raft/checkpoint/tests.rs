@@ -347,10 +347,8 @@ proptest! {
             node.step(step);
         }
         let Some(admission_state) = node.reference.admission.snapshot() else { return Ok(()) };
-        let mut settings = redoubt_types::Settings::default();
-        settings.revision = revision;
-        let mut shard = redoubt_shards::SlotRecord::default();
-        shard.revision = revision / 2;
+        let settings = redoubt_types::Settings { revision, ..Default::default() };
+        let shard = redoubt_shards::SlotRecord { revision: revision / 2, ..Default::default() };
         let checkpoint = Checkpoint {
             region: Default::default(),
             shard: shard.into(),

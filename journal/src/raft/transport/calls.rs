@@ -62,8 +62,9 @@ impl Consensus {
         };
         let stored = raft.metrics().borrow_watched().membership_config.clone();
         let echo = |(id, peer): (NodeId, Peer)| async move {
-            let mut request = v1::RaftEchoRequest::default();
-            request.padding = vec![0; LINK_PROBE_BYTES].into();
+            let request = v1::RaftEchoRequest {
+                padding: vec![0; LINK_PROBE_BYTES].into(),
+            };
             let mut client = RaftProgressClient::new(channel(&self.env, &peer.address));
             let answer = self.env.timeout(ECHO_DEADLINE, client.echo(request)).await.ok()?;
             answer.is_ok().then_some(id.get())
@@ -98,8 +99,9 @@ impl Consensus {
         let Some(mut client) = self.progress_client(id) else {
             return;
         };
-        let mut request = v1::RaftMarkRevertedRequest::default();
-        request.envelope = self.envelope_to(id);
+        let request = v1::RaftMarkRevertedRequest {
+            envelope: self.envelope_to(id),
+        };
         drop(call_within(&self.env, RPC_DEADLINE, client.mark_reverted(request)).await);
     }
 

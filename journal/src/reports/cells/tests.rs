@@ -141,8 +141,10 @@ fn catches_a_newer_server_that_takes_over_at_once() {
 fn a_cell_whose_clock_is_far_ahead_comes_last() {
     let (cells, lease) = (Cells::default(), Duration::from_secs(3));
     for (holder, offset, wall) in [(1, 90, 0), (2, 50, 0), (3, 90, 7_200_000)] {
-        let mut details = CellDetails::default();
-        details.wall = Some(WallTime::from_ms(wall));
+        let details = CellDetails {
+            wall: Some(WallTime::from_ms(wall)),
+            ..Default::default()
+        };
         cells.put(cell(holder, offset, ""), at(0));
         cells.put_details(id(holder), details);
     }
@@ -260,8 +262,10 @@ fn a_writer_gives_way_once_and_only_to_a_fit_standby() {
 #[test]
 fn a_read_replica_gets_no_handover_and_no_head_start() {
     let (cells, writer) = (Cells::default(), (Epoch::FIRST, id(1), Offset::new(50)));
-    let mut details = CellDetails::default();
-    details.is_read_replica = true;
+    let details = CellDetails {
+        is_read_replica: true,
+        ..Default::default()
+    };
     cells.put(cell(3, 80, "any reason"), at(0));
     cells.put_details(id(3), details);
     assert_eq!(cells.give_way(writer, at(0)), None);

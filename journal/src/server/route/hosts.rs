@@ -33,8 +33,9 @@ impl ReportedCertificates {
 #[tonic::async_trait]
 impl Hosts for Router {
     async fn read_clock(&self, _: Request<v1::ReadClockRequest>) -> RpcResult<v1::ReadClockResponse> {
-        let mut response = v1::ReadClockResponse::default();
-        response.wall_ms = self.host.env.wall().ms();
+        let response = v1::ReadClockResponse {
+            wall_ms: self.host.env.wall().ms(),
+        };
         Ok(Response::new(response))
     }
 

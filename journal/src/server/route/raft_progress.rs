@@ -34,8 +34,9 @@ impl RaftProgress for Router {
         &self,
         _: Request<v1::RaftListAppealsRequest>,
     ) -> RpcResult<v1::RaftListAppealsResponse> {
-        let mut response = v1::RaftListAppealsResponse::default();
-        response.appeals = self.host.recent_appeals();
+        let response = v1::RaftListAppealsResponse {
+            appeals: self.host.recent_appeals(),
+        };
         Ok(Response::new(response))
     }
 

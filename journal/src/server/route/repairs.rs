@@ -65,8 +65,10 @@ impl Repairs for Router {
         request: Request<v1::GetFindingsRequest>,
     ) -> RpcResult<v1::GetFindingsResponse> {
         let (open, r) = (self.copy_for(&request, |r| &r.journal).await?, request.get_ref());
-        let mut response = v1::GetFindingsResponse::default();
-        response.refused = check_leader(&open.copy, &r.cluster_id, &r.journal).err();
+        let mut response = v1::GetFindingsResponse {
+            refused: check_leader(&open.copy, &r.cluster_id, &r.journal).err(),
+            ..Default::default()
+        };
         if response.refused.is_none() {
             let is_reported = |topic| open.replica_reports.has_warning(open.copy.env(), topic);
             response.is_master_unique = Topic::OF_UNIQUE_MASTER.into_iter().any(is_reported);

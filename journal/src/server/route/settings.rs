@@ -124,12 +124,13 @@ impl settings_edits_server::SettingsEdits for Router {
         let open = self.copy_for(&request, |r| &r.journal).await?;
         let stored = self.edit(&open.copy, request.into_inner()).await;
         let state = open.copy.state();
-        let mut response = v1::EditSettingsResponse::default();
-        response.is_stored = stored == Ok(true);
-        response.refused = stored.err();
-        response.revision = state.settings.revision();
-        response.is_on = state.settings.is_on();
-        response.bytes = state.settings.live_bytes() as u64;
+        let response = v1::EditSettingsResponse {
+            is_stored: stored == Ok(true),
+            refused: stored.err(),
+            revision: state.settings.revision(),
+            is_on: state.settings.is_on(),
+            bytes: state.settings.live_bytes() as u64,
+        };
         Ok(Response::new(response))
     }
 

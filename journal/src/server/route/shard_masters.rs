@@ -13,8 +13,10 @@ use tonic::{Request, Response};
 
 /// Returns the present state of a shard that this node leads.
 fn live_shard(open: &OpenCopy) -> v1::LiveShard {
-    let mut shard = v1::LiveShard::default();
-    shard.journal = open.copy.journal().to_string();
+    let mut shard = v1::LiveShard {
+        journal: open.copy.journal().to_string(),
+        ..Default::default()
+    };
     // This call also drops the reports of an earlier term, so it comes first.
     shard.is_collecting = open.is_new_leader();
     let (now, details) = (open.copy.env().now(), open.cells.details());
@@ -29,12 +31,16 @@ fn live_shard(open: &OpenCopy) -> v1::LiveShard {
         let holder = HolderId::new(report.holder);
         let details = holder.and_then(|holder| details.get(&holder));
         let server = details.map(|details| details.server).unwrap_or_default();
-        let mut cell = v1::LiveCell::default();
-        (cell.name, cell.address, cell.tls_address) = (report.name, report.address, report.tls_address);
-        (cell.age_ms, cell.offset) = (status.age_ms, report.offset);
-        cell.is_silent = server == ServerCondition::Silent;
-        cell.is_loading = server == ServerCondition::Loading;
-        cell.is_writer = writer.is_some() && holder == writer;
+        let cell = v1::LiveCell {
+            name: report.name,
+            address: report.address,
+            tls_address: report.tls_address,
+            age_ms: status.age_ms,
+            offset: report.offset,
+            is_silent: server == ServerCondition::Silent,
+            is_loading: server == ServerCondition::Loading,
+            is_writer: writer.is_some() && holder == writer,
+        };
         shard.cells.push(cell);
     }
     shard.is_served = match writer {
@@ -86,12 +92,13 @@ impl shard_masters_server::ShardMasters for Router {
             .await;
         let (copy, usage) = (&open.copy, *open.copy.usage());
         let base_bytes = copy.state().admission.base().map_or(0, |base| base.bytes);
-        let mut response = v1::GetSpaceResponse::default();
-        response.refused = check_leader(copy, &r.cluster_id, &r.journal).err();
-        response.quota_bytes = usage.quota.disk_bytes;
-        response.used_bytes = usage.disk_bytes();
-        response.needed_bytes = base_bytes + copy.since_base().0;
-        response.free_bytes = volume.ok().map(|volume| volume.free);
+        let response = v1::GetSpaceResponse {
+            refused: check_leader(copy, &r.cluster_id, &r.journal).err(),
+            quota_bytes: usage.quota.disk_bytes,
+            used_bytes: usage.disk_bytes(),
+            needed_bytes: base_bytes + copy.since_base().0,
+            free_bytes: volume.ok().map(|volume| volume.free),
+        };
         Ok(Response::new(response))
     }
 
@@ -120,8 +127,7 @@ impl shard_masters_server::ShardMasters for Router {
         };
         let (answer, refused) = value_and_refusal(ask.await);
         action.end_with_response(refused.as_ref());
-        let mut response = v1::AskMasterResponse::default();
-        (response.refused, response.answer) = (refused, answer);
+        let response = v1::AskMasterResponse { refused, answer };
         Ok(Response::new(response))
     }
 

@@ -36,9 +36,11 @@ impl Client {
         loop {
             let send = move |node, cluster_id, timeout| async move {
                 let mut service = nodes.settings_edits(node)?;
-                let mut request = v1::EditSettingsRequest::default();
-                (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
-                request.edit = Some(edit_to_wire(epoch.get(), revision + 1, edit));
+                let request = v1::EditSettingsRequest {
+                    cluster_id,
+                    journal: self.inner.journal.clone(),
+                    edit: Some(edit_to_wire(epoch.get(), revision + 1, edit)),
+                };
                 let rpc = service.edit_settings(request);
                 self.call_if_accepted(timeout, rpc, |it| &it.refused).await
             };
@@ -95,10 +97,12 @@ impl Client {
         let send = |node, cluster_id, timeout: Duration| async move {
             let mut service = nodes.settings_edits(node)?;
             let wait_ms = wait.min(timeout.saturating_sub(RPC_DEADLINE)).as_millis();
-            let mut request = v1::WatchSettingsRequest::default();
-            (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
-            request.revision = revision;
-            request.wait_ms = wait_ms.try_into().unwrap_or(u32::MAX);
+            let request = v1::WatchSettingsRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                revision,
+                wait_ms: wait_ms.try_into().unwrap_or(u32::MAX),
+            };
             let rpc = service.watch_settings(request);
             self.call_if_accepted(timeout, rpc, |it| &it.refused).await
         };

@@ -177,8 +177,10 @@ mod tests {
     /// Each shard is its number, its cluster and its revision.
     fn node(led: &[&str], shards: &[(u32, u8, u64)]) -> Copies {
         let shard = |&(number, cluster, revision): &(u32, u8, u64)| {
-            let mut record = SlotRecord::default();
-            record.revision = revision;
+            let record = SlotRecord {
+                revision,
+                ..Default::default()
+            };
             Shard {
                 journal: shard_name("d", number).unwrap(),
                 cluster: ClusterId::new([cluster; 16]),

@@ -53,9 +53,11 @@ impl Client {
         self.space(deadline).await?;
         let nodes = &self.inner.nodes;
         let send = |node, cluster_id, timeout| async move {
-            let mut request = v1::AskMasterRequest::default();
-            (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
-            request.question = Some(wire::question_to(question));
+            let request = v1::AskMasterRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                question: Some(wire::question_to(question)),
+            };
             let mut service = nodes.shard_masters(node)?;
             let response = nodes.call(timeout, service.ask_master(request)).await?;
             let answer = wire::answer_from(response.answer.unwrap_or_default());
@@ -78,11 +80,13 @@ impl Client {
     ) -> Result<Option<(u64, Question)>, WriterError> {
         let (nodes, answer) = (&self.inner.nodes, &answer);
         let send = |node, cluster_id, timeout| async move {
-            let mut request = v1::NextQuestionRequest::default();
-            (request.cluster_id, request.journal) = (cluster_id, self.inner.journal.clone());
-            request.epoch = epoch.get();
-            request.id = answer.as_ref().map_or(0, |(id, _)| *id);
-            request.answer = answer.as_ref().map(|(_, answer)| wire::answer_to(answer));
+            let request = v1::NextQuestionRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                epoch: epoch.get(),
+                id: answer.as_ref().map_or(0, |(id, _)| *id),
+                answer: answer.as_ref().map(|(_, answer)| wire::answer_to(answer)),
+            };
             let mut service = nodes.shard_masters(node)?;
             let rpc = service.next_question(request);
             let response = self.call_if_accepted(timeout, rpc, |it| &it.refused).await?;

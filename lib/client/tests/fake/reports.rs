@@ -13,8 +13,10 @@ impl Reports for Service {
         &self,
         _: Request<v1::GetStatusRequest>,
     ) -> Result<Response<v1::GetStatusResponse>, Status> {
-        let mut response = v1::GetStatusResponse::default();
-        response.status = Some(self.status(Request::new(Default::default())).await?.into_inner());
+        let response = v1::GetStatusResponse {
+            status: Some(self.status(Request::new(Default::default())).await?.into_inner()),
+            ..Default::default()
+        };
         Ok(Response::new(response))
     }
 

@@ -289,9 +289,11 @@ fn key_that_needs_a_journal(table: &InstanceTable) -> Option<&'static str> {
 }
 
 fn options(table: &InstanceTable) -> Result<Options, String> {
-    let mut options = Options::default();
-    options.shard = table.shards.is_some();
-    options.tls_client_certificates = table.tls_client_certificates;
+    let mut options = Options {
+        shard: table.shards.is_some(),
+        tls_client_certificates: table.tls_client_certificates,
+        ..Default::default()
+    };
     for (key, value) in [
         ("version", table.version.clone()),
         ("restart", table.restart.clone()),

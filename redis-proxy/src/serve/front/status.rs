@@ -67,8 +67,10 @@ impl Status {
             loop {
                 let described = cell_watch.read_lease().await;
                 if let Ok((_, region)) = &described {
-                    let mut response = CellResponse::default();
-                    response.role = region.as_ref().map(|it| it.own.role).unwrap_or_default();
+                    let response = CellResponse {
+                        role: region.as_ref().map(|it| it.own.role).unwrap_or_default(),
+                        ..Default::default()
+                    };
                     location.send_if_modified(|known| known.record_role(&response, self.env.now()));
                 }
                 let writer = described.as_ref().ok().map(|(journal, _)| &journal.writer);

@@ -90,7 +90,8 @@ async fn carry_out(
 }
 
 fn failure(why: String) -> RepairResult {
-    let mut result = RepairResult::default();
-    result.failure = Some(why);
-    result
+    RepairResult {
+        failure: Some(why),
+        ..Default::default()
+    }
 }

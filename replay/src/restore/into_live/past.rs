@@ -194,9 +194,11 @@ mod tests {
             generation_before: 1,
         };
         // The shard begins with slot 1, takes slot 5 at offset 10, and gives slot 1 away at offset 20.
-        let mut record = SlotRecord::default();
-        record.slots = Slots::from_iter([5_u16]);
-        record.transfers = vec![transfer(10, 5), transfer(20, 1)];
+        let record = SlotRecord {
+            slots: Slots::from_iter([5_u16]),
+            transfers: vec![transfer(10, 5), transfer(20, 1)],
+            ..Default::default()
+        };
         let owned = [9, 10, 20, 21].map(|at| whole_slots(&record, Offset::new(at)).to_string());
         assert_eq!(owned, ["1", "1,5", "1,5", "5"]);
     }

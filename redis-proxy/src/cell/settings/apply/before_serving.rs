@@ -135,8 +135,10 @@ impl Applier {
         state.table.update(update);
         // Many users can take longer than one attempt to serve may take. The next attempt must then go on.
         if state.complete != Some(run_id) || state.has_few_users() {
-            let mut edit = SettingsEdit::default();
-            edit.entries = adopt::read(control, &state.table).await?;
+            let edit = SettingsEdit {
+                entries: adopt::read(control, &state.table).await?,
+                ..Default::default()
+            };
             if !edit.entries.is_empty() {
                 let revision = state.table.revision();
                 self.client

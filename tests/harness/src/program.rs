@@ -157,7 +157,7 @@ impl Program {
         Program {
             child,
             log: log.to_owned(),
-            starts_scratch_servers: matches!(name, "redoubt-replay" | "redoubt"),
+            starts_scratch_servers: matches!(name.rsplit('/').next(), Some("redoubt-replay" | "redoubt")),
         }
     }
 

@@ -145,7 +145,7 @@ planted: system-tools test-build
 	$(NEXTEST) run --workspace --tests $(PLANTED) --profile system --ignore-default-filter $(if $(HAS_FILTER),,-E '$(PLANTED_TESTS)') $(TESTS)
 
 # Both build the programs of another commit, once, in $(TARGET)/releases. The other tests need neither those nor the history.
-help.upgrade = a rolling upgrade from the last release and back, under load (LAST_RELEASE=COMMIT)
+help.upgrade = a rolling upgrade from the last release and back, under load, also with TLS, shards, fronts and an archive (LAST_RELEASE=COMMIT)
 upgrade: servers
 	$(CARGO) build --workspace --bins --test system $(PLANTED)
 	release=$$(CARGO="$(CARGO)" tests/released/build $(LAST_RELEASE) $(TARGET)/releases) && \

@@ -4,22 +4,28 @@
 //! test uses today's programs as both versions, and so checks only the procedure.
 
 mod cluster;
+mod deployment;
 mod journals;
 mod regions;
 
-use cluster::{Cluster, SOON, Version};
+use cluster::{Cluster, DEFAULT, SOON, Version};
 use redoubt_tests::{Outcome, Server, TokenWriters, binary, connect, exec, wait_equal, write_all_types};
 use std::time::Duration;
 
 /// Clients of both cells. The standby forwards its clients to the serving cell, so their traffic also passes between versions.
-struct Load([TokenWriters; 2]);
+struct Load(Vec<TokenWriters>);
 
 impl Load {
     fn start(cluster: &Cluster, name: &str) -> Load {
-        Load([0, 1].map(|cell| TokenWriters::start(cluster.proxy_port(cell), 2, &format!("{name}-{cell}"))))
+        Load::start_at(&cluster.proxy_ports(DEFAULT), name)
     }
 
-    /// Waits until more writes are acknowledged through each cell.
+    fn start_at(ports: &[u16], name: &str) -> Load {
+        let start = |port: &u16| TokenWriters::start(*port, 2, &format!("{name}-{port}"));
+        Load(ports.iter().map(start).collect())
+    }
+
+    /// Waits until more writes are acknowledged through each port.
     async fn progress(&self) {
         futures_util::future::join_all(self.0.iter().map(|tokens| tokens.wait_for_progress(200, SOON))).await;
     }
@@ -29,39 +35,39 @@ impl Load {
         for tokens in &self.0 {
             tokens.full_speed_for(Duration::from_secs(1));
         }
-        cluster.hand_over(cli).await;
+        cluster.hand_over(DEFAULT, cli).await;
     }
 
     async fn stop(self) -> Vec<Outcome> {
-        futures_util::future::join_all(self.0.map(TokenWriters::stop)).await
+        futures_util::future::join_all(self.0.into_iter().map(TokenWriters::stop)).await
     }
 }
 
 /// Replaces all three nodes. A follower goes first, so that a leader of the other version has to replicate to it.
 async fn replace_nodes(cluster: &mut Cluster, load: &Load, from: &Version, to: &Version) {
-    let leader = cluster.wait_until_healthy(from).await.leader;
+    let leader = cluster.wait_until_healthy(DEFAULT, from).await.leader;
     let [first, last] = [1, 2].map(|n| (leader + n) % 3);
 
     // This node misses a compaction, and gets the base from nodes of the other version.
     cluster.stop_node(first).await;
     load.progress().await;
-    cluster.compact(to).await;
+    cluster.compact(DEFAULT, to).await;
     cluster.start_node(first, to);
     load.hand_over(cluster, to).await;
     load.progress().await;
 
     // Nodes of both versions elect the next leader.
-    cluster.wait_until_healthy(to).await;
+    cluster.wait_until_healthy(DEFAULT, to).await;
     load.progress().await;
     cluster.stop_node(leader).await;
     load.progress().await;
     cluster.start_node(leader, to);
     load.hand_over(cluster, from).await;
     load.progress().await;
-    cluster.wait_until_healthy(from).await;
-    cluster.compact(from).await;
+    cluster.wait_until_healthy(DEFAULT, from).await;
+    cluster.compact(DEFAULT, from).await;
 
-    cluster.wait_until_healthy(from).await;
+    cluster.wait_until_healthy(DEFAULT, from).await;
     cluster.stop_node(last).await;
     cluster.start_node(last, to);
     load.progress().await;
@@ -69,30 +75,32 @@ async fn replace_nodes(cluster: &mut Cluster, load: &Load, from: &Version, to: &
 
 /// Replaces each cell while the other one serves.
 async fn replace_cells(cluster: &mut Cluster, load: &Load, from: &Version, to: &Version) {
-    let writer = cluster.wait_until_healthy(to).await.writer;
-    cluster.replace_cell(1 - writer, to).await;
-    cluster.wait_until_healthy(to).await;
+    let writer = cluster.wait_until_healthy(DEFAULT, to).await.writer;
+    cluster.replace_cell(DEFAULT, 1 - writer, to).await;
+    cluster.wait_until_healthy(DEFAULT, to).await;
     load.progress().await;
-    cluster.compact(to).await;
+    cluster.compact(DEFAULT, to).await;
 
     load.hand_over(cluster, from).await;
     load.progress().await;
-    cluster.replace_cell(writer, to).await;
-    cluster.wait_until_healthy(to).await;
+    cluster.replace_cell(DEFAULT, writer, to).await;
+    cluster.wait_until_healthy(DEFAULT, to).await;
     load.progress().await;
 }
 
 /// Asserts that the journal holds every write that was acknowledged or that a client has read. Also asserts that each cell's server has the
 /// same data as the journal.
 async fn assert_nothing_lost(cluster: &Cluster, cli: &Version, outcomes: &[Outcome]) {
-    cluster.run(cli, &["verify"]).await;
+    cluster.run(cli, "verify").await;
     let rebuilt = Server::start(&[]).await;
-    cluster.run(cli, &["rebuild", "--into", &rebuilt.address()]).await;
+    cluster
+        .run(cli, &format!("rebuild --into {}", rebuilt.address()))
+        .await;
     let mut journal = rebuilt.connect().await;
     for outcome in outcomes {
         outcome.assert_kept_by(&mut journal).await;
     }
-    for port in cluster.server_ports() {
+    for port in cluster.server_ports(DEFAULT) {
         wait_equal(&mut journal, &mut connect(port).await).await;
     }
 }
@@ -111,17 +119,17 @@ fn versions() -> (Version, Version) {
 async fn a_rolling_upgrade_and_downgrade_under_load_lose_nothing() {
     let (earlier, today) = versions();
     let mut cluster = Cluster::start(&earlier).await;
-    write_all_types(&mut connect(cluster.proxy_port(0)).await).await;
+    write_all_types(&mut connect(cluster.proxy_ports(DEFAULT)[0]).await).await;
 
     let load = Load::start(&cluster, "up");
     load.progress().await;
     replace_nodes(&mut cluster, &load, &earlier, &today).await;
     replace_cells(&mut cluster, &load, &earlier, &today).await;
     // The earlier programs will have to read a base that only today's programs made.
-    cluster.compact(&today).await;
-    // An existing journal keeps no users, so this command writes nothing that the earlier nodes can't read.
+    cluster.compact(DEFAULT, &today).await;
+    // The earlier nodes will have to read a change of users that today's nodes stored.
     exec(
-        &mut connect(cluster.proxy_port(0)).await,
+        &mut connect(cluster.proxy_ports(DEFAULT)[0]).await,
         ("ACL", "DELUSER", "nobody"),
     )
     .await;
@@ -133,7 +141,7 @@ async fn a_rolling_upgrade_and_downgrade_under_load_lose_nothing() {
     load.progress().await;
     replace_nodes(&mut cluster, &load, &today, &earlier).await;
     exec(
-        &mut connect(cluster.proxy_port(0)).await,
+        &mut connect(cluster.proxy_ports(DEFAULT)[0]).await,
         ("CONFIG", "SET", "hz", 20),
     )
     .await;

@@ -24,7 +24,7 @@ pub fn key_in_slot(slot: u16, name: impl std::fmt::Display) -> String {
     format!("{{{}}}{name}", TAGS[usize::from(slot)].expect("a tag"))
 }
 
-/// Follows `MOVED` and `ASK` between ports on loopback.
+/// Follows `MOVED` and `ASK` between ports on loopback. It connects to 127.0.0.1, even if a cell advertises another loopback address.
 pub struct ClusterClient {
     /// The time that a command may take at one port.
     pub timeout: Duration,
@@ -79,7 +79,8 @@ impl ClusterClient {
             let next = error
                 .redirect_node()
                 .filter(|_| self.redirections < redirections_max);
-            let Some(next) = next.and_then(|(to, _)| to.strip_prefix("127.0.0.1:")?.parse().ok()) else {
+            let port_of = |to: &str| to.strip_prefix("127.0.0.")?.split_once(':')?.1.parse().ok();
+            let Some(next) = next.and_then(|(to, _)| port_of(to)) else {
                 self.owners.retain(|_, owner| *owner != port);
                 self.seeds.rotate_left(1);
                 return Err(error);

@@ -1,112 +1,78 @@
-//! Tests that a journal of the earlier release gets a mirror only after every node and cell of both regions is upgraded.
+//! Tests that two regions become a pair and switch, while each runs nodes and cells of both versions. Each region has its own CA.
 
-use super::cluster::{SOON, Version};
-use super::versions;
-use redoubt_tests::{
-    Program, assert_contains, eventually, free_address, journal_client, read_journal_bytes, redoubt,
-    succeeded, take_over_and_write, words_of,
-};
+use super::cluster::{Cluster, DEFAULT, SOON, Version};
+use super::{Load, assert_nothing_lost, versions};
+use redoubt_tests::{Outcome, eventually};
 
 #[tokio::test]
-async fn one_node_or_cell_of_the_earlier_release_prevents_a_pair() {
-    let ((earlier, today), dir) = (versions(), tempfile::tempdir().unwrap());
-    let regions: [[String; 3]; 2] = std::array::from_fn(|_| std::array::from_fn(|_| free_address()));
-    let start = async |region: usize, node: usize, version: &Version| {
-        let (data, address) = (
-            dir.path().join(format!("{region}-{node}")),
-            &regions[region][node],
+async fn regions_of_both_versions_pair_and_switch() {
+    let (earlier, today) = versions();
+    let versions = [&earlier, &today];
+    let mut regions = [Cluster::with_tls(&earlier).await, Cluster::with_tls(&today).await];
+    for (region, version) in versions.into_iter().enumerate() {
+        let remote = &regions[1 - region];
+        let (endpoints, files) = (remote.addresses().join(","), remote.dir().join("tls/mirror"));
+        let cluster = &mut regions[region];
+        cluster.node_flags = format!(
+            "--remote-endpoints {endpoints} --remote-ca {0}/ca.pem --remote-cert {0}/cert.pem --remote-key {0}/key.pem",
+            files.display()
         );
-        let mut flags = format!(
-            "--name node-{node} --dir {} --listen {address} --segment-bytes 65536",
-            data.display()
-        );
-        if version.has_node_flag("--remote-endpoints").await {
-            flags += &format!(" --remote-endpoints {}", regions[1 - region][..2].join(","));
-        }
-        let program = Program::start(
-            &version.program("journal"),
-            &words_of(&flags),
-            &data.with_extension("log"),
-        );
-        let client = journal_client(&regions[region], "default");
-        eventually("the node", SOON, || client.identify(address)).await;
-        program
-    };
-    // No request goes to the last node of a region, so the leader must find out its version.
-    let [source, mirror] = regions
-        .each_ref()
-        .map(|nodes| journal_client(&nodes[..2], "default"));
-    let add = format!(
-        "mirror add --endpoints {} --to {}",
-        regions[0][..2].join(","),
-        regions[1][..2].join(",")
-    );
-    let assert_refused = async |cause: &str| {
-        if !earlier.has_node_flag("--remote-endpoints").await {
-            let (code, _, error) = redoubt(&words_of(&add)).await;
-            assert_eq!(code, 1, "{error}");
-            assert_contains(&error, &[cause, "upgrade it first"]);
-        }
-        for journal in [&source, &mirror] {
-            assert_eq!(journal.describe_with_region(SOON).await.unwrap().1, None);
-        }
-    };
-
-    let mut nodes = [Vec::new(), Vec::new()];
-    for (region, nodes) in nodes.iter_mut().enumerate() {
-        for node in 0..3 {
-            nodes.push(start(region, node, &earlier).await);
-        }
-        succeeded(redoubt(&["bootstrap", "--endpoints", &regions[region].join(",")]).await);
-    }
-    take_over_and_write(&source, b"key", b"value").await;
-    for (region, side, journal) in [(0, "at the source", &source), (1, "at the mirror", &mirror)] {
-        assert_refused(side).await;
-        futures_util::future::join_all(nodes[region].drain(..).map(Program::kill)).await;
-        nodes[region].extend([start(region, 0, &today).await, start(region, 1, &today).await]);
-        journal.describe(SOON).await.unwrap();
-        nodes[region].push(start(region, 2, &earlier).await);
-    }
-    for (region, cause) in [(1, "at the mirror: node-2"), (0, "at the source: node-2")] {
-        assert_refused(cause).await;
-        nodes[region].remove(2).kill().await;
-        nodes[region].push(start(region, 2, &today).await);
-    }
-    // A proxy reports its cell even while its server is down.
-    let flags = format!(
-        "--name cell --endpoints {} --listen {} --upstream {} --replay {}",
-        regions[0].join(","),
-        free_address(),
-        free_address(),
-        free_address()
-    );
-    let run_proxy = async |version: &Version, former| {
-        let proxy = Program::start(
-            &version.program("proxy"),
-            &words_of(&flags),
-            &dir.path().join("proxy.log"),
-        );
-        let holder = eventually("the cell's report", SOON, || async {
-            let cells = source
-                .status()
-                .await
-                .into_iter()
-                .flat_map(|(_, status)| status)
-                .flat_map(|status| status.cells);
-            cells
-                .map(|(cell, _)| Some(cell.holder))
-                .find(|holder| *holder != former)
-                .ok_or("none yet")
+        // The leader keeps the region's version, and one follower gets the other version.
+        cluster.start_nodes(version).await;
+        let leader = eventually("a leader", SOON, || async {
+            let status = cluster.status(DEFAULT, version).await?;
+            let json: serde_json::Value = serde_json::from_str(&status).unwrap();
+            let leader = cluster
+                .addresses()
+                .iter()
+                .position(|node| json["leader"] == *node);
+            leader.ok_or(status)
         });
-        (proxy, holder.await)
-    };
-    let (proxy, holder) = run_proxy(&earlier, None).await;
-    assert_refused("at the source: cell").await;
-    proxy.kill().await;
-    let _proxy = run_proxy(&today, holder).await;
-    succeeded(redoubt(&words_of(&add)).await);
-    assert_eq!(
-        read_journal_bytes(&mirror).await,
-        read_journal_bytes(&source).await
+        let follower = (leader.await + 1) % 3;
+        cluster.stop_node(follower).await;
+        cluster.start_node(follower, versions[1 - region]);
+    }
+
+    regions[0].start_cells(DEFAULT, versions).await;
+    regions[0].wait_until_healthy(DEFAULT, &today).await;
+    let (to, admin) = (
+        regions[1].addresses().join(","),
+        regions[1].dir().join("tls/admin"),
     );
+    let add = format!("mirror add --to {to} --to-admin {}", admin.display());
+    regions[0].run_until_success(&today, &add).await;
+    regions[1].start_cells(DEFAULT, versions).await;
+
+    let mut outcomes = Vec::new();
+    write_and_switch(&regions[0], &regions[1], [&today, &earlier], &mut outcomes).await;
+    write_and_switch(&regions[1], &regions[0], [&earlier, &today], &mut outcomes).await;
+
+    // Both regions become sources. The first gives up, which its earlier leader allows only if today's follower knows that entry.
+    regions[0].run(&earlier, "mirror remove").await;
+    regions[1].run(&today, "mirror promote --accept-loss").await;
+    regions[0]
+        .run_until_success(&today, "mirror rejoin --give-up --save lost.json")
+        .await;
+    // The journal has a new cluster id, so its replays have exited.
+    regions[0].start_cells(DEFAULT, versions).await;
+    write_and_switch(&regions[1], &regions[0], [&today, &earlier], &mut outcomes).await;
+}
+
+/// Switches under load with the first command line, after both have called both regions well.
+async fn write_and_switch(
+    source: &Cluster,
+    mirror: &Cluster,
+    clis: [&Version; 2],
+    outcomes: &mut Vec<Outcome>,
+) {
+    let load = Load::start(source, &outcomes.len().to_string());
+    load.progress().await;
+    for cli in clis {
+        source.wait_until_well(cli).await;
+        mirror.wait_until_well(cli).await;
+    }
+    source.run_until_success(clis[0], "mirror switch").await;
+    outcomes.extend(load.stop().await);
+    mirror.wait_until_healthy(DEFAULT, clis[0]).await;
+    assert_nothing_lost(mirror, clis[0], outcomes).await;
 }

@@ -1,5 +1,5 @@
 //! Tells a leader whether a follower spreads shards as the leader does. Each node adds the version of its catalog to its responses to shared
-//! heartbeats, in gRPC metadata. A node of an earlier release sends none.
+//! heartbeats, in gRPC metadata.
 
 use crate::catalog::Catalog;
 use redoubt_types::limits::JOURNALS_MAX;

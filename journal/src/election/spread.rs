@@ -43,7 +43,7 @@ impl Spread {
 
     /// Returns the voters to which `me` should hand the journal `number`, best first. `voters` are sorted by name.
     ///
-    /// A follower with another catalog, or of an earlier release, may have another order and hand the leadership back. So it is listed only
+    /// A follower with another catalog may have another order and hand the leadership back. So it is listed only
     /// if the order by number agrees up to its place. Each such handover goes to an earlier place than the last one, so they end.
     pub(super) fn better_leaders(&mut self, voters: &[u64], number: u64, me: u64) -> Vec<u64> {
         if self.voters != voters {

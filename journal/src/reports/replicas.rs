@@ -79,8 +79,7 @@ impl ReplicaReports {
     /// reach that replica. So if this function returns true, a replay without a replica is chosen last.
     ///
     /// A replica that is still catching up counts too, so that the replay that feeds this replica is preferred even then. That replay waits
-    /// for the replica to catch up. The preference matters if a replay without a replica runs an earlier release of Redoubt. Such a replay
-    /// would not wait for the replica, and its compaction would fail at once.
+    /// for the replica to catch up.
     pub(crate) fn has_loopback_replica(&self, env: &Env) -> bool {
         let statuses = self.recent_reports(env).into_iter();
         let mut reports = statuses.filter_map(|status| status.report);

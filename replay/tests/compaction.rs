@@ -369,8 +369,13 @@ async fn the_next_replay_removes_the_files_of_a_killed_replay() {
     let start = || {
         Command::new(env!("CARGO_BIN_EXE_redoubt-replay"))
             .args(["--listen", &format!("127.0.0.1:{port}")])
-            .args(["--endpoints", &node.endpoint, "--fold-bytes-per-second", "65536"])
-            .args(["--redis-server", "redis-server", "--fold-dir"])
+            .args([
+                "--endpoints",
+                &node.endpoint,
+                "--compact-bytes-per-second",
+                "65536",
+            ])
+            .args(["--redis-server", "redis-server", "--compact-dir"])
             .arg(dir.path())
             .kill_on_drop(true)
             .spawn()

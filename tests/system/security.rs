@@ -322,7 +322,7 @@ async fn a_server_with_tls_replication_is_fed_by_its_replay() {
     let (listen, endpoints) = (format!("127.0.0.1:{port}"), cluster.endpoints().join(","));
     let tls = format!("--tls-listen {listen} --tls-cert {cert} --tls-key {key} --tls-client-ca {ca}");
     let tls = words_of(&tls);
-    let plain = format!("--name secure --listen none --endpoints {endpoints} --fold off");
+    let plain = format!("--name secure --listen none --endpoints {endpoints} --compact off");
     let plain = words_of(&plain);
     let replay = redoubt_tests::Program::start(
         "redoubt-replay",

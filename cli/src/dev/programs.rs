@@ -113,7 +113,7 @@ impl Programs {
             ComponentKind::Replay => {
                 let mut args = redoubt_args(&cell.replay);
                 args.extend(["--redis-server".into(), self.server.clone().into()]);
-                args.extend(["--fold-dir".into(), paths.component(&part.name).into()]);
+                args.extend(["--compact-dir".into(), paths.component(&part.name).into()]);
                 (&self.replay, args)
             }
             ComponentKind::Proxy => {
@@ -275,7 +275,7 @@ mod tests {
             calls[6],
             format!(
                 "--name replay-1 --metrics 127.0.0.1:7002 --endpoints {nodes} --listen 127.0.0.1:7301 \
-                 --redis-server /usr/bin/redis-server --fold-dir /d/replay-1"
+                 --redis-server /usr/bin/redis-server --compact-dir /d/replay-1"
             )
         );
     }

@@ -13,7 +13,7 @@ const SOON: Duration = Duration::from_secs(60);
 fn options(url: &str) -> Options {
     let options = Options::default()
         .no_sync_delay()
-        .flags("journal", "--segment-bytes=65536 --archive")
+        .flags("journal", "--editlog-bytes=65536 --archive")
         .arg("journal", url);
     options
         .flags("replay", "--archive-every 1s --archive")
@@ -165,7 +165,7 @@ async fn a_store_without_conditional_writes_has_a_single_writer() {
     let start_replay = |name: &str, url: &str, every: &str| {
         let listen = free_address();
         let line = format!(
-            "--listen {listen} --endpoints {endpoints} --fold-dir {compact_dir} --name {name} --archive {url} --archive-every {every}"
+            "--listen {listen} --endpoints {endpoints} --compact-dir {compact_dir} --name {name} --archive {url} --archive-every {every}"
         );
         let log = cluster.dir.with_extension(format!("{name}.log"));
         Program::start_with_env(&env, "redoubt-replay", &words_of(&line), &log)

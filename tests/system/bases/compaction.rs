@@ -32,7 +32,7 @@ const SHORT_LIVED: Duration = Duration::from_secs(3);
 
 /// Returns options for a cluster that compacts often. `retain` is the nodes' retention flag.
 fn options(retain: &str) -> Options {
-    let flags = format!("{retain} --fold-at-bytes={COMPACT_AT_BYTES} --segment-bytes=262144");
+    let flags = format!("{retain} --compact-at-bytes={COMPACT_AT_BYTES} --editlog-bytes=262144");
     Options::default().flags("journal", &flags).no_sync_delay()
 }
 
@@ -465,7 +465,7 @@ async fn a_compaction_waits_for_no_paused_replica() {
 #[tokio::test]
 async fn a_differing_replica_of_another_replay_is_reported_and_rebuilt() {
     let mut options = options("--retain-seconds=0");
-    options.args.push(("replay", "--fold=off".to_owned()));
+    options.args.push(("replay", "--compact=off".to_owned()));
     let cluster = DevCluster::start(options).await;
     let endpoints = cluster.endpoints().join(",");
     let compact = ["compact", "--endpoints", &endpoints, "--timeout", "60s"];
@@ -478,7 +478,7 @@ async fn a_differing_replica_of_another_replay_is_reported_and_rebuilt() {
     std::fs::create_dir(&dir).unwrap();
     let args = format!("--listen 127.0.0.1:0 --name replay-2 --endpoints {endpoints}");
     let args = words_of(&args);
-    let compact_dir = ["--fold-dir", dir.to_str().unwrap()];
+    let compact_dir = ["--compact-dir", dir.to_str().unwrap()];
     let _replay = Program::start(
         "redoubt-replay",
         &[&args[..], &compact_dir].concat(),
@@ -540,7 +540,7 @@ fn first_editlog(cluster: &DevCluster, node: &str) -> Option<u32> {
 #[tokio::test]
 async fn an_idle_journal_does_not_grow() {
     let options = Options::default()
-        .flags("journal", "--segment-bytes=8192 --retain-seconds=0")
+        .flags("journal", "--editlog-bytes=8192 --retain-seconds=0")
         .arg("proxy", "--lease-ms=1000")
         // Turn off the master's pings to its replicas, because they would also enter the journal.
         .flags("master", "--repl-ping-replica-period 3600")

@@ -25,7 +25,7 @@ async fn write_some(conn: &mut MultiplexedConnection, from: u32) {
 
 #[tokio::test]
 async fn a_restore_to_any_offset_txid_or_time_matches_a_full_replay() {
-    let options = Options::default().arg("journal", "--segment-bytes=65536");
+    let options = Options::default().arg("journal", "--editlog-bytes=65536");
     let mut cluster = DevCluster::start(options.no_sync_delay()).await;
     let recorded = RecordedStream::start(&cluster.journal());
     let port = cluster.port("proxy-1");
@@ -114,7 +114,7 @@ async fn a_restore_to_any_offset_txid_or_time_matches_a_full_replay() {
 
 #[tokio::test]
 async fn a_restore_of_trimmed_history_names_the_oldest_point() {
-    let flags = "--segment-bytes=65536 --retain-seconds=0";
+    let flags = "--editlog-bytes=65536 --retain-seconds=0";
     let cluster = DevCluster::start(Options::default().no_sync_delay().flags("journal", flags)).await;
     let mut conn = cluster.connect("proxy-1").await;
     write_some(&mut conn, 0).await;

@@ -101,7 +101,7 @@ async fn a_single_file_configures_a_node_and_the_command_line() {
     let address = free_address();
     let data = dir.path().join("data");
     let text = format!(
-        "endpoints = ['{address}']\n[node]\nname = 'of-the-file'\nlisten = '{address}'\ndir = '{}'\nsegment-bytes = '1MiB'\n[cli]\noutput = 'json'\n",
+        "endpoints = ['{address}']\n[node]\nname = 'of-the-file'\nlisten = '{address}'\ndir = '{}'\neditlog-bytes = '1MiB'\n[cli]\noutput = 'json'\n",
         data.display()
     );
     let file = write_config(&dir, &text);

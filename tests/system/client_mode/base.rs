@@ -15,7 +15,7 @@ const SOON: Duration = Duration::from_secs(20);
 /// Starts a cluster that retains no history before its base.
 async fn cluster(server: Option<PathBuf>) -> DevCluster {
     let options = Options::default()
-        .flags("journal", "--retain-seconds=0 --segment-bytes=65536")
+        .flags("journal", "--retain-seconds=0 --editlog-bytes=65536")
         .no_sync_delay();
     DevCluster::start(Options { server, ..options }).await
 }

@@ -22,7 +22,7 @@ async fn with_bad_disks_and_args(bug: &str, node_args: &[&str]) -> (DevCluster, 
     let switch = temp_dir.path().join("switch");
     let bugs: &'static str = format!("{bug}={}", switch.display()).leak();
     // Use small sizes, so that the disks fill up soon.
-    let small = "--segment-bytes=1048576 --reserve-bytes=8388608";
+    let small = "--editlog-bytes=1048576 --reserve-bytes=8388608";
     let options = Options::default().bugs(bugs).flags("journal", small);
     let options = node_args
         .iter()

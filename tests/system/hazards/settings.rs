@@ -320,7 +320,7 @@ async fn h32_changes_survive_a_trim_and_come_back_from_the_archive() {
     let [archive, file] = ["archive", "users"].map(|name| dir.path().join(name).display().to_string());
     let options = Options::default()
         .no_sync_delay()
-        .flags("journal", "--segment-bytes=65536 --retain-seconds=0");
+        .flags("journal", "--editlog-bytes=65536 --retain-seconds=0");
     let mut cluster = DevCluster::start(
         options
             .flags("replay", "--archive-every 1s --archive")

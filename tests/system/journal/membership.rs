@@ -72,7 +72,7 @@ impl Nodes {
         let data = self.data(dir).to_string_lossy().into_owned();
         let log = self.dir.path().join(format!("{dir}.log"));
         let args = format!(
-            "--name {name} --listen {address} --dir {data} --segment-bytes=65536 --cache-bytes=65536"
+            "--name {name} --listen {address} --dir {data} --editlog-bytes=65536 --cache-bytes=65536"
         );
         Program::start("redoubt-journal", &[&words_of(&args), extra_args].concat(), &log)
     }

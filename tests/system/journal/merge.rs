@@ -49,7 +49,7 @@ async fn write_until_merged(cluster: &DevCluster, more: u64) {
 #[tokio::test]
 async fn editlogs_are_merged_while_nodes_are_written_to_read_and_killed() {
     let args = [
-        "--segment-bytes=262144",
+        "--editlog-bytes=262144",
         "--reserve-bytes=524288",
         // With a tiny cache, reads come from the files.
         "--cache-bytes=65536",

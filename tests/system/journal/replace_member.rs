@@ -11,7 +11,7 @@ const SOON: Duration = Duration::from_secs(30);
 #[tokio::test]
 async fn h06_a_wiped_node_rejoins_under_a_new_id_after_catching_up() {
     let options = Options::default()
-        .flags("journal", "--retain-seconds=0 --segment-bytes=65536")
+        .flags("journal", "--retain-seconds=0 --editlog-bytes=65536")
         .no_sync_delay();
     let mut cluster = DevCluster::start(options).await;
     let port = cluster.port("proxy-1");

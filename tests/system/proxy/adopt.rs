@@ -65,7 +65,7 @@ impl Journal {
         succeeded(redoubt(&["bootstrap", "--endpoints", &endpoints]).await);
         let compact_dir = dir.path().to_string_lossy().into_owned();
         let args =
-            format!("--listen {replay} --endpoints {endpoints} --fold-dir {compact_dir} {replay_flags}");
+            format!("--listen {replay} --endpoints {endpoints} --compact-dir {compact_dir} {replay_flags}");
         let args = words_of(args.trim_end());
         programs.push(Program::start("redoubt-replay", &args, &path("replay.log")));
         Journal {

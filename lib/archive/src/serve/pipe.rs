@@ -8,6 +8,7 @@ use redoubt_env::net::{BoxFuture, Conn, Listener, Net};
 use redoubt_env::{Env, Task};
 use redoubt_proto::v1::journal_server::JournalServer;
 use redoubt_proto::v1::reports_server::ReportsServer;
+use redoubt_proto::v1::settings_edits_server::SettingsEditsServer;
 use redoubt_proto::v1::settings_server::SettingsServer;
 use redoubt_proto::v1::shards_server::ShardsServer;
 use redoubt_types::limits::{
@@ -37,6 +38,7 @@ impl Pipe {
         let incoming = stream::poll_fn(move |cx| accepted.poll_recv(cx)).map(Ok::<_, io::Error>);
         let settings = SettingsServer::new(service.clone());
         let reports = ReportsServer::new(service.clone());
+        let edits = SettingsEditsServer::new(service.clone());
         let shards = ShardsServer::new(service.clone());
         let service = JournalServer::new(service).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let server = env.spawn(async move {
@@ -46,6 +48,7 @@ impl Pipe {
                 .max_frame_size(GRPC_FRAME_BYTES_MAX)
                 .add_service(service)
                 .add_service(settings)
+                .add_service(edits)
                 .add_service(shards)
                 .add_service(reports)
                 .serve_with_incoming(incoming);

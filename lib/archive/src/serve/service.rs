@@ -1,4 +1,4 @@
-//! Implements `redoubt.v1.Journal` and `redoubt.v1.Settings` for an archive. It answers reads and refuses all changes.
+//! Implements the services `Journal`, `Settings` and `SettingsEdits` for an archive. It answers reads and refuses all changes.
 
 use super::tail::{TailStream, tail};
 use super::view::ArchiveView;
@@ -6,6 +6,7 @@ use crate::store::ArchiveError;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_proto::v1::journal_server::Journal;
+use redoubt_proto::v1::settings_edits_server::SettingsEdits;
 use redoubt_proto::v1::settings_server::Settings;
 use redoubt_proto::v1::{self, Reason};
 use redoubt_proto::{base_chunk, lineage_to, refusal, required};
@@ -34,6 +35,11 @@ pub(super) struct ArchiveService {
 }
 
 impl ArchiveService {
+    async fn settings(&self, cluster: &str, journal: &str) -> Result<redoubt_types::Settings, v1::Refusal> {
+        self.check_target(cluster, journal)?;
+        Ok(self.view.contents().settings(&self.view.archive).await?)
+    }
+
     /// Refuses a request that is meant for another cluster or journal.
     pub(super) fn check_target(&self, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
         let contents = self.view.contents();
@@ -129,11 +135,7 @@ impl Settings for ArchiveService {
         request: Request<v1::GetSettingsRequest>,
     ) -> RpcResult<v1::GetSettingsResponse> {
         let r = request.get_ref();
-        let read = async {
-            self.check_target(&r.cluster_id, &r.journal)?;
-            Ok(self.view.contents().settings(&self.view.archive).await?)
-        };
-        let read = read.await;
+        let read = self.settings(&r.cluster_id, &r.journal).await;
         let newer = read
             .as_ref()
             .ok()
@@ -148,6 +150,36 @@ impl Settings for ArchiveService {
         Ok(Response::new(v1::PutSettingsResponse {
             refused: Some(read_only_refusal()),
             is_stored: false,
+        }))
+    }
+}
+
+#[tonic::async_trait]
+impl SettingsEdits for ArchiveService {
+    /// Returns all settings at once, because an archive keeps no single changes.
+    async fn watch_settings(
+        &self,
+        request: Request<v1::WatchSettingsRequest>,
+    ) -> RpcResult<v1::WatchSettingsResponse> {
+        let r = request.get_ref();
+        Ok(Response::new(
+            match self.settings(&r.cluster_id, &r.journal).await {
+                Ok(settings) => redoubt_proto::settings::update_to_wire(&settings.into()),
+                Err(refused) => v1::WatchSettingsResponse {
+                    refused: Some(refused),
+                    ..Default::default()
+                },
+            },
+        ))
+    }
+
+    async fn edit_settings(
+        &self,
+        _: Request<v1::EditSettingsRequest>,
+    ) -> RpcResult<v1::EditSettingsResponse> {
+        Ok(Response::new(v1::EditSettingsResponse {
+            refused: Some(read_only_refusal()),
+            ..Default::default()
         }))
     }
 }

@@ -334,13 +334,10 @@ async fn a_recreated_journal_starts_empty_under_a_higher_epoch() {
 }
 
 #[tokio::test]
-async fn the_error_says_that_creating_the_store_needs_all_nodes() {
+async fn a_majority_of_the_nodes_can_create_the_store() {
     let (mut nodes, client, mut reader) = start().await;
     nodes.kill(2).await;
     client.describe(SOON).await.unwrap();
     assert!(reader.read(SOON).await.unwrap().is_empty());
-    let error = try_acquire(&client, LONG).await.err().unwrap().to_string();
-    assert!(error.contains("only while all nodes run"), "{error}");
-    nodes.start_node(2);
     assert!(acquire(&client, LONG).await.is_valid());
 }

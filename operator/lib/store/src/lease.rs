@@ -155,9 +155,7 @@ async fn create(nodes: &Client) -> Result<(), StoreError> {
     let name = journal_name();
     let why = match nodes.create_journal(&name, Quota::default(), STEP_DEADLINE).await {
         Ok(_existed) => return Ok(()),
-        Err(WriterError::Unavailable(why)) => format!(
-            "some journal nodes may be down (the first named journal can be created only while all nodes run; later ones need a majority): {why}"
-        ),
+        Err(WriterError::Unavailable(why)) => format!("most journal nodes may be down: {why}"),
         Err(error) => error.to_string(),
     };
     Err(StoreError::cannot("create", why))

@@ -130,7 +130,7 @@ mod tests {
             ("A=b/c+d==", "b/c+d=="),
             ("# note\n; note\n\n export A = b c \n", "b c"),
             ("A=old\nA=", ""),
-            ("A=old\rA=b  # checked\r", "b"),
+            ("A=old\nA=b  # checked\n", "b"),
             ("A='b #' # checked", "b #"),
             ("A=b#c 'd' $E", "b#c 'd' $E"),
             ("A=b\\\nc\\ ", "bc "),

@@ -489,7 +489,8 @@ fn a_cell_that_has_moved_to_another_address_is_not_silent() {
 #[test]
 fn a_writer_whose_session_has_ended_is_not_well() {
     assert_finds(&[Kind::CellUnfit], "a is the writer, but can't serve", |c| {
-        c.leader().cells[0].0.unfit = "its server was the master".to_owned()
+        let writer = &mut c.leader().cells[0].0;
+        (writer.unfit, writer.upstream) = ("its server was the master".to_owned(), None);
     });
 }
 

@@ -19,7 +19,9 @@ async fn adopt(journal: &Journal, endpoints: &str, server: &Server, flag: &str) 
 async fn the_check_finds_the_serving_cell_whichever_node_answers() {
     let journal = Journal::start().await;
     let server = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
-    let _proxy = journal.proxy_at(&server.address(), "a", &["--wait-for-adoption"]);
+    // The check rightly names no cell while a lease has lapsed, and a slow disk can delay a renewal by seconds.
+    let flags = ["--wait-for-adoption", "--lease-ms=60000"];
+    let _proxy = journal.proxy_at(&server.address(), "a", &flags);
     let (code, printed) = adopt(&journal, &journal.endpoints, &server, "").await;
     assert_eq!(code, 0, "{printed}");
     for endpoint in journal.endpoints.split(',') {

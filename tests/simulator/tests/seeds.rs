@@ -232,17 +232,6 @@ fn an_archiver_does_not_wait_for_former_members() {
     assert!(trace.contains("waiting for the other nodes"), "{trace}");
 }
 
-/// After a gap, the nodes remove the base that the archiver has chosen. The archive stays damaged until it copies a newer base.
-#[test]
-fn an_archiver_does_not_wait_for_a_removed_base() {
-    let log = "redoubt_archive=debug";
-    let trace = simulator(&["trace", "1", "--focus", "object-store", "--log", log]);
-    assert!(
-        trace.contains("the nodes removed a base during its copy"),
-        "{trace}"
-    );
-}
-
 /// This standby's takeover would never end.
 #[test]
 fn a_standby_with_a_slow_link_to_the_leader_is_reported() {

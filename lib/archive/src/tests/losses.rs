@@ -5,6 +5,7 @@ use super::{
     verified, verify_intact,
 };
 use crate::inspect::Inspector;
+use crate::limits::BASE_CHUNK_DEADLINE;
 use crate::{Archive, ArchiveConfig, CheckKind, Contents, JournalArchive, serve, write};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
@@ -19,9 +20,10 @@ use redoubt_env::planted::assert_catches;
 use redoubt_env::{Env, Task};
 use redoubt_types::{ArchiveCheck, JournalName, Offset, Settings, WallTime};
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 const SOON: Duration = Duration::from_secs(8);
 
@@ -31,6 +33,9 @@ struct Bucket {
     objects: InMemory,
     /// The number of reads, plus the number of listed objects.
     cost: Arc<AtomicUsize>,
+    /// A read of this object never ends.
+    stalling: OnceLock<Path>,
+    has_stalled: Notify,
 }
 
 impl std::fmt::Display for Bucket {
@@ -88,6 +93,10 @@ impl ObjectStore for Bucket {
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         self.cost.fetch_add(1, Relaxed);
+        if self.stalling.get() == Some(location) {
+            self.has_stalled.notify_one();
+            return std::future::pending().await;
+        }
         self.objects.get_opts(location, options).await
     }
 
@@ -218,6 +227,36 @@ async fn a_writer_uploads_each_kind_of_lost_object_again() {
         setup.wait_until_whole(part).await;
     }
     assert_eq!(verify_intact(&setup.archive).await.beginning, setup.base_at);
+}
+
+/// An archive with a gap stays damaged until the writer has copied a base.
+#[tokio::test(start_paused = true)]
+async fn a_writer_does_not_wait_for_a_base_that_the_nodes_have_removed() {
+    let (nodes, place) = (
+        Arc::new(Bucket::default()),
+        Archive::in_store(Arc::new(InMemory::new())),
+    );
+    let archive_in = |place: &Archive| place.journal_archive(cluster(), &JournalName::default());
+    let (source, archive) = (archive_in(&Archive::in_store(nodes.clone())), archive_in(&place));
+    let objects = objects(&entries(&seed(100)));
+    let add_with_base = async |n: usize| {
+        let (base, rdb) = base_at(&objects[n].0.start);
+        source.put_base(&base, rdb_stream(rdb)).await.unwrap();
+        put(&source, base.at(), objects[n].clone()).await;
+        base.at()
+    };
+    add_with_base(5).await;
+    let removed = nodes.paths(".rdb").await;
+    nodes.stalling.set(removed[0].clone()).unwrap();
+    let env = Env::real().with_tokio_clock();
+    let env = serve(&env, source.clone()).await.unwrap();
+    let _writer = env.spawn(write(env.clone(), client(&env), place, config("a", 3000)));
+    in_time(nodes.has_stalled.notified()).await;
+
+    nodes.lose(&removed).await;
+    let newer = add_with_base(6).await;
+    env.sleep(BASE_CHUNK_DEADLINE / 2).await;
+    assert_eq!(base_offsets(&archive).await, [newer]);
 }
 
 #[tokio::test]

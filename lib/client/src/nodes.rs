@@ -38,7 +38,8 @@ use tonic::{Code, ConnectError, Response, Status};
 /// the client started.
 const LEARNED_MAX: usize = 32;
 
-/// Awaits `short`, a call of `Lineages`, if some steps are `known`. Otherwise it awaits `whole`, and so it does for an archive, which lacks that service.
+/// Awaits `short`, a call of `Lineages`, if some steps are `known`. Otherwise it awaits `whole`. An archive lacks that service,
+/// and always gets `whole`.
 pub(crate) async fn short_or_whole<T>(
     known: Option<v1::KnownSteps>,
     short: impl Future<Output = Result<Response<T>, Status>>,

@@ -74,8 +74,7 @@ pub struct Cell {
 }
 
 impl Cell {
-    /// The value of [`Cell::unfit`] while the server loads a dataset. The Kubernetes operator uses this value to distinguish a loading cell
-    /// from a cell that hangs.
+    /// The value of [`Cell::unfit`] while the server loads a dataset.
     pub const LOADING: &str = "its server is loading its data";
 }
 

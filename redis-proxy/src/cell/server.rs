@@ -27,7 +27,6 @@ const PROMOTION_PAUSE_MS: &[u8] = b"5000";
 /// Why a request to the server failed. A later attempt may succeed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServerError {
-    /// Operators of earlier releases recognize a silent server by these words.
     #[error("the server can't be asked: {0}")]
     Unreachable(#[from] io::Error),
     #[error("the server answered {asked} with {answer}")]

@@ -66,8 +66,7 @@ impl Health {
             "/live" => Ok("the proxy runs".to_owned()),
             "/primary" | "/master" | "/leader" => self.primary(),
             "/ready" if parameter(&query, "caught-up").is_none() => self.ready().await,
-            // A proxy of an earlier release answers `/ready?caught-up` like `/ready`. So a probe can use that URL with both old and new
-            // proxies.
+            // The probes of the chart and of the operator ask for `/ready?caught-up`.
             "/caught-up" | "/ready" => {
                 match parameter(&query, "after").map_or(Ok(Duration::ZERO), redoubt_config::duration) {
                     Ok(after) => self.caught_up(after).await,

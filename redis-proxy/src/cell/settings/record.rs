@@ -47,8 +47,7 @@ pub(crate) struct Recorder {
     journal: Mutex<SettingsState>,
     /// Whether the proxy's user may read and write users.
     has_rights: AtomicBool,
-    /// Whether the proxy turns the settings on. For a journal of an earlier release the administrator decides, because its nodes can't be
-    /// downgraded afterwards.
+    /// Whether the proxy turns the settings on. For a journal that has had sessions without them, the administrator decides.
     is_journal_new: bool,
     /// The acknowledged changes, while the settings should be on but are not. The lock orders all commits.
     unkept: tokio::sync::Mutex<Option<SettingsTable>>,

@@ -14,8 +14,7 @@
 //! the last writer of the old cluster, and that writer may go on serving the old cluster.
 //!
 //! A proxy that [keeps](super::keep) the client asks for the last byte in its introduction. The writer then answers the marker itself,
-//! once it serves. The keeping proxy then sends the client's [`FormerLogin`] behind its length, or the length 0, and goes
-//! on with the client's commands.
+//! once it serves. The keeping proxy sends the client's [`FormerLogin`] behind its length, or the length 0. The client's commands follow.
 
 use super::{CONNECT_DEADLINE, link_patience};
 use crate::cell::serving_cell::{ServingCell, WriterLocation};

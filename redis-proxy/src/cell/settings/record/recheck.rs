@@ -35,7 +35,7 @@ impl Recorder {
                     Ok(Some(why)) => {
                         let cause =
                             format!("a failover would lose the changes of users and parameters: {why}");
-                        let remedy = "Upgrade all nodes and cells, and run `redoubt settings on`. The journal then keeps the changes that \
+                        let remedy = "Run `redoubt settings on`. The journal then keeps the changes that \
                                       were made on this master. To accept the loss, run `redoubt settings off`.";
                         retry.failed(recorder.env.now(), Warning::new(Topic::Retry, cause, remedy));
                     }

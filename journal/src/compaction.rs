@@ -14,5 +14,5 @@ mod retention;
 mod schedule;
 pub(crate) mod trim;
 
-pub use retention::{RetainedHistory, Retention};
+pub use retention::Retention;
 pub use schedule::{CompactionSchedule, CompactionState, CompactionThresholds, Offer};

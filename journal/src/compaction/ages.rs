@@ -26,9 +26,6 @@ pub(crate) struct Ages {
 }
 
 impl Ages {
-    /// The present, on the scale of [`Ages::time_of`].
-    pub(crate) const NOW: WallTime = WallTime::from_ms(u64::MAX / 2);
-
     /// Records the node's clocks, the latest time of the writer's clock, and the stream's tail.
     pub(crate) fn record(
         &mut self,
@@ -60,8 +57,8 @@ impl Ages {
         }
     }
 
-    /// Returns when the stream reached the offset `at`. The writer's clock showed `captured` then.
-    pub(crate) fn time_of(&self, at: Offset, captured: WallTime) -> WallTime {
+    /// Returns how long ago the stream reached the offset `at`. The writer's clock showed `captured` then.
+    pub(crate) fn at(&self, at: Offset, captured: WallTime) -> Duration {
         let (now, start) = (self.latest.1, self.start.unwrap_or_default());
         let by_clocks = [self.latest, start, self.writer]
             .map(|(wall, seen)| wall.plus(now.since(seen)))
@@ -78,20 +75,21 @@ impl Ages {
         let most = earlier
             .filter(|noted| noted.since(start.1) >= CATCH_UP)
             .map(|noted| now.since(noted));
-        let age = match most.is_some_and(|most| by_clocks > most) {
+        match most.is_some_and(|most| by_clocks > most) {
             true => least,
             false => least.max(by_clocks),
-        };
-        WallTime::from_ms(Ages::NOW.ms().saturating_sub(age.as_millis() as u64))
-    }
-
-    /// Returns a copy of `base` whose capture time is on that scale. It serves only for decisions by age.
-    pub(crate) fn dated(&self, base: &Base) -> Base {
-        Base {
-            captured: self.time_of(base.at(), base.captured),
-            ..base.clone()
         }
     }
+
+    pub(crate) fn of(&self, base: &Base) -> Duration {
+        self.at(base.at(), base.captured)
+    }
+}
+
+/// Returns the ages that bases have at the time `now_ms`, if all clocks are right.
+#[cfg(test)]
+pub(super) fn by_clock(now_ms: u64) -> impl Fn(&Base) -> Duration {
+    move |base| WallTime::from_ms(now_ms).since(base.captured)
 }
 
 #[cfg(test)]
@@ -118,8 +116,7 @@ mod tests {
             let (tail, retention) = (Offset::new(second as u64), Duration::from_secs(DAY as u64));
             ages.record((clock(second, own), now), recorded(second), tail, retention);
         }
-        let time = ages.time_of(Offset::new(at as u64), recorded(at));
-        (Ages::NOW.since(time).as_secs() + 600) / 3600
+        (ages.at(Offset::new(at as u64), recorded(at)).as_secs() + 600) / 3600
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //! An idle journal gets a base every R, because its log grows by lease renewals.
 
 use super::Retention;
-use redoubt_types::{Base, BootTime, Offset, WallTime};
+use redoubt_types::{Base, BootTime, Offset};
 use std::time::Duration;
 
 /// The estimated time that a server needs for a command or a key, and for each of their bytes. The ratios matter more than the values,
@@ -76,8 +76,8 @@ pub(super) struct History<'a> {
     pub(super) previous_base: Option<&'a Base>,
     /// The place where this node's log begins.
     pub(super) beginning: Length,
-    /// When the journal got its first writer.
-    pub(super) began: Option<WallTime>,
+    /// How long ago the journal got its first writer.
+    pub(super) age: Option<Duration>,
 }
 
 impl History<'_> {
@@ -92,15 +92,15 @@ impl History<'_> {
             && (is_calm || stream.bytes >= bytes / 100 * STREAM_PERCENT_OF_BASE_MIN)
     }
 
-    pub(super) fn is_due_by_age(&self, retention: Retention, now: WallTime) -> bool {
-        let Some(since) = self.base.map(|base| base.captured).or(self.began) else {
+    pub(super) fn is_due_by_age(&self, retention: Retention, age_of: impl Fn(&Base) -> Duration) -> bool {
+        let Some(age) = self.base.map(&age_of).or(self.age) else {
             return false;
         };
-        let (stream, age) = (self.after_base(), now.since(since));
+        let stream = self.after_base();
         let base_covers_writes = match (self.base, self.previous_base) {
             // Two bases in quick succession may both lie in the editlog of the last write.
             (Some(base), Some(previous)) => {
-                base.captured.since(previous.captured) < retention.effective_age() / 4
+                age_of(previous).saturating_sub(age) < retention.effective_age() / 4
                     || Length::up_to(base).after(Length::up_to(previous)).has_writes()
             }
             (Some(base), None) => Length::up_to(base).after(self.beginning).has_writes(),

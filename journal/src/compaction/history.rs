@@ -14,7 +14,8 @@ use redoubt_env::blocking::lock;
 use redoubt_env::{Env, planted, simulation};
 use redoubt_proto::v1::{self, journal_client::JournalClient};
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{Base, BaseName, JournalName, Offset, WallTime};
+use redoubt_types::{Base, BaseName, JournalName, Offset};
+use std::time::Duration;
 use std::sync::{Arc, Mutex};
 
 /// A node gives up after this many rounds with a failed download. An old base may be damaged on every node, and must not block a change of
@@ -77,10 +78,8 @@ impl HistoryFetcher {
             let offered = offered.ok_or(
                 "this node may lack earlier bases, which restores need, and the leader does not list them",
             )?;
-            let dated = Vec::from_iter(offered.iter().map(|base| lock(&self.ages).dated(base)));
-            let kept = retained(&self.retention, (beginning, tail), until, dated, Ages::NOW);
-            let is_kept = |base: &Base| kept.iter().any(|it| it.name == base.name);
-            let wanted = Vec::from_iter(offered.into_iter().rev().filter(is_kept));
+            let age_of = |base: &Base| lock(&self.ages).of(base);
+            let wanted = retained(&self.retention, (beginning, tail), until, offered, age_of);
             if let Err(why) = self.fetch_all(fetcher, wanted).await {
                 let mut progress = lock(&self.progress);
                 progress.failures += 1;
@@ -130,7 +129,7 @@ impl HistoryFetcher {
             RaftRole::Leader => return None,
             _ => (oldest, Offset::ZERO < beginning),
         };
-        let age = Ages::NOW.since(lock(&self.ages).dated(base).captured);
+        let age = lock(&self.ages).of(base);
         let is_retained = beginning < base.at() && age < self.retention.age;
         (is_needed && is_retained && !self.is_short() && !planted::on("new_member_lacks_earlier_bases"))
             .then(|| base.at())
@@ -168,11 +167,11 @@ fn retained(
     (beginning, tail): (Offset, Offset),
     until: Offset,
     mut offered: Vec<Base>,
-    now: WallTime,
+    age_of: impl Fn(&Base) -> Duration,
 ) -> Vec<Base> {
     offered.retain(|base| base.at() >= beginning);
-    let kept = retention.history_to_keep(beginning, tail, &offered, now);
-    offered.retain(|base| (kept.from..until).contains(&base.at()));
+    let kept_from = retention.history_to_keep((beginning, tail), &offered, age_of);
+    offered.retain(|base| (kept_from..until).contains(&base.at()));
     offered.reverse();
     offered
 }
@@ -181,7 +180,8 @@ fn retained(
 mod tests {
     use super::*;
     use crate::base::base_of;
-    use std::time::Duration;
+    use crate::compaction::ages::by_clock;
+    use redoubt_types::WallTime;
 
     #[test]
     fn a_node_fetches_the_bases_that_its_log_and_its_retention_cover() {
@@ -203,7 +203,7 @@ mod tests {
                 log,
                 Offset::new(400),
                 offered.into(),
-                WallTime::from_ms(500),
+                by_clock(500),
             );
             Vec::from_iter(bases.iter().map(|base| base.at().get()))
         };

@@ -177,14 +177,13 @@ impl Compaction {
         let (base, position) = (state.admission.base(), state.admission.position());
         let ages = lock(&self.ages);
         let previous = held.iter().rfind(|held| Some(held.at()) < base.map(Base::at));
-        let [base, previous] = [base, previous].map(|base| base.map(|base| ages.dated(base)));
         let first_event = state.admission.events().behind(0).next();
         let history = History {
             tail: Length::new(position.tail, position.groups),
-            base: base.as_ref(),
-            previous_base: previous.as_ref(),
+            base,
+            previous_base: previous,
             beginning: beginning.unwrap_or(Length::new(state.admission.begins().0, 0)),
-            began: first_event.map(|event| ages.time_of(state.admission.begins().0.advance(1), event.at)),
+            age: first_event.map(|event| ages.at(state.admission.begins().0.advance(1), event.at)),
         };
         // A base follows its last write by the length of a compaction, so it may seem old at once.
         let is_base_new = pace
@@ -193,7 +192,7 @@ impl Compaction {
         let is_calm = pace.writes.is_calm(history.tail, now);
         let by_cost = self.compacts_by_cost && history.is_due_by_cost(is_calm);
         match routine {
-            Routine::Takes => by_cost || (!is_base_new && history.is_due_by_age(retention, Ages::NOW)),
+            Routine::Takes => by_cost || (!is_base_new && history.is_due_by_age(retention, |base| ages.of(base))),
             Routine::Rests => by_cost && is_calm,
             Routine::Never => false,
         }

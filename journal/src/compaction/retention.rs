@@ -3,7 +3,7 @@
 
 mod thin;
 
-use redoubt_types::{Base, Offset, WallTime};
+use redoubt_types::{Base, Offset};
 use std::time::Duration;
 
 /// The limits on the history that is kept for restores.
@@ -26,13 +26,6 @@ impl Default for Retention {
     }
 }
 
-/// The part of the history to keep.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RetainedHistory {
-    /// The node keeps every base at or after this offset. It also keeps every editlog that holds a byte after this offset.
-    pub from: Offset,
-}
-
 impl Retention {
     /// Keeps only the newest base and the stream after it, for a disk that has no space for more.
     pub(crate) const NEWEST: Retention = Retention {
@@ -48,23 +41,19 @@ impl Retention {
         }
     }
 
-    /// Decides which part of the journal to keep. The journal runs from `beginning` to `tail`. `bases` lists the bases that the node holds,
+    /// Returns the offset from which the node keeps bases and editlogs. The journal runs from `beginning` to `tail`. `bases` lists the bases that the node holds,
     /// oldest first, and ends with the journal's current base.
     ///
     /// A restore starts from a base, or from the empty dataset at offset 0. The oldest of these starting points is dropped once the base
-    /// after it has reached the retention age. It is also dropped when the history exceeds the byte limit. If the clock steps back, the
-    /// bases seem younger, so the node keeps more history.
+    /// after it has reached the retention age. It is also dropped when the history exceeds the byte limit.
     pub(crate) fn history_to_keep(
         &self,
-        beginning: Offset,
-        tail: Offset,
+        (beginning, tail): (Offset, Offset),
         bases: &[Base],
-        now: WallTime,
-    ) -> RetainedHistory {
+        age_of: impl Fn(&Base) -> Duration,
+    ) -> Offset {
         let since = |offset: Offset| tail.since(offset).unwrap_or(0);
         let sizes = |bases: &[Base]| bases.iter().map(|b| b.bytes).sum::<u64>();
-        let age_ms = self.age.as_millis() as u64;
-        let is_old = |base: &Base| base.captured.ms().saturating_add(age_ms) <= now.ms();
         // A log that begins at offset 0 needs no base. In any other log, the editlogs before the first base are useless.
         let mut kept = match bases.first() {
             Some(first) if beginning > Offset::ZERO => first.at(),
@@ -72,13 +61,13 @@ impl Retention {
         };
         for (i, next) in bases.iter().enumerate() {
             let exceeds_limit = since(kept) + sizes(&bases[i.saturating_sub(1)..]) > self.bytes;
-            if next.at() <= kept || is_old(next) || exceeds_limit {
+            if next.at() <= kept || age_of(next) >= self.age || exceeds_limit {
                 kept = kept.max(next.at());
             } else {
                 break;
             }
         }
-        RetainedHistory { from: kept }
+        kept
     }
 
     /// Like [`Retention::history_to_keep`], but also keeps the stream after `mirror_tail`, as far as the byte limit allows.
@@ -86,23 +75,21 @@ impl Retention {
         &self,
         (beginning, tail): (Offset, Offset),
         bases: &[Base],
-        now: WallTime,
+        age_of: impl Fn(&Base) -> Duration,
         mirror_tail: Offset,
-    ) -> RetainedHistory {
+    ) -> Offset {
         let ageless = Retention {
-            age: Duration::from_millis(u64::MAX),
+            age: Duration::MAX,
             ..*self
         };
         let [usual, longest] =
-            [self, &ageless].map(|it| it.history_to_keep(beginning, tail, bases, now).from);
+            [self, &ageless].map(|it| it.history_to_keep((beginning, tail), bases, &age_of));
         let mirrored = bases.iter().map(Base::at).rfind(|at| *at <= mirror_tail);
         // The stream before the first base is of no use to a restore, but the mirror needs no base.
         let fits_whole = bases.first().is_some_and(|first| longest <= first.at())
             && tail.since(beginning) <= Some(self.bytes);
         let from = mirrored.map_or(if fits_whole { beginning } else { longest }, |at| at.max(longest));
-        RetainedHistory {
-            from: from.min(usual),
-        }
+        from.min(usual)
     }
 }
 
@@ -110,6 +97,8 @@ impl Retention {
 mod tests {
     use super::*;
     use crate::base::base_of;
+    use crate::compaction::ages::by_clock;
+    use redoubt_types::WallTime;
 
     /// Returns a base of size `bytes` at offset `at`, captured at `at` milliseconds.
     fn base(at: u64, bytes: u64) -> Base {
@@ -121,13 +110,8 @@ mod tests {
     }
 
     fn keeps(retention: Retention, beginning: u64, bases: &[Base], now: u64) -> u64 {
-        let kept = retention.history_to_keep(
-            Offset::new(beginning),
-            Offset::new(1000),
-            bases,
-            WallTime::from_ms(now),
-        );
-        kept.from.get()
+        let log = (Offset::new(beginning), Offset::new(1000));
+        retention.history_to_keep(log, bases, by_clock(now)).get()
     }
 
     fn retention_of(age_ms: u64, bytes: u64) -> Retention {
@@ -171,11 +155,11 @@ mod tests {
             let kept = retention_of(0, bytes).history_with_mirror(
                 log,
                 &bases,
-                WallTime::from_ms(5000),
+                by_clock(5000),
                 Offset::new(mirror_tail),
             );
             assert_eq!(
-                kept.from.get(),
+                kept.get(),
                 from,
                 "{bytes} bytes, and a mirror at {mirror_tail}"
             );

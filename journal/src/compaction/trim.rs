@@ -127,20 +127,19 @@ impl Trimmer {
             false => self.retention,
         };
         self.record_time();
-        let now = Ages::NOW;
-        let mut dated = Vec::from_iter(bases.iter().map(|base| lock(&self.ages).dated(base)));
+        let age_of = |base: &Base| lock(&self.ages).of(base);
+        let log = (beginning, position.tail);
         let mirror_tail = lock(&self.consensus.link).mirror_tail(&region);
-        let kept = match mirror_tail.filter(|_| !planted::on("r07_trims_unmirrored_writes")) {
+        let kept_from = match mirror_tail.filter(|_| !planted::on("r07_trims_unmirrored_writes")) {
             Some(mirror_tail) => {
-                retention.history_with_mirror((beginning, position.tail), &dated, now, mirror_tail)
+                retention.history_with_mirror(log, &bases, age_of, mirror_tail)
             }
-            None => retention.history_to_keep(beginning, position.tail, &dated, now),
+            None => retention.history_to_keep(log, &bases, age_of),
         };
-        bases.retain(|b| b.at() >= kept.from);
-        dated.retain(|b| b.at() >= kept.from);
+        bases.retain(|b| b.at() >= kept_from);
         let being_read = self.bases.being_read();
         let needless =
-            retention.needless_bases(&dated, position.tail, now, |name| being_read.contains(&name));
+            retention.needless_bases(&bases, position.tail, age_of, |name| being_read.contains(&name));
         bases.retain(|b| !needless.contains(&b.name));
         let bases_kept: Vec<_> = bases.iter().map(|b| b.name).collect();
         let mut limit = self.newer_bases();
@@ -161,23 +160,22 @@ impl Trimmer {
         if !removed.is_empty() {
             tracing::debug!(
                 count = removed.len(),
-                kept_from = kept.from.get(),
+                kept_from = kept_from.get(),
                 "removed old bases"
             );
         }
-        // Continue even if `kept.from` equals the offset at which the log begins. The log of an idle journal still grows by lease renewals,
+        // Continue even if `kept_from` equals the offset at which the log begins. The log of an idle journal still grows by lease renewals,
         // and these can be trimmed.
-        if kept.from < beginning {
+        if kept_from < beginning {
             return Ok(());
         }
-        let (starts, first_kept) = self.trim_points(kept.from).await?;
+        let (starts, first_kept) = self.trim_points(kept_from).await?;
         if starts.is_empty() {
             // No entry follows the base, so none has ended the editlog that holds the last writes.
-            let age = now.since(lock(&self.ages).dated(&newest).captured);
             let is_stream_expired =
-                kept.from == position.pending_end && age >= self.retention.effective_age();
+                kept_from == position.pending_end && age_of(&newest) >= self.retention.effective_age();
             if is_stream_expired
-                && beginning < kept.from
+                && beginning < kept_from
                 && self.storage.rolled_early_at() <= self.first_index()
             {
                 self.storage.roll_early();
@@ -186,7 +184,7 @@ impl Trimmer {
         }
         // Check two bases: the base at the log's new beginning, and the newest base. After the trim, a reader that needed the removed
         // entries must start from one of these bases.
-        let oldest = bases.iter().find(|b| b.at() == kept.from);
+        let oldest = bases.iter().find(|b| b.at() == kept_from);
         for needed in oldest.into_iter().chain([&newest]) {
             if planted::on("h19_trims_without_the_base") {
                 break;

@@ -17,9 +17,9 @@ use redoubt_env::net::host_of;
 use redoubt_env::planted;
 use redoubt_proto::v1;
 use redoubt_resp::compatibility::is_older;
-use redoubt_types::limits::{CLOCK_DIFFERENCE_MAX, SUCCESSOR_CATCH_UP_MAX};
+use redoubt_types::limits::SUCCESSOR_CATCH_UP_MAX;
 use redoubt_types::warning::{Topic, Warning, with_remedy};
-use redoubt_types::{BootTime, CellDetails, Epoch, HolderId, Offset, WallTime, Zone};
+use redoubt_types::{ClockVote, HostPort, BootTime, CellDetails, Epoch, HolderId, Offset, WallTime, Zone};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -114,14 +114,15 @@ impl CellReports {
         is_older(&self.last_server, &cell.server) && !planted::on("h17_newer_server_takes_over_at_once")
     }
 
-    /// Whether the clock of `cell` is far ahead of the middle one among the cells' clocks. The leader's clock breaks a tie.
+    /// Whether the clock of `cell` is far ahead of most hosts. The leader's clock breaks a tie.
     fn is_ahead(&self, cell: &v1::Cell, now: BootTime) -> bool {
         let wall = |(cell, at): &(v1::Cell, BootTime)| self.details_of(cell)?.wall_after(now.since(*at));
-        let mut walls = Vec::from_iter(self.cells.values().filter_map(wall));
-        walls.extend(walls.len().is_multiple_of(2).then_some(self.own_wall));
-        walls.sort_unstable();
+        let mut clocks = vec![("", self.own_wall)];
+        for report in self.cells.values() {
+            clocks.extend(wall(report).map(|wall| (HostPort::host_of(&report.0.address), wall)));
+        }
         let own = self.cells.get(&cell.holder).and_then(wall);
-        own.is_some_and(|own| own.since(walls[walls.len() / 2]) > CLOCK_DIFFERENCE_MAX)
+        own.zip(ClockVote::among(&clocks)).is_some_and(|(own, vote)| vote.is_far_ahead(own))
     }
 
     /// Returns the rank of a cell in a takeover. The lowest rank comes first.

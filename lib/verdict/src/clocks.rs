@@ -1,10 +1,8 @@
 //! Names each wall clock that differs from that of most hosts.
 
 use crate::{Facts, Kind, Problem, is_silent, nodes};
-use redoubt_types::limits::CLOCK_DIFFERENCE_MAX;
 use redoubt_types::warning::rough_duration;
-use redoubt_types::{HostPort, WallTime};
-use std::collections::BTreeSet;
+use redoubt_types::{ClockVote, HostPort, WallTime};
 use std::time::Duration;
 
 /// A standby's own warning has these words. That standby can't tell which of the two clocks is wrong.
@@ -15,19 +13,13 @@ struct Clock<'a> {
     kind: &'static str,
     name: &'a str,
     host: &'a str,
-    ms: u64,
-}
-
-impl Clock<'_> {
-    fn agrees_with(&self, other: &Clock<'_>) -> bool {
-        Duration::from_millis(self.ms.abs_diff(other.ms)) <= CLOCK_DIFFERENCE_MAX
-    }
+    wall: WallTime,
 }
 
 fn clocks<'a>(facts: &Facts<'a>) -> Vec<Clock<'a>> {
     let clock = |kind, name: &'a String, address: &'a String, wall: WallTime| {
-        let (host, ms) = (HostPort::host_of(address), wall.ms());
-        Clock { kind, name, host, ms }
+        let host = HostPort::host_of(address);
+        Clock { kind, name, host, wall }
     };
     let (mut clocks, leader) = (
         Vec::new(),
@@ -53,42 +45,32 @@ fn clocks<'a>(facts: &Facts<'a>) -> Vec<Clock<'a>> {
     clocks
 }
 
-/// Returns the clock with which the most hosts agree, and whether those are a majority. Among equals, the number of programs decides.
-fn reference<'c, 'a>(clocks: &'c [Clock<'a>]) -> Option<(&'c Clock<'a>, bool)> {
-    let support = |clock: &Clock<'_>| {
-        let agreeing = clocks.iter().filter(|it| it.agrees_with(clock));
-        (
-            BTreeSet::from_iter(agreeing.clone().map(|it| it.host)).len(),
-            agreeing.count(),
-        )
-    };
-    let best = clocks.iter().rev().max_by_key(|clock| support(clock))?;
-    let hosts = BTreeSet::from_iter(clocks.iter().map(|it| it.host)).len();
-    Some((best, 2 * support(best).0 > hosts))
+fn vote(clocks: &[Clock<'_>]) -> Option<ClockVote> {
+    ClockVote::among(&Vec::from_iter(clocks.iter().map(|it| (it.host, it.wall))))
 }
 
 /// Whether most hosts agree with the clock of the cell `name`.
 pub fn has_common_clock(facts: &Facts<'_>, name: &str) -> bool {
     let clocks = clocks(facts);
     let own = clocks.iter().find(|it| it.kind == "cell" && it.name == name);
-    own.zip(reference(&clocks))
-        .is_some_and(|(own, (common, has_majority))| has_majority && own.agrees_with(common))
+    own.zip(vote(&clocks)).is_some_and(|(own, vote)| vote.has_majority && vote.accepts(own.wall))
 }
 
 /// Adds a problem for each odd clock. These replace the standbys' own warnings.
 pub(crate) fn add_problems(facts: &Facts<'_>, problems: &mut Vec<Problem>) {
     let clocks = clocks(facts);
-    let Some((common, has_majority)) = reference(&clocks) else {
+    let Some(vote) = vote(&clocks) else {
         return;
     };
-    for odd in clocks.iter().filter(|it| !it.agrees_with(common)) {
+    let common = &clocks[vote.winner];
+    for odd in clocks.iter().filter(|it| !vote.accepts(it.wall)) {
         problems.retain(|problem| odd.kind != "cell" || !problem.message.contains(BEHIND_THE_WRITER));
         // Without the added seconds, a late report would turn two hours into one.
         let difference = rough_duration(Duration::from_millis(
-            odd.ms.abs_diff(common.ms).saturating_add(5000),
+            odd.wall.ms().abs_diff(common.wall.ms()).saturating_add(5000),
         ));
-        let direction = if odd.ms > common.ms { "ahead of" } else { "behind" };
-        let (other, hosts) = match has_majority {
+        let direction = if vote.is_far_ahead(odd.wall) { "ahead of" } else { "behind" };
+        let (other, hosts) = match vote.has_majority {
             true => ("most hosts".to_owned(), format!("its host {}", odd.host)),
             false => (
                 format!("{} {}", common.kind, common.name),

@@ -1,5 +1,6 @@
 use super::*;
-use redoubt_types::{BaseName, Chain, Db, ReplId};
+use crate::compaction::ages::by_clock;
+use redoubt_types::{BaseName, Chain, Db, ReplId, WallTime};
 
 const HOUR_MS: u64 = 3_600_000;
 const SET_BYTES: u64 = 140;
@@ -36,7 +37,7 @@ fn history<'a>(tail: Length, base: Option<&'a Base>, previous_base: Option<&'a B
         base,
         previous_base,
         beginning: Length::default(),
-        began: Some(WallTime::from_ms(0)),
+        age: None,
     }
 }
 
@@ -90,10 +91,11 @@ fn two_bases_follow_the_last_write_and_an_idle_journal_gets_one_in_each_retentio
             bases.remove(0);
         }
         let mut history = history(tail, bases.last(), bases.iter().rev().nth(1));
+        history.age = Some(Duration::from_hours(hour));
         if hour >= 36 {
             history.beginning = Length::up_to(&bases[0]);
         }
-        if history.is_due_by_age(Retention::default(), WallTime::from_ms(hour * HOUR_MS)) {
+        if history.is_due_by_age(Retention::default(), by_clock(hour * HOUR_MS)) {
             hours.push(hour);
             bases.push(base(tail, 1, 100, hour));
         }
@@ -108,7 +110,7 @@ fn without_an_older_base_a_second_one_follows_while_the_log_holds_a_write() {
     let is_due = |beginning, ms| {
         let mut history = history(plus(at, 1, PING_BYTES), Some(&base), None);
         history.beginning = beginning;
-        history.is_due_by_age(Retention::NEWEST, WallTime::from_ms(ms))
+        history.is_due_by_age(Retention::NEWEST, by_clock(ms))
     };
     assert!(!is_due(Length::default(), HOUR_MS / 2 - 1));
     assert!(is_due(Length::default(), HOUR_MS / 2));

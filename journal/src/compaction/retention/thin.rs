@@ -6,7 +6,8 @@
 
 use super::Retention;
 use crate::base::BASE_IN_USE_FOR;
-use redoubt_types::{Base, BaseName, Offset, WallTime};
+use redoubt_types::{Base, BaseName, Offset};
+use std::time::Duration;
 
 /// At most this many bases stay because of their capture time, which may come from a wrong clock.
 const RECENT_BASES_MAX: usize = 32;
@@ -24,7 +25,7 @@ impl Retention {
         &self,
         bases: &[Base],
         tail: Offset,
-        now: WallTime,
+        age_of: impl Fn(&Base) -> Duration,
         is_being_read: impl Fn(BaseName) -> bool,
     ) -> Vec<BaseName> {
         let Some(mut previous) = bases.first() else {
@@ -38,8 +39,8 @@ impl Retention {
                 .max(base.bytes.saturating_mul(STREAM_PER_BASE))
                 .min(self.bytes / BYTES_DIVISOR);
             let is_gap_small = next.at().since(previous.at()).unwrap_or(0) <= bytes_max
-                && next.captured.since(previous.captured) <= self.effective_age() / AGE_DIVISOR;
-            let is_recent = now.since(base.captured) < BASE_IN_USE_FOR && bases.len() - i <= RECENT_BASES_MAX;
+                && age_of(previous).saturating_sub(age_of(next)) <= self.effective_age() / AGE_DIVISOR;
+            let is_recent = age_of(base) < BASE_IN_USE_FOR && bases.len() - i <= RECENT_BASES_MAX;
             if is_gap_small && !is_recent && base.repair() == previous.repair() && !is_being_read(base.name) {
                 needless.push(base.name);
             } else {
@@ -54,8 +55,9 @@ impl Retention {
 mod tests {
     use super::*;
     use crate::base::base_of;
+    use crate::compaction::ages::by_clock;
     use proptest::prelude::*;
-    use std::time::Duration;
+    use redoubt_types::WallTime;
 
     const MIB: u64 = 1024 * 1024;
 
@@ -92,14 +94,14 @@ mod tests {
 
         fn needless(&self) -> Vec<BaseName> {
             let retention = self.retention;
-            retention.needless_bases(&self.bases, self.tail, self.now, |_| false)
+            retention.needless_bases(&self.bases, self.tail, by_clock(self.now.ms()), |_| false)
         }
 
         fn remove_bases(&mut self) {
             let retention = self.retention;
-            let kept = retention.history_to_keep(self.beginning, self.tail, &self.bases, self.now);
-            self.beginning = kept.from;
-            self.bases.retain(|base| base.at() >= kept.from);
+            let log = (self.beginning, self.tail);
+            self.beginning = retention.history_to_keep(log, &self.bases, by_clock(self.now.ms()));
+            self.bases.retain(|base| base.at() >= self.beginning);
             let needless = self.needless();
             self.bases.retain(|base| !needless.contains(&base.name));
         }
@@ -142,7 +144,7 @@ mod tests {
         let mut node = Node::new(Retention::default());
         (0..100).for_each(|_| node.add(3, 1, MIB));
         let kept = |now_ms: u64| {
-            let (now, is_being_read) = (WallTime::from_ms(now_ms), |name: BaseName| name.at.get() == 7);
+            let (now, is_being_read) = (by_clock(now_ms), |name: BaseName| name.at.get() == 7);
             let needless = node
                 .retention
                 .needless_bases(&node.bases, node.tail, now, is_being_read);

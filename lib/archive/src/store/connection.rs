@@ -53,6 +53,19 @@ impl Connection {
         }
     }
 
+    /// Writes an object that only tries the store. Returns `false` if the store has kept an existing one.
+    pub(super) async fn put_trial(&self, path: &Path, text: &'static str) -> Result<bool> {
+        // Create first, because Google denies an overwrite to a key that may not delete.
+        match self.put(path, text.into(), PutMode::Create).await {
+            Err(Error::AlreadyExists { .. }) => Ok(false),
+            // Some stores refuse conditional writes but accept all others. A file system without hard links denies them.
+            Err(error) if matches!(StoreFault::of(&error), StoreFault::Unsupported | StoreFault::Denied) => {
+                self.put(path, text.into(), PutMode::Overwrite).await.map(|()| true)
+            }
+            created => created.map(|()| true),
+        }
+    }
+
     /// Records that an upload in parts has failed. It can't be repeated here, so the caller's next attempt goes the other way.
     pub(super) fn note_failed_upload(&self, error: &Error) {
         if self.may_differ_the_other_way(error) {

@@ -1,15 +1,13 @@
 //! Tries whether the store accepts writes, and whether it refuses to create an object twice.
 
-use super::{ArchiveError, JournalArchive, PutPolicy};
-use crate::fault::StoreFault;
-use bytes::Bytes;
+use super::{ArchiveError, JournalArchive, store_error};
 use redoubt_env::planted;
 
 /// A store counts as one without conditional writes only if this many of them in a row were ignored or refused.
 const TRIALS: usize = 3;
 
 impl JournalArchive {
-    /// Whether the store honours [`PutPolicy::CreateOnly`]. Finds out by trying to create an object that already exists.
+    /// Whether the store honours a put that only creates. Finds out by trying to create an object that already exists.
     ///
     /// # Errors
     /// When the store fails. A failure says nothing about conditional writes, and a wrong answer would make a writer overwrite objects.
@@ -35,15 +33,8 @@ impl JournalArchive {
     /// Writes the object for trials. Returns `false` if the store has kept the existing one.
     async fn put_probe(&self) -> Result<bool, ArchiveError> {
         let path = self.directory.clone().join("once");
-        let text = [Bytes::from_static(
-            b"Redoubt tests with this object whether the store refuses to create an object twice.\n",
-        )];
-        match self.put(&path, &text, PutPolicy::CreateOnly).await {
-            // Some stores refuse conditional writes but accept all others. A file system without hard links denies them.
-            Err(error) if matches!(error.fault(), Some(StoreFault::Unsupported | StoreFault::Denied)) => {
-                self.put(&path, &text, PutPolicy::Overwrite).await
-            }
-            result => result,
-        }
+        let text = "Redoubt tests with this object whether the store refuses to create an object twice.\n";
+        let written = self.store.put_trial(&path, text).await;
+        written.map_err(store_error(format!("write {path}")))
     }
 }

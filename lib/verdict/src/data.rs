@@ -64,8 +64,7 @@ fn compaction_problem(
     let (cause, remedy) = split_remedy(message);
     // A mirror gets the source's bases.
     let is_mirror = facts
-        .statuses()
-        .filter_map(|node| node.vitals.region.as_ref())
+        .regions()
         .any(|it| !it.own.role.leads());
     let effect = if is_mirror {
         "the journal would keep growing as the source"

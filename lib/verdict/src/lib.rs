@@ -314,6 +314,11 @@ impl<'a> Facts<'a> {
         self.responses.iter().filter_map(|(_, s)| s.as_ref().ok())
     }
 
+    /// Returns each node's view of the regions.
+    fn regions(&self) -> impl Iterator<Item = &'a redoubt_types::RegionStatus> + use<'a> {
+        self.statuses().filter_map(|node| node.vitals.region.as_ref())
+    }
+
     /// Adds this journal's name to the commands and proxies in a program's remedy.
     fn name_journal(&self, remedy: &str) -> String {
         let commands = [

@@ -86,7 +86,7 @@ fn if_silent(facts: &Facts<'_>, run: &Commands, status: &RegionStatus) -> String
 
 /// Returns the effect of a lack of space.
 pub(crate) fn if_full(facts: &Facts<'_>) -> &'static str {
-    let mut known = facts.statuses().filter_map(|node| node.vitals.region.as_ref());
+    let mut known = facts.regions();
     match known.any(|it| matches!(it.own.role, Joining | Mirror)) {
         true => "The mirror copies nothing",
         false => "Writes wait",
@@ -95,7 +95,7 @@ pub(crate) fn if_full(facts: &Facts<'_>) -> &'static str {
 
 /// Adds a surviving node's knowledge of the other region.
 pub(crate) fn without_quorum(facts: &Facts<'_>, mut no_quorum: Problem) -> Vec<Problem> {
-    let mut known = facts.statuses().filter_map(|node| node.vitals.region.as_ref());
+    let mut known = facts.regions();
     let Some((status, remote)) = known.find_map(|it| Some((it, it.answering_remote()?))) else {
         return vec![no_quorum];
     };

@@ -8,7 +8,7 @@ pub(crate) fn put_first(facts: &Facts<'_>, problems: &mut Vec<Problem>) {
         return put_differing_master_first(problems);
     };
     let mut failed = problems.remove(first);
-    let mut regions = facts.statuses().filter_map(|node| node.vitals.region.as_ref());
+    let mut regions = facts.regions();
     if regions.any(|region| !region.own.role.leads()) {
         failed.remedy = format!("Mend the source, and this mirror follows. {}", failed.remedy);
     }

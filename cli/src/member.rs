@@ -125,8 +125,10 @@ async fn join(env: &Env, client: &Client, new: &str, old: Option<&str>) -> Resul
     let until = env.now().plus(REQUEST_TIMEOUT);
     let refused = |e: ClientError| Failure::failed(format!("{new} can't join the cluster: {e}"));
     let ask = async || match node.join(new, described.cluster, first, identity.node).await {
-        // This error has no code for a missing role. Only an administrator may read the audit, and that refusal has one.
-        Err(ClientError::Unavailable(_)) if client.audit().read().await.is_forbidden => {
+        Err(ClientError::Refused {
+            reason: Reason::Forbidden,
+            ..
+        }) => {
             Ok(Err(Failure::failed(format!(
                 "nothing was changed, because this certificate lacks the role admin: {USE_ADMIN}"
             ))))

@@ -97,7 +97,7 @@ impl AuditReader {
             Refusal::check(&list.refused).map(|()| list)
         };
         let response = match listing.await {
-            Err(NodeError::Fault(fault)) if fault.code == Unavailable::Forbidden => Ok(None),
+            Err(NodeError::Refused(refused)) if refused.reason == crate::Reason::Forbidden => Ok(None),
             listed => listed.map(Some).map_err(ClientError::from),
         };
         (node, response)

@@ -100,9 +100,15 @@ impl NodeError {
     }
 }
 
+/// A certificate has the same roles on every node. So a missing role is a refusal, and no retry helps.
 impl<F: Into<NodeFault>> From<F> for NodeError {
     fn from(fault: F) -> Self {
-        NodeError::Fault(fault.into())
+        match fault.into() {
+            fault if fault.code == Unavailable::Forbidden => {
+                NodeError::Refused(Refusal::new(Reason::Forbidden, fault.text))
+            }
+            fault => NodeError::Fault(fault),
+        }
     }
 }
 
@@ -110,7 +116,7 @@ impl From<NodeError> for ClientError {
     fn from(error: NodeError) -> Self {
         match error {
             NodeError::Refused(refused) => refused.into(),
-            NodeError::Fault(fault) => fault.into(),
+            NodeError::Fault(fault) => ClientError::Unavailable(fault.text),
         }
     }
 }
@@ -126,10 +132,7 @@ impl From<Refusal> for ClientError {
 
 impl From<NodeFault> for ClientError {
     fn from(fault: NodeFault) -> Self {
-        ClientError::Unavailable(match fault.code {
-            Unavailable::Forbidden => format!("forbidden: {}", fault.text),
-            _ => fault.text,
-        })
+        NodeError::from(fault).into()
     }
 }
 
@@ -193,9 +196,6 @@ impl NodeFailures {
     pub(crate) fn record(&mut self, all: &Nodes, node: usize, error: NodeError) {
         match error {
             NodeError::Refused(refused) => self.record_refusal(all, node, refused),
-            NodeError::Fault(fault) if fault.code == Unavailable::Forbidden => {
-                self.record_refusal(all, node, Refusal::new(Reason::Forbidden, fault.text))
-            }
             NodeError::Fault(fault) => {
                 all.record_failure(node, &fault);
                 self.set_failure(node, NodeFailure::Silent(fault.text));

@@ -85,7 +85,7 @@ impl Client {
                         code => code,
                     };
                     survey.unavailable.insert(endpoint.clone(), code);
-                    Err(fault.into())
+                    Err(ClientError::Unavailable(fault.text))
                 }
             };
             survey.responses.push((endpoint, status));

@@ -84,7 +84,7 @@ impl Client {
                 use v1::watch_events_response::Event;
                 let message = events.message().await;
                 let Some(message) =
-                    message.map_err(|status| ClientError::Unavailable(NodeFault::from(status).text))?
+                    message.map_err(NodeFault::from)?
                 else {
                     nodes.health().record_response(node);
                     return Ok(());

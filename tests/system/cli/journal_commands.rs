@@ -291,7 +291,10 @@ async fn a_limited_certificate_opens_only_its_journals() {
     let printed = ann.assert_prints("journal list", 0, "shard-2").await;
     assert!(!printed.contains("default"));
     ann.assert_prints("status", 1, "--journal").await;
-    ann.assert_prints("tail", 1, "admin of shard-2").await;
+    let export = format!("export --output {dir}/other.rdb");
+    for line in ["tail", "tail --follow", "events", "settings list", &export] {
+        ann.assert_prints(line, 1, "admin of shard-2").await;
+    }
     ann.assert_prints("journal delete shard-2 --confirm shard-2", 1, "admin of shard-2")
         .await;
     for journal in ["default", "shard-2"] {

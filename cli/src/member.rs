@@ -128,11 +128,9 @@ async fn join(env: &Env, client: &Client, new: &str, old: Option<&str>) -> Resul
         Err(ClientError::Refused {
             reason: Reason::Forbidden,
             ..
-        }) => {
-            Ok(Err(Failure::failed(format!(
-                "nothing was changed, because this certificate lacks the role admin: {USE_ADMIN}"
-            ))))
-        }
+        }) => Ok(Err(Failure::failed(format!(
+            "nothing was changed, because this certificate lacks the role admin: {USE_ADMIN}"
+        )))),
         Err(error @ ClientError::Unavailable(_)) => Err(refused(error)),
         answer => Ok(answer.map_err(refused)),
     };

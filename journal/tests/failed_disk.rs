@@ -105,3 +105,21 @@ async fn a_node_process_exits_with_an_error_when_a_write_fails() {
     child.kill().unwrap();
     child.wait().unwrap();
 }
+
+#[tokio::test]
+async fn the_followers_commit_while_the_leaders_sync_hangs() {
+    let mut nodes = ["n0", "n1", "n2"].map(|name| SimNode::new(name, SimFiles::new(1)));
+    let addresses = nodes.each_ref().map(|node| node.address.clone());
+    nodes.iter_mut().for_each(SimNode::boot);
+    within("bootstrap", bootstrap(&addresses)).await.unwrap();
+    let (leader, grant) = within("a writer", acquire(&addresses, 1)).await.unwrap();
+    let at = addresses.iter().position(|address| *address == leader).unwrap();
+    let hanging = nodes[at].files.hold_syncs(1);
+    // The load ends when the leader has noticed its disk, and has handed over.
+    let mut written = Written::default();
+    let load = load(&leader, grant.epoch, &mut written, std::future::pending());
+    within("the leader's handover", load).await.unwrap();
+    assert!(written.acked > 0, "the leader has waited for its own disk");
+    drop(hanging);
+    nodes.iter_mut().for_each(|node| node.power_cut(0));
+}

@@ -15,8 +15,8 @@ use redoubt_env::{Env, planted, simulation};
 use redoubt_proto::v1::{self, journal_client::JournalClient};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{Base, BaseName, JournalName, Offset};
-use std::time::Duration;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// A node gives up after this many rounds with a failed download. An old base may be damaged on every node, and must not block a change of
 /// members.
@@ -198,13 +198,7 @@ mod tests {
                 (Offset::new(beginning), Offset::new(500)),
                 [100, 200, 300, 400].map(base),
             );
-            let bases = retained(
-                &retention,
-                log,
-                Offset::new(400),
-                offered.into(),
-                by_clock(500),
-            );
+            let bases = retained(&retention, log, Offset::new(400), offered.into(), by_clock(500));
             Vec::from_iter(bases.iter().map(|base| base.at().get()))
         };
         assert_eq!(fetched(50, 1000), [300, 200, 100]);

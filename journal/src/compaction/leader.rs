@@ -192,7 +192,9 @@ impl Compaction {
         let is_calm = pace.writes.is_calm(history.tail, now);
         let by_cost = self.compacts_by_cost && history.is_due_by_cost(is_calm);
         match routine {
-            Routine::Takes => by_cost || (!is_base_new && history.is_due_by_age(retention, |base| ages.of(base))),
+            Routine::Takes => {
+                by_cost || (!is_base_new && history.is_due_by_age(retention, |base| ages.of(base)))
+            }
             Routine::Rests => by_cost && is_calm,
             Routine::Never => false,
         }

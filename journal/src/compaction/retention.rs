@@ -158,11 +158,7 @@ mod tests {
                 by_clock(5000),
                 Offset::new(mirror_tail),
             );
-            assert_eq!(
-                kept.get(),
-                from,
-                "{bytes} bytes, and a mirror at {mirror_tail}"
-            );
+            assert_eq!(kept.get(), from, "{bytes} bytes, and a mirror at {mirror_tail}");
         }
     }
 

@@ -131,9 +131,7 @@ impl Trimmer {
         let log = (beginning, position.tail);
         let mirror_tail = lock(&self.consensus.link).mirror_tail(&region);
         let kept_from = match mirror_tail.filter(|_| !planted::on("r07_trims_unmirrored_writes")) {
-            Some(mirror_tail) => {
-                retention.history_with_mirror(log, &bases, age_of, mirror_tail)
-            }
+            Some(mirror_tail) => retention.history_with_mirror(log, &bases, age_of, mirror_tail),
             None => retention.history_to_keep(log, &bases, age_of),
         };
         bases.retain(|b| b.at() >= kept_from);

@@ -19,7 +19,7 @@ use redoubt_proto::v1;
 use redoubt_resp::compatibility::is_older;
 use redoubt_types::limits::SUCCESSOR_CATCH_UP_MAX;
 use redoubt_types::warning::{Topic, Warning, with_remedy};
-use redoubt_types::{ClockVote, HostPort, BootTime, CellDetails, Epoch, HolderId, Offset, WallTime, Zone};
+use redoubt_types::{BootTime, CellDetails, ClockVote, Epoch, HolderId, HostPort, Offset, WallTime, Zone};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -122,7 +122,8 @@ impl CellReports {
             clocks.extend(wall(report).map(|wall| (HostPort::host_of(&report.0.address), wall)));
         }
         let own = self.cells.get(&cell.holder).and_then(wall);
-        own.zip(ClockVote::among(&clocks)).is_some_and(|(own, vote)| vote.is_far_ahead(own))
+        own.zip(ClockVote::among(&clocks))
+            .is_some_and(|(own, vote)| vote.is_far_ahead(own))
     }
 
     /// Returns the rank of a cell in a takeover. The lowest rank comes first.

@@ -6,8 +6,8 @@ use crate::printable::printable;
 use crate::refusal::{NodeError, Refusal};
 use futures_util::future::join_all;
 use redoubt_proto::v1;
+use redoubt_types::WallTime;
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{Unavailable, WallTime};
 use std::collections::BTreeMap;
 
 /// A request of an administrator. Control characters in the text fields are escaped.

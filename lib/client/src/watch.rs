@@ -83,9 +83,7 @@ impl Client {
             loop {
                 use v1::watch_events_response::Event;
                 let message = events.message().await;
-                let Some(message) =
-                    message.map_err(NodeFault::from)?
-                else {
+                let Some(message) = message.map_err(NodeFault::from)? else {
                     nodes.health().record_response(node);
                     return Ok(());
                 };

@@ -55,14 +55,21 @@ mod tests {
     use super::*;
 
     fn winner(clocks: &[(&str, u64)]) -> (usize, bool) {
-        let clocks = Vec::from_iter(clocks.iter().map(|(host, hour)| (*host, WallTime::from_ms(hour * 3_600_000))));
+        let clocks = Vec::from_iter(
+            clocks
+                .iter()
+                .map(|(host, hour)| (*host, WallTime::from_ms(hour * 3_600_000))),
+        );
         let vote = ClockVote::among(&clocks).unwrap();
         (vote.winner, vote.has_majority)
     }
 
     #[test]
     fn hosts_decide_before_programs_and_programs_before_the_order() {
-        assert_eq!(winner(&[("a", 9), ("a", 9), ("a", 9), ("b", 1), ("c", 1)]), (3, true));
+        assert_eq!(
+            winner(&[("a", 9), ("a", 9), ("a", 9), ("b", 1), ("c", 1)]),
+            (3, true)
+        );
         assert_eq!(winner(&[("a", 9), ("b", 1), ("b", 1)]), (1, false));
         assert_eq!(winner(&[("a", 9), ("b", 1)]), (0, false));
         assert_eq!(ClockVote::among(&[]), None);

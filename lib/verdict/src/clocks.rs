@@ -19,7 +19,12 @@ struct Clock<'a> {
 fn clocks<'a>(facts: &Facts<'a>) -> Vec<Clock<'a>> {
     let clock = |kind, name: &'a String, address: &'a String, wall: WallTime| {
         let host = HostPort::host_of(address);
-        Clock { kind, name, host, wall }
+        Clock {
+            kind,
+            name,
+            host,
+            wall,
+        }
     };
     let (mut clocks, leader) = (
         Vec::new(),
@@ -53,7 +58,8 @@ fn vote(clocks: &[Clock<'_>]) -> Option<ClockVote> {
 pub fn has_common_clock(facts: &Facts<'_>, name: &str) -> bool {
     let clocks = clocks(facts);
     let own = clocks.iter().find(|it| it.kind == "cell" && it.name == name);
-    own.zip(vote(&clocks)).is_some_and(|(own, vote)| vote.has_majority && vote.accepts(own.wall))
+    own.zip(vote(&clocks))
+        .is_some_and(|(own, vote)| vote.has_majority && vote.accepts(own.wall))
 }
 
 /// Adds a problem for each odd clock. These replace the standbys' own warnings.
@@ -69,7 +75,11 @@ pub(crate) fn add_problems(facts: &Facts<'_>, problems: &mut Vec<Problem>) {
         let difference = rough_duration(Duration::from_millis(
             odd.wall.ms().abs_diff(common.wall.ms()).saturating_add(5000),
         ));
-        let direction = if vote.is_far_ahead(odd.wall) { "ahead of" } else { "behind" };
+        let direction = if vote.is_far_ahead(odd.wall) {
+            "ahead of"
+        } else {
+            "behind"
+        };
         let (other, hosts) = match vote.has_majority {
             true => ("most hosts".to_owned(), format!("its host {}", odd.host)),
             false => (

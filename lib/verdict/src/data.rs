@@ -63,9 +63,7 @@ fn compaction_problem(
     let CompactionStatus { replay, message, .. } = compaction;
     let (cause, remedy) = split_remedy(message);
     // A mirror gets the source's bases.
-    let is_mirror = facts
-        .regions()
-        .any(|it| !it.own.role.leads());
+    let is_mirror = facts.regions().any(|it| !it.own.role.leads());
     let effect = if is_mirror {
         "the journal would keep growing as the source"
     } else {

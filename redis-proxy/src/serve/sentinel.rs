@@ -54,6 +54,18 @@ struct SharedState {
 }
 
 impl SharedState {
+    fn new(env: &Env, name: String, own_address: String) -> Self {
+        SharedState {
+            env: env.clone(),
+            name,
+            id: id_of(&own_address),
+            started: env.now(),
+            topology: watch::Sender::new(Topology::new(own_address)),
+            connected: Notify::new(),
+            last_client_id: AtomicI64::new(0),
+        }
+    }
+
     /// Changes the topology. Wakes the connections only if the change may produce an event, or ends their first wait.
     fn update(&self, change: impl FnOnce(&mut Topology, BootTime)) {
         self.topology.send_if_modified(|topology| {
@@ -74,16 +86,8 @@ pub(crate) async fn run(
     options: PortOptions,
     writer_location: watch::Receiver<WriterLocation>,
 ) {
-    let (env, own_address) = (&cell.env, cell.config.own_sentinel());
-    let common = Arc::new(SharedState {
-        env: env.clone(),
-        name: cell.config.sentinel_master.clone(),
-        id: id_of(&own_address),
-        started: env.now(),
-        topology: watch::Sender::new(Topology::new(own_address)),
-        connected: Notify::new(),
-        last_client_id: AtomicI64::new(0),
-    });
+    let (env, name) = (&cell.env, cell.config.sentinel_master.clone());
+    let common = Arc::new(SharedState::new(env, name, cell.config.own_sentinel()));
     let _tasks = [
         env.spawn(follow_writer(Arc::clone(&common), writer_location)),
         env.spawn(poll::run(Arc::clone(&common), Arc::clone(&cell))),

@@ -220,11 +220,6 @@ async fn cluster_json_lists_the_running_components() {
         assert_eq!(others(name), before, "the others were not touched");
     }
     let killed = cluster.kill("replay-1");
-    eventually("a dead component's pid is null", Duration::from_secs(1), || {
-        let pid = cluster.component("replay-1").pid;
-        std::future::ready(ensure(pid.is_none(), format!("{pid:?}")))
-    })
-    .await;
     cluster.wait_for_restart("replay-1", killed).await;
 
     let mut proxy = cluster.connect("proxy-1").await;
@@ -265,6 +260,11 @@ async fn a_killed_component_stays_down_if_restarts_are_disabled() {
     let options = Options::default().restart("never");
     let mut cluster = DevCluster::start(options).await;
     cluster.kill("replica-1");
+    eventually("a dead component's pid is null", SOON, || {
+        let pid = cluster.component("replica-1").pid;
+        std::future::ready(ensure(pid.is_none(), format!("{pid:?}")))
+    })
+    .await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(cluster.component("replica-1").pid, None);
     run_commands(&mut cluster.connect("proxy-1").await, "SET k v").await;

@@ -291,7 +291,7 @@ async fn a_limited_certificate_opens_only_its_journals() {
     let printed = ann.assert_prints("journal list", 0, "shard-2").await;
     assert!(!printed.contains("default"));
     ann.assert_prints("status", 1, "--journal").await;
-    let export = format!("export --output {dir}/other.rdb");
+    let export = format!("export {dir}/other.rdb");
     for line in ["tail", "tail --follow", "events", "settings list", &export] {
         ann.assert_prints(line, 1, "admin of shard-2").await;
     }

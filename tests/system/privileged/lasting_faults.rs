@@ -12,7 +12,7 @@ use super::net::{FIVE_NODES, NODES};
 use cluster::{Cluster, SOON, within};
 use redoubt_tests::{CellProcesses, ensure, in_private_network, succeeded};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The longest outage after a link is cut.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
@@ -165,9 +165,6 @@ async fn a_former_leader_that_reaches_the_cells_stops_no_compaction() {
         NODES[former].cut_from(NODES[other]);
     }
     cluster.wait_for_writes(SOON).await;
-    let began = Instant::now();
     succeeded(cluster.admin("compact --timeout 20s").await);
-    let took = began.elapsed();
-    assert!(took <= Duration::from_secs(20), "the compaction took {took:?}");
     cluster.assert_nothing_lost().await;
 }

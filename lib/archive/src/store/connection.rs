@@ -59,8 +59,15 @@ impl Connection {
         match self.put(path, text.into(), PutMode::Create).await {
             Err(Error::AlreadyExists { .. }) => Ok(false),
             // Some stores refuse conditional writes but accept all others. A file system without hard links denies them.
-            Err(error) if matches!(StoreFault::of(&error), StoreFault::Unsupported | StoreFault::Denied) => {
-                self.put(path, text.into(), PutMode::Overwrite).await.map(|()| true)
+            Err(error)
+                if matches!(
+                    StoreFault::of(&error),
+                    StoreFault::Unsupported | StoreFault::Denied
+                ) =>
+            {
+                self.put(path, text.into(), PutMode::Overwrite)
+                    .await
+                    .map(|()| true)
             }
             created => created.map(|()| true),
         }

@@ -9,8 +9,8 @@ use super::links::Links;
 use super::topology::{DOWN_AFTER, LeaderReport, remote_master};
 use crate::session::context::CellContext;
 use redoubt_client::{Client, ClientConfig, NodeStatus};
-use redoubt_types::ClusterId;
 use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{BootTime, ClusterId};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,18 +39,7 @@ pub(super) async fn run(common: Arc<SharedState>, context: Arc<CellContext>) {
         let (since, why) = failure
             .take()
             .unwrap_or_else(|| (started_at, NO_LEADER.to_owned()));
-        // The master must count as down once polls have failed for `DOWN_AFTER`. But a poll waits for each silent node in turn, so it may
-        // end much later. So if the timeout expires, record a failure at once, and let the poll continue.
-        let timeout = DOWN_AFTER.saturating_sub(started_at.since(since)).max(PAUSE);
-        let mut poll = pin!(poller.poll());
-        let in_time = env.timeout(timeout, &mut poll).await;
-        let outcome = match in_time {
-            Ok(outcome) => outcome,
-            Err(_) => {
-                common.update(|topology, now| topology.record_failed_poll(why, started_at, now));
-                poll.await
-            }
-        };
+        let outcome = watch_poll(&common, poller.poll(), (since, why)).await;
         let is_paired = outcome.as_ref().is_ok_and(|report| report.region().is_some());
         if !outcome.as_ref().is_ok_and(LeaderReport::is_switching) {
             served_at = started_at;
@@ -71,6 +60,25 @@ pub(super) async fn run(common: Arc<SharedState>, context: Arc<CellContext>) {
             let _ = env.timeout(IDLE_PAUSE - PAUSE, common.connected.notified()).await;
         }
     }
+}
+
+/// Waits for `poll`. Polls have failed for the reason `why` since the time `since`.
+///
+/// The master must count as down once polls have failed for [`DOWN_AFTER`]. But a poll waits for each silent node in turn, so it may end
+/// much later. So this function records a failure in time, and lets the poll continue.
+async fn watch_poll<T>(
+    common: &SharedState,
+    poll: impl Future<Output = T>,
+    (since, why): (BootTime, String),
+) -> T {
+    let started_at = common.env.now();
+    let timeout = DOWN_AFTER.saturating_sub(started_at.since(since)).max(PAUSE);
+    let mut poll = pin!(poll);
+    if let Ok(outcome) = common.env.timeout(timeout, &mut poll).await {
+        return outcome;
+    }
+    common.update(|topology, now| topology.record_failed_poll(why, started_at, now));
+    poll.await
 }
 
 struct Poller {
@@ -179,4 +187,32 @@ async fn confirmed_report(leader: &Client, status: NodeStatus, cluster: ClusterI
         cells: status.cells,
         region: status.vitals.region,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::serve::sentinel::view::PortKind;
+    use redoubt_env::Env;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_poll_that_hangs_counts_as_failed_in_time() {
+        let env = Env::real().with_tokio_clock();
+        let common = SharedState::new(&env, "m".to_owned(), "a:1".to_owned());
+        let is_failing = || {
+            common
+                .topology
+                .borrow()
+                .view(PortKind::Plain)
+                .no_quorum
+                .as_deref()
+                == Some(NO_LEADER)
+        };
+        let failure = (env.now(), NO_LEADER.to_owned());
+        let mut watch = pin!(watch_poll(&common, std::future::pending::<()>(), failure));
+        for (wait, has_failed) in [(DOWN_AFTER - PAUSE, false), (2 * PAUSE, true)] {
+            env.timeout(wait, &mut watch).await.unwrap_err();
+            assert_eq!(is_failing(), has_failed);
+        }
+    }
 }

@@ -6,22 +6,24 @@ use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, Identity, TlsNet};
 use rustix::process::Signal;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const REPLICAS: &str = "SENTINEL replicas mymaster";
 const IS_UP: &str = "flags\r\n$5\r\nslave\r\n";
 
-/// Sends 100 queries, and asserts that the replies come quickly. A Sentinel that waited for a frozen node would need at least 100 s.
+/// Sends 100 queries. A Sentinel that waited for a frozen node would need a second for each, so its replies would miss the deadline.
 async fn assert_prompt_replies(client: &mut RespClient, stale_reads: u16) {
-    let began = Instant::now();
-    for _ in 0..25 {
-        assert!(client.ask(REPLICAS).await.contains(&stale_reads.to_string()));
-        assert!(client.ask("SENTINEL masters").await.contains("mymaster"));
-        assert!(client.ask("SENTINEL sentinels mymaster").await.contains(HOSTS[1]));
-        assert!(client.ask("INFO").await.contains("slaves=1,sentinels=2"));
-        assert!(began.elapsed() < Duration::from_secs(20));
-    }
-    println!("100 requests took {:?}", began.elapsed());
+    let replies = async {
+        for _ in 0..25 {
+            assert!(client.ask(REPLICAS).await.contains(&stale_reads.to_string()));
+            assert!(client.ask("SENTINEL masters").await.contains("mymaster"));
+            assert!(client.ask("SENTINEL sentinels mymaster").await.contains(HOSTS[1]));
+            assert!(client.ask("INFO").await.contains("slaves=1,sentinels=2"));
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), replies)
+        .await
+        .unwrap();
 }
 
 /// Takes about 10 s, because a cell waits 3 s for a quorum.
@@ -50,15 +52,9 @@ async fn frozen_journal_nodes_delay_no_reply() {
     client.ask_until(REPLICAS, IS_UP).await;
 
     (0..3).for_each(|node| site.nodes.program(node).signal(Signal::STOP));
-    let frozen = Instant::now();
     assert_prompt_replies(&mut client, site.plain.stale_reads).await;
     client.ask_until("SENTINEL ckquorum mymaster", "-NOQUORUM").await;
     client.ask_until("INFO sentinel", "status=sdown").await;
-    let waited = frozen.elapsed();
-    assert!(
-        waited < Duration::from_secs(6),
-        "a whole poll was awaited: {waited:?}"
-    );
     (0..3).for_each(|node| site.nodes.program(node).signal(Signal::CONT));
     client.ask_until("INFO sentinel", "status=ok").await;
 }

@@ -115,22 +115,22 @@ PLANTED_TESTS := kind(test) & test(/(^|::)(catches_|planted_bugs_|h19_planted_bu
 # The tests of `make test-long`. Each line of the file is a pattern for their names.
 LONG_TESTS := kind(test) & test(/^($(shell sed '/^\#/d; /^$$/d' tests/long-tests.txt | paste -sd'|'))/) & not ($(PLANTED_TESTS))
 # Of the other tests, the default filter in .config/nextest.toml selects those of `make test`. `make test-system` runs the rest.
-# A filter in TESTS selects among all tests instead.
-QUICK_TESTS := -E 'not ($(PLANTED_TESTS))'
-SYSTEM_TESTS := --ignore-default-filter -E 'not default() & not ($(PLANTED_TESTS)) & not ($(LONG_TESTS))'
-HAS_FILTER = $(findstring -E,$(TESTS))
-# `make test` runs none of the operator's system tests, so it builds them only for a filter. That changes no crate's features, because
+# It also runs all tests of these crates, so that `make test` need not build them. That changes no crate's features, because
 # redoubt-features has those of the whole workspace.
-QUICK_PACKAGES = --workspace$(if $(HAS_FILTER),, --exclude redoubt-operator-tests)
+LATER_CRATES := tests simulator server-model benches operator operator-tests agent executor workload vip members kubernetes
+QUICK_TESTS := -E 'not ($(PLANTED_TESTS))'
+SYSTEM_TESTS := --ignore-default-filter \
+	-E '(not default()$(foreach crate,$(LATER_CRATES), | package(=redoubt-$(crate)))) & not ($(PLANTED_TESTS)) & not ($(LONG_TESTS))'
+# A filter in TESTS selects among all tests instead.
+HAS_FILTER = $(findstring -E,$(TESTS))
+QUICK_PACKAGES = --workspace$(if $(HAS_FILTER),, $(LATER_CRATES:%=--exclude redoubt-%))
 
 help.test = run the unit, property and model tests, and system tests of each guarantee; needs no root
 test: servers nextest
 	$(CARGO) build $(QUICK_PACKAGES) --bins --tests $(PLANTED)
 	@$(FETCH) curl
-	@$(NEXTEST) run $(QUICK_PACKAGES) --tests $(PLANTED) $(if $(HAS_FILTER),--ignore-default-filter,$(QUICK_TESTS)) $(TESTS); status=$$?; \
-	left=$$($(NEXTEST) list $(QUICK_PACKAGES) --tests $(PLANTED) $(SYSTEM_TESTS) --cargo-quiet --message-format oneline | wc -l); \
-	echo "$$left tests$(if $(HAS_FILTER),, and the operator's system tests) are left to \`make test-system\`."; \
-	exit $$status
+	@$(NEXTEST) run $(QUICK_PACKAGES) --tests $(PLANTED) $(if $(HAS_FILTER),--ignore-default-filter,$(QUICK_TESTS)) $(TESTS)
+	@echo '`make test-system` runs the other system tests, the simulator and the tests of the operator.'
 
 help.test-system = run the other tests of CI, as root; lists and installs the system packages that are missing
 test-system: system-tools test-build

@@ -174,7 +174,7 @@ HUNT_READS ?= 10000000
 # Three modes: dedicated connections, shared connections, and shared connections with clean reads.
 help.hunt = $(HUNT_READS) reads while everything is killed and stopped; none may see a lost write (HUNT_READS=N, HUNT_SEED=S)
 hunt: servers checked
-	HUNT_READS=$(HUNT_READS) $(LONG_RUN) --test system -- --nocapture --test-threads=1 see_only_committed_writes
+	HUNT_READS=$(HUNT_READS) $(LONG_RUN) --test guarantees -- --nocapture --test-threads=1 see_only_committed_writes
 
 # The output gives the length of each kind of outage.
 OUTAGE_ROUNDS ?= 50

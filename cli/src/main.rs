@@ -58,7 +58,8 @@ use redoubt_env::Env;
 use redoubt_replay::{Moment, skipping_failed_commands};
 use redoubt_security::ClusterTls;
 use std::process::ExitCode;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -71,10 +72,12 @@ async fn main() -> ExitCode {
         Err(exit) => return exit,
     };
     // Each command reports its own errors, so the libraries log only if `REDOUBT_LOG` is set.
-    let filter = EnvFilter::try_from_env("REDOUBT_LOG").unwrap_or_else(|_| EnvFilter::new("off"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+    let filter = std::env::var("REDOUBT_LOG")
+        .ok()
+        .and_then(|text| text.parse::<Targets>().ok());
+    tracing_subscriber::registry()
+        .with(filter.unwrap_or_default())
+        .with(tracing_subscriber::fmt::layer().with_writer(std::io::stderr))
         .init();
     let run = async {
         // `dev`, `certs` and `setup` use their own certificates, or none.

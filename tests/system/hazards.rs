@@ -1,6 +1,5 @@
-//! Tests the hazards of docs/internals/hazards.md with real processes.
+//! Tests the hazards of docs/internals/hazards.md with real processes. The program `guarantees` has those of appends, leases and settings.
 
-mod append;
 mod barrier;
 mod busy_server;
 mod capture;
@@ -8,7 +7,6 @@ mod clocks;
 mod corruption;
 mod disk;
 mod idle_clients;
-mod lease;
 mod lineage;
 mod min_replicas;
 mod miscounts;
@@ -18,7 +16,6 @@ mod outage;
 mod restart;
 mod retry;
 mod set_repl;
-mod settings;
 mod slow_server;
 mod unguarded_clients;
 mod unreplicated;

@@ -198,10 +198,7 @@ pub(crate) const CLUSTER: ClusterId = ClusterId::new([0xc1; 16]);
 impl FakeCluster {
     /// Starts nodes that are not bootstrapped.
     pub(crate) async fn empty(count: usize) -> Self {
-        let _ = tracing_subscriber::fmt()
-            .with_test_writer()
-            .with_env_filter("redoubt_client=debug")
-            .try_init();
+        let _ = tracing_subscriber::fmt().with_test_writer().try_init();
         let shared = SharedJournal {
             leader: Some(0),
             lineage: vec![v1::LineageStep {

@@ -8,9 +8,10 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal, Write};
 use std::panic::PanicHookInfo;
 use std::sync::{Arc, OnceLock};
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
+use tracing_subscriber::{Registry, fmt, reload};
 
 /// The flag and key that set the level.
 pub(crate) const LOG_LEVEL: &str = "log-level";
@@ -65,15 +66,15 @@ impl Level {
 
 /// Returns the filter in `RUST_LOG`, if that is set and valid.
 pub(crate) fn rust_log() -> Option<String> {
-    let directives = std::env::var(EnvFilter::DEFAULT_ENV).ok();
-    directives.filter(|text| !text.is_empty() && EnvFilter::try_new(text).is_ok())
+    let directives = std::env::var("RUST_LOG").ok();
+    directives.filter(|text| !text.is_empty() && text.parse::<Targets>().is_ok())
 }
 
 /// Starts logging to standard error. The returned handle can change the filter.
-pub(crate) fn start(directives: &str) -> reload::Handle<EnvFilter, Registry> {
+pub(crate) fn start(directives: &str) -> reload::Handle<Targets, Registry> {
     let started = Queue::start(io::stderr()).map(|queue| QUEUE.get_or_init(|| queue));
     std::panic::set_hook(Box::new(report_panic));
-    let (filter, handle) = reload::Layer::new(EnvFilter::new(directives));
+    let (filter, handle) = reload::Layer::new(directives.parse().unwrap_or_default());
     let lines = fmt::layer()
         .with_writer(|| LineWriter)
         .with_ansi(io::stderr().is_terminal());

@@ -11,12 +11,13 @@ use std::io;
 use std::path::Path;
 use std::sync::mpsc;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing_subscriber::{EnvFilter, Registry, reload};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::{Registry, reload};
 
 /// A running service's settings and log.
 pub struct Service {
     source: Source,
-    filter: reload::Handle<EnvFilter, Registry>,
+    filter: reload::Handle<Targets, Registry>,
 }
 
 impl Service {
@@ -90,7 +91,10 @@ impl Service {
         let (reloadable_keys, restart_keys): (Vec<_>, Vec<_>) = changed.partition(|key| key == LOG_LEVEL);
         if self.source.fixed_filter.is_none() {
             let level = self.source.level(&file);
-            match self.filter.reload(EnvFilter::new(level.directives())) {
+            match self
+                .filter
+                .reload(level.directives().parse::<Targets>().unwrap_or_default())
+            {
                 Ok(()) => tracing::info!("SIGHUP: log-level is {}", level.name()),
                 Err(error) => tracing::error!(%error, "SIGHUP: log-level can't be changed"),
             }

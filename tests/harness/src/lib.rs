@@ -66,7 +66,7 @@ pub use process::Process;
 pub use process_watch::{ProcessWatch, memory};
 pub use program::{Program, binary, on_path, redoubt, redoubt_with_env, succeeded, words_of};
 pub use random::{Random, env_seed};
-pub use raw::RawClient;
+pub use raw::{RawClient, encode_args};
 pub use recorded_stream::{RecordedStream, ReplayedServer};
 pub use redoubt_env::planted::assert_catches;
 pub use redoubt_env::ports::{free_address, free_base, free_port};

@@ -207,3 +207,8 @@ impl RawClient {
         }
     }
 }
+
+/// Encodes a command and appends it to `out`.
+pub fn encode_args(args: &[&str], out: &mut bytes::BytesMut) {
+    redoubt_resp::stream::encode_command(&Vec::from_iter(args.iter().map(|arg| arg.as_bytes())), out);
+}

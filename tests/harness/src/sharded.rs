@@ -3,6 +3,7 @@
 //! Shards count from 1, as their journals do. The cells of a shard count from 1 too.
 
 mod cell;
+pub mod checks;
 mod client;
 mod stock;
 

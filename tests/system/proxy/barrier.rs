@@ -123,7 +123,7 @@ pub async fn assert_no_offset_while_busy(program: &Path) {
     let server = Server::start_program(program, &["--lua-time-limit", "20"]).await;
     let mut scripts = RespConnection::connect(server.port).await;
     let mut bytes = BytesMut::new();
-    wire::encode_args(&["EVAL", "while true do end", "0"], &mut bytes);
+    redoubt_tests::encode_args(&["EVAL", "while true do end", "0"], &mut bytes);
     let mut control = RespConnection::connect(server.port).await;
     control.call(&["PING"]).await;
     scripts.send(&bytes).await;

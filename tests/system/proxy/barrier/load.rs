@@ -1,7 +1,7 @@
 //! Generates commands of many kinds, and records which effect each reply depends on.
 
-use super::wire::encode_args;
 use bytes::BytesMut;
+use redoubt_tests::encode_args;
 
 /// An effect is a command that the server writes to its replication stream. The test identifies it by the command's name and by a token in
 /// its arguments. For some effects, the name depends on the server's version.

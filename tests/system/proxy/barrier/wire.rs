@@ -3,7 +3,7 @@
 use bytes::{Buf, BytesMut};
 use redoubt_resp::info::parse_replication;
 use redoubt_resp::reply::{ReplyScanner, Value, parse_frame};
-use redoubt_resp::stream::encode_command;
+use redoubt_tests::encode_args;
 use redoubt_tests::{ensure, eventually};
 use redoubt_types::{Offset, ReplId};
 use std::sync::{Arc, Mutex};
@@ -87,12 +87,6 @@ impl RespConnection {
         let info = parse_replication(text.as_bytes().expect("text")).expect("INFO");
         (info.replid, info.offset)
     }
-}
-
-/// Encodes a command and appends it to `out`.
-pub fn encode_args(args: &[&str], out: &mut BytesMut) {
-    let args: Vec<&[u8]> = args.iter().map(|a| a.as_bytes()).collect();
-    encode_command(&args, out);
 }
 
 /// The bytes received so far from a server's stream.

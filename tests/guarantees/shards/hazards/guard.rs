@@ -2,9 +2,9 @@
 
 use super::moves::HeldMove;
 use super::{PATIENCE, SOON, ask};
-use crate::shards::{assert_fails, run};
 use futures_util::future::join_all;
 use redoubt_shards::Change;
+use redoubt_tests::sharded::checks::{assert_fails, run};
 use redoubt_tests::sharded::{CellOptions, Sharded, key_in_slot};
 use redoubt_tests::{
     PausePoint, RawClient, assert_contains, connect, ensure, eventually, exec, info_field, query,

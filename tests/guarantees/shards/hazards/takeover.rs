@@ -1,7 +1,7 @@
 //! Tests how a shard's server becomes a master or a replica. The key `b` is in slot 3300 of shard 1, and `a` is in slot 15495.
 
 use super::{PATIENCE, SOON, ask, refusal};
-use crate::shards::wait_until_fed;
+use redoubt_tests::sharded::checks::wait_until_fed;
 use redoubt_tests::sharded::{CellOptions, Sharded};
 use redoubt_tests::{
     PausePoint, RawClient, ensure, eventually, redoubt, stock_server, try_connect, try_query, wait_for_log,

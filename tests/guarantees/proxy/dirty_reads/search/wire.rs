@@ -1,8 +1,8 @@
 //! A connection that can pipeline commands. It flattens each reply into a list of *leaves*, the values that contain no other values. For
 //! example, `[1, [2, 3]]` has the leaves 1, 2 and 3. The checks don't depend on the nesting.
 
-pub use crate::proxy::barrier::wire::encode_args;
 use bytes::{Buf, BytesMut};
+pub use redoubt_tests::encode_args;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -5,6 +5,7 @@ pub(crate) mod client_state;
 pub(crate) mod cluster_commands;
 pub(crate) mod command_keys;
 pub(crate) mod command_kind;
+pub(crate) mod expected;
 pub(crate) mod glob;
 pub(crate) mod identity;
 pub(crate) mod login;

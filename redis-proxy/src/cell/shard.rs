@@ -30,7 +30,7 @@ mod unanswered;
 mod view;
 
 pub(crate) use session::ShardSession;
-pub(crate) use unanswered::UnansweredCommands;
+pub(crate) use unanswered::Unanswered;
 pub(crate) use view::ClusterView;
 
 use crate::cell::peer_tls::PeerPort;

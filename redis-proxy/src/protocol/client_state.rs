@@ -8,7 +8,7 @@ use super::identity::{Credentials, Identity};
 use super::login::{Step, steps};
 use super::resp_version::Protocol;
 use super::subscriptions::Subscriptions;
-use super::transaction::{Phase, TransactionState};
+use super::transaction::{Boundary, Phase, TransactionState};
 use bytes::Bytes;
 use redoubt_env::planted;
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
@@ -18,8 +18,6 @@ use redoubt_types::limits::IDENTITY_CHANGES_MAX;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// The most unanswered changes, including those of `WATCH`. A client with more has an incomplete record.
-const PENDING_MAX: usize = 4096;
 /// A command that no server knows. It aborts a transaction.
 const ABORT: &[u8] = b"*1\r\n$14\r\nREDOUBT-ABORTS\r\n";
 /// The name of the command that precedes the subscriptions in a [`FormerLogin`]. Its argument is the former master's epoch.
@@ -171,6 +169,13 @@ impl Change {
     }
 }
 
+/// The change of a [`ClientState`] that waits for its command's reply.
+#[derive(Debug)]
+pub(crate) struct Effect {
+    boundary: Option<Boundary>,
+    change: Option<Box<Change>>,
+}
+
 /// The state of one client.
 #[derive(Default)]
 pub(crate) struct ClientState {
@@ -184,8 +189,9 @@ pub(crate) struct ClientState {
     is_incomplete: bool,
     /// Whether a refused command may have logged the connection in. Redis 7.0 accepts the login of a `HELLO` before it refuses the name.
     has_doubtful_login: bool,
-    /// The changes that wait for a reply, each with the number of its command.
-    pending: VecDeque<(u64, Change)>,
+    /// The numbers of the changes that wait for a reply: those of the watched keys, and all others.
+    unanswered_watches: usize,
+    unanswered_changes: usize,
 }
 
 impl fmt::Debug for ClientState {
@@ -203,18 +209,21 @@ impl ClientState {
         }
     }
 
-    /// Records that command `number` was sent. `is_exact` says whether `head` holds all arguments as the server reads them.
-    pub(crate) fn on_command(&mut self, number: u64, head: &RequestHead, is_exact: bool) {
-        self.is_incomplete |= !self.transaction.on_command(number, head);
-        let Some(change) = Change::of(head, is_exact) else {
-            return;
-        };
-        let large_changes = self.pending.iter().filter(|(_, it)| !it.concerns_watch());
-        let has_room = change.concerns_watch() || large_changes.count() < IDENTITY_CHANGES_MAX;
-        match has_room && self.pending.len() < PENDING_MAX {
-            true => self.pending.push_back((number, change)),
-            false => self.is_incomplete = true,
+    /// Records that command `number` was sent. `is_exact` says whether `head` holds all arguments as the server reads them. The caller
+    /// MUST pass the result to [`ClientState::on_reply`] once the command has its reply.
+    #[must_use]
+    pub(crate) fn on_command(&mut self, number: u64, head: &RequestHead, is_exact: bool) -> Option<Effect> {
+        let (boundary, mut change) = (Boundary::of(head), Change::of(head, is_exact).map(Box::new));
+        if let Some(boundary) = boundary {
+            self.transaction.on_command(number, boundary);
         }
+        match &change {
+            None => {}
+            Some(change) if change.concerns_watch() => self.unanswered_watches += 1,
+            Some(_) if self.unanswered_changes < IDENTITY_CHANGES_MAX => self.unanswered_changes += 1,
+            Some(_) => (self.is_incomplete, change) = (true, None),
+        }
+        (boundary.is_some() || change.is_some()).then_some(Effect { boundary, change })
     }
 
     /// Adds a command to the open transaction, if there is one. Call this function before [`ClientState::on_reply`].
@@ -238,18 +247,28 @@ impl ClientState {
         }
     }
 
-    /// Records the server's reply to command `number`.
-    pub(crate) fn on_reply(&mut self, number: u64, is_error: bool) {
-        if self.pending.front().is_some_and(|(next, _)| *next == number)
-            && let Some((_, change)) = self.pending.pop_front()
-        {
-            self.apply(change, is_error);
+    /// Records the server's reply to the command that has this `effect`.
+    pub(crate) fn on_reply(&mut self, effect: Effect, is_error: bool) {
+        if let Some(change) = effect.change {
+            match change.concerns_watch() {
+                true => self.unanswered_watches -= 1,
+                false => self.unanswered_changes -= 1,
+            }
+            self.apply(*change, is_error);
         }
-        let was_open = self.is_in_transaction();
-        self.transaction.on_reply(number, is_error);
-        if was_open && !self.is_in_transaction() {
-            (self.queued, self.is_watching) = (Vec::new(), false);
+        if let Some(boundary) = effect.boundary {
+            let was_open = self.is_in_transaction();
+            self.transaction.on_reply(boundary, is_error);
+            if was_open && !self.is_in_transaction() {
+                self.end_transaction();
+            }
         }
+    }
+
+    /// Records that the server has ended the open transaction.
+    pub(crate) fn end_transaction(&mut self) {
+        self.transaction.end();
+        (self.queued, self.is_watching) = (Vec::new(), false);
     }
 
     fn apply(&mut self, change: Change, is_error: bool) {
@@ -280,28 +299,29 @@ impl ClientState {
 
     /// Records a command together with its reply. `command` MUST be whole, and every earlier command MUST have its reply.
     pub(crate) fn record(&mut self, command: &Bytes, is_error: bool) {
-        if let Some(head) = RequestHead::whole(command) {
-            self.on_command(0, &head, true);
-        }
+        let effect = RequestHead::whole(command).and_then(|head| self.on_command(0, &head, true));
         self.queue(command.clone(), is_error);
-        self.on_reply(0, is_error);
+        if let Some(effect) = effect {
+            self.on_reply(effect, is_error);
+        }
     }
 
     /// Forgets the commands that have no reply, because they did not run.
     pub(crate) fn forget_pending(&mut self) {
-        self.pending.clear();
+        self.unanswered_watches = 0;
+        self.unanswered_changes = 0;
         self.transaction.forget_unanswered();
     }
 
     /// Returns the identity that the server's connection has for certain. A change that waits for its reply makes it uncertain.
     pub(crate) fn identity(&self) -> Option<&Identity> {
-        let is_changing = self.pending.iter().any(|(_, it)| !it.concerns_watch());
+        let is_changing = self.unanswered_changes > 0;
         (!self.is_incomplete && !self.has_doubtful_login && !is_changing).then_some(&self.identity)
     }
 
     /// Whether no transaction is open, and no change waits for its reply.
     pub(crate) fn is_settled(&self) -> bool {
-        self.transaction.is_settled() && self.pending.is_empty()
+        self.transaction.is_settled() && self.unanswered_watches + self.unanswered_changes == 0
     }
 
     /// Returns the state, if the client has no open transaction, and is a `subscriber`, has logged in or has left database 0.
@@ -322,20 +342,18 @@ impl ClientState {
 
     /// Returns the state without the database, for a connection that carries no data. A busy server would refuse `SELECT`.
     pub(crate) fn without_database(&self) -> Self {
-        let mut transaction = self.transaction.clone();
-        transaction.forget_unanswered();
-        ClientState {
+        let mut state = ClientState {
             identity: Identity {
                 db: 0,
                 is_readonly: false,
                 ..self.identity.clone()
             },
             names: self.names.clone(),
-            transaction,
             queued: self.queued.clone(),
-            pending: VecDeque::new(),
             ..*self
-        }
+        };
+        state.forget_pending();
+        state
     }
 
     pub(crate) fn protocol(&self) -> Protocol {

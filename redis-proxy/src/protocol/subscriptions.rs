@@ -12,7 +12,7 @@ use super::client_state::Repeated;
 use super::command_kind::SUBSCRIPTIONS;
 use bytes::Bytes;
 use redoubt_resp::request::RequestHead;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 /// The memory for one connection's names, including those of unanswered commands. It also limits the result of [`Subscriptions::commands`].
 pub(crate) const BYTES_MAX: usize = 1024 * 1024;
@@ -25,7 +25,7 @@ const INVALIDATIONS: &[u8] = b"__redis__:invalidate";
 
 /// The effect of a command. The number is a position in [`SUBSCRIPTIONS`].
 #[derive(Clone, Debug)]
-enum Change {
+pub(crate) enum Change {
     Begin(usize, Vec<Bytes>),
     End(usize, Vec<Bytes>),
     Reset,
@@ -63,9 +63,9 @@ pub(crate) fn changes_subscriptions(head: &RequestHead) -> bool {
 pub(crate) struct Subscriptions {
     /// The confirmed names, for each of [`SUBSCRIPTIONS`].
     names: [BTreeSet<Bytes>; 3],
-    /// The changes that wait for a reply, each with the number of its command.
-    pending: VecDeque<(u64, Change)>,
-    /// The charge for `names` and `pending`.
+    /// The charge for the changes that wait for a reply.
+    pending_bytes: usize,
+    /// The charge for `names`.
     bytes: usize,
     /// The confirmations that the oldest change has got.
     confirmations: usize,
@@ -76,15 +76,15 @@ pub(crate) struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// Records that command `number` was sent. `whole` returns all its arguments, if they have arrived. Returns `false` if replies can no
-    /// longer be matched to commands. The caller must then drop this record.
+    /// Records that a command was sent. `whole` returns all its arguments, if they have arrived. `expect` gets the change that waits for
+    /// the reply. Returns `false` if replies can no longer be matched to commands. The caller must then drop this record.
     pub(crate) fn on_command(
         &mut self,
-        number: u64,
         (head, whole): (&RequestHead, impl FnOnce() -> Option<RequestHead>),
         may_be_queued: bool,
+        expect: impl FnOnce(Change),
     ) -> bool {
-        let is_in_use = self.is_subscribed() || !self.pending.is_empty();
+        let is_in_use = self.is_subscribed() || self.pending_bytes > 0;
         let change = match position(head) {
             Some((kind, begins)) => {
                 let Some(whole) = whole().filter(|_| !may_be_queued) else {
@@ -101,9 +101,9 @@ impl Subscriptions {
             // `HELLO` may change the form of messages. Some servers put a message into the reply to `EXEC`.
             None => return !(is_in_use && (head.is(0, "hello") || head.is(0, "multi"))),
         };
-        self.bytes += change.bytes();
-        self.pending.push_back((number, change));
-        self.bytes <= BYTES_MAX
+        self.pending_bytes += change.bytes();
+        expect(change);
+        self.bytes + self.pending_bytes <= BYTES_MAX
     }
 
     /// Takes the next bytes of the incoming frame.
@@ -112,15 +112,16 @@ impl Subscriptions {
         self.start.extend(bytes.iter().take(missing));
     }
 
-    /// Ends the incoming frame, which has the type `kind`. Returns whether it completes the reply to command `next`.
-    pub(crate) fn on_frame(&mut self, next: u64, kind: u8) -> bool {
+    /// Ends the incoming frame, which has the type `kind`. Returns whether it completes the reply to the next command. `next` is that
+    /// command's change.
+    pub(crate) fn on_frame(&mut self, next: Option<&Change>, kind: u8) -> bool {
         let word = self.start.split(|byte| *byte == b'\n').nth(2).unwrap_or_default();
         let is_message = match kind {
             b'>' => !word.ends_with(b"subscribe\r"),
             _ => kind == b'*' && self.refuses_commands() && word.ends_with(b"message\r"),
         };
         self.start.clear();
-        let Some((_, change)) = self.pending.front().filter(|(it, _)| *it == next && !is_message) else {
+        let Some(change) = next.filter(|_| !is_message) else {
             return !is_message && kind != b'>';
         };
         let is_error = matches!(kind, b'-' | b'!');
@@ -133,12 +134,11 @@ impl Subscriptions {
         if self.confirmations < expected && !is_error {
             return false;
         }
-        if let Some((_, change)) = self.pending.pop_front() {
-            (self.bytes, self.confirmations) = (self.bytes - change.bytes(), 0);
-            if !is_error {
-                self.uses_arrays = kind != b'>';
-                self.apply(change);
-            }
+        self.pending_bytes -= change.bytes();
+        self.confirmations = 0;
+        if !is_error {
+            self.uses_arrays = kind != b'>';
+            self.apply(change.clone());
         }
         true
     }
@@ -176,7 +176,7 @@ impl Subscriptions {
 
     /// Forgets the commands that have no reply, because they did not run.
     pub(crate) fn forget_pending(&mut self) {
-        self.bytes -= self.pending.drain(..).map(|(_, it)| it.bytes()).sum::<usize>();
+        self.pending_bytes = 0;
     }
 
     pub(crate) fn is_subscribed(&self) -> bool {
@@ -209,10 +209,6 @@ mod tests {
     use redoubt_test_server::commands::replies;
     use redoubt_test_server::{REDIS_SERVER, ServerProcess};
 
-    fn send(record: &mut Subscriptions, number: u64, command: &str) -> bool {
-        record.on_command(number, (&head(command), || Some(head(command))), false)
-    }
-
     #[test]
     fn each_command_gets_one_reply_from_a_server() {
         let server = ServerProcess::start(REDIS_SERVER, &[""; 0], None);
@@ -221,19 +217,23 @@ mod tests {
         for hello in ["HELLO 2", "HELLO 3"] {
             let (mut record, mut scanner, mut count) = (Subscriptions::default(), ReplyScanner::new(), 0);
             let commands = Vec::from_iter([hello].into_iter().chain(commands.split(',')));
-            assert!(
-                (1..)
-                    .zip(&commands)
-                    .all(|(number, it)| send(&mut record, number, it))
-            );
+            let changes = Vec::from_iter(commands.iter().map(|command| {
+                let mut change = None;
+                assert!(
+                    record.on_command((&head(command), || Some(head(command))), false, |it| change =
+                        Some(it))
+                );
+                change
+            }));
             for byte in replies(&server, &(commands.join("\r\n") + "\r\n")) {
                 record.on_bytes(&[byte]);
                 if let Some(frame) = scanner.next_frame(&[byte]).unwrap() {
-                    count += u64::from(record.on_frame(count + 1, frame.kind));
+                    let next = changes.get(count).and_then(Option::as_ref);
+                    count += usize::from(record.on_frame(next, frame.kind));
                 }
             }
             // The last reply is that of `QUIT`.
-            assert_eq!(count, commands.len() as u64 + 1, "{hello}");
+            assert_eq!(count, commands.len() + 1, "{hello}");
             assert_eq!(
                 Repeated::pipeline(&record.commands()),
                 crate::test_support::encoded("subscribe z")
@@ -247,9 +247,10 @@ mod tests {
         let long = format!("SUBSCRIBE {}", "n".repeat(BYTES_MAX));
         for command in ["MULTI", "HELLO 3", "SUBSCRIBE __redis__:invalidate", &long] {
             let mut record = Subscriptions::default();
-            assert!(send(&mut record, 1, "SUBSCRIBE a"));
+            let first = head("SUBSCRIBE a");
+            assert!(record.on_command((&first, || Some(first.clone())), false, drop));
             let whole = || RequestHead::whole(&crate::test_support::encoded(command).into());
-            assert!(!record.on_command(2, (&whole().unwrap(), whole), false));
+            assert!(!record.on_command((&whole().unwrap(), whole), false, drop));
         }
     }
 }

@@ -10,10 +10,7 @@
 //! ```
 
 use redoubt_resp::request::RequestHead;
-use std::collections::VecDeque;
 
-/// The most unanswered boundaries that are recorded.
-const UNANSWERED_MAX: usize = 4096;
 /// The number of a command whose reply can't be recognized.
 pub(crate) const UNCOUNTED: u64 = u64::MAX;
 
@@ -49,43 +46,39 @@ pub(crate) enum Phase {
 }
 
 /// The transaction of one connection.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TransactionState {
     is_open: bool,
-    /// The boundaries that wait for a reply, each with the number of its command.
-    unanswered: VecDeque<(u64, Boundary)>,
+    /// The number of boundaries that wait for a reply.
+    unanswered: u64,
+    /// The number of the last boundary, if that is a `MULTI`.
+    last_multi: Option<u64>,
 }
 
 impl TransactionState {
-    /// Records that command `number` was sent. Returns false if the record had to assume that the server accepts an earlier command.
-    pub(crate) fn on_command(&mut self, number: u64, head: &RequestHead) -> bool {
-        self.unanswered.extend(Boundary::of(head).map(|it| (number, it)));
-        let has_room = self.unanswered.len() <= UNANSWERED_MAX;
-        if !has_room {
-            self.on_reply(self.unanswered[0].0, false);
-        }
-        has_room
+    /// Records that the `boundary` with this `number` was sent.
+    pub(crate) fn on_command(&mut self, number: u64, boundary: Boundary) {
+        self.unanswered += 1;
+        self.last_multi = (boundary == Boundary::Multi).then_some(number);
     }
 
-    /// Records the server's reply to command `number`.
-    pub(crate) fn on_reply(&mut self, number: u64, is_error: bool) {
-        if let Some(&(_, boundary)) = self.unanswered.front().filter(|(next, _)| *next == number) {
-            self.unanswered.pop_front();
-            self.record(boundary, is_error);
-        }
-    }
-
-    /// Records a boundary together with its reply.
-    pub(crate) fn record(&mut self, boundary: Boundary, is_error: bool) {
+    /// Records the server's reply to the oldest unanswered `boundary`.
+    pub(crate) fn on_reply(&mut self, boundary: Boundary, is_error: bool) {
+        self.unanswered -= 1;
         // Even a refused `EXEC` ends the transaction.
         if !is_error || boundary == Boundary::Exec {
             self.is_open = boundary == Boundary::Multi;
         }
     }
 
+    /// Records that another command has ended the transaction, such as a renamed `DISCARD`.
+    pub(crate) fn end(&mut self) {
+        self.is_open = false;
+    }
+
     /// Forgets the commands that have no reply, because they did not run.
     pub(crate) fn forget_unanswered(&mut self) {
-        self.unanswered.clear();
+        self.unanswered = 0;
     }
 
     /// Whether a transaction was open at the last reply.
@@ -95,13 +88,13 @@ impl TransactionState {
 
     /// Whether no transaction is open, and no boundary waits for its reply.
     pub(crate) fn is_settled(&self) -> bool {
-        !self.is_open && self.unanswered.is_empty()
+        !self.is_open && self.unanswered == 0
     }
 
     pub(crate) fn phase(&self) -> Phase {
-        match self.unanswered.back() {
-            Some(&(number, Boundary::Multi)) => Phase::Requested(number),
-            None if self.is_open => Phase::Open,
+        match (self.unanswered, self.last_multi) {
+            (0, _) if self.is_open => Phase::Open,
+            (1.., Some(number)) => Phase::Requested(number),
             _ => Phase::Closed,
         }
     }
@@ -113,12 +106,19 @@ mod tests {
     use crate::test_support::head;
 
     /// Sends all `commands`, and then takes the first `replies`. The server refuses the commands that begin with `-`.
-    fn phase(commands: &str, replies: usize) -> Phase {
+    fn phase(commands: &str, replies: u64) -> Phase {
         let mut state = TransactionState::default();
-        let numbered = || (1..).zip(commands.split(','));
-        numbered().for_each(|(number, it)| assert!(state.on_command(number, &head(it.trim_matches('-')))));
-        for (number, command) in numbered().take(replies) {
-            state.on_reply(number, command.starts_with('-'));
+        let boundary = |(number, command): (u64, &str)| {
+            Some((
+                number,
+                Boundary::of(&head(command.trim_matches('-')))?,
+                command.starts_with('-'),
+            ))
+        };
+        let boundaries = || (1..).zip(commands.split(',')).filter_map(boundary);
+        boundaries().for_each(|(number, boundary, _)| state.on_command(number, boundary));
+        for (_, boundary, is_error) in boundaries().filter(|(number, ..)| *number <= replies) {
+            state.on_reply(boundary, is_error);
         }
         state.phase()
     }
@@ -140,14 +140,5 @@ mod tests {
         ] {
             assert_eq!(phase(commands, replies), expected, "{commands}");
         }
-    }
-
-    #[test]
-    fn the_record_of_a_client_that_reads_no_reply_stays_bounded() {
-        let mut state = TransactionState::default();
-        let exact = (1..=5000).filter(|number| state.on_command(*number, &head("MULTI")));
-        assert_eq!(exact.count(), UNANSWERED_MAX);
-        assert_eq!(state.unanswered.len(), UNANSWERED_MAX);
-        assert_eq!(state.phase(), Phase::Requested(5000));
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod clients;
 pub(crate) mod cursors;
+pub(crate) mod edit;
 pub(crate) mod monitor;
 pub(crate) mod prefixes;
 mod proxy_commands;

@@ -17,7 +17,7 @@
 //! [`CleanReads`] decides which reads need no commit.
 //!
 //! While a script keeps the server busy, barriers fail, and [`Hold::server_is_busy`] records that. A reply may then be sent without a
-//! barrier if it reveals nothing about the data. [`ExpectedReplies`] identifies such replies.
+//! barrier if it reveals nothing about the data. [`RequestKind::classify`] identifies such replies.
 
 mod busy;
 pub mod clean_reads;
@@ -33,9 +33,7 @@ pub use busy::{Busy, BusyState};
 pub use clean_reads::CleanReads;
 pub use clean_reads::dirty_keys::{DirtyKeys, ReadKeys};
 pub(crate) use early_release::kills_script;
-pub use early_release::{
-    ExpectedReplies, ReplyClass, RequestKind, ServerCommands, is_certain_refusal, runs_script,
-};
+pub use early_release::{ReplyClass, RequestKind, ServerCommands, is_certain_refusal, runs_script};
 pub use gate::{BarrierWentBack, BatchId, Gate, Released, Ticket};
 pub use invalidations::{Cache, Round};
 #[cfg(test)]

@@ -5,7 +5,7 @@ use super::first_key::FirstKeys;
 use super::guard::SlotGuard;
 use super::link::Link;
 use super::moves::TouchedKeys;
-use super::unanswered::{Unanswered, UnansweredCommands};
+use super::unanswered::Unanswered;
 use crate::protocol::command_keys::KeyedCommands;
 use crate::session::services::BeforeAppend;
 use crate::session::upstream::Control;
@@ -98,8 +98,8 @@ impl ShardSession {
     }
 
     /// Returns the tracker for a new dedicated connection.
-    pub(crate) fn track_connection(&self) -> UnansweredCommands {
-        self.unanswered.of_connection()
+    pub(crate) fn unanswered(&self) -> Unanswered {
+        self.unanswered.clone()
     }
 
     pub(super) fn touched(&self) -> MutexGuard<'_, Option<TouchedKeys>> {

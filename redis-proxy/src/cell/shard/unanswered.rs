@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use redoubt_env::blocking::lock;
 use redoubt_resp::request::RequestHead;
 use redoubt_shards::{Slots, slot_of};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
@@ -15,7 +15,7 @@ type Senders = BTreeMap<(Delay, u16), watch::Sender<()>>;
 
 /// The unanswered commands of a session. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Unanswered {
+pub(crate) struct Unanswered {
     first_keys: FirstKeys,
     senders: Arc<Mutex<Senders>>,
 }
@@ -36,45 +36,22 @@ impl Unanswered {
         })
     }
 
-    pub(super) fn of_connection(&self) -> UnansweredCommands {
-        UnansweredCommands {
-            session: self.clone(),
-            commands: VecDeque::new(),
-        }
-    }
-}
-
-/// The unanswered commands of one dedicated connection. No such command uses a shared connection.
-#[derive(Debug)]
-pub(crate) struct UnansweredCommands {
-    session: Unanswered,
-    commands: VecDeque<(u64, watch::Receiver<()>)>,
-}
-
-impl UnansweredCommands {
-    /// Call this before the server gets the command with this number. `whole` returns all its arguments, if they have arrived.
+    /// Call this before the server gets a command, and keep the result until its reply. `whole` returns all its arguments, if they have
+    /// arrived. No such command uses a shared connection.
     pub(crate) fn on_command(
-        &mut self,
-        number: u64,
+        &self,
         head: &RequestHead,
         whole: impl FnOnce() -> Option<RequestHead>,
-    ) {
-        let first_keys = &self.session.first_keys;
-        let Some(delay) = first_keys.delay(head.name(), head.arg(1)) else {
-            return;
-        };
+    ) -> Option<watch::Receiver<()>> {
+        let delay = self.first_keys.delay(head.name(), head.arg(1))?;
         let whole = whole();
         let args = whole.as_ref().unwrap_or(head).args.iter().skip(1);
-        if let Some(key) = first_keys.first_key(head.name(), args.map(|arg| &arg[..])) {
-            let mut senders = lock(&self.session.senders);
-            let receiver = senders.entry((delay, slot_of(key))).or_default().subscribe();
-            self.commands.push_back((number, receiver));
-        }
-    }
-
-    /// Records that the server has answered the commands up to this number.
-    pub(crate) fn on_replies(&mut self, number: u64) {
-        let answered = self.commands.partition_point(|(of, _)| *of <= number);
-        self.commands.drain(..answered);
+        let key = self.first_keys.first_key(head.name(), args.map(|arg| &arg[..]))?;
+        Some(
+            lock(&self.senders)
+                .entry((delay, slot_of(key)))
+                .or_default()
+                .subscribe(),
+        )
     }
 }

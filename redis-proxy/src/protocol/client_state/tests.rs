@@ -4,13 +4,17 @@ use crate::test_support::{encoded, head};
 /// Returns the state after a pipeline. The server refuses the commands that begin with `-`.
 fn after(commands: &[&str]) -> ClientState {
     let mut state = ClientState::default();
-    for (number, words) in (1..).zip(commands) {
-        state.on_command(number, &head(words.trim_start_matches('-')), true);
-    }
-    for (number, words) in (1..).zip(commands) {
+    let send =
+        |(number, words): (u64, &&str)| state.on_command(number, &head(words.trim_start_matches('-')), true);
+    for (effect, words) in Vec::from_iter((1..).zip(commands).map(send))
+        .into_iter()
+        .zip(commands)
+    {
         let is_error = words.starts_with('-');
         state.queue(encoded(words.trim_start_matches('-')).into(), is_error);
-        state.on_reply(number, is_error);
+        effect
+            .into_iter()
+            .for_each(|effect| state.on_reply(effect, is_error));
     }
     assert!(!format!("{state:?}").contains("pw"));
     state
@@ -69,10 +73,13 @@ fn h31_an_unclear_command_makes_the_identity_uncertain() {
     }
 
     let mut state = ClientState::default();
-    state.on_command(1, &head("SELECT 1"), true);
+    let select = state.on_command(1, &head("SELECT 1"), true);
     assert_eq!(state.identity(), None, "the reply is missing");
-    state.on_command(2, &head("AUTH u pw"), false);
-    (1..=2).for_each(|number| state.on_reply(number, false));
+    let auth = state.on_command(2, &head("AUTH u pw"), false);
+    select
+        .into_iter()
+        .chain(auth)
+        .for_each(|effect| state.on_reply(effect, false));
     assert_eq!(state.identity(), None, "the password may be truncated");
 }
 

@@ -6,11 +6,12 @@
 //! connection is available, the client gets an error, and none of its pending commands has been executed.
 //!
 //! `connection` moves the bytes. [`requests`] decides what the server gets for each command, and [`replies`] holds the replies.
-//! `pairing` proves which command a reply belongs to. A client stays on its dedicated connection for as long as `sharing_rules` says.
+//! `expect` defines the one queue of expected replies, and `pairing` proves which command a reply belongs to. A client stays on its dedicated connection for as long as `sharing_rules` says.
 //! The proxy cannot prove a connection while a script keeps the server busy, so `while_busy` serves the client during that time.
 //! `resumed` postpones the dedicated connection of a client that comes from another master.
 
 pub(crate) mod connection;
+mod expect;
 mod pairing;
 pub(crate) mod replies;
 pub(crate) mod requests;
@@ -210,16 +211,12 @@ async fn serve_proven(
             Arc::clone(&common.marker_prefix),
         );
         let replies = Replies::new(session.hold.waiter(), &common.marker_prefix);
-        let mut replies = replies.with_unsent(moved.unsent_replies);
-        if moved.state.is_in_transaction() {
-            replies.expected().begun_in_multi();
-        }
+        let replies = replies.with_unsent(moved.unsent_replies);
         let rules = SharingRules::after_sharing(moved.state, arrival.returns);
         let mut requests = requests.continue_from_shared(moved.scanner, moved.first, moved.shareable, rules);
         if let Some(subscriber) = subscriber.take() {
             simulation::reached("a subscriber goes on at the next master");
             requests.continue_subscriptions(subscriber.subscriptions);
-            replies.expected().lose_count();
         }
         let drain = Drain::new(client_id, &arrival, common);
         let client = (arrival.conn, arrival.input);

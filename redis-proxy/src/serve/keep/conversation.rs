@@ -20,9 +20,10 @@ use super::commands::{Kind, change_nothing, with_remaining_timeout};
 use super::ending::Ending;
 use super::scripts::{ClientScripts, ScriptStore};
 use super::stream_ends;
-use crate::protocol::client_state::{ClientState, FormerLogin, Repeated, Subscriber};
+use crate::protocol::client_state::{ClientState, Effect, FormerLogin, Repeated, Subscriber};
+use crate::protocol::expected::Expected;
 use crate::protocol::resp_version::Protocol;
-use crate::protocol::subscriptions::{Subscriptions, changes_subscriptions};
+use crate::protocol::subscriptions::{self, Subscriptions, changes_subscriptions};
 use crate::protocol::transaction::Phase;
 use bytes::{Buf, Bytes, BytesMut};
 use own_commands::OwnCommands;
@@ -48,6 +49,12 @@ struct FirstPiece {
     has_stream_ends: bool,
 }
 
+/// A change of the client's state that waits until the client has got its command's reply.
+enum Expect {
+    State(Effect),
+    Subscription(Box<subscriptions::Change>),
+}
+
 /// One client's exchange with its masters.
 pub(super) struct Conversation {
     /// The client's bytes that no master has got.
@@ -63,6 +70,7 @@ pub(super) struct Conversation {
     /// The bytes that the master gets next.
     output: Bytes,
     unanswered: Unanswered,
+    expected: Expected<Expect>,
     /// The number of the client's commands that were passed on, and of their replies.
     commands: u64,
     replies: u64,
@@ -114,6 +122,7 @@ impl Conversation {
             kind: Kind::Ordinary,
             output: Bytes::new(),
             unanswered: Unanswered::new(share),
+            expected: Expected::default(),
             commands: 0,
             replies: 0,
             reply_scanner: ReplyScanner::new(),
@@ -325,28 +334,39 @@ impl Conversation {
         if self.unanswered.is_empty() && !is_resumed {
             self.waiting_since = now();
         }
-        let is_login = head.is(0, "auth") || head.is(0, "hello");
-        match (is_login && is_last)
-            .then(|| RequestHead::whole(&bytes))
-            .flatten()
-        {
-            Some(whole) => self.state.on_command(self.commands, &whole, true),
-            None => self.state.on_command(self.commands, &head, !is_login),
-        }
-        if changes_subscriptions(&head) {
-            self.subscriptions.get_or_insert_default();
-        }
-        let whole = || RequestHead::whole(&bytes).filter(|_| is_last);
-        let subscriptions = self.subscriptions.as_mut().filter(|_| self.obstacle.is_none());
-        if !subscriptions.is_none_or(|it| it.on_command(self.commands, (&head, whole), may_be_queued)) {
-            self.give_up("the proxy can't record the client's subscriptions");
-        } else if kind == Kind::Last {
-            self.give_up("the client has changed how it gets replies");
-        }
+        self.record_command(&head, || RequestHead::whole(&bytes).filter(|_| is_last));
         self.keep(&bytes, is_last);
         let shortened =
             (is_resumed && is_last).then(|| with_remaining_timeout(&bytes, now().since(self.waiting_since)));
         Some(shortened.flatten().unwrap_or(bytes))
+    }
+
+    /// Records the state that the latest command may leave. `whole` returns all its arguments, if they have arrived.
+    fn record_command(&mut self, head: &RequestHead, whole: impl Fn() -> Option<RequestHead>) {
+        let (number, may_be_queued) = (self.commands, self.state.phase() != Phase::Closed);
+        let is_login = head.is(0, "auth") || head.is(0, "hello");
+        let effect = match is_login.then(&whole).flatten() {
+            Some(whole) => self.state.on_command(number, &whole, true),
+            None => self.state.on_command(number, head, !is_login),
+        };
+        if self.obstacle.is_some() {
+            return;
+        }
+        if let Some(effect) = effect {
+            self.expected.push(number, Expect::State(effect));
+        }
+        if changes_subscriptions(head) {
+            self.subscriptions.get_or_insert_default();
+        }
+        let expect = |change| self.expected.push(number, Expect::Subscription(Box::new(change)));
+        let subscriptions = self.subscriptions.as_mut();
+        if !subscriptions.is_none_or(|it| it.on_command((head, whole), may_be_queued, expect)) {
+            self.give_up("the proxy can't record the client's subscriptions");
+        } else if self.kind == Kind::Last {
+            self.give_up("the client has changed how it gets replies");
+        } else if self.expected.is_full() {
+            self.give_up(OVER_BUDGET);
+        }
     }
 
     /// Returns the commands that the master must answer before it gets the command `first`.
@@ -460,6 +480,7 @@ impl Conversation {
         input.extend(self.held.take().map(|first| first.bytes));
         input.extend_from_slice(&self.input);
         self.unanswered.clear();
+        self.expected = Expected::default();
         self.state.forget_pending();
         self.subscriptions.iter_mut().for_each(|it| it.forget_pending());
         self.may_need_login = self.was_served && !self.state.has_logged_in();

@@ -44,16 +44,6 @@ pub(crate) struct Query {
     filters: Vec<Bytes>,
 }
 
-/// A query that waits for its reply.
-#[derive(Debug)]
-pub(crate) struct AwaitedQuery {
-    /// The reply's number on its connection.
-    pub(crate) number: u64,
-    /// The query's position in the reply to an `EXEC`.
-    pub(crate) position: Option<usize>,
-    pub(crate) query: Query,
-}
-
 impl Query {
     /// Returns the query, and the command for the server if that differs from the client's.
     pub(crate) fn of(

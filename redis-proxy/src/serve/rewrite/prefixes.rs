@@ -38,67 +38,50 @@ impl Edit {
     }
 }
 
-/// A reply that needs edits.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct EditedReply {
-    /// The reply's number on its connection, counted from 1.
-    pub(crate) number: u64,
-    /// Whether the reply is that of an `EXEC`.
-    pub(crate) is_exec: bool,
-    /// The edits, with the rising positions of their commands in the transaction. Another reply has one edit, at position 0.
-    pub(crate) edits: Vec<(usize, Edit)>,
-}
-
 /// A filter that edits a connection's replies. It holds back at most [`PREFIX_BYTES`].
 #[derive(Debug, Default)]
 pub(crate) struct PrefixEditor {
-    awaited: VecDeque<EditedReply>,
     incoming: Option<IncomingReply>,
 }
 
 impl PrefixEditor {
-    /// Marks replies for editing. Their numbers must grow.
-    pub(crate) fn expect(&mut self, replies: Vec<EditedReply>) {
-        self.awaited.extend(replies);
-    }
-
-    /// Whether an edit may still come. If not, bytes may bypass the filter.
-    pub(crate) fn is_waiting(&self) -> bool {
-        self.incoming.is_some() || !self.awaited.is_empty()
-    }
-
     /// Copies `bytes` to the empty buffer `out`, and updates the ends of the `frames` in them. `answered` is the number of earlier replies.
-    /// `at_boundary` says whether `bytes` begin a frame.
+    /// `at_boundary` says whether `bytes` begin a frame. `begin` gets a reply's number and type, and returns its edits.
     pub(crate) fn edit(
         &mut self,
         bytes: &[u8],
         frames: &mut [FrameEnd],
-        mut answered: u64,
+        (mut answered, begin): (u64, impl Fn(u64, u8) -> Option<IncomingReply>),
         mut at_boundary: bool,
         out: &mut BytesMut,
     ) {
         let mut start = 0;
         for frame in frames {
-            self.pass(&bytes[start..frame.end], answered + 1, at_boundary, out);
+            self.pass(
+                &bytes[start..frame.end],
+                at_boundary.then_some(|kind| begin(answered + 1, kind)),
+                out,
+            );
             (start, at_boundary, self.incoming) = (frame.end, true, None);
             answered += u64::from(!frame.is_push());
-            self.take_awaited(answered);
             frame.end = out.len();
         }
-        self.pass(&bytes[start..], answered + 1, at_boundary, out);
+        self.pass(
+            &bytes[start..],
+            at_boundary.then_some(|kind| begin(answered + 1, kind)),
+            out,
+        );
     }
 
-    fn take_awaited(&mut self, number: u64) -> Option<EditedReply> {
-        self.awaited.front().filter(|reply| reply.number <= number)?;
-        self.awaited.pop_front()
-    }
-
-    /// Copies a piece of one frame, which is a push or the reply with this number.
-    fn pass(&mut self, piece: &[u8], number: u64, begins_frame: bool, out: &mut BytesMut) {
-        if begins_frame && piece.first().is_some_and(|kind| *kind != b'>') {
-            let awaited = self.take_awaited(number);
-            let awaited = awaited.filter(|reply| !reply.is_exec || piece.starts_with(b"*"));
-            self.incoming = awaited.map(IncomingReply::new);
+    /// Copies a piece of one frame. `begin` is set if the piece begins that frame.
+    fn pass(
+        &mut self,
+        piece: &[u8],
+        begin: Option<impl Fn(u8) -> Option<IncomingReply>>,
+        out: &mut BytesMut,
+    ) {
+        if let Some((begin, kind)) = begin.zip(piece.first().filter(|kind| **kind != b'>')) {
+            self.incoming = begin(*kind);
         }
         match &mut self.incoming {
             Some(reply) => reply.pass(piece, out),
@@ -110,7 +93,7 @@ impl PrefixEditor {
 
 /// The progress through a reply with edits. Outside a transaction, a reply counts as the only element of an array without a header.
 #[derive(Debug)]
-struct IncomingReply {
+pub(crate) struct IncomingReply {
     is_in_header: bool,
     /// Finds the ends of the elements.
     scanner: ReplyScanner,
@@ -123,12 +106,12 @@ struct IncomingReply {
 }
 
 impl IncomingReply {
-    fn new(reply: EditedReply) -> Self {
+    pub(super) fn new(is_exec: bool, edits: VecDeque<(usize, Edit)>) -> Self {
         IncomingReply {
-            is_in_header: reply.is_exec,
+            is_in_header: is_exec,
             scanner: ReplyScanner::new(),
             position: 0,
-            edits: reply.edits.into(),
+            edits,
             prefix: Vec::new(),
         }
     }

@@ -7,22 +7,15 @@
 //! This module does no I/O and does not track connections. It asks [`crate::session::upstream::protected_connections`] which connections are the
 //! proxy's own.
 
-use super::clients::AwaitedQuery;
 use super::proxy_commands::{OwnCommands, is_marked};
 use crate::protocol::number::parse_number;
 use crate::serve::inspect::wait;
 use crate::session::upstream::client_list;
 use crate::session::upstream::protected_connections::{OwnConnection, Peers, Purpose};
-use bytes::{BufMut, Bytes, BytesMut};
-use redoubt_resp::reply::{FrameEnd, ReplyScanner};
+use bytes::Bytes;
+use redoubt_resp::reply::ReplyScanner;
 use redoubt_resp::request::RequestHead;
-use redoubt_types::limits::REDACTED_BYTES_MAX;
-use std::collections::VecDeque;
 
-/// Sometimes the proxy does not know the position of the reply to redact. It then examines the content of this many replies. The number is
-/// larger than the number of messages that usually arrive before that reply. It is still kept small, because a client may read a stored
-/// value that looks like such a reply, and the proxy would redact that value by mistake.
-const REPLIES_TO_EXAMINE: u32 = 64;
 /// The default number of entries that `SLOWLOG GET` shows.
 const SLOWLOG_ENTRIES: usize = 10;
 
@@ -40,8 +33,6 @@ pub(crate) enum Redacted {
     SlowLog(Option<usize>),
     /// The reply to `SLOWLOG LEN` or `COMMANDLOG LEN`.
     SlowLogLength,
-    /// The reply to `EXEC`, with the positions of the queued commands whose replies are redacted.
-    Exec(Vec<(usize, Redacted)>),
 }
 
 impl Redacted {
@@ -104,16 +95,6 @@ impl Redacted {
                 let count = redact_slow_log(frame, &peers.own())?.len();
                 Some(format!(":{count}\r\n").into_bytes())
             }
-            Redacted::Exec(queued) => {
-                let mut replies: Vec<Vec<u8>> = elements(frame)?.into_iter().map(<[u8]>::to_vec).collect();
-                for (at, redacted) in queued {
-                    let reply = replies.get_mut(*at)?;
-                    if let Some(shown) = redacted.show(reply, peers) {
-                        *reply = shown;
-                    }
-                }
-                Some(array(&replies))
-            }
         }
     }
 }
@@ -132,114 +113,8 @@ fn entries(count: &[u8]) -> Option<Redacted> {
     Some(Redacted::SlowLog(usize::try_from(count).ok()))
 }
 
-/// A filter that redacts some of a client's replies.
-#[derive(Debug, Default)]
-pub(crate) struct Redactor {
-    /// The replies to redact, with their numbers.
-    awaited: VecDeque<(u64, Redacted)>,
-    /// The queries about clients among those replies.
-    pub(crate) queries: VecDeque<AwaitedQuery>,
-    /// How many more replies are examined by their content.
-    replies_to_examine: u32,
-    /// The bytes received so far of a reply that may need redacting.
-    partial_reply: BytesMut,
-    /// Whether the reply that is being received is too large to examine. Such a reply passes unchanged.
-    is_too_large: bool,
-}
-
-impl Redactor {
-    /// Marks the reply with this number, counted from 1, for redaction. The numbers must grow.
-    pub(crate) fn expect(&mut self, number: u64, redacted: Redacted) {
-        self.awaited.push_back((number, redacted));
-    }
-
-    /// Expects a reply whose position is unknown, so that it must be recognised by its content.
-    pub(crate) fn expect_any(&mut self) {
-        self.replies_to_examine = REPLIES_TO_EXAMINE;
-    }
-
-    /// Whether a reply to redact may still come.
-    pub(crate) fn is_waiting(&self) -> bool {
-        self.replies_to_examine > 0 || !self.awaited.is_empty()
-    }
-
-    /// Redacts `bytes`, and appends the result to `out`. `frames` lists the frames that end in `bytes`. Redacting can change a frame's
-    /// length, so this function updates the end position of each frame. `answered` is the number of replies before these frames.
-    pub(crate) fn show(
-        &mut self,
-        bytes: &[u8],
-        frames: &mut [FrameEnd],
-        mut answered: u64,
-        peers: &Peers,
-        out: &mut BytesMut,
-    ) {
-        let (mut start, shown_from) = (0, out.len());
-        for frame in frames {
-            self.buffer_or_pass(&bytes[start..frame.end], answered + 1, out);
-            start = frame.end;
-            let partial_reply = std::mem::take(&mut self.partial_reply);
-            if frame.is_push() {
-                out.put(partial_reply);
-            } else {
-                answered += 1;
-                self.is_too_large = false;
-                let is_awaited = self.next_number().is_some_and(|number| number <= answered);
-                let awaited = is_awaited.then(|| self.awaited.pop_front()).flatten();
-                let mut shown = match awaited {
-                    Some((_, redacted)) => redacted.show(&partial_reply, peers),
-                    None if self.replies_to_examine > 0 => redact_by_content(&partial_reply, peers)
-                        .or_else(|| redact_exec_by_content(&partial_reply, peers)),
-                    None => None,
-                };
-                let due = self.queries.partition_point(|query| query.number <= answered);
-                for query in self.queries.drain(..due) {
-                    shown = finish_query(&query, shown.as_deref().unwrap_or(&partial_reply), peers).or(shown);
-                }
-                // Don't count `+QUEUED` replies. The awaited reply may be inside the reply to an EXEC, which comes after any number of
-                // `+QUEUED`.
-                let counts = partial_reply != b"+QUEUED\r\n"[..];
-                self.replies_to_examine = self.replies_to_examine.saturating_sub(u32::from(counts));
-                match shown {
-                    Some(shown) => out.extend_from_slice(&shown),
-                    None => out.put(partial_reply),
-                }
-            }
-            frame.end = out.len() - shown_from;
-        }
-        self.buffer_or_pass(&bytes[start..], answered + 1, out);
-    }
-
-    fn next_number(&self) -> Option<u64> {
-        self.awaited.front().map(|(number, _)| *number)
-    }
-
-    /// Buffers the bytes of an awaited reply, and passes all others on.
-    fn buffer_or_pass(&mut self, bytes: &[u8], number: u64, out: &mut BytesMut) {
-        let is_awaited = self.next_number() == Some(number);
-        if !(is_awaited || self.replies_to_examine > 0) || self.is_too_large {
-            return out.extend_from_slice(bytes);
-        }
-        self.partial_reply.extend_from_slice(bytes);
-        if self.partial_reply.len() > REDACTED_BYTES_MAX {
-            self.is_too_large = true;
-            out.put(std::mem::take(&mut self.partial_reply));
-        }
-    }
-}
-
-/// Returns `frame` with the proxy's part of the reply to a query, or `None` if it stays unchanged.
-fn finish_query(awaited: &AwaitedQuery, frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
-    let Some(position) = awaited.position else {
-        return awaited.query.finish(frame, peers);
-    };
-    let mut replies = elements(frame)?;
-    let reply = awaited.query.finish(replies.get(position)?, peers)?;
-    replies[position] = &reply;
-    Some(array(&replies))
-}
-
 /// Splits an array into its frames.
-fn elements(frame: &[u8]) -> Option<Vec<&[u8]>> {
+pub(crate) fn elements(frame: &[u8]) -> Option<Vec<&[u8]>> {
     let line_end = frame.windows(2).position(|w| w == b"\r\n")?;
     let count = std::str::from_utf8(frame[..line_end].strip_prefix(b"*")?).ok()?;
     let count: usize = count.parse().ok()?;
@@ -253,7 +128,7 @@ fn elements(frame: &[u8]) -> Option<Vec<&[u8]>> {
     Some(all)
 }
 
-fn array(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
+pub(crate) fn array(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut out = format!("*{}\r\n", elements.len()).into_bytes();
     for element in elements {
         out.extend_from_slice(element.as_ref());
@@ -261,17 +136,15 @@ fn array(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
     out
 }
 
-/// Like [`Redacted::show`], for a reply that is recognised by its content.
-fn redact_by_content(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
-    let mut kinds = Redacted::KNOWN.iter();
-    kinds.find_map(|kind| kind.show(frame, peers))
-}
-
-/// Like `redact_by_content`, for the replies inside an `EXEC`'s reply.
-fn redact_exec_by_content(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
+/// Like [`Redacted::show`], for a reply that is recognised by its content, and for the replies inside an `EXEC`'s reply.
+pub(super) fn redact_by_content(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
+    let show = |reply| Redacted::KNOWN.iter().find_map(|kind| kind.show(reply, peers));
+    if let Some(shown) = show(frame) {
+        return Some(shown);
+    }
     let (mut replies, mut is_changed) = (Vec::new(), false);
     for reply in elements(frame)? {
-        let shown = redact_by_content(reply, peers);
+        let shown = show(reply);
         is_changed |= shown.is_some();
         replies.push(shown.unwrap_or_else(|| reply.to_vec()));
     }

@@ -19,12 +19,11 @@
 //! Inside a transaction nothing is executed before EXEC, not even a script, so the replies before EXEC reveal nothing. Only the reply to
 //! MULTI proves that a transaction has begun.
 
-use crate::protocol::transaction::{Boundary, TransactionState};
+use crate::protocol::transaction::Boundary;
 use redoubt_env::planted;
 use redoubt_resp::command_table::{CommandTable, Fact};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
-use std::collections::VecDeque;
 
 /// The errors with which a server refuses a command before executing it. None of them depends on data.
 const REFUSALS: &[&[u8]] = &[
@@ -130,85 +129,28 @@ impl ReplyClass {
     };
 }
 
-/// The commands of one connection that still wait for their replies.
-#[derive(Debug, Default)]
-pub struct ExpectedReplies {
-    pending: VecDeque<RequestKind>,
-    transaction: TransactionState,
-    /// Whether replies can no longer be matched to commands.
-    is_out_of_step: bool,
-}
-
-impl ExpectedReplies {
-    /// Records a command that was sent and has exactly one reply.
-    pub fn ask(&mut self, kind: RequestKind) {
-        if !self.is_out_of_step {
-            self.pending.push_back(kind);
-        }
+impl RequestKind {
+    /// Whether `reply` shows that no transaction is open, although this command is no boundary. The command may be a renamed one.
+    pub(crate) fn ends_transaction(self, reply: &[u8]) -> bool {
+        let is_queued = matches!(reply.first(), Some(b'-' | b'!')) || reply.starts_with(b"+QUEUED\r\n");
+        matches!(self, Self::Read | Self::Command | Self::Anything)
+            && (!is_queued || reply.starts_with(b"-EXECABORT"))
     }
 
-    /// Stops matching replies to commands. Call it when the client sends a command whose number of replies is unknown.
-    pub(crate) fn lose_count(&mut self) {
-        *self = ExpectedReplies {
-            is_out_of_step: true,
-            ..ExpectedReplies::default()
-        };
-    }
-
-    /// Records that the connection starts inside a transaction.
-    pub(crate) fn begun_in_multi(&mut self) {
-        self.transaction.record(Boundary::Multi, false);
-    }
-
-    /// Classifies the next complete reply, which must not be a push.
-    pub(crate) fn classify_reply(&mut self, reply: &[u8]) -> ReplyClass {
-        let Some(kind) = self.pending.pop_front() else {
-            return ReplyClass::ANYTHING;
-        };
-        let changes = self.changes(kind);
+    /// Classifies the complete `reply` to this command. `in_transaction` says whether a transaction was open before it.
+    pub(crate) fn classify(self, in_transaction: bool, reply: &[u8]) -> ReplyClass {
+        let is_queued = in_transaction && !self.ends_transaction(reply);
         ReplyClass {
-            reveals_nothing: self.reveals_nothing(kind, reply),
-            changes,
+            reveals_nothing: match self {
+                // `NOTBUSY` reveals that the script has ended.
+                Self::NoData => !reply.starts_with(b"-NOTBUSY"),
+                Self::Read | Self::Command | Self::Anything => is_queued || is_certain_refusal(self, reply),
+                Self::Multi | Self::Discard => true,
+                // An error means that `EXEC` has executed nothing, because the replies of executed commands come inside an array.
+                Self::Exec => reply.starts_with(b"-"),
+            },
+            changes: self == Self::Exec || (matches!(self, Self::Command | Self::Anything) && !is_queued),
         }
-    }
-
-    /// Classifies the next reply, of which only the start has arrived.
-    pub fn begins(&self) -> ReplyClass {
-        let changes = self.pending.front().is_none_or(|kind| self.changes(*kind));
-        ReplyClass {
-            reveals_nothing: false,
-            changes,
-        }
-    }
-
-    fn changes(&self, kind: RequestKind) -> bool {
-        match kind {
-            RequestKind::Exec => true,
-            // Inside a transaction these commands are only queued.
-            RequestKind::Command | RequestKind::Anything => !self.transaction.is_open(),
-            RequestKind::NoData | RequestKind::Read | RequestKind::Multi | RequestKind::Discard => false,
-        }
-    }
-
-    fn reveals_nothing(&mut self, kind: RequestKind, reply: &[u8]) -> bool {
-        let is_error = reply.starts_with(b"-");
-        let boundary = match kind {
-            // `NOTBUSY` reveals that the script has ended, so it does not count as a reply that reveals nothing.
-            RequestKind::NoData => return !reply.starts_with(b"-NOTBUSY"),
-            RequestKind::Read | RequestKind::Command | RequestKind::Anything => {
-                // A renamed command may have ended the transaction.
-                if !(is_error || reply.starts_with(b"+QUEUED\r\n")) || reply.starts_with(b"-EXECABORT") {
-                    self.transaction.record(Boundary::Exec, is_error);
-                }
-                return self.transaction.is_open() || is_certain_refusal(kind, reply);
-            }
-            RequestKind::Multi => Boundary::Multi,
-            RequestKind::Exec => Boundary::Exec,
-            RequestKind::Discard => Boundary::Discard,
-        };
-        self.transaction.record(boundary, is_error);
-        // An error means that `EXEC` has executed nothing, because the replies of executed commands come inside an array.
-        is_error || boundary != Boundary::Exec
     }
 }
 

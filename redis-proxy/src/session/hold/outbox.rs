@@ -24,7 +24,7 @@
 //! | any | committed, current, invalidated | Everything that it shows is durable, and no other writer had taken over. |
 //! | changes nothing | committed, current | It has caused no invalidation. |
 //! | clean read | indexed, current | No uncommitted effect has touched its keys ([`CleanReads`](super::CleanReads)). |
-//! | reveals nothing, and a script keeps the server busy | none | It depends on no data ([`ExpectedReplies`](super::ExpectedReplies)). |
+//! | reveals nothing, and a script keeps the server busy | none | It depends on no data ([`RequestKind`](super::RequestKind)). |
 //! | invalidation | none | It shows no value ([`Cache`](super::Cache)). |
 //!
 //! The rows between the first and the last depend on the reply's command. They apply only once that command is no longer a guess (H37).

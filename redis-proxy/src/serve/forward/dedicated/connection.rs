@@ -198,7 +198,7 @@ impl Connection {
         group_search: Option<GroupSearch>,
     ) -> Self {
         let env = common.env.clone();
-        requests.unanswered = session.shard().map(|shard| shard.track_connection());
+        requests.unanswered = session.shard().map(|shard| shard.unanswered());
         requests.holds_behind_blocked = true;
         requests.allows_clean_reads = common.options.clean_reads;
         requests.backlog = Some(Arc::clone(&session.services.backlog));

@@ -4,27 +4,20 @@
 //! command that the proxy sent in place of a refused command. This module replaces the server's error for a marker with the refusal's text.
 //! It does not decide when a reply is released to the client. It must not do I/O or read a clock.
 
-use super::pairing::{Pairing, Proof};
-use crate::protocol::subscriptions::Subscriptions;
+use super::pairing::Proof;
+use super::requests::Requests;
 use crate::serve::forward::bad_replies::BadReplies;
 use crate::serve::inspect::RefusalCode;
 use crate::serve::inspect::pause::PauseRequest;
 use crate::serve::refused_logins::is_wrong_password;
-use crate::serve::rewrite::clients::AwaitedQuery;
+use crate::serve::rewrite::edit::Redactor;
 use crate::serve::rewrite::monitor::Monitor;
-use crate::serve::rewrite::prefixes::{EditedReply, PrefixEditor};
-use crate::serve::rewrite::server_info::{Redacted, Redactor};
-use crate::session::hold::{
-    EarlyRelease, ExpectedReplies, Invalidates, Outbox, ReadKeys, ReplyClass, ReplyKind, RequestKind, Round,
-    Waiter,
-};
-use crate::session::upstream::protected_connections::Peers;
+use crate::serve::rewrite::prefixes::PrefixEditor;
+use crate::session::hold::{EarlyRelease, Invalidates, Outbox, ReplyKind, Round, Waiter};
 use bytes::{BufMut, Bytes, BytesMut};
-use redoubt_env::planted;
 use redoubt_resp::reply::{FrameEnd, ReplyRewriter};
 use redoubt_types::BootTime;
 use redoubt_types::limits::{CLIENT_HELD_BYTES_MAX, CLIENT_HELD_PIECES_MAX, SHARED_CLIENT_REPLY_BYTES_MAX};
-use std::collections::VecDeque;
 
 /// An incomplete reply up to this size stays unclassified until the rest arrives, so that the proxy can see whether the reply reveals data.
 /// Every refusal is shorter than this size.
@@ -44,18 +37,12 @@ pub(crate) struct Replies {
     pause_requests: Vec<PauseRequest>,
     /// Set once the client has sent MONITOR.
     monitor: Option<Monitor>,
-    /// Set once the client has sent a command whose reply is redacted.
-    redactor: Option<(Redactor, Peers)>,
     /// Set once the client has sent a command whose reply is edited.
-    editor: Option<Box<PrefixEditor>>,
+    editors: Option<Box<(PrefixEditor, Redactor)>>,
     /// The size so far of the incoming reply.
     partial_len: usize,
     /// The number of replies up to and including the last large one.
     last_large_reply: u64,
-    /// The commands that the next replies belong to.
-    expected: ExpectedReplies,
-    /// The keys of the unanswered reads, each with the number of its reply.
-    reads: VecDeque<(u64, ReadKeys)>,
     /// The ends of the replies in the last read.
     frames: Vec<FrameEnd>,
     /// Whether the start of the incoming reply is already held in the outbox.
@@ -83,12 +70,9 @@ impl Replies {
             reply_count: 0,
             pause_requests: Vec::new(),
             monitor: None,
-            redactor: None,
-            editor: None,
+            editors: None,
             partial_len: 0,
             last_large_reply: 0,
-            expected: ExpectedReplies::default(),
-            reads: VecDeque::new(),
             frames: Vec::new(),
             is_partly_held: false,
             partial_invalidates: None,
@@ -97,33 +81,6 @@ impl Replies {
             are_messages_arrays: false,
             has_refused_login: false,
         }
-    }
-
-    /// Returns the commands that the next replies belong to.
-    pub(crate) fn expected(&mut self) -> &mut ExpectedReplies {
-        &mut self.expected
-    }
-
-    /// Records commands that were sent. `None` means that replies can no longer be matched to commands.
-    pub(crate) fn expect(&mut self, kinds: Option<impl Iterator<Item = RequestKind>>) {
-        match kinds {
-            Some(kinds) => kinds.for_each(|kind| self.expected.ask(kind)),
-            None => self.expected.lose_count(),
-        }
-    }
-
-    /// Records reads that were sent. A read that finds no room waits for all earlier writes.
-    pub(super) fn expect_reads(&mut self, reads: impl Iterator<Item = (u64, ReadKeys)>) {
-        self.reads
-            .extend(reads.take(CLIENT_HELD_PIECES_MAX - self.reads.len()));
-    }
-
-    /// Returns the keys that the reply with this number shows, if it shows nothing else. Forgets all earlier reads.
-    fn keys_of(&mut self, number: u64) -> Option<ReadKeys> {
-        self.reads
-            .drain(..self.reads.partition_point(|(read, _)| *read < number));
-        let (read, keys) = *self.reads.front()?;
-        (read == number || planted::on("h21_reply_takes_keys_of_next_read")).then_some(keys)
     }
 
     /// Puts `unsent` in front of all replies. These bytes were released while the client used a shared connection, but were not yet written
@@ -137,11 +94,6 @@ impl Replies {
     /// Returns the number of whole replies received, without pushes.
     pub(crate) fn reply_count(&self) -> u64 {
         self.reply_count
-    }
-
-    /// Returns the frames that ended in the bytes of the last call to `received`.
-    pub(crate) fn last_frames(&self) -> &[FrameEnd] {
-        &self.frames
     }
 
     /// Returns how many replies have arrived since the last reply that was too large for a shared connection.
@@ -176,35 +128,9 @@ impl Replies {
             .get_or_insert_with(|| Monitor::new(at_boundary, authenticates));
     }
 
-    /// Marks the replies with the given numbers for redaction. If `any` is true, one more reply must be redacted, but its number is
-    /// unknown.
-    pub(crate) fn expect_redacted(&mut self, replies: Vec<(u64, Redacted)>, any: bool, peers: &Peers) {
-        if replies.is_empty() && !any {
-            return;
-        }
-        let (redactor, _) = self
-            .redactor
-            .get_or_insert_with(|| (Redactor::default(), peers.clone()));
-        if any {
-            redactor.expect_any();
-        }
-        for (number, redacted) in replies {
-            redactor.expect(number, redacted);
-        }
-    }
-
-    /// Adds the queries about clients, whose replies are marked for redaction already.
-    pub(super) fn expect_queries(&mut self, queries: Vec<AwaitedQuery>) {
-        if let Some((redactor, _)) = &mut self.redactor {
-            redactor.queries.extend(queries);
-        }
-    }
-
-    /// Marks replies for editing.
-    pub(super) fn expect_edits(&mut self, replies: Vec<EditedReply>) {
-        if !replies.is_empty() {
-            self.editor.get_or_insert_default().expect(replies);
-        }
+    /// Records that a reply must be redacted, although its number is unknown.
+    pub(crate) fn expect_any_redacted(&mut self) {
+        self.editors.get_or_insert_default().1.expect_any();
     }
 
     /// Whether the outbox has space for more replies, so that the proxy may read from the server connection.
@@ -217,8 +143,8 @@ impl Replies {
         self.outbox.tail(at_least)
     }
 
-    /// Holds the `n` bytes that were just appended to the buffer from `tail`. They were received at or before `now`. If the connection
-    /// has `subscriptions`, each frame that completes no reply counts as a push.
+    /// Holds the `n` bytes that were just appended to the buffer from `tail`. They were received at or before `now`. `observer` gets each
+    /// reply's number, whether the reply is an error, and whether it is proven.
     ///
     /// # Errors
     /// When the bytes are not the replies to the commands. The caller MUST then release nothing more.
@@ -226,8 +152,8 @@ impl Replies {
         &mut self,
         n: usize,
         now: BootTime,
-        pairing: &mut Pairing,
-        subscriptions: Option<&mut Subscriptions>,
+        requests: &mut Requests,
+        mut observer: Option<impl FnMut(u64, bool, bool)>,
     ) -> Result<(), BadReplies> {
         let (start, mut frames) = (self.outbox.incoming().len() - n, std::mem::take(&mut self.frames));
         frames.clear();
@@ -252,43 +178,68 @@ impl Replies {
                 self.rewriter.rewrite(raw, out, replacement, count)
             })?;
         }
-        let counted = pairing.counted();
-        self.count_replies(start, &mut frames, pairing, subscriptions)?;
-        if pairing.counted() > counted {
+        let counted = requests.pairing.counted();
+        self.count_replies(start, &mut frames, requests)?;
+        if requests.has_surplus(self.reply_count) {
+            return Err(BadReplies::Miscounted);
+        }
+        if requests.pairing.counted() > counted {
             self.outbox
-                .settle_guesses(pairing.proof(counted + 1) == Proof::Given);
+                .settle_guesses(requests.pairing.proof(counted + 1) == Proof::Given);
         }
-        if let Some((number, reply)) = self.last_reply
-            && number == self.reply_count
-            && self.cut_last_reply(reply, start, &mut frames)
-            && frames.is_empty()
-        {
-            self.frames = frames;
-            return Ok(());
+        let is_cut = self.last_reply.is_some_and(|(number, reply)| {
+            number == self.reply_count && self.cut_last_reply(reply, start, &mut frames)
+        });
+        if !is_cut || !frames.is_empty() {
+            self.edit_replies(start, &mut frames, (replies_before, at_boundary), requests);
+            let mut on_reply = |requests: &mut Requests, number, start: &[u8]| {
+                requests.on_reply(number, start);
+                if let Some(observer) = &mut observer {
+                    let is_error = matches!(start.first(), Some(b'-' | b'!'));
+                    observer(number, is_error, requests.pairing.proof(number) == Proof::Given);
+                }
+            };
+            if self.monitor.is_some() {
+                self.end_begun(now);
+                for (number, reply) in (replies_before + 1..).zip(frames.iter().filter(|it| !it.is_push())) {
+                    on_reply(requests, number, &[reply.kind]);
+                }
+            } else if self.outbox.incoming().len() > start {
+                self.hold_replies((start, &frames), replies_before, requests, on_reply, now);
+            }
         }
-        if let Some(editor) = &mut self.editor
-            && editor.is_waiting()
-        {
+        self.frames = frames;
+        Ok(())
+    }
+
+    /// Edits the incoming bytes from `start` on, and updates the ends of their `frames`. `answered` is the number of earlier replies, and
+    /// `at_boundary` says whether the bytes begin a frame.
+    fn edit_replies(
+        &mut self,
+        start: usize,
+        frames: &mut [FrameEnd],
+        (answered, at_boundary): (u64, bool),
+        requests: &Requests,
+    ) {
+        let has_edit = requests.expects_edit(answered);
+        if has_edit {
+            let (editor, _) = &mut **self.editors.get_or_insert_default();
+            let begin = |number, kind| requests.edit_of(number)?.begin(kind);
             self.outbox.rewrite(start, |all, out| {
-                editor.edit(all, &mut frames, replies_before, at_boundary, out)
+                editor.edit(all, frames, (answered, begin), at_boundary, out)
             });
         }
         if let Some(monitor) = &mut self.monitor {
             self.outbox
-                .rewrite(start, |all, out| monitor.filter(all, &frames, out));
-            self.end_begun(now);
-        } else {
-            if let Some((redactor, peers)) = &mut self.redactor
-                && redactor.is_waiting()
-            {
-                self.outbox.rewrite(start, |all, out| {
-                    redactor.show(all, &mut frames, replies_before, peers, out)
-                });
-            }
-            self.hold_replies(start, &frames, replies_before, pairing, now);
+                .rewrite(start, |all, out| monitor.filter(all, frames, out));
+        } else if let Some((_, redactor)) = self.editors.as_deref_mut()
+            && (has_edit || redactor.examines())
+        {
+            let edits = (answered, |number| requests.edit_of(number));
+            self.outbox.rewrite(start, |all, out| {
+                redactor.show(all, frames, edits, &requests.peers, out)
+            });
         }
-        self.frames = frames;
-        Ok(())
     }
 
     /// Counts the replies among `frames`, whose ends are relative to `start`. Removes the receipts from the frames and their bytes.
@@ -296,8 +247,7 @@ impl Replies {
         &mut self,
         start: usize,
         frames: &mut Vec<FrameEnd>,
-        pairing: &mut Pairing,
-        mut subscriptions: Option<&mut Subscriptions>,
+        requests: &mut Requests,
     ) -> Result<(), BadReplies> {
         let bytes = &mut self.outbox.incoming_mut()[start..];
         let (mut read, mut kept_bytes, mut kept_frames) = (0, 0, 0);
@@ -306,35 +256,32 @@ impl Replies {
             let frame = frames.get(at).copied();
             let piece = read..frame.map_or(bytes.len(), |frame| frame.end);
             read = piece.end;
-            if piece.is_empty() || pairing.take(&bytes[piece.clone()], frame.is_some(), self.reply_count)? {
+            if piece.is_empty()
+                || requests
+                    .pairing
+                    .take(&bytes[piece.clone()], frame.is_some(), self.reply_count)?
+            {
                 continue;
             }
-            if let Some(subscriptions) = &mut subscriptions {
-                subscriptions.on_bytes(&bytes[piece.clone()]);
-            }
+            let kind = requests.on_frame_piece(
+                self.reply_count + 1,
+                &bytes[piece.clone()],
+                frame.map(|it| it.kind),
+            );
             if piece.start > kept_bytes {
                 bytes.copy_within(piece.clone(), kept_bytes);
             }
             kept_bytes += piece.len();
             self.partial_len += piece.len();
-            let Some(FrameEnd { mut kind, .. }) = frame else {
-                break;
-            };
-            if let Some(subscriptions) = &mut subscriptions {
-                kind = match subscriptions.on_frame(self.reply_count + 1, kind) {
-                    true if kind == b'>' => b'*',
-                    true => kind,
-                    false => b'>',
-                };
-                self.are_messages_arrays = subscriptions.uses_arrays;
-            }
+            let Some(kind) = kind else { break };
+            self.are_messages_arrays = requests.are_messages_arrays().unwrap_or(self.are_messages_arrays);
             frames[kept_frames] = FrameEnd {
                 end: kept_bytes,
                 kind,
             };
             self.reply_count += u64::from(!frames[kept_frames].is_push());
             kept_frames += 1;
-            pairing.check(self.reply_count)?;
+            requests.pairing.check(self.reply_count)?;
             if std::mem::take(&mut self.partial_len) > SHARED_CLIENT_REPLY_BYTES_MAX {
                 self.last_large_reply = self.reply_count;
             }
@@ -380,77 +327,70 @@ impl Replies {
     }
 
     /// Holds the incoming replies. `start` is the position at which the new bytes begin. `frames` gives the end of each reply, relative to
-    /// `start`. `number` is that of the last earlier reply.
+    /// `start`. `number` is that of the last earlier reply. `on_reply` gets the number and the start of each reply.
     fn hold_replies(
         &mut self,
-        start: usize,
-        frames: &[FrameEnd],
+        (start, frames): (usize, &[FrameEnd]),
         mut number: u64,
-        pairing: &mut Pairing,
+        requests: &mut Requests,
+        mut on_reply: impl FnMut(&mut Requests, u64, &[u8]),
         now: BootTime,
     ) {
-        if self.outbox.incoming().len() == start {
-            return;
-        }
         // One ticket (a place in the release order) covers all these replies, since they were received together.
-        let has_reads = self.reads.back().is_some_and(|(read, _)| *read > number);
-        let ticket = self.waiter.join(has_reads);
+        let ticket = self.waiter.join(requests.expects_read(number));
         let has_caches = self.waiter.has_caches();
         let mut held = 0;
         for frame in frames {
-            number += u64::from(!frame.is_push());
-            let reads = self.keys_of(number).filter(|_| !frame.is_push());
             let len = start + frame.end - held;
-            let bytes = &self.outbox.incoming()[..len];
+            let (bytes, first_byte) = (&self.outbox.incoming()[..len], [frame.kind]);
+            let is_whole = !std::mem::take(&mut self.is_partly_held);
+            let reply_start = if is_whole { bytes } else { &first_byte };
             let is_push = frame.is_push() && !self.are_messages_arrays;
-            self.has_refused_login |= !self.is_partly_held && is_wrong_password(bytes);
-            let mut class = match is_push {
-                true => ReplyClass::default(),
-                false => self.expected.classify_reply(bytes),
+            self.has_refused_login |= is_whole && is_wrong_password(bytes);
+            number += u64::from(!frame.is_push());
+            let mut kind = match frame.is_push() {
+                true if is_push => ReplyKind::default(),
+                true => ReplyKind::ANYTHING,
+                false => requests.kind_of_reply(number, reply_start),
             };
-            let invalidates = self
+            kind.invalidates = self
                 .partial_invalidates
                 .take()
                 .or_else(|| invalidation(bytes, is_push));
-            class.changes &= has_caches && invalidates.is_none();
-            class.reveals_nothing &= !std::mem::take(&mut self.is_partly_held);
+            kind.answered.changes &= has_caches && kind.invalidates.is_none();
+            kind.answered.reveals_nothing &= is_whole;
             if let Some(running) = running_function(bytes) {
                 // A reply that shows no running function reveals that a function has ended. The writes of that function may still be
                 // uncommitted.
-                class.reveals_nothing &=
+                kind.answered.reveals_nothing &=
                     matches!(running, b'*' | b'%') && self.waiter.functions_are_committed();
             }
-            let kind = ReplyKind {
-                answered: class,
-                reads,
-                invalidates,
-                is_guess: false,
-            };
-            let kind = if is_push {
-                kind
-            } else {
-                with_proof(kind, pairing.proof(number))
-            };
-            pairing.has_met_busy |= kind.is_guess && bytes.starts_with(b"-BUSY ");
+            if !is_push {
+                kind = with_proof(kind, requests.pairing.proof(number));
+            }
+            requests.pairing.has_met_busy |= kind.is_guess && bytes.starts_with(b"-BUSY ");
+            if !frame.is_push() {
+                on_reply(requests, number, reply_start);
+            }
             self.outbox.hold(len, ticket, kind, now);
             held += len;
         }
-        let reads = self.keys_of(number + 1);
         let rest = self.outbox.incoming();
         if (self.is_partly_held && !rest.is_empty()) || rest.len() > PARTIAL_BYTES_MAX {
             if !std::mem::replace(&mut self.is_partly_held, true) {
                 self.partial_invalidates = invalidation(rest, rest.starts_with(b">"));
             }
-            let mut class = self.expected.begins();
-            class.changes &= self.partial_invalidates.is_none();
-            let kind = ReplyKind {
-                answered: class,
-                reads,
-                invalidates: self.partial_invalidates,
-                is_guess: false,
-            };
-            let kind = with_proof(kind, pairing.proof(number + 1));
-            self.outbox.hold(rest.len(), ticket, kind, now);
+            // So large a reply is neither a refusal nor `+QUEUED`.
+            let mut kind = requests.kind_of_reply(number + 1, b"*");
+            kind.invalidates = self.partial_invalidates;
+            kind.answered.changes &= kind.invalidates.is_none();
+            kind.answered.reveals_nothing = false;
+            self.outbox.hold(
+                rest.len(),
+                ticket,
+                with_proof(kind, requests.pairing.proof(number + 1)),
+                now,
+            );
         }
     }
 

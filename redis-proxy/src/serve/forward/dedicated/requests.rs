@@ -14,6 +14,7 @@
 
 mod arguments;
 mod error_trigger;
+mod expecting;
 mod holding_back;
 mod long_code;
 mod mending;
@@ -26,12 +27,13 @@ mod sharing;
 
 pub(crate) use mending::MendingWait;
 
+use super::expect::Expect;
 use super::pairing::Pairing;
 use super::sharing_rules::SharingRules;
 use crate::cell::settings::changes::Forwarded;
-use crate::cell::shard::UnansweredCommands;
-use crate::protocol::command_keys::reads_only_named;
+use crate::cell::shard::Unanswered;
 use crate::protocol::command_kind::{begins_to_cache, changes_functions, may_block};
+use crate::protocol::expected::Expected;
 use crate::protocol::subscriptions::Subscriptions;
 use crate::protocol::transaction::Phase;
 use crate::serve::forward::shared::shareable::ShareableCommands;
@@ -39,12 +41,9 @@ use crate::serve::inspect::pause::WriteCommands;
 use crate::serve::inspect::wait::Wait;
 use crate::serve::inspect::{CodeSearch, RefusalCode};
 use crate::serve::mend::Form;
-use crate::serve::rewrite::clients::AwaitedQuery;
 use crate::serve::rewrite::cursors::CursorTag;
-use crate::serve::rewrite::prefixes::EditedReply;
-use crate::serve::rewrite::server_info::Redacted;
 use crate::session::backlog::Backlog;
-use crate::session::hold::{BusyState, ReadKeys, RequestKind, ServerCommands};
+use crate::session::hold::{BusyState, RequestKind, ServerCommands};
 use crate::session::upstream::protected_connections::Peers;
 use bytes::{Bytes, BytesMut};
 use error_trigger::append_error_trigger;
@@ -82,8 +81,6 @@ pub(crate) struct Passed {
     /// Whether the client sent CLIENT PAUSE or UNPAUSE. Nothing more may be forwarded until the server has replied to the command that
     /// replaced it.
     pub asked: bool,
-    /// The replies to redact, each with the number of its command on this connection.
-    pub redacted: Vec<(u64, Redacted)>,
     /// Whether a reply at an unknown position must be redacted.
     pub redacts_any: bool,
     /// The client's protocol error. It is reported once.
@@ -121,6 +118,9 @@ struct CommandCounts {
     last_blocking_command: u64,
     /// The number of the last blocking command behind which the server may have further commands.
     last_passed_command: u64,
+    /// The numbers of the last commands that have an [`Expect::Read`], and an [`Expect::Edit`].
+    last_read: u64,
+    last_edit: u64,
     /// The number of the last reply.
     replies: u64,
     /// Whether replies can no longer be matched to commands.
@@ -171,27 +171,27 @@ pub(crate) struct Requests {
     plain: Option<Arc<ShareableCommands>>,
     sharing: SharingRules,
     counts: CommandCounts,
-    /// Set if the connection asks for receipts.
-    pub(super) pairing: Option<Pairing>,
+    expected: Expected<Expect>,
+    /// The kind of the command in progress.
+    kind: RequestKind,
+    /// The kind in the newest [`Expect::Kind`], and in the last one that has left the queue.
+    queued_kind: RequestKind,
+    answered_kind: RequestKind,
+    pub(super) pairing: Pairing,
+    asks_for_receipts: bool,
     placement: Placement,
     /// Set for a shard, while replies can be matched to commands.
-    pub(super) unanswered: Option<UnansweredCommands>,
+    pub(super) unanswered: Option<Unanswered>,
     /// The tag for the cursors of scans.
     pub(super) cursor_tag: Option<CursorTag>,
     /// Whether a client may repeat the removal of a password, as it must at a shard.
     pub(super) repeats_removals: bool,
     /// The server's backlog, which a `CONFIG SET maxmemory` may have to shrink.
     pub(super) backlog: Option<Arc<Mutex<Backlog>>>,
-    /// The number of the last such command while it is unanswered, and the backlog's size after it.
-    shrinking: Option<(u64, u64)>,
-    /// The replies with edits that were requested since the last `take_edits`.
-    edits: Vec<EditedReply>,
-    /// The queries about clients that the connection has not taken yet.
-    pub(super) queries: Vec<AwaitedQuery>,
+    /// The backlog's size after such a command, until the connection has taken it.
+    pub(super) shrunk_backlog: Option<u64>,
     /// Whether a read may leave before writes to other keys are committed.
     pub(super) allows_clean_reads: bool,
-    /// The reads that the connection has not taken yet, each with the number of its command.
-    pub(super) reads: Vec<(u64, ReadKeys)>,
     /// Set if the connection mends commands.
     mending: Option<Mending>,
     /// A WAIT that is answered once its pause is over.
@@ -206,8 +206,6 @@ pub(crate) struct Requests {
     drops_next: bool,
     /// The commands whose replies come from the server itself, and not from a script or module.
     server: Option<Arc<ServerCommands>>,
-    /// The kinds of the commands that were sent since the last `take_asked`.
-    asked: Vec<RequestKind>,
     /// Whether the client has ever subscribed to messages.
     has_subscribed: bool,
     /// Set by the first command about subscriptions, while replies can be matched to commands.
@@ -237,17 +235,19 @@ impl Requests {
             plain: None,
             sharing: SharingRules::default(),
             counts: CommandCounts::default(),
-            pairing: None,
+            expected: Expected::default(),
+            kind: RequestKind::Anything,
+            queued_kind: RequestKind::Anything,
+            answered_kind: RequestKind::Anything,
+            pairing: Pairing::new([0; _]),
+            asks_for_receipts: false,
             placement: Placement::default(),
             unanswered: None,
             cursor_tag: None,
             repeats_removals: false,
             backlog: None,
-            shrinking: None,
-            edits: Vec::new(),
-            queries: Vec::new(),
+            shrunk_backlog: None,
             allows_clean_reads: false,
-            reads: Vec::new(),
             mending: None,
             paused: None,
             queued: QueuedCommands::default(),
@@ -256,7 +256,6 @@ impl Requests {
             not_forwarded: None,
             drops_next: false,
             server: None,
-            asked: Vec::new(),
             has_subscribed: false,
             subscriptions: None,
             changes_functions: false,
@@ -273,13 +272,6 @@ impl Requests {
     /// Whether the server's commands are known.
     pub(crate) fn knows_server(&self) -> bool {
         self.server.is_some()
-    }
-
-    /// Takes the kinds of the commands that were sent since the last call. Returns `None` when replies can no longer be matched to
-    /// commands.
-    pub(crate) fn take_asked(&mut self) -> Option<impl Iterator<Item = RequestKind>> {
-        let has_only_replies = self.has_only_replies();
-        has_only_replies.then_some(self.asked.drain(..))
     }
 
     /// Whether a command is waiting to be forwarded, even without new input.
@@ -350,6 +342,7 @@ impl Requests {
                     self.separate(&head, output);
                     self.track_command(&head, form, &mut passed);
                     self.route = self.route_command((&head, form), output, &mut passed);
+                    self.expect_kind(self.counts.commands, self.kind);
                     self.note_if_unlisted(&head);
                 }
                 Ok(Some(RequestEvent::Body { bytes, last: true })) if self.holds_last_piece() => {
@@ -411,7 +404,7 @@ impl Requests {
         }
         self.counts.commands += 1;
         let asked = self.server.as_ref().map(|server| server.kind_of(head));
-        self.asked.push(asked.unwrap_or(RequestKind::Anything));
+        self.kind = asked.unwrap_or(RequestKind::Anything);
         passed.caches |= begins_to_cache(head);
         self.has_subscribed |= self.facts.has(Fact::Listens);
         let commands = self.server.as_ref().map(|server| &server.0);
@@ -422,17 +415,11 @@ impl Requests {
         }
         // A caching client's reads keep their order with its invalidations.
         self.allows_clean_reads &= !passed.caches;
-        if self.allows_clean_reads
-            && self.has_only_replies()
-            && let Some(command) = commands.and_then(|table| table.find(head.name(), head.arg(1)))
-            && reads_only_named(command)
-        {
-            self.reads
-                .extend(ReadKeys::of(head).map(|keys| (self.counts.commands, keys)));
-        }
+        self.expect_read(head);
         self.track_counting(head, phase);
-        if let Some(unanswered) = &mut self.unanswered {
-            unanswered.on_command(self.counts.commands, head, || self.scanner.whole_head());
+        let unanswered = self.unanswered.as_ref();
+        if let Some(guard) = unanswered.and_then(|it| it.on_command(head, || self.scanner.whole_head())) {
+            self.expect(Expect::DelaysMove(guard));
         }
         self.track_sharing(head, form.is_some());
         let in_transaction = self.may_be_in_transaction();
@@ -452,7 +439,7 @@ impl Requests {
             return ProtocolError::Midway(format!("-ERR {error}"));
         }
         append_error_trigger(error, output);
-        self.asked.push(RequestKind::NoData);
+        self.expect_kind(self.counts.commands + 1, RequestKind::NoData);
         ProtocolError::LeftToServer
     }
 }

@@ -5,6 +5,7 @@
 //! has only *greeted* the server, as libraries do when they connect, need not wait that long. A transaction of plain commands counts as one
 //! plain command if it has arrived in one piece.
 
+use super::expect::Expect;
 use crate::protocol::client_state::ClientState;
 use crate::protocol::command_kind::may_block;
 use crate::protocol::transaction::{Boundary, Phase};
@@ -13,8 +14,7 @@ use crate::session::counters::DedicatedReason;
 use crate::session::hold::runs_script;
 use redoubt_resp::command_table::{CommandTable, Fact};
 use redoubt_resp::request::RequestHead;
-use redoubt_types::limits::{IDENTITY_CHANGES_MAX, REQUEST_HEAD_ARG_BYTES_MAX};
-use std::collections::VecDeque;
+use redoubt_types::limits::REQUEST_HEAD_ARG_BYTES_MAX;
 
 /// A client must send this many plain commands in a row before it returns to a shared connection. Without this rule, a client that often
 /// needs a dedicated connection would keep moving between the two kinds of connection.
@@ -29,8 +29,6 @@ pub(crate) struct SharingRules {
     pub(super) state: ClientState,
     /// Set if the connection may have state that the proxy does not track. The proxy can't detect when such state ends.
     untracked_state: Option<DedicatedReason>,
-    /// The unanswered `CLIENT` commands, which leave state unless the server refuses them.
-    client_commands: VecDeque<(u64, DedicatedReason)>,
     /// Whether the connection's RESP version may have changed.
     pub(super) sent_hello: bool,
     plain_streak: u32,
@@ -54,13 +52,15 @@ impl SharingRules {
     }
 
     /// Records a forwarded command, which has this `need`. A plain command counts towards `PLAIN_STREAK` only if it arrived whole and as
-    /// an array, because a shared connection accepts no other form. `number` counts the commands on this connection.
+    /// an array, because a shared connection accepts no other form. `number` counts the commands on this connection. `expect`
+    /// gets the changes that wait for the reply.
     pub(super) fn on_command(
         &mut self,
         number: u64,
         head: &RequestHead,
         (need, is_whole_array): (ConnectionNeed, bool),
         commands: Option<&CommandTable>,
+        mut expect: impl FnMut(Expect),
     ) {
         let is_closed = self.state.phase() == Phase::Closed;
         // `READONLY` has no effect on a master, so it must not divide a group.
@@ -68,8 +68,10 @@ impl SharingRules {
             // The server could split an inline command differently, and the head may hold only the start of an argument.
             let is_exact =
                 is_whole_array && head.args.iter().all(|arg| arg.len() < REQUEST_HEAD_ARG_BYTES_MAX);
-            self.state
+            let effect = self
+                .state
                 .on_command(number, head, is_exact || need == ConnectionNeed::Names);
+            effect.map(Expect::State).into_iter().for_each(&mut expect);
         }
         let (is_plain, before) = (need == ConnectionNeed::Plain, self.before_transaction.take());
         match (Boundary::of(head), before) {
@@ -102,7 +104,7 @@ impl SharingRules {
         self.has_greeted |= greets && is_whole_array;
         self.is_past_greeting |= !greets;
         match () {
-            () if head.is(0, "client") => self.record_client_command(number, head),
+            () if head.is(0, "client") => self.record_client_command(head, expect),
             () if facts.has(Fact::Listens) => self.keep_dedicated(DedicatedReason::Subscription),
             () if head.is(0, "hello") => self.sent_hello = true,
             () if may_block(head, facts, commands) => {}
@@ -119,35 +121,22 @@ impl SharingRules {
         self.before_transaction = None;
     }
 
-    fn record_client_command(&mut self, number: u64, head: &RequestHead) {
+    fn record_client_command(&mut self, head: &RequestHead, expect: impl FnOnce(Expect)) {
         let reason = match head.is(1, "tracking") {
             true => DedicatedReason::Tracking,
             false => DedicatedReason::ClientCommand,
         };
         // `CLIENT REPLY` may get no reply.
-        if head.is(1, "reply") || self.client_commands.len() >= IDENTITY_CHANGES_MAX {
+        if head.is(1, "reply") {
             self.keep_dedicated(reason);
         } else if !head.is(1, "capa") && !head.is(1, "getname") {
             // The other subcommands may leave state, or show the connection's id. A master ignores the capabilities.
-            self.client_commands.push_back((number, reason));
+            expect(Expect::Dedicates(reason));
         }
     }
 
     pub(super) fn keep_dedicated(&mut self, reason: DedicatedReason) {
         self.untracked_state.get_or_insert(reason);
-    }
-
-    /// Records the server's reply to command `number`.
-    pub(crate) fn on_reply(&mut self, number: u64, is_error: bool) {
-        self.state.on_reply(number, is_error);
-        if let Some(&(next, reason)) = self.client_commands.front()
-            && next == number
-        {
-            self.client_commands.pop_front();
-            if !is_error {
-                self.keep_dedicated(reason);
-            }
-        }
     }
 
     /// Returns why the client does not share a connection.
@@ -172,7 +161,7 @@ impl SharingRules {
     /// last commands must have been plain.
     pub(crate) fn may_share_again(&self) -> bool {
         let has_state = self.has_transaction() || self.untracked_state.is_some();
-        self.plain_streak >= self.streak_min() && !has_state && self.client_commands.is_empty()
+        self.plain_streak >= self.streak_min() && !has_state
     }
 
     /// Returns how many plain commands with small replies the client must send in a row before it shares. A greeting says nothing about
@@ -198,8 +187,21 @@ mod tests {
             "GET k" => ConnectionNeed::Plain,
             _ => ConnectionNeed::Needs,
         };
-        rules.on_command(0, &head(words.trim_start_matches('-')), (need, true), None);
-        rules.on_reply(0, words.starts_with('-'));
+        let (mut expected, is_error) = (Vec::new(), words.starts_with('-'));
+        rules.on_command(
+            0,
+            &head(words.trim_start_matches('-')),
+            (need, true),
+            None,
+            |it| expected.push(it),
+        );
+        for expect in expected {
+            match expect {
+                Expect::State(effect) => rules.state.on_reply(effect, is_error),
+                Expect::Dedicates(reason) if !is_error => rules.keep_dedicated(reason),
+                _ => {}
+            }
+        }
     }
 
     fn may_share_after(words: &[&str]) -> bool {
@@ -286,10 +288,10 @@ mod tests {
         let head = head("GET k");
         let mut state = SharingRules::default();
         for _ in 0..100 {
-            state.on_command(0, &head, (ConnectionNeed::Plain, false), None);
+            state.on_command(0, &head, (ConnectionNeed::Plain, false), None, drop);
             assert!(!state.may_share_again());
         }
-        (0..PLAIN_STREAK).for_each(|_| state.on_command(0, &head, (ConnectionNeed::Plain, true), None));
+        (0..PLAIN_STREAK).for_each(|_| state.on_command(0, &head, (ConnectionNeed::Plain, true), None, drop));
         assert!(state.may_share_again());
     }
 

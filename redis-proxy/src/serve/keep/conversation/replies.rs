@@ -2,7 +2,7 @@
 
 use super::super::commands::Kind;
 use super::super::stream_ends;
-use super::{Conversation, REFUSED};
+use super::{Conversation, Expect, REFUSED};
 use redoubt_resp::request::RequestHead;
 use redoubt_types::BootTime;
 
@@ -50,7 +50,7 @@ impl Conversation {
             // The start of this message may have been delivered before.
             let subscriptions = self.subscriptions.as_mut()?;
             if let Some(frame) = frame {
-                subscriptions.on_frame(0, frame.kind);
+                subscriptions.on_frame(None, frame.kind);
             }
         }
         Some(piece.len())
@@ -80,7 +80,16 @@ impl Conversation {
                 frame => frame.ok().flatten(),
             };
             let is_reply = frame.and_then(|frame| match &mut self.subscriptions {
-                Some(subscriptions) => Some(subscriptions.on_frame(self.replies + 1, frame.kind)),
+                Some(subscriptions) => {
+                    let change = self
+                        .expected
+                        .of(self.replies + 1)
+                        .find_map(|expect| match expect {
+                            Expect::Subscription(change) => Some(&**change),
+                            Expect::State(_) => None,
+                        });
+                    Some(subscriptions.on_frame(change, frame.kind))
+                }
                 None => (!frame.is_push()).then_some(true),
             });
             match frame.zip(is_reply) {
@@ -114,7 +123,11 @@ impl Conversation {
             }
             None => self.has_partial_transaction |= in_transaction,
         }
-        self.state.on_reply(self.replies, is_error);
+        while let Some(expect) = self.expected.take(self.replies) {
+            if let Expect::State(effect) = expect {
+                self.state.on_reply(effect, is_error);
+            }
+        }
         self.has_lost_watch &= self.state.is_watching();
         if in_transaction && !self.state.is_in_transaction() {
             self.has_partial_transaction = false;

@@ -63,8 +63,8 @@ mod tests {
             .flat_map(|name| ["", " 1", " reply x", " debug x"].map(|it| (name, it)))
         {
             let (head, mut state) = (head(&format!("{name}{args}")), ClientState::default());
-            state.on_command(1, &head, true);
-            assert!(Kind::of(&head) == Kind::Ordinary && state.is_settled(), "{name}");
+            let effect = state.on_command(1, &head, true);
+            assert!(Kind::of(&head) == Kind::Ordinary && effect.is_none(), "{name}");
         }
     }
 }

@@ -1,3 +1,4 @@
+use super::super::edit::ReplyEdit;
 use super::*;
 use redoubt_types::Epoch;
 
@@ -18,17 +19,18 @@ fn page(cursor: u64, key: &str) -> String {
 fn assert_shows(edit: Edit, awaited: &[(u64, Option<Vec<usize>>)], sent: &str, shown: &str) {
     for cut in 1..=sent.len() {
         let (mut editor, mut scanner) = (PrefixEditor::default(), ReplyScanner::new());
-        let replies = awaited.iter().cloned();
-        editor.expect(Vec::from_iter(replies.map(|(number, queued)| EditedReply {
-            number,
-            is_exec: queued.is_some(),
-            edits: Vec::from_iter(queued.unwrap_or(vec![0]).into_iter().map(|at| (at, edit))),
-        })));
+        let begin = |number, kind| match &awaited.iter().find(|(of, _)| *of == number)?.1 {
+            Some(queued) => ReplyEdit::Exec(Vec::from_iter(
+                queued.iter().map(|at| (*at, ReplyEdit::Prefix(edit))),
+            ))
+            .begin(kind),
+            None => ReplyEdit::Prefix(edit).begin(kind),
+        };
         let (mut all, mut ends, mut answered) = (Vec::new(), Vec::new(), 0);
         for piece in sent.as_bytes().chunks(cut) {
             let (at_boundary, mut frames, mut out) = (scanner.at_boundary(), Vec::new(), BytesMut::new());
             scanner.scan(piece, |frame| frames.push(frame)).unwrap();
-            editor.edit(piece, &mut frames, answered, at_boundary, &mut out);
+            editor.edit(piece, &mut frames, (answered, begin), at_boundary, &mut out);
             answered += frames.iter().filter(|frame| !frame.is_push()).count() as u64;
             ends.extend(frames.iter().map(|frame| all.len() + frame.end));
             all.extend_from_slice(&out);
@@ -39,7 +41,7 @@ fn assert_shows(edit: Edit, awaited: &[(u64, Option<Vec<usize>>)], sent: &str, s
             .scan(shown.as_bytes(), |frame| true_ends.push(frame.end))
             .unwrap();
         assert_eq!(ends, true_ends, "cut {cut}");
-        assert!(!editor.is_waiting(), "cut {cut}");
+        assert!(editor.incoming.is_none(), "cut {cut}");
     }
 }
 

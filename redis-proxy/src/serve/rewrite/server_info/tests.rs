@@ -1,5 +1,7 @@
+use super::super::edit::{REPLIES_TO_EXAMINE, Redactor, ReplyEdit};
 use super::*;
 use crate::test_support::{command, head};
+use bytes::BytesMut;
 
 /// Registers three connections of the proxy: one for barriers, a shared one and the capture link.
 fn peers() -> (
@@ -31,17 +33,17 @@ fn shown(line: &str, reply: &str) -> String {
     let mut results = Vec::new();
     for cut in [1, 3, 50, usize::MAX] {
         let (mut redactor, mut scanner) = (Redactor::default(), ReplyScanner::new());
-        redactor.expect(2, Redacted::of(&head(line)).unwrap());
+        let edit = ReplyEdit::Redact(Redacted::of(&head(line)).unwrap());
+        let edit_of = |number| (number == 2).then_some(&edit);
         let (mut out, mut answered, mut ends) = (BytesMut::new(), 0, Vec::new());
         for piece in all.as_bytes().chunks(cut) {
             let mut frames = Vec::new();
             scanner.scan(piece, |frame| frames.push(frame)).unwrap();
             let before = out.len();
-            redactor.show(piece, &mut frames, answered, &peers, &mut out);
+            redactor.show(piece, &mut frames, (answered, edit_of), &peers, &mut out);
             ends.extend(frames.iter().map(|frame| before + frame.end));
             answered += frames.iter().filter(|frame| !frame.is_push()).count() as u64;
         }
-        assert!(!redactor.is_waiting());
         let (mut scanner, mut found) = (ReplyScanner::new(), Vec::new());
         scanner.scan(&out, |frame| found.push(frame.end)).unwrap();
         assert_eq!(ends, found, "where what is shown ends");
@@ -160,7 +162,7 @@ fn slow_log_shows_only_client_commands() {
 fn reply_inside_a_transaction_is_redacted_too() {
     let (peers, _own) = peers();
     let role = "*3\r\n$6\r\nmaster\r\n:9\r\n*1\r\n*3\r\n$9\r\n127.0.0.1\r\n$4\r\n7001\r\n$1\r\n9\r\n";
-    let exec = Redacted::Exec(vec![(1, Redacted::Role)]);
+    let exec = ReplyEdit::Exec(vec![(1, ReplyEdit::Redact(Redacted::Role))]);
     let shown = exec
         .show(format!("*2\r\n+OK\r\n{role}").as_bytes(), &peers)
         .unwrap();
@@ -182,6 +184,6 @@ fn unnumbered_reply_is_found_after_a_long_transaction() {
     ReplyScanner::new()
         .scan(raw.as_bytes(), |frame| frames.push(frame))
         .unwrap();
-    redactor.show(raw.as_bytes(), &mut frames, 0, &peers, &mut out);
+    redactor.show(raw.as_bytes(), &mut frames, (0, |_| None), &peers, &mut out);
     assert_eq!(out, replies("*0\r\n"));
 }

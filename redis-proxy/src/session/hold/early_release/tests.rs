@@ -40,13 +40,8 @@ fn only_built_in_commands_have_trusted_replies() {
 
 #[test]
 fn h25_a_script_that_says_busy_is_not_believed() {
-    let mut expected = ExpectedReplies::default();
-    expected.ask(Anything);
-    expected.ask(Command);
-    assert!(!expected.classify_reply(BUSY.as_bytes()).reveals_nothing);
-    assert!(expected.classify_reply(BUSY.as_bytes()).reveals_nothing);
-    let unexpected = expected.classify_reply(BUSY.as_bytes());
-    assert!(!unexpected.reveals_nothing, "nobody asked");
+    assert!(!Anything.classify(false, BUSY.as_bytes()).reveals_nothing);
+    assert!(Command.classify(false, BUSY.as_bytes()).reveals_nothing);
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -118,22 +113,18 @@ proptest! {
     /// scripts outside a transaction.
     #[test]
     fn a_reply_that_reveals_nothing_belongs_to_no_executed_command(
-        steps in prop::collection::vec((kind(), any::<bool>(), any::<bool>(), 0usize..5, 0usize..4), 1..60),
+        steps in prop::collection::vec((kind(), any::<bool>(), any::<bool>(), 0usize..5), 1..60),
     ) {
         let script_reply = [BUSY, "+QUEUED\r\n", "+OK\r\n", "-EXECABORT x\r\n", "-ERR unknown command\r\n"];
-        let (mut server, mut expected, mut unread) = (Server::default(), ExpectedReplies::default(), VecDeque::new());
-        for (kind, busy, may_multi, script_reply_index, read) in steps {
+        let mut server = Server::default();
+        for (kind, busy, may_multi, script_reply_index) in steps {
             (server.busy, server.may_multi) = (busy, may_multi);
-            expected.ask(kind);
             let was_in_multi = server.queued.is_some();
             let (reply, executed) = server.execute(kind, script_reply[script_reply_index]);
-            unread.push_back((reply, executed, busy && (kind != Anything || was_in_multi)));
-            for (reply, executed, must_reveal_nothing) in unread.drain(..read.min(unread.len())) {
-                let ReplyClass { reveals_nothing, changes } = expected.classify_reply(reply.as_bytes());
-                prop_assert!(!(reveals_nothing && executed), "{reply}");
-                prop_assert!(changes || !executed, "{reply}");
-                prop_assert!(reveals_nothing || !must_reveal_nothing, "{reply}");
-            }
+            let ReplyClass { reveals_nothing, changes } = kind.classify(was_in_multi, reply.as_bytes());
+            prop_assert!(!(reveals_nothing && executed), "{reply}");
+            prop_assert!(changes || !executed, "{reply}");
+            prop_assert!(reveals_nothing || !(busy && (kind != Anything || was_in_multi)), "{reply}");
         }
     }
 }

@@ -95,11 +95,10 @@ impl Connection {
                     self.session.pressure.expect_barrier();
                 }
                 let observer = self.settings.as_mut().map(|watch| watch.lock_for_replies());
-                if let Err(why) = self.requests.pass_replies(&mut self.replies, n, now) {
+                if let Err(why) = self.replies.received(n, now, &mut self.requests, observer) {
                     return Step::Close(ConnectionEnd::OutOfStep(why));
                 }
-                let frames = self.replies.last_frames();
-                if let Some(bytes) = self.requests.record_replies(reply_count, frames, observer) {
+                if let Some(bytes) = self.requests.shrunk_backlog.take() {
                     self.session.pressure.on_backlog_shrunk(bytes);
                 }
                 for pause_request in self.replies.take_asked() {

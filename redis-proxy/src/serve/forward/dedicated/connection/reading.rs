@@ -236,8 +236,6 @@ impl Connection {
         }
         self.session.pressure.passed(self.outbound.len() - before.1);
         self.replies.expect_markers(passed.markers);
-        self.replies.expect(self.requests.take_asked());
-        self.replies.expect_reads(self.requests.reads.drain(..));
         if passed.caches && self.caching.is_none() {
             self.caching = Some(Caching::begin(&self.session));
         }
@@ -254,11 +252,9 @@ impl Connection {
             let own_logins = self.session.upstream.login().is_some();
             self.replies.expect_monitor(own_logins);
         }
-        self.replies
-            .expect_redacted(passed.redacted, passed.redacts_any, &self.requests.peers);
-        self.replies
-            .expect_queries(std::mem::take(&mut self.requests.queries));
-        self.replies.expect_edits(self.requests.take_edits());
+        if passed.redacts_any {
+            self.replies.expect_any_redacted();
+        }
         if passed.asked {
             self.pauses.delay = Some(self.env.timer(PAUSE_REPLY_WAIT_MAX));
             return true;

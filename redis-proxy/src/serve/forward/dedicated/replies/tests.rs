@@ -1,28 +1,57 @@
 use super::*;
-use crate::protocol::receipt::tests::KEY;
 use crate::serve::inspect::pause::PauseKind;
-use crate::session::hold::Hold;
-use crate::test_support::at;
-use RequestKind::{Command, Read};
+use crate::session::hold::{Hold, ServerCommands};
+use crate::session::upstream::protected_connections::Peers;
+use crate::test_support::{at, entry};
 use redoubt_env::Env;
+use redoubt_resp::reply::Value;
 use redoubt_types::Offset;
 use std::time::Duration;
 
 const PREFIX: &str = "REDOUBT-REFUSED-0123456789abcdef-";
 const LEASE: Duration = Duration::from_secs(30);
 
-fn replies() -> (Replies, Hold) {
-    let env = Env::real();
-    let hold = Hold::new(Offset::ZERO, env.now().plus(LEASE), env);
-    (Replies::new(hold.waiter(), PREFIX), hold)
+/// A connection's replies, with its commands.
+struct Exchange(Replies, Requests);
+
+impl std::ops::Deref for Exchange {
+    type Target = Replies;
+
+    fn deref(&self) -> &Replies {
+        &self.0
+    }
 }
 
-/// Receives bytes whose commands are proven.
-fn receive(replies: &mut Replies, bytes: &[u8], ms: u64) {
-    let mut pairing = Pairing::new(KEY);
-    pairing.is_queueing = true;
+impl std::ops::DerefMut for Exchange {
+    fn deref_mut(&mut self) -> &mut Replies {
+        &mut self.0
+    }
+}
+
+/// Returns a connection that has sent commands which can do anything.
+fn replies() -> (Exchange, Hold) {
+    replies_to(&"EVAL x 0\n".repeat(9))
+}
+
+fn replies_to(commands: &str) -> (Exchange, Hold) {
+    let (env, mut requests) = (Env::real(), Requests::new(Peers::default(), PREFIX.into()));
+    let hold = Hold::new(Offset::ZERO, env.now().plus(LEASE), env);
+    let table =
+        [("get", "readonly"), ("set", "write"), ("eval", "")].map(|(name, flags)| entry(name, flags, 1, &[]));
+    requests.know_server(Some(ServerCommands::of(&Value::Array(table.into())).into()));
+    requests.pass(&mut commands.into(), &mut BytesMut::new(), usize::MAX);
+    // This gives each reply its proof.
+    requests.pairing.is_queueing = true;
+    (Exchange(Replies::new(hold.waiter(), PREFIX), requests), hold)
+}
+
+fn try_receive(Exchange(replies, requests): &mut Exchange, bytes: &[u8], ms: u64) -> Result<(), BadReplies> {
     replies.tail(bytes.len()).put_slice(bytes);
-    replies.received(bytes.len(), at(ms), &mut pairing, None).unwrap();
+    replies.received(bytes.len(), at(ms), requests, None::<fn(u64, bool, bool)>)
+}
+
+fn receive(exchange: &mut Exchange, bytes: &[u8], ms: u64) {
+    try_receive(exchange, bytes, ms).unwrap();
 }
 
 async fn answer_barrier(hold: &Hold, offset: u64) {
@@ -106,8 +135,7 @@ async fn there_is_no_space_past_the_bound() {
 #[tokio::test]
 async fn invalid_reply_is_an_error() {
     let (mut replies, _hold) = replies();
-    replies.tail(4).put_slice(b"oops");
-    assert!(replies.received(4, at(0), &mut Pairing::new(KEY), None).is_err());
+    assert!(try_receive(&mut replies, b"oops", 0).is_err());
 }
 
 #[tokio::test]
@@ -152,16 +180,11 @@ async fn hidden_monitor_lines_are_not_held() {
 const BUSY: &str = "-BUSY Redis is busy running a script.\r\n";
 const INVALIDATION: &str = ">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n";
 
-fn expect(replies: &mut Replies, asked: &[RequestKind]) {
-    replies.expect(Some(asked.iter().copied()));
-}
-
 #[tokio::test]
 async fn a_busy_servers_refusals_leave_in_order_however_they_are_cut() {
     let raw = [BUSY, "+OK\r\n", BUSY].concat();
     for cut in 1..raw.len() {
-        let (mut replies, hold) = replies();
-        expect(&mut replies, &[Read, Command, Read]);
+        let (mut replies, hold) = replies_to("GET k\nSET k v\nGET k\n");
         for piece in raw.as_bytes().chunks(cut) {
             receive(&mut replies, piece, 1);
         }
@@ -187,9 +210,8 @@ async fn outdated_busy_reply_is_ignored() {
 
 #[tokio::test]
 async fn invalidation_waits_for_earlier_replies_and_write_for_caching_clients() {
-    let (mut replies, hold) = replies();
+    let (mut replies, hold) = replies_to("GET k\nSET k v\n");
     let cache = hold.cache();
-    expect(&mut replies, &[Read, Command]);
     receive(&mut replies, b"$1\r\nv\r\n", 1);
     receive(&mut replies, INVALIDATION.as_bytes(), 1);
     assert_eq!(replies.released(), b"", "the old value would be cached for good");
@@ -217,9 +239,8 @@ async fn invalidation_waits_for_earlier_replies_and_write_for_caching_clients() 
 
 #[tokio::test]
 async fn invalidation_counts_as_delivered_only_after_earlier_reads_commit() {
-    let (mut replies, hold) = replies();
+    let (mut replies, hold) = replies_to("SET k v\nGET k\n");
     let _cache = hold.cache();
-    expect(&mut replies, &[Command, Read]);
     receive(&mut replies, b"+OK\r\n", 1);
     answer_barrier(&hold, 0).await;
     receive(&mut replies, b"$1\r\nv\r\n", 1);

@@ -4,41 +4,14 @@
 use super::Requests;
 use crate::cell::settings::passwords::with_repeatable_removals;
 use crate::serve::rewrite::cursors::cursor_position;
-use crate::serve::rewrite::prefixes::{Edit, EditedReply};
+use crate::serve::rewrite::edit::ReplyEdit;
+use crate::serve::rewrite::prefixes::Edit;
 use bytes::Bytes;
 use redoubt_env::net::BoxFuture;
 use redoubt_resp::command_table::Fact;
 use redoubt_resp::request::RequestHead;
 
 impl Requests {
-    /// Takes the replies with edits that were requested since the last call.
-    pub(crate) fn take_edits(&mut self) -> Vec<EditedReply> {
-        std::mem::take(&mut self.edits)
-    }
-
-    /// Records that the reply to the last command needs `edit`. Does nothing if replies can't be counted.
-    pub(super) fn edit_reply(&mut self, edit: Edit) {
-        if self.counts.uncountable {
-            return;
-        }
-        if self.may_be_in_transaction() {
-            self.queued.edit_last(edit);
-        }
-        // No edit changes `+QUEUED`. But the server runs the command at once if it has refused `MULTI`.
-        self.expect_edits(false, vec![(0, edit)]);
-    }
-
-    fn expect_edits(&mut self, is_exec: bool, edits: Vec<(usize, Edit)>) {
-        let number = self.counts.commands;
-        if !edits.is_empty() {
-            self.edits.push(EditedReply {
-                number,
-                is_exec,
-                edits,
-            });
-        }
-    }
-
     /// Returns `true` once for each command that shows the owners of the slots. The command must then wait for [`Requests::map_refresh`].
     pub(super) fn asks_for_map(&mut self) -> bool {
         self.has_asked_for_map =
@@ -55,11 +28,6 @@ impl Requests {
     /// Returns the arguments that the server gets in place of the client's.
     pub(super) fn replaced_arguments(&mut self, head: &RequestHead) -> Option<Vec<Bytes>> {
         let tag = self.cursor_tag?;
-        if head.is(0, "exec") {
-            let queued = self.queued.take_edits();
-            self.expect_edits(true, queued);
-            return None;
-        }
         if head.is(0, "acl") && head.is(1, "setuser") && self.repeats_removals {
             // The user may have `nopass`, or be gone, by the time that the server executes this command.
             let may_run_late = self.may_be_in_transaction() || self.is_blocked(self.counts.replies);
@@ -72,7 +40,7 @@ impl Requests {
         }
         let position = cursor_position(self.facts)?;
         let mut args = self.scanner.whole_head()?.args;
-        self.edit_reply(Edit::TagCursor(tag));
+        self.expect_edit(ReplyEdit::Prefix(Edit::TagCursor(tag)));
         let cursor = args.get_mut(position)?;
         *cursor = tag.remove_from(cursor)?.to_string().into();
         Some(args)
@@ -86,7 +54,6 @@ mod tests {
     use crate::session::upstream::protected_connections::Peers;
     use crate::test_support::encoded;
     use bytes::BytesMut;
-    use redoubt_resp::reply::FrameEnd;
     use redoubt_types::Epoch;
 
     /// The cursor 17, with the tags of the epochs 1 and 2.
@@ -101,9 +68,9 @@ mod tests {
         (requests.cursor_tag, requests.repeats_removals) = (Some(CursorTag::of(Epoch::FIRST)), is_shard);
         let mut output = BytesMut::new();
         requests.pass(&mut BytesMut::from(lines), &mut output, usize::MAX);
-        let awaited = requests.take_edits().into_iter().map(|reply| {
-            let positions = reply.edits.iter().map(|(position, _)| *position);
-            (reply.number, reply.is_exec.then(|| positions.collect()))
+        let awaited = (1..20).filter_map(|number| match requests.edit_of(number)? {
+            ReplyEdit::Exec(queued) => Some((number, Some(queued.iter().map(|(at, _)| *at).collect()))),
+            _ => Some((number, None)),
         });
         (output.to_vec(), awaited.collect())
     }
@@ -160,7 +127,7 @@ mod tests {
             &mut BytesMut::new(),
             usize::MAX,
         );
-        requests.record_replies(0, &[FrameEnd { end: 5, kind: b'*' }], None::<fn(u64, bool, bool)>);
+        requests.on_reply(1, b"*");
         let mut output = BytesMut::new();
         requests.pass(
             &mut BytesMut::from("ACL SETUSER a <old\n"),

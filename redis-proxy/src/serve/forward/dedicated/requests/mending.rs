@@ -6,6 +6,7 @@
 use super::{Requests, Route};
 use crate::protocol::login::{Step, steps};
 use crate::serve::mend::{COMMAND_BYTES_MAX, Form, Modes};
+use crate::serve::rewrite::edit::ReplyEdit;
 use crate::session::upstream::conditions::{Conditions, User};
 use bytes::BytesMut;
 use redoubt_resp::command_table::{Fact, Facts};
@@ -170,7 +171,7 @@ impl Requests {
             output,
         );
         if let Some(edit) = replacement.edit {
-            self.edit_reply(edit);
+            self.expect_edit(ReplyEdit::Prefix(edit));
         }
     }
 }

@@ -3,10 +3,9 @@
 use super::Requests;
 use crate::protocol::subscriptions::{Subscriptions, changes_subscriptions};
 use crate::protocol::transaction::Phase;
-use crate::serve::forward::dedicated::pairing::Proof;
+use crate::serve::forward::dedicated::expect::Expect;
 use crate::session::counters::DedicatedReason;
 use redoubt_resp::command_table::Fact;
-use redoubt_resp::reply::FrameEnd;
 use redoubt_resp::request::RequestHead;
 
 impl Requests {
@@ -14,7 +13,10 @@ impl Requests {
     pub(super) fn track_counting(&mut self, head: &RequestHead, phase: Phase) {
         let mut is_counted = !self.facts.has(Fact::UncountedReplies);
         if !is_counted {
-            self.unanswered = None;
+            if self.unanswered.take().is_some() {
+                self.expected
+                    .retain(|entry| !matches!(entry, Expect::DelaysMove(_)));
+            }
             // A shard's server ends a subscription by itself when a slot moves.
             let may_end_unasked = self.peers.shard().is_some() && head.is(0, "ssubscribe");
             is_counted = changes_subscriptions(head) && !may_end_unasked && !self.counts.uncountable;
@@ -22,9 +24,11 @@ impl Requests {
         }
         let whole = || self.scanner.whole_head();
         let subscriptions = self.subscriptions.as_mut();
-        let number = self.counts.commands;
+        let (number, has_room) = (self.counts.commands, !self.expected.is_full());
+        let expect = |change| self.expected.push(number, Expect::Subscription(Box::new(change)));
         if is_counted
-            && subscriptions.is_none_or(|it| it.on_command(number, (head, whole), phase != Phase::Closed))
+            && has_room
+            && subscriptions.is_none_or(|it| it.on_command((head, whole), phase != Phase::Closed, expect))
         {
             return;
         }
@@ -54,38 +58,6 @@ impl Requests {
     /// Whether each command so far gets exactly one frame.
     pub(super) fn has_only_replies(&self) -> bool {
         !self.counts.uncountable && self.subscriptions.is_none()
-    }
-
-    /// Records the server's replies. `frames` follow the first `reply_count` replies of this connection. `observer` gets each reply's
-    /// number, whether the reply is an error, and whether it is proven. Returns the backlog's size, if the server has accepted a command
-    /// that shrinks it.
-    pub(crate) fn record_replies(
-        &mut self,
-        reply_count: u64,
-        frames: &[FrameEnd],
-        mut observer: Option<impl FnMut(u64, bool, bool)>,
-    ) -> Option<u64> {
-        let mut backlog_bytes = None;
-        let replies = frames.iter().filter(|frame| !frame.is_push());
-        for (number, reply) in (reply_count + 1..).zip(replies) {
-            let is_error = matches!(reply.kind, b'-' | b'!');
-            self.counts.replies = number;
-            self.sharing.on_reply(number, is_error);
-            let proof = self.pair_reply(number, is_error);
-            if let Some((_, size)) = self.shrinking.take_if(|(awaited, _)| *awaited == number) {
-                backlog_bytes = (!is_error).then_some(size);
-            }
-            if let Some(mending) = &mut self.mending {
-                mending.on_reply(number, is_error);
-            }
-            if let Some(unanswered) = &mut self.unanswered {
-                unanswered.on_replies(number);
-            }
-            if let Some(observer) = &mut observer {
-                observer(number, is_error, proof == Proof::Given);
-            }
-        }
-        backlog_bytes
     }
 
     /// Returns the total number of replies that the client is owed for whole commands. `reply_count` is the number of replies that the

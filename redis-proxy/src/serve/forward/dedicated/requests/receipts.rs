@@ -6,13 +6,10 @@ use super::{Requests, Route};
 use crate::protocol::command_kind::{begins_to_cache, is_any, may_block};
 use crate::protocol::receipt::Form;
 use crate::protocol::transaction::{Boundary, Phase};
-use crate::serve::forward::bad_replies::BadReplies;
-use crate::serve::forward::dedicated::pairing::{Pairing, Proof};
-use crate::serve::forward::dedicated::replies::Replies;
+use crate::serve::forward::dedicated::pairing::Pairing;
 use crate::session::hold::{BusyState, RequestKind};
 use bytes::BytesMut;
 use redoubt_resp::request::RequestHead;
-use redoubt_types::BootTime;
 
 /// The receipts that a command needs. Each need includes the earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,8 +44,9 @@ pub(super) struct Placement {
 impl Requests {
     /// Makes this connection ask for receipts. The caller must then call [`Requests::end_batch`] before each write to the server.
     pub(crate) fn begin_pairing(&mut self, key: [u8; 16]) {
-        let pairing = self.pairing.insert(Pairing::new(key));
-        pairing.is_queueing = self.sharing.state.is_in_transaction();
+        self.pairing = Pairing::new(key);
+        self.asks_for_receipts = true;
+        self.pairing.is_queueing = self.sharing.state.is_in_transaction();
     }
 
     /// Asks for a receipt before the next command, if that command or the previous one needs it.
@@ -61,7 +59,7 @@ impl Requests {
         });
         let has_place = need > Need::None && self.has_place_for_receipt();
         let is_mixed = has_place && !self.ask(need, output) && need == Need::BothSides;
-        let Some(pairing) = &mut self.pairing else { return };
+        let pairing = &mut self.pairing;
         pairing.on_command(is_mixed, head.is(0, "ping"));
         pairing.may_ping |= is_any(head, 0, &["auth", "hello", "reset"]);
         pairing.is_queueing &= matches!(Boundary::of(head), None | Some(Boundary::Multi));
@@ -110,14 +108,16 @@ impl Requests {
     fn takes_own_command(&self) -> bool {
         let is_between_commands =
             self.counts.commands == self.counts.last_whole_command && self.paused.is_none();
-        is_between_commands && !self.counts.uncountable && !self.failed && !self.placement.has_quit
+        self.asks_for_receipts
+            && is_between_commands
+            && !self.counts.uncountable
+            && !self.failed
+            && !self.placement.has_quit
     }
 
     /// Whether the last command lacks a receipt, and the client would not notice one.
     fn has_place_for_receipt(&self) -> bool {
-        self.pairing.as_ref().is_some_and(Pairing::lacks_receipt)
-            && self.takes_own_command()
-            && !self.would_notice_receipt()
+        self.pairing.lacks_receipt() && self.takes_own_command() && !self.would_notice_receipt()
     }
 
     fn would_notice_receipt(&self) -> bool {
@@ -127,9 +127,7 @@ impl Requests {
     /// Asks for a receipt, unless it would add an error to the server's statistics for too little gain. Returns whether it has asked.
     fn ask(&mut self, need: Need, output: &mut BytesMut) -> bool {
         let has_only_replies = self.has_only_replies();
-        let Some(pairing) = &mut self.pairing else {
-            return false;
-        };
+        let pairing = &mut self.pairing;
         // A busy server refuses barriers, so only a receipt lets the replies leave.
         let is_busy =
             self.busy_state == BusyState::Busy || (pairing.has_met_busy && !pairing.awaits_receipt());
@@ -154,60 +152,44 @@ impl Requests {
 
     /// Asks for a receipt behind the connection's last command. That may abort a transaction, whose rest then never runs here.
     pub(crate) fn ask_for_last_receipt(&mut self, output: &mut BytesMut) {
-        let takes_own_command = self.takes_own_command();
-        if let Some(pairing) = self
-            .pairing
-            .as_mut()
-            .filter(|it| takes_own_command && it.lacks_certain_receipt())
-        {
-            pairing.ask(Form::Unknown, false, output);
+        if self.takes_own_command() && self.pairing.lacks_certain_receipt() {
+            self.pairing.ask(Form::Unknown, false, output);
             self.placement.has_changed_state |= self.would_notice_receipt();
         }
     }
 
-    /// Lets `replies` take the `n` bytes that the server has sent by `now`.
-    pub(crate) fn pass_replies(
-        &mut self,
-        replies: &mut Replies,
-        n: usize,
-        now: BootTime,
-    ) -> Result<(), BadReplies> {
-        let pairing = self.pairing.as_mut().ok_or(BadReplies::Miscounted)?;
-        replies.received(n, now, pairing, self.subscriptions.as_deref_mut())?;
-        // Without receipts, a surplus reply would pass for the reply to the client's next write.
-        let is_counted = self.has_only_replies() && self.placement.unlisted.is_none() && !self.failed;
-        match is_counted && replies.reply_count() > self.counts.commands {
-            true => Err(BadReplies::Miscounted),
-            false => Ok(()),
-        }
+    /// Whether the server has sent more than one reply for each command, if it has sent `reply_count` in all. Without receipts, a surplus
+    /// reply would pass for the reply to the client's next write.
+    pub(crate) fn has_surplus(&self, reply_count: u64) -> bool {
+        self.has_only_replies()
+            && self.placement.unlisted.is_none()
+            && !self.failed
+            && reply_count > self.counts.commands
     }
 
-    /// Records the reply to command `number`, and returns its proof.
-    pub(super) fn pair_reply(&mut self, number: u64, is_error: bool) -> Proof {
+    /// Records the reply to command `number`.
+    pub(super) fn pair_reply(&mut self, number: u64, is_error: bool) {
         self.placement
             .unlisted
             .take_if(|unlisted| *unlisted == number && is_error);
-        let Some(pairing) = &mut self.pairing else {
-            return Proof::Lost;
-        };
+        let pairing = &mut self.pairing;
         let is_alone = number == pairing.counted() + 1 && number == self.counts.commands;
         pairing.is_queueing |= is_alone && self.sharing.state.phase() == Phase::Open;
-        pairing.proof(number)
     }
 
     pub(crate) fn awaits_receipt(&self) -> bool {
-        self.pairing.as_ref().is_some_and(Pairing::awaits_receipt)
+        self.pairing.awaits_receipt()
     }
 
     /// Whether it is proven that no whole command can still run, or get a further reply.
     pub(crate) fn has_last_receipt(&self) -> bool {
-        let is_counted = |it: &Pairing| it.counted() >= self.counts.last_whole_command || it.is_queueing;
-        !self.awaits_receipt() && self.pairing.as_ref().is_some_and(is_counted)
+        let is_counted = self.pairing.counted() >= self.counts.last_whole_command || self.pairing.is_queueing;
+        !self.awaits_receipt() && is_counted
     }
 
     /// Whether the record of the client's state follows from proven replies alone.
     pub(super) fn has_proven_state(&self) -> bool {
-        self.has_last_receipt() && !self.pairing.as_ref().is_some_and(Pairing::has_lost_proof)
+        self.has_last_receipt() && !self.pairing.has_lost_proof()
     }
 }
 

@@ -2,9 +2,11 @@
 
 use super::{Passed, Requests, Route};
 use crate::protocol::cluster_commands::{ASKING_REPLACEMENT, is_asking};
+use crate::serve::forward::dedicated::expect::Expect;
 use crate::serve::inspect::{CodeSearch, CommandAction, RefusalCode, inspect};
 use crate::serve::mend::Form;
-use crate::serve::rewrite::clients::{AwaitedQuery, Query};
+use crate::serve::rewrite::clients::Query;
+use crate::serve::rewrite::edit::ReplyEdit;
 use crate::serve::rewrite::server_info::Redacted;
 use crate::session::hold::RequestKind;
 use bytes::{Bytes, BytesMut};
@@ -69,7 +71,7 @@ impl Requests {
             }
             CommandAction::Answer(wait) => {
                 // The proxy's own script replaces the WAIT, and that script returns only a fixed reply.
-                self.replace_last_kind(RequestKind::Command);
+                self.kind = RequestKind::Command;
                 passed.pause = wait.pause;
                 match wait.pause {
                     Some(_) => self.paused = Some(wait),
@@ -83,7 +85,7 @@ impl Requests {
                 // not a valid client type. If the user has the permissions, the server replies with an error that repeats the
                 // marker.
                 encode_command(&[b"CLIENT", b"KILL", b"TYPE", marker.as_bytes()], output);
-                self.replace_last_kind(RequestKind::Command);
+                self.kind = RequestKind::Command;
                 passed.markers += 1;
                 passed.asked = true;
                 Route::Drop
@@ -99,11 +101,11 @@ impl Requests {
         }
         let backlog = *lock(self.backlog.as_ref()?);
         let (args, size) = backlog.extend_config_set(self.scanner.whole_head()?.args)?;
-        self.shrinking = Some((self.counts.commands, size));
+        self.expect(Expect::Backlog(size));
         Some(args)
     }
 
-    /// Records that the reply to this command must be redacted, if it must. If the redaction needs more data, sends another command in
+    /// Records the edit of the reply to this command, if it has one. If the edit needs more data, sends another command in
     /// place of the client's command. For example, `SLOWLOG LEN` becomes `SLOWLOG GET -1`.
     fn redact(
         &mut self,
@@ -112,50 +114,25 @@ impl Requests {
         output: &mut BytesMut,
         passed: &mut Passed,
     ) -> Route {
-        let number = self.counts.commands;
-        let redacted = if let Some(of_queued) = self.queued.take_redaction(head) {
-            let queries = self.queued.queries.drain(..).filter(|_| !self.counts.uncountable);
-            self.queries.extend(queries.map(|(at, query)| AwaitedQuery {
-                number,
-                position: Some(at),
-                query,
-            }));
-            Some(of_queued)
-        } else if query.is_some() {
-            Some(Redacted::ClientList)
-        } else if self.facts.has(Fact::DescribesCluster) && self.peers.shard().is_some() {
-            Some(Redacted::Info)
-        } else {
-            Redacted::of(head)
-        };
-        let Some(redacted) = redacted else {
-            return Route::Forward;
+        let describes_cluster = self.facts.has(Fact::DescribesCluster) && self.peers.shard().is_some();
+        let redacted = describes_cluster
+            .then_some(Redacted::Info)
+            .or_else(|| Redacted::of(head));
+        let (edit, replacement) = match (self.queued.take_edit(head), query, redacted) {
+            (Some(edit), ..) => (edit, None),
+            (_, Some((query, args)), _) => (ReplyEdit::Clients(query), args),
+            // A later command can end the count of a subscriber's replies. The client would then get the reply to the replacement.
+            (.., Some(Redacted::SlowLog(_) | Redacted::SlowLogLength)) if self.subscriptions.is_some() => {
+                return Route::Forward;
+            }
+            (.., Some(redacted)) => (ReplyEdit::Redact(redacted.clone()), redacted.question(head)),
+            (None, None, None) => return Route::Forward,
         };
         if self.counts.uncountable {
-            passed.redacts_any = true;
+            passed.redacts_any |= edit.needs_whole_reply();
             return Route::Forward;
         }
-        // A later command can end the count of a subscriber's replies. The client would then get the reply to the replacement.
-        if matches!(redacted, Redacted::SlowLog(_) | Redacted::SlowLogLength) && !self.has_only_replies() {
-            return Route::Forward;
-        }
-        let (query, replacement) = query.map_or_else(
-            || (None, redacted.question(head)),
-            |(query, args)| (Some(query), args),
-        );
-        if self.may_be_in_transaction() {
-            self.queued.redact_last(redacted.clone());
-            query
-                .iter()
-                .for_each(|query| self.queued.query_last(query.clone()));
-        }
-        self.queries.extend(query.map(|query| AwaitedQuery {
-            number,
-            position: None,
-            query,
-        }));
-        // No redaction changes `+QUEUED`. But the server runs the command at once if it refuses `MULTI`.
-        passed.redacted.push((number, redacted));
+        self.expect_edit(edit);
         let Some(replacement) = replacement else {
             return Route::Forward;
         };
@@ -164,15 +141,8 @@ impl Requests {
         Route::Drop
     }
 
-    /// Records that the server gets another command in place of the client's last one.
-    fn replace_last_kind(&mut self, asked: RequestKind) {
-        if let Some(last) = self.asked.last_mut() {
-            *last = asked;
-        }
-    }
-
     pub(super) fn refuse(&mut self, code: RefusalCode, output: &mut BytesMut, passed: &mut Passed) -> Route {
-        self.replace_last_kind(RequestKind::NoData);
+        self.kind = RequestKind::NoData;
         if planted::on("refused_without_a_reply") {
             return Route::Drop;
         }

@@ -40,8 +40,13 @@ impl Requests {
             true => UNCOUNTED,
             false => self.counts.commands,
         };
+        let expect = |entry| {
+            if number != UNCOUNTED {
+                self.expected.push(number, entry);
+            }
+        };
         self.sharing
-            .on_command(number, head, (need, is_whole_array), commands);
+            .on_command(number, head, (need, is_whole_array), commands, expect);
     }
 
     /// Returns the total number of replies that the client must receive before it may return to a shared connection. Returns `None` if the

@@ -1,5 +1,7 @@
 use super::*;
 use crate::protocol::receipt::tests::{KEY, reply};
+use crate::serve::forward::bad_replies::BadReplies;
+use crate::serve::forward::dedicated::replies::Replies;
 use crate::session::hold::{EarlyRelease, Hold, ReadKeys, ServerCommands};
 use crate::session::upstream::protected_connections::Peers;
 use crate::test_support::{at, entry, offset};
@@ -61,8 +63,6 @@ impl Exchange {
         let mut input = BytesMut::from(&*format!("{}\n", commands.replace(',', "\n")));
         self.requests.pass(&mut input, &mut output, usize::MAX);
         self.requests.end_batch(&mut output);
-        self.replies.expect(self.requests.take_asked());
-        self.replies.expect_reads(self.requests.reads.drain(..));
         let mut shown = Vec::new();
         for line in str::from_utf8(&output).unwrap().lines() {
             let (form, sign) = match line {
@@ -90,13 +90,13 @@ impl Exchange {
             .as_bytes()
             .chunks(self.cut)
         {
-            let count = self.replies.reply_count();
             self.replies.tail(piece.len()).put_slice(piece);
-            self.requests
-                .pass_replies(&mut self.replies, piece.len(), at(1))?;
-            let frames = self.replies.last_frames();
-            self.requests
-                .record_replies(count, frames, None::<fn(u64, bool, bool)>);
+            self.replies.received(
+                piece.len(),
+                at(1),
+                &mut self.requests,
+                None::<fn(u64, bool, bool)>,
+            )?;
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ pub mod append;
 pub(crate) mod backlog;
 pub mod backpressure;
 pub mod capture;
+pub(crate) mod client_limits;
 pub mod config;
 pub(crate) mod context;
 pub(crate) mod counters;

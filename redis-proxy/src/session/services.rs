@@ -2,6 +2,7 @@
 
 use super::EndReason;
 use super::backlog::Backlog;
+use super::client_limits::ClientLimits;
 use super::hold::ServerCommands;
 use super::subscribers::{Arrivals, Departures};
 use super::unblocker::Unblocker;
@@ -37,6 +38,7 @@ pub(crate) struct Services {
     pub(crate) server_commands: OnceLock<Arc<ServerCommands>>,
     /// The server's backlog at the last inspection.
     pub(crate) backlog: Arc<Mutex<Backlog>>,
+    pub(crate) client_limits: Arc<ClientLimits>,
     pub(crate) unblocker: Unblocker,
     pub(crate) conditions: ConditionReader,
     pub(crate) arrivals: Arrivals,

@@ -9,6 +9,7 @@ use super::changes::{Changes, ConnectionChanges, Forwarded};
 use super::originals::Originals;
 use super::server::{self, CallError, USER_RIGHTS, read_parameters, read_users};
 use crate::session::Session;
+use crate::session::client_limits::ClientLimits;
 use crate::session::services::BeforeBarrier;
 use crate::session::upstream::Control;
 use crate::session::upstream::barrier::BarrierResult;
@@ -43,6 +44,8 @@ pub(crate) struct Recorder {
     /// The session's server process.
     run_id: RunId,
     changes: Mutex<Changes>,
+    /// The session's limits, once the recorder is attached.
+    client_limits: Arc<ClientLimits>,
     /// The journal's settings, as the last response has shown them.
     journal: Mutex<SettingsState>,
     /// Whether the proxy's user may read and write users.
@@ -145,6 +148,7 @@ impl Recorder {
             originals,
             run_id,
             changes: changes.into(),
+            client_limits: Arc::default(),
             journal: journal.into(),
             has_rights: has_rights.into(),
             is_journal_new,
@@ -156,6 +160,12 @@ impl Recorder {
 
     pub(super) fn changes(&self) -> MutexGuard<'_, Changes> {
         lock(&self.changes)
+    }
+
+    fn publish_limits(&self) {
+        let changes = self.changes();
+        self.client_limits
+            .update(|name| changes.committed_value(&SettingName::Parameter(name.into())));
     }
 
     fn journal(&self) -> MutexGuard<'_, SettingsState> {
@@ -211,6 +221,7 @@ impl Recorder {
             self.has_changed.store(true, Ordering::Relaxed);
             self.changes().note_lost_passwords(&edit, self.env.now());
             self.changes().end_check(edit);
+            self.publish_limits();
             // These commands must not confirm a later command of another client.
             return Ok(self.count_executed(control).await?);
         }

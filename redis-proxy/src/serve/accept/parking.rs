@@ -19,7 +19,20 @@ const SAME_MASTER_AFTER: Duration = Duration::from_millis(500);
 
 /// Serves a client that has just connected.
 pub(super) async fn serve_client(common: Arc<ThreadContext>, replica: ShardReplica, arrival: IncomingClient) {
-    let Some(arrival) = Box::pin(identify_client(&common, arrival)).await else {
+    let identified = Box::pin(async {
+        let times_out = async {
+            let session = wait_for_session(&mut common.serving.clone()).await;
+            let limits = Arc::clone(&session.services.client_limits);
+            drop(session);
+            limits.wait_for_timeout(&common.env).await;
+        };
+        tokio::select! {
+            biased;
+            arrival = identify_client(&common, arrival) => arrival,
+            () = times_out => None,
+        }
+    });
+    let Some(arrival) = identified.await else {
         return;
     };
     // A client that follows the master would cut this connection at the next handover, while a command is on its way.

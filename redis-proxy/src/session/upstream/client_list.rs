@@ -166,6 +166,10 @@ impl Listing {
         self.client.active_at.store(second(env), Ordering::Relaxed);
     }
 
+    pub(crate) fn idle_seconds(&self, env: &Env) -> u32 {
+        second(env).saturating_sub(self.client.active_at())
+    }
+
     /// Makes a kill wake `waker`. Call it after the client has moved to another task, and check [`Listing::is_killed`] afterwards.
     pub(crate) fn wake_with(&self, waker: &Waker) {
         self.client.details().waker = Some(waker.clone());

@@ -20,7 +20,9 @@ const CHECKS_PER_RIGHTS_TRY: u64 = 3;
 
 impl Recorder {
     /// Makes `session` record its changes. The returned future must run while the session lasts.
-    pub(crate) fn attach(self, session: Arc<Session>) -> impl Future<Output = ()> {
+    pub(crate) fn attach(mut self, session: Arc<Session>) -> impl Future<Output = ()> {
+        self.client_limits = Arc::clone(&session.services.client_limits);
+        self.publish_limits();
         let recorder = Arc::new(self);
         session
             .services

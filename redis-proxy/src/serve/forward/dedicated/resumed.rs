@@ -24,7 +24,7 @@ pub(super) async fn serve_in_group(
     let Some(identity) = moved
         .state
         .identity()
-        .filter(|_| moved.shareable.knows_commands())
+        .filter(|_| moved.shareable.knows_commands() && !moved.shareable.is_suspended())
     else {
         return Some(moving);
     };

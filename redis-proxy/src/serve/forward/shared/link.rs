@@ -116,7 +116,8 @@ async fn try_open(session: &Session, protocol: Protocol, env: &Env) -> Result<Ne
         &[b"CLIENT", b"SETNAME", SHARED_NAME.as_bytes()],
     ];
     let replies = control.call_all(setup_commands, PROVE_DEADLINE).await?;
-    let mut plain = ShareableCommands::new(table.clone()).with_tagged_cursors();
+    let mut plain =
+        ShareableCommands::new(table.clone()).for_session(Arc::clone(&session.services.client_limits));
     if plain.is_empty() {
         tracing::warn!(
             "the server's reply to COMMAND lists no commands, so every client gets a dedicated connection: let the proxy's \

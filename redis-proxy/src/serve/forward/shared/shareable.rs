@@ -6,8 +6,10 @@
 
 use crate::protocol::resp_version::is_plain_name;
 use crate::serve::rewrite::cursors::cursor_position;
+use crate::session::client_limits::ClientLimits;
 use redoubt_resp::command_table::{CommandInfo, CommandTable, Fact};
 use redoubt_resp::request::RequestHead;
+use std::sync::Arc;
 
 /// The kind of connection that a command needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +31,7 @@ pub(crate) struct ShareableCommands {
     users: Users,
     /// Whether scans need a dedicated connection, which tags their cursors.
     tags_cursors: bool,
+    limits: Arc<ClientLimits>,
 }
 
 /// The clients of the connection that a table applies to.
@@ -57,12 +60,18 @@ impl ShareableCommands {
         }
     }
 
-    /// Returns the table for a proxy that tags the cursors of scans.
-    pub(super) fn with_tagged_cursors(self) -> Self {
+    /// Returns the table for a session, which tags the cursors of scans, and whose server has these `limits`.
+    pub(super) fn for_session(self, limits: Arc<ClientLimits>) -> Self {
         ShareableCommands {
             tags_cursors: true,
+            limits,
             ..self
         }
+    }
+
+    /// Whether the server's limits keep all clients from sharing for now.
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.limits.limits_replies()
     }
 
     /// Returns the table for a connection that no client may use.
@@ -101,6 +110,7 @@ impl ShareableCommands {
     /// Returns what this command needs from its connection.
     pub(crate) fn connection_need(&self, head: &RequestHead) -> ConnectionNeed {
         match (self.users, self.anonymous_need(head)) {
+            _ if self.is_suspended() => ConnectionNeed::Needs,
             (Users::Nobody, _) | (Users::Group, ConnectionNeed::Names) => ConnectionNeed::Needs,
             (Users::Group, _) if head.is(0, "select") => ConnectionNeed::Needs,
             (_, need) => need,

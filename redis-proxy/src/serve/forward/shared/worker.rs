@@ -30,6 +30,8 @@ use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::accept::thread_state::{ThreadContext, leave_requested, session_before_drain};
 use crate::serve::keep::ending::Ending;
 use crate::session::Session;
+use crate::session::client_limits::IDLE_CHECK_EVERY;
+use crate::session::watched::Watched;
 use clients::ClientTable;
 use connection::SharedConnection;
 use departures::OtherWorkers;
@@ -124,6 +126,9 @@ struct Worker {
     /// A copy of the number of bytes that the worker owes its clients, for monitoring.
     owed_bytes: Arc<AtomicUsize>,
     deadline: Option<Timer>,
+    /// The server's `timeout`, and the timer of the next search for idle clients.
+    timeout: Watched<u32>,
+    idle_check: Option<Timer>,
     /// Becomes ready when the clients must leave.
     drain: BoxFuture<'static, ()>,
 }
@@ -144,6 +149,8 @@ impl Worker {
             clients: ClientTable::new(Arc::clone(&common), Arc::clone(&session)),
             server: SharedConnection::new(&common, Arc::clone(&session), protocol, release_point),
             sender: BatchSender::new(Arc::clone(&common), Arc::clone(&session)),
+            timeout: Watched::new(session.services.client_limits.timeout.subscribe()),
+            idle_check: None,
             releaser,
             common,
             session,
@@ -181,6 +188,7 @@ impl Worker {
         if !self.clients.draining && self.drain.as_mut().poll(cx).is_ready() {
             self.clients.begin_drain();
         }
+        self.poll_timeout(cx);
         for round in 1.. {
             let mut progress = self.take_arrivals(cx);
             progress |= self.server.read_link(cx, &mut self.clients);
@@ -241,6 +249,14 @@ impl Worker {
         let key = self.clients.insert(arrival);
         if self.clients.draining {
             self.clients.read_final_input(key);
+        }
+    }
+
+    /// Drops the clients that the server would close for its `timeout`. The server itself sees only the shared connection.
+    fn poll_timeout(&mut self, cx: &mut Context<'_>) {
+        let seconds = self.timeout.follow(cx);
+        while seconds > 0 && poll_timer(cx, &mut self.idle_check, &self.common.env, IDLE_CHECK_EVERY) {
+            self.clients.drop_silent(seconds);
         }
     }
 

@@ -54,13 +54,17 @@ impl Requests {
     pub(crate) fn replies_owed_before_sharing(&self, small_replies: u64) -> Option<u64> {
         let quiet = self.scanner.at_boundary() && !self.body_due && !self.failed && self.first.is_none();
         let is_plain = self.sharing.may_share_again() && small_replies >= self.sharing.streak_min().into();
-        (self.plain.is_some() && quiet && is_plain && self.has_proven_state()).then_some(self.counts.commands)
+        let is_offered = self.plain.as_ref().is_some_and(|plain| !plain.is_suspended());
+        (is_offered && quiet && is_plain && self.has_proven_state()).then_some(self.counts.commands)
     }
 
     /// Returns why the client does not share a connection, after `reply_count` replies.
     pub(crate) fn why_dedicated(&self, reply_count: u64) -> DedicatedReason {
         match &self.plain {
-            Some(plain) if plain.knows_commands() => match self.sharing.why_dedicated() {
+            Some(plain) if plain.knows_commands() && !plain.is_suspended() => match self
+                .sharing
+                .why_dedicated()
+            {
                 DedicatedReason::RecentCommand if self.is_blocked(reply_count) => DedicatedReason::Blocked,
                 reason => reason,
             },

@@ -92,7 +92,7 @@ fn only_a_shards_scans_need_a_dedicated_connection() {
     let need = |table: &ShareableCommands| table.connection_need(&crate::test_support::head("HSCAN k 0"));
     let unsharded = ShareableCommands::from_command_reply(&reply);
     assert_eq!(need(&unsharded), ConnectionNeed::Plain);
-    let sharded = unsharded.with_tagged_cursors();
+    let sharded = unsharded.for_session(Default::default());
     assert_eq!(
         [need(&sharded), need(&sharded.for_group())],
         [ConnectionNeed::Needs; 2]

@@ -225,6 +225,23 @@ impl ClientTable {
         });
     }
 
+    /// Drops each client that has waited for nothing, and has sent nothing, for more than `seconds`.
+    pub(super) fn drop_silent(&mut self, seconds: u32) {
+        let env = self.common.env.clone();
+        self.drop_clients(|client| {
+            let is_waiting = client.unanswered > 0
+                || !client.outbox.is_empty()
+                || client.deferred
+                || client.waiting_since.is_some();
+            client.arrival.permit.listing.as_ref().is_some_and(|listing| {
+                if is_waiting {
+                    listing.mark_active(&env);
+                }
+                listing.idle_seconds(&env) > seconds
+            })
+        });
+    }
+
     /// Removes a client. Every client leaves this way, so that `owed` stays right.
     pub(super) fn remove_client(&mut self, key: usize) -> SharedClient {
         let client = self.clients.remove(key);

@@ -9,6 +9,7 @@
 use crate::protocol::number::parse_number;
 use crate::session::upstream::protected_connections::{OwnConnection, Peers, Purpose, SHARED_NAME};
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 /// One filter with its values. Newer servers accept several values.
@@ -20,12 +21,6 @@ pub(crate) struct Filter<'a> {
     /// Whether the filter is negated.
     pub(crate) is_negated: bool,
     pub(crate) values: &'a [Bytes],
-}
-
-impl Filter<'_> {
-    fn is_same_kind(&self, other: &Filter<'_>) -> bool {
-        (&self.name, self.is_negated) == (&other.name, other.is_negated)
-    }
 }
 
 /// Whether `arg` is the id of one of the proxy's own connections.
@@ -42,12 +37,13 @@ pub(super) fn may_kill_own_connection(args: &[Bytes], peers: &Peers) -> bool {
         [addr] => peers.own().iter().any(|own| own.addr.as_bytes() == addr),
         _ => parse_filters(args).is_some_and(|filters| {
             let may_end = |own: &OwnConnection| {
-                filters.iter().all(|filter| {
-                    // If a filter appears twice, a server may apply the last one or both. To be safe, assume a match if either one may
-                    // match.
-                    let mut same = filters.iter().filter(|other| other.is_same_kind(filter));
-                    same.any(|other| may_match(other, own, peers))
-                })
+                // If a filter appears twice, a server may apply the last one or both. To be safe, assume a match if either one may match.
+                let mut kinds = BTreeMap::<_, bool>::new();
+                for filter in &filters {
+                    *kinds.entry((&filter.name, filter.is_negated)).or_default() |=
+                        may_match(filter, own, peers);
+                }
+                kinds.into_values().all(|may_match| may_match)
             };
             peers.own().iter().any(may_end)
         }),

@@ -7,6 +7,8 @@
 //! A client on the proxy's host can have the same address as one of the proxy's connections to the server, because the kernel gives one
 //! port to connections with different destinations. So the server never gets the address of such a connection in a filter. It would match
 //! another client than the one that the list has shown at that address.
+//!
+//! A command costs time in proportion to its length plus the number of clients. One that names ids looks at no other client.
 
 use super::server_info::text;
 use crate::protocol::number::parse_number;
@@ -16,7 +18,9 @@ use crate::session::upstream::protected_connections::{Peers, SHARED_NAME};
 use bytes::Bytes;
 use redoubt_env::net::host_of;
 use redoubt_resp::request::RequestHead;
-use std::collections::BTreeMap;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The fields of a line, if the server's reply has none to copy.
 const FIELDS: &str = "id= addr= laddr= fd= name= age= idle= flags= db= sub= psub= ssub= multi= qbuf= qbuf-free= argv-mem= multi-mem= rbs= \
@@ -87,12 +91,12 @@ impl Query {
         filters.retain(|it| {
             it.name != b"laddr" || it.is_negated || own.iter().all(|own| it.values[0] != own.laddr)
         });
+        let selection = Selection::new(&filters, &list);
         if matches!(self.kind, Kind::List | Kind::Info) {
-            return text(frame, |lines| Some(self.list(lines, &filters, &list)));
+            return text(frame, |lines| Some(self.list(lines, &selection)));
         }
         let mut count: u64 = parse_number(frame.strip_prefix(b":")?.strip_suffix(b"\r\n")?)?;
-        let now = list.now();
-        for client in list.matching(|client| is_left_to_proxy(client, &filters, now)) {
+        for client in selection.clients() {
             client.kill();
             count += 1;
         }
@@ -103,16 +107,18 @@ impl Query {
         })
     }
 
-    fn list(&self, lines: &str, filters: &[Filter<'_>], list: &ClientList) -> String {
-        let id_of = |line| field(line, "id").and_then(|id| id.parse().ok());
-        let (own_id, now) = (id_of(lines), list.now());
-        let clients = list.matching(|it| self.kind == Kind::List || Some(it.details().server_id) == own_id);
-        let mut by_server_id = BTreeMap::from_iter(clients.iter().map(|it| (it.details().server_id, it)));
-        let mut shown = String::with_capacity(lines.len());
+    fn list(&self, lines: &str, selection: &Selection<'_>) -> String {
+        let (list, mut shown, mut shown_ids) = (
+            selection.list,
+            String::with_capacity(lines.len()),
+            BTreeSet::new(),
+        );
         for line in lines.lines() {
-            match id_of(line).and_then(|id| by_server_id.remove_entry(&id)) {
+            let id = field(line, "id").and_then(|id| id.parse().ok());
+            match id.and_then(|id| Some((id, list.find(id).filter(|it| it.details().server_id == id)?))) {
                 Some((id, client)) => {
-                    client.details().listed_id = id;
+                    list.set_listed_id(&client, id);
+                    shown_ids.insert(client.own_id);
                     push_line(&mut shown, line, |name, value| {
                         if name == "addr" { &client.address } else { value }.to_owned()
                     });
@@ -121,21 +127,18 @@ impl Query {
                 None => push_line(&mut shown, line, |_, value| value.to_owned()),
             }
         }
+        if self.kind == Kind::Info {
+            return shown;
+        }
         let template = lines.lines().next().unwrap_or(FIELDS);
-        for client in clients.iter().filter(|_| self.kind == Kind::List) {
-            let server_id = client.details().server_id;
-            if (server_id == 0 || by_server_id.contains_key(&server_id))
-                && is_left_to_proxy(client, filters, now)
-            {
-                let mut details = client.details();
-                details.listed_id = client.own_id;
-                push_line(&mut shown, template, |name, value| match name {
-                    "laddr" => value.to_owned(),
-                    _ => {
-                        value_of(name, client, &details, now).unwrap_or_else(|| usual_value(name).to_owned())
-                    }
-                });
-            }
+        for client in selection.clients().filter(|it| !shown_ids.contains(&it.own_id)) {
+            list.set_listed_id(&client, client.own_id);
+            let details = client.details();
+            push_line(&mut shown, template, |name, value| match name {
+                "laddr" => value.to_owned(),
+                _ => value_of(name, &client, &details, selection.now)
+                    .unwrap_or_else(|| usual_value(name).to_owned()),
+            });
         }
         shown
     }
@@ -145,12 +148,19 @@ impl Query {
 /// `None` if a server would refuse the filters.
 fn with_current_ids(args: &[Bytes], peers: &Peers) -> Option<Vec<Bytes>> {
     let (filters, list) = (parse_filters(args)?, &peers.clients());
-    let id_at = |address: &Bytes| current_id(list, |client| client.address.as_bytes() == address);
-    let translate = |id: &Bytes| {
-        current_id(list, |client| {
-            parse_number(id).is_some_and(|id| has_id(client, &client.details(), id))
-        })
-    };
+    // The clients of a Unix socket have one address, which therefore names none.
+    let by_address = LazyCell::new(|| {
+        let mut ids = BTreeMap::new();
+        for client in list.all() {
+            ids.entry(client.address.as_bytes().to_vec())
+                .and_modify(|id| *id = None)
+                .or_insert(Some(current_id(&client)));
+        }
+        ids
+    });
+    let id_at = |address: &Bytes| by_address.get(&address[..])?.clone();
+    let translate = |id: &Bytes| Some(current_id(&*list.find(parse_number(id)?)?));
+    let own_addresses = LazyCell::new(|| peers.addresses());
     // The arguments for all filters, for all but the ids and addresses to match, and the ids to match.
     let (mut all, mut others, mut ids) = (Vec::new(), Vec::new(), Vec::new());
     for filter in &filters {
@@ -167,7 +177,7 @@ fn with_current_ids(args: &[Bytes], peers: &Peers) -> Option<Vec<Bytes>> {
             {
                 words = vec!["NOT-ID".into(), id]
             }
-            b"addr" if peers.is_connected_from(&words[1]) => words[1] = NO_ADDRESS.into(),
+            b"addr" if own_addresses.contains(&words[1][..]) => words[1] = NO_ADDRESS.into(),
             _ => {}
         }
         match (&*filter.name, filter.is_negated) {
@@ -185,52 +195,80 @@ fn with_current_ids(args: &[Bytes], peers: &Peers) -> Option<Vec<Bytes>> {
     })
 }
 
-/// Returns the id of the only client that `is_named`. The clients of a Unix socket have one address, which therefore names none.
-fn current_id(list: &ClientList, is_named: impl Fn(&ListedClient) -> bool) -> Option<Bytes> {
-    let [client] = &list.matching(is_named)[..] else {
-        return None;
-    };
+fn current_id(client: &ListedClient) -> Bytes {
     let details = client.details();
     let id = match details.has_connection && details.server_id > 0 {
         true => details.server_id,
         false => client.own_id,
     };
-    Some(id.to_string().into())
+    id.to_string().into()
 }
 
-fn has_id(client: &ListedClient, details: &Details, id: u64) -> bool {
-    [client.own_id, details.server_id, details.listed_id].contains(&id)
+/// Finds the clients that a command's filters match, and that the server can't have matched.
+struct Selection<'a> {
+    list: &'a ClientList,
+    now: u32,
+    /// The ids in the filter `ID`, if there is one, and the own ids of the clients that `NOT-ID` names.
+    ids: Option<BTreeSet<u64>>,
+    excluded: BTreeSet<u64>,
+    /// The last of each other kind of filter, which is the one that a server applies. Each has one value.
+    others: BTreeMap<(&'a [u8], bool), &'a Bytes>,
 }
 
-/// Whether the filters match a client that the server can't have matched.
-fn is_left_to_proxy(client: &ListedClient, filters: &[Filter<'_>], now: u32) -> bool {
-    let (details, own_id) = (client.details(), client.own_id.to_string());
-    let has_value = |name: &[u8], value: &Bytes| {
-        let is_at_least = |seconds: u32| parse_number(value).is_some_and(|limit: u32| seconds >= limit);
-        Some(match name {
-            b"id" => has_id(client, &details, parse_number(value)?),
-            b"type" => value.eq_ignore_ascii_case(b"normal"),
-            b"skipme" => true,
-            // Valkey matches a missing name with no value, not even with an empty one.
-            b"name" | b"lib-name" | b"lib-ver" if value.is_empty() => false,
-            b"maxage" => is_at_least(now.saturating_sub(client.added_at)),
-            b"idle" => is_at_least(now.saturating_sub(client.active_at())),
-            b"ip" => host_of(&client.address).as_bytes() == value,
-            _ => value_of(str::from_utf8(name).ok()?, client, &details, now)?.as_bytes() == value,
-        })
-    };
-    let matches = |filter: &Filter<'_>| {
-        let results: Option<Vec<_>> = filter
-            .values
-            .iter()
-            .map(|value| has_value(&filter.name, value))
-            .collect();
-        results.is_some_and(|results| results.contains(&true) != filter.is_negated)
-    };
-    // The client may have got its connection after the server got the command.
-    let names_own_id =
-        |filter: &Filter<'_>| filter.name == b"id" && filter.values.iter().any(|it| *it == own_id);
-    (!details.has_connection || filters.iter().any(names_own_id)) && filters.iter().all(matches)
+impl<'a> Selection<'a> {
+    fn new(filters: &'a [Filter<'a>], list: &'a ClientList) -> Self {
+        let (mut ids, mut excluded, mut others) = (None, BTreeSet::new(), BTreeMap::new());
+        for filter in filters {
+            let numbers = filter.values.iter().filter_map(|id| parse_number(id));
+            match (&*filter.name, filter.is_negated) {
+                (b"id", false) => ids = Some(numbers.collect()),
+                (b"id", true) => excluded.extend(numbers.filter_map(|id| Some(list.find(id)?.own_id))),
+                kind => drop(others.insert(kind, &filter.values[0])),
+            }
+        }
+        let now = list.now();
+        Selection {
+            list,
+            now,
+            ids,
+            excluded,
+            others,
+        }
+    }
+
+    /// Returns the clients, oldest first.
+    fn clients(&self) -> impl Iterator<Item = Arc<ListedClient>> {
+        let mut clients = match &self.ids {
+            Some(ids) => Vec::from_iter(ids.iter().filter_map(|id| self.list.find(*id))),
+            None => self.list.all(),
+        };
+        clients.sort_by_key(|client| client.own_id);
+        clients.dedup_by_key(|client| client.own_id);
+        clients.into_iter().filter(|client| self.matches(client))
+    }
+
+    fn matches(&self, client: &ListedClient) -> bool {
+        let (details, now) = (client.details(), self.now);
+        let has_value = |name: &[u8], value: &Bytes| {
+            let is_at_least = |seconds: u32| parse_number(value).is_some_and(|limit: u32| seconds >= limit);
+            Some(match name {
+                b"type" => value.eq_ignore_ascii_case(b"normal"),
+                b"skipme" => true,
+                // Valkey matches a missing name with no value, not even with an empty one.
+                b"name" | b"lib-name" | b"lib-ver" if value.is_empty() => false,
+                b"maxage" => is_at_least(now.saturating_sub(client.added_at)),
+                b"idle" => is_at_least(now.saturating_sub(client.active_at())),
+                b"ip" => host_of(&client.address).as_bytes() == value,
+                _ => value_of(str::from_utf8(name).ok()?, client, &details, now)?.as_bytes() == value,
+            })
+        };
+        // The client may have got its connection after the server got the command.
+        let has_own_id = self.ids.as_ref().is_some_and(|ids| ids.contains(&client.own_id));
+        (!details.has_connection || has_own_id)
+            && !self.excluded.contains(&client.own_id)
+            && (self.others.iter())
+                .all(|((name, is_negated), value)| has_value(name, value) == Some(!is_negated))
+    }
 }
 
 /// Returns a field of a client without a connection, if the proxy tracks that field.

@@ -9,7 +9,7 @@ use crate::protocol::resp_version::Protocol;
 use redoubt_env::Env;
 use redoubt_env::blocking::lock;
 use redoubt_types::BootTime;
-use slab::Slab;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
@@ -23,7 +23,10 @@ pub(crate) struct ClientList(Arc<Mutex<Clients>>);
 
 #[derive(Default)]
 struct Clients {
-    all: Slab<Arc<ListedClient>>,
+    /// The clients by their own ids.
+    all: BTreeMap<u64, Arc<ListedClient>>,
+    /// The own id for each id that the server has given, and that still names a client.
+    own_ids: BTreeMap<u64, u64>,
     added: u64,
     /// The clock, once a client has come.
     env: Option<Env>,
@@ -57,14 +60,13 @@ pub(crate) struct Details {
     pub(crate) server_id: u64,
     pub(crate) has_connection: bool,
     /// The id in the last list. It names the client even after the client has changed its connection.
-    pub(crate) listed_id: u64,
+    listed_id: u64,
     waker: Option<Waker>,
 }
 
 /// A guard. While it exists, its client is listed.
 pub(crate) struct Listing {
     list: ClientList,
-    key: usize,
     client: Arc<ListedClient>,
 }
 
@@ -100,24 +102,39 @@ impl ClientList {
         });
         clients.added += 1;
         clients.env.get_or_insert_with(|| env.clone());
-        let (list, key) = (self.clone(), clients.all.insert(Arc::clone(&client)));
-        Listing { list, key, client }
+        clients.all.insert(client.own_id, Arc::clone(&client));
+        let list = self.clone();
+        Listing { list, client }
     }
 
-    /// Returns the clients that are not killed and that `matches` accepts, oldest first. `matches` must not use the list.
-    pub(crate) fn matching(&self, matches: impl Fn(&ListedClient) -> bool) -> Vec<Arc<ListedClient>> {
-        let is_wanted =
-            |client: &&Arc<ListedClient>| !client.is_killed.load(Ordering::Relaxed) && matches(client);
-        let mut all = Vec::from_iter(
-            lock(&self.0)
-                .all
-                .iter()
-                .map(|(_, it)| it)
-                .filter(is_wanted)
-                .cloned(),
-        );
-        all.sort_by_key(|client| client.own_id);
-        all
+    /// Returns the clients that are not killed, oldest first.
+    pub(crate) fn all(&self) -> Vec<Arc<ListedClient>> {
+        Vec::from_iter(lock(&self.0).all.values().filter(|it| !it.is_killed()).cloned())
+    }
+
+    /// Returns the client that `id` names, unless it is killed.
+    pub(crate) fn find(&self, id: u64) -> Option<Arc<ListedClient>> {
+        let clients = lock(&self.0);
+        let client = clients.all.get(clients.own_ids.get(&id).unwrap_or(&id))?;
+        (!client.is_killed()).then(|| Arc::clone(client))
+    }
+
+    /// Records that a list has shown `client` with this `id`.
+    pub(crate) fn set_listed_id(&self, client: &ListedClient, id: u64) {
+        self.change_ids(client, |details| details.listed_id = id);
+    }
+
+    fn change_ids(&self, client: &ListedClient, change: impl FnOnce(&mut Details)) {
+        let (mut clients, mut details) = (lock(&self.0), client.details());
+        for id in [details.server_id, details.listed_id] {
+            clients.own_ids.remove(&id);
+        }
+        change(&mut details);
+        for id in [details.server_id, details.listed_id] {
+            if (1..FIRST_OWN_ID).contains(&id) && clients.all.contains_key(&client.own_id) {
+                clients.own_ids.insert(id, client.own_id);
+            }
+        }
     }
 
     pub(crate) fn now(&self) -> u32 {
@@ -133,6 +150,10 @@ impl ListedClient {
     /// Returns when the client last sent bytes on a shared connection.
     pub(crate) fn active_at(&self) -> u32 {
         self.active_at.load(Ordering::Relaxed)
+    }
+
+    fn is_killed(&self) -> bool {
+        self.is_killed.load(Ordering::Relaxed)
     }
 
     /// Makes the client's task close it.
@@ -158,8 +179,10 @@ impl Listing {
 
     /// Records the `id` of the client's latest connection to the server, if the server has told it.
     pub(crate) fn set_connection(&self, id: Option<u64>, is_open: bool) {
-        let mut details = self.client.details();
-        (details.server_id, details.has_connection) = (id.unwrap_or(0), is_open);
+        self.list.change_ids(&self.client, |details| {
+            details.server_id = id.unwrap_or(0);
+            details.has_connection = is_open;
+        });
     }
 
     pub(crate) fn mark_active(&self, env: &Env) {
@@ -176,12 +199,13 @@ impl Listing {
     }
 
     pub(crate) fn is_killed(&self) -> bool {
-        self.client.is_killed.load(Ordering::Relaxed)
+        self.client.is_killed()
     }
 }
 
 impl Drop for Listing {
     fn drop(&mut self) {
-        lock(&self.list.0).all.remove(self.key);
+        lock(&self.list.0).all.remove(&self.client.own_id);
+        self.list.change_ids(&self.client, |_| ());
     }
 }

@@ -274,11 +274,14 @@ impl Peers {
         lock(&self.shared).own.values().cloned().collect()
     }
 
-    /// Whether the server sees an own or a released connection at the TCP address `addr`.
-    pub(crate) fn is_connected_from(&self, addr: &[u8]) -> bool {
+    /// Returns the TCP addresses at which the server sees an own or a released connection.
+    pub(crate) fn addresses(&self) -> BTreeSet<Vec<u8>> {
         let shared = lock(&self.shared);
-        let mut all = shared.own.values().chain(shared.released.values());
-        all.any(|it| it.is_all_from(addr))
+        let all = shared.own.values().chain(shared.released.values());
+        BTreeSet::from_iter(
+            all.filter(|it| it.is_all_from(it.addr.as_bytes()))
+                .map(|it| it.addr.clone().into()),
+        )
     }
 }
 

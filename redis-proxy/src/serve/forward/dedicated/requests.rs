@@ -81,6 +81,8 @@ pub(crate) struct Passed {
     /// Whether the client sent CLIENT PAUSE or UNPAUSE. Nothing more may be forwarded until the server has replied to the command that
     /// replaced it.
     pub asked: bool,
+    /// Whether a command may make the proxy look at all its clients. It ends the pass, so that other tasks get their turn.
+    pub lists_clients: bool,
     /// Whether a reply at an unknown position must be redacted.
     pub redacts_any: bool,
     /// The client's protocol error. It is reported once.
@@ -314,7 +316,8 @@ impl Requests {
         // The first bytes of a command arrive with its head and wait in the scanner. So the loop always takes these bytes, even if `output`
         // is full.
         while !self.failed && self.paused.is_none() {
-            if !self.body_due && (passed.asked || output.len() >= output_bytes_max || self.awaits_commit()) {
+            let is_last = passed.asked || passed.lists_clients;
+            if !self.body_due && (is_last || output.len() >= output_bytes_max || self.awaits_commit()) {
                 break;
             }
             let event = match (self.first.take(), self.write_pause.last_piece.take()) {

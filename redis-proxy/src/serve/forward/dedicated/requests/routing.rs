@@ -26,6 +26,7 @@ impl Requests {
         passed: &mut Passed,
     ) -> Route {
         let query = Query::of(head, || self.scanner.whole_head(), &self.peers);
+        passed.lists_clients |= query.is_some();
         let action = match &query {
             // The server gets the replacement, so only the replacement can hit one of the proxy's own connections.
             Some((_, Some(args))) if !self.counts.uncountable => {

@@ -22,6 +22,8 @@ const PLAIN_STREAK: u32 = 16;
 /// A library may send its greeting in several steps, and return to sharing after each. A client that has returned this often is past its
 /// greeting.
 const GREETING_RETURNS_MAX: u8 = 4;
+/// Each later return doubles the streak of a client without a login, because each move costs it a new connection. This is the limit.
+const DOUBLINGS_MAX: u8 = 10;
 
 /// The facts that decide whether one client may share a connection.
 #[derive(Debug, Default)]
@@ -32,6 +34,7 @@ pub(crate) struct SharingRules {
     /// Whether the connection's RESP version may have changed.
     pub(super) sent_hello: bool,
     plain_streak: u32,
+    doublings: u8,
     /// Whether the client has sent a command of a greeting on this connection.
     has_greeted: bool,
     /// Whether the client has needed a dedicated connection for more than its greeting.
@@ -46,6 +49,10 @@ impl SharingRules {
         let is_anonymous = state.identity().is_some_and(|identity| identity.is_anonymous());
         SharingRules {
             is_past_greeting: returns >= if is_anonymous { GREETING_RETURNS_MAX } else { 1 },
+            doublings: match is_anonymous {
+                true => returns.saturating_sub(GREETING_RETURNS_MAX).min(DOUBLINGS_MAX),
+                false => 0,
+            },
             state,
             ..SharingRules::default()
         }
@@ -170,7 +177,7 @@ impl SharingRules {
         match self.state.identity() {
             Some(identity) if !self.is_past_greeting && !identity.is_anonymous() => 1,
             Some(_) if !self.is_past_greeting && self.has_greeted => 0,
-            _ => PLAIN_STREAK,
+            _ => PLAIN_STREAK << self.doublings,
         }
     }
 }

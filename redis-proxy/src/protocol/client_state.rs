@@ -23,6 +23,9 @@ const ABORT: &[u8] = b"*1\r\n$14\r\nREDOUBT-ABORTS\r\n";
 /// The name of the command that precedes the subscriptions in a [`FormerLogin`]. Its argument is the former master's epoch.
 const SUBSCRIBER: &str = "REDOUBT-SUBSCRIBER";
 
+/// The subcommands of `CLIENT` that switch a mode of the connection on or off.
+const MODES: [&str; 2] = ["NO-EVICT", "NO-TOUCH"];
+
 /// A command that repeats a part of a client's state. This type has no `Debug`, because it may hold a password.
 #[derive(Clone)]
 pub(crate) struct Repeated {
@@ -122,6 +125,8 @@ enum Change {
     Hello(Protocol, Option<Credentials>, Option<Name>),
     Name(Name),
     ReadOnly(bool),
+    /// The position of one of [`MODES`], and whether it is on.
+    Mode(usize, bool),
     Watch,
     Unwatch,
     Reset,
@@ -137,6 +142,9 @@ impl Change {
             [] if is("unwatch") => Change::Unwatch,
             [] if is("reset") => Change::Reset,
             [] if is("readonly") || is("readwrite") => Change::ReadOnly(is("readonly")),
+            [] if let Some(mode) = MODES.iter().position(|mode| is("client") && head.is(1, mode)) => {
+                Change::Mode(mode, head.is(2, "on"))
+            }
             [] if is_exact => Change::Name(Name::set_by(head)?),
             [] => Name::set_by(head).map(|_| Change::Unclear(false))?,
             [Step::Login(user, password)] if is_exact => Change::Auth(Credentials::new(user, password)),
@@ -185,6 +193,7 @@ pub(crate) struct ClientState {
     /// The commands of the open transaction. Only [`ClientState::queue`] adds to them.
     queued: Vec<Repeated>,
     is_watching: bool,
+    modes: [bool; MODES.len()],
     /// Whether the server has accepted a change that this record lacks.
     is_incomplete: bool,
     /// Whether a refused command may have logged the connection in. Redis 7.0 accepts the login of a `HELLO` before it refuses the name.
@@ -278,7 +287,7 @@ impl ClientState {
                 self.has_doubtful_login = true
             }
             _ if is_error => {}
-            Change::Reset => (self.identity, self.names, self.is_watching) = Default::default(),
+            Change::Reset => (self.identity, self.names, self.is_watching, self.modes) = Default::default(),
             Change::Watch => self.is_watching = true,
             Change::Unwatch => self.is_watching &= in_transaction,
             Change::Select(db) if db == self.identity.db => {}
@@ -293,6 +302,7 @@ impl ClientState {
             }
             Change::Name(name) => self.names.set(name),
             Change::ReadOnly(is_readonly) => self.identity.is_readonly = is_readonly,
+            Change::Mode(mode, is_on) => self.modes[mode] = is_on,
             Change::Unclear(_) => self.is_incomplete = true,
         }
     }
@@ -324,11 +334,11 @@ impl ClientState {
         self.transaction.is_settled() && self.unanswered_watches + self.unanswered_changes == 0
     }
 
-    /// Returns the state, if the client has no open transaction, and is a `subscriber`, has logged in or has left database 0.
+    /// Returns the state, if the client has no open transaction and no mode, and is a `subscriber`, has logged in or has left database 0.
     pub(crate) fn login(&self, subscriber: Option<Subscriber>) -> Option<FormerLogin> {
-        let identity = self
-            .identity()
-            .filter(|it| self.is_settled() && (subscriber.is_some() || !it.is_anonymous()))?;
+        let identity = self.identity().filter(|it| {
+            self.is_settled() && !self.modes.contains(&true) && (subscriber.is_some() || !it.is_anonymous())
+        })?;
         Some(FormerLogin {
             identity: identity.clone(),
             names: self.names.clone(),
@@ -387,6 +397,8 @@ impl ClientState {
         if self.identity.credentials.is_some() && planted::on("kept_without_login") {
             first.remove(0);
         }
+        let modes = MODES.iter().zip(self.modes).filter(|(_, is_on)| *is_on);
+        first.extend(modes.map(|(mode, _)| Repeated::new(&[b"CLIENT", mode.as_bytes(), b"on"], true)));
         let mut rounds = VecDeque::from([first]);
         if self.is_in_transaction() {
             rounds.extend([vec![Repeated::new(&[b"MULTI"], true)], self.queued.clone()]);

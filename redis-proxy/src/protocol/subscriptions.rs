@@ -15,7 +15,7 @@ use redoubt_resp::request::RequestHead;
 use std::collections::BTreeSet;
 
 /// The memory for one connection's names, including those of unanswered commands. It also limits the result of [`Subscriptions::commands`].
-pub(crate) const BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The memory that a name or a command needs beside its bytes.
 const ENTRY_BYTES: usize = 48;
 /// The start of a frame that holds its first word, such as `punsubscribe`.

@@ -26,6 +26,8 @@ pub(crate) struct KeptClient {
     /// The task that reads, while the client's commands wait for replies.
     reader: Option<Waker>,
     has_left: bool,
+    /// Whether the socket has refused the last write.
+    is_backlogged: bool,
     /// Held until the new master has the client's scripts.
     pub(crate) script_turn: Option<OwnedSemaphorePermit>,
 }
@@ -38,6 +40,7 @@ impl KeptClient {
             conversation,
             reader: None,
             has_left: false,
+            is_backlogged: false,
             script_turn: None,
         }
     }
@@ -165,7 +168,12 @@ impl AsyncRead for KeptClient {
                 this.reader = Some(cx.waker().clone());
                 // Reading goes on for a while, because a waiting command must not outlive its client.
                 if conversation.waiting_bytes() >= CLIENT_READ_BYTES_MAX {
-                    return Poll::Pending;
+                    if !(this.is_backlogged && conversation.waits_for_client()) {
+                        return Poll::Pending;
+                    } else if !conversation.stop_waiting() {
+                        return Poll::Ready(Err(io::ErrorKind::Deadlock.into()));
+                    }
+                    continue;
                 }
             }
             if !ready!(this.poll_input(cx, buf))? {
@@ -178,11 +186,12 @@ impl AsyncRead for KeptClient {
 impl AsyncWrite for KeptClient {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let written = ready!(this.poll_deliver(cx, bytes));
-        if let Some(reader) = this.reader.take() {
+        let written = this.poll_deliver(cx, bytes);
+        let was_backlogged = std::mem::replace(&mut this.is_backlogged, written.is_pending());
+        if let Some(reader) = this.reader.take_if(|_| written.is_ready() || !was_backlogged) {
             reader.wake();
         }
-        Poll::Ready(written)
+        written
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

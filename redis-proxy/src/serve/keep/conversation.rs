@@ -28,8 +28,10 @@ use crate::protocol::transaction::Phase;
 use bytes::{Buf, Bytes, BytesMut};
 use own_commands::OwnCommands;
 use redoubt_env::planted;
+use redoubt_resp::command_table::Fact;
 use redoubt_resp::reply::ReplyScanner;
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
+use redoubt_types::limits::REQUEST_HEAD_ARG_BYTES_MAX;
 use redoubt_types::{BootTime, Epoch};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +47,7 @@ struct FirstPiece {
     head: RequestHead,
     bytes: Bytes,
     is_last: bool,
-    /// Whether the master was asked for the ends of the streams that the command reads.
+    /// Whether the master was asked for the ends of the streams that the command reads, or must not be asked.
     has_stream_ends: bool,
 }
 
@@ -162,6 +164,22 @@ impl Conversation {
     /// Whether the client's commands wait until the master has sent further replies.
     pub(super) fn is_waiting(&self) -> bool {
         self.own_commands.is_some() || self.held.is_some()
+    }
+
+    /// Call this if the client takes no replies, and the input is full. A command that waits for earlier replies would then wait for ever.
+    /// Returns whether the client can go on.
+    pub(super) fn stop_waiting(&mut self) -> bool {
+        match &mut self.held {
+            // Without the ends of its streams, only a handover during the read closes the client.
+            Some(read) if read.head.is(0, "xread") && !read.has_stream_ends => read.has_stream_ends = true,
+            _ => self.give_up("the client reads no reply before it has sent all its commands"),
+        }
+        self.obstacle.is_none()
+    }
+
+    /// Whether a command waits until the client has got the earlier replies.
+    pub(super) fn waits_for_client(&self) -> bool {
+        self.held.is_some() && self.own_commands.is_none()
     }
 
     /// Whether the next master gets the client's scripts before any command.
@@ -345,9 +363,13 @@ impl Conversation {
     fn record_command(&mut self, head: &RequestHead, whole: impl Fn() -> Option<RequestHead>) {
         let (number, may_be_queued) = (self.commands, self.state.phase() != Phase::Closed);
         let is_login = head.is(0, "auth") || head.is(0, "hello");
-        let effect = match is_login.then(&whole).flatten() {
+        let is_exact = !is_login && head.args.iter().all(|arg| arg.len() < REQUEST_HEAD_ARG_BYTES_MAX);
+        let needs_whole = !is_exact && head.facts().has(Fact::Recorded);
+        let effect = match needs_whole.then(&whole).flatten() {
             Some(whole) => self.state.on_command(number, &whole, true),
-            None => self.state.on_command(number, head, !is_login),
+            None => self
+                .state
+                .on_command(number, head, is_exact && !head.is_partial()),
         };
         if self.obstacle.is_some() {
             return;
@@ -419,6 +441,8 @@ impl Conversation {
         }
         self.state.record(&exec.bytes, false);
         (self.has_lost_watch, self.has_partial_transaction) = (false, false);
+        // No master gets this `EXEC`, so the next command takes its number.
+        self.resumed_command = 0;
         self.scripts.end_transaction();
         self.own_reply.extend_from_slice(match self.state.protocol() {
             Protocol::Resp2 => b"*-1\r\n",

@@ -224,7 +224,7 @@ fn a_transaction_after_a_lost_watch_does_not_run() {
     let mut script = Script::new();
     script.runs("WATCH a", "+OK").moves(Ending::Drained);
     script
-        .runs("CLIENT NO-EVICT on", "+OK")
+        .runs("CLIENT TRACKING on", "+OK")
         .client_sends("MULTI; EXEC; INCR a");
     assert!(script.master_gets("MULTI").conversation.is_cut);
 }
@@ -386,4 +386,29 @@ proptest! {
         }
         prop_assert_eq!((answered, at_master.len()), (commands.len(), 0));
     }
+}
+
+#[test]
+fn the_command_after_an_aborted_exec_keeps_its_timeout() {
+    let mut script = Script::new();
+    script.runs("WATCH k; MULTI; EXEC", "+OK +OK");
+    script
+        .moves(Ending::Drained)
+        .master_gets("MULTI")
+        .master_says("+OK");
+    script.master_gets("DISCARD").master_says("+OK").now_ms = 4000;
+    script.client_sends("BLPOP empty 3").master_gets("BLPOP empty 3");
+}
+
+#[test]
+fn the_next_master_gets_a_long_name_whole_and_the_modes_that_are_on() {
+    let (mut script, name) = (Script::new(), format!("CLIENT SETNAME {}", "n".repeat(2000)));
+    script.runs(&name, "+OK");
+    script.runs(
+        "CLIENT NO-EVICT on; CLIENT NO-TOUCH ON; CLIENT NO-EVICT off",
+        "+OK +OK +OK",
+    );
+    script
+        .moves(Ending::Drained)
+        .master_gets(&format!("{name}; CLIENT NO-TOUCH on"));
 }

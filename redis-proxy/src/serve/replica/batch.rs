@@ -9,6 +9,7 @@ use super::commands::{Query, QueryKind, ScriptUse};
 use super::expiry::{Evidence, Probed, decode_probed, encode_probed, is_error, probe_length};
 use super::link::{LinkState, ServerLink, UNUSED_MAX};
 use crate::protocol::receipt::Form;
+use crate::serve::rewrite::cursors::CursorTag;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::{planted, simulation};
 use redoubt_types::BootTime;
@@ -76,6 +77,9 @@ pub(super) async fn run(jobs: &mut [Job], may_probe: bool, now: BootTime) {
             for query in &reads.queries[reads.replies.len()..reads.end] {
                 match is_probed(query) {
                     true => encode_probed(&query.bytes, &query.keys, pipeline),
+                    false if query.has_scan => {
+                        query.encode_scans(CursorTag::of_standby(jobs[carrier].reads.server.run_id), pipeline)
+                    }
                     false => query.encode(pipeline),
                 }
             }
@@ -155,6 +159,7 @@ async fn receive(
             Some(length) => receive_probed(server, transaction, length).await,
             None => receive_plain(server, frame_count).await.map(Some),
         };
+        let run_id = server.run_id;
         let reads = &mut jobs[job].reads;
         let has_evidence = |reply: &[u8]| {
             matches!(kind, QueryKind::Read(evidence) if evidence.is_in(reply))
@@ -165,7 +170,10 @@ async fn receive(
             _ if reads.replies.len() < at || *bytes_left == 0 => {}
             Ok(Some(reply)) if probe.is_some() || has_evidence(&reply) => {
                 *bytes_left = bytes_left.saturating_sub(reply.len());
-                reads.replies.push(reply);
+                reads.replies.push(match &reads.queries[at] {
+                    query if query.has_scan => query.with_tags(CursorTag::of_standby(run_id), reply),
+                    _ => reply,
+                });
             }
             Ok(Some(_)) => {}
             // The read runs again on another link.

@@ -6,6 +6,7 @@ use crate::cell::settings::names::{changed_by, parameter};
 use crate::protocol::command_keys::reads_only_named;
 use crate::protocol::command_kind::SUBSCRIPTIONS;
 use crate::serve::inspect::{CommandAction, inspect};
+use crate::serve::rewrite::cursors::{CursorTag, cursor_position};
 use crate::session::upstream::protected_connections::Peers;
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::command_table::{CommandInfo, CommandTable, Fact};
@@ -34,6 +35,7 @@ pub(super) struct Query {
     pub(super) slot: Option<u16>,
     pub(super) kind: QueryKind,
     pub(super) reads_fields: bool,
+    pub(super) has_scan: bool,
     pub(super) script_use: ScriptUse,
 }
 
@@ -65,6 +67,25 @@ impl Query {
         for part in [begin, &self.bytes, end] {
             output.extend_from_slice(part);
         }
+    }
+
+    /// Works like [`Query::encode`], for a standby's server whose cursors have this `tag`.
+    pub(super) fn encode_scans(&self, tag: CursorTag, output: &mut BytesMut) {
+        let bytes = tag.remove_from_all(&self.bytes).0;
+        Query {
+            bytes,
+            ..self.clone()
+        }
+        .encode(output);
+    }
+
+    /// Returns that server's `reply` with tagged cursors.
+    pub(super) fn with_tags(&self, tag: CursorTag, reply: Bytes) -> Bytes {
+        let tagged = match self.transaction {
+            Some(_) => tag.add_to_all(&reply, &tag.remove_from_all(&self.bytes).1),
+            None => tag.add_to(&reply),
+        };
+        tagged.map_or(reply, Bytes::from)
     }
 
     /// Returns the number of frames with which a server answers.
@@ -347,6 +368,7 @@ impl Commands {
             keys,
             slot,
             kind,
+            has_scan: cursor_position(head.facts()).is_some(),
             script_use: match head.is(0, "script") {
                 true if head.is(1, "load") => ScriptUse::Loads,
                 true if head.is(1, "exists") => ScriptUse::Asks,

@@ -63,6 +63,7 @@ impl Transaction {
             slot: None,
             kind: QueryKind::Read(Evidence::Probe),
             reads_fields: false,
+            has_scan: false,
             script_use: ScriptUse::Other,
         };
         let mut bytes = Vec::new();
@@ -81,6 +82,7 @@ impl Transaction {
             {
                 return Execution::Refuse(CROSSSLOT);
             }
+            all.has_scan |= query.has_scan;
             all.kind = match (all.kind, query.kind) {
                 (kind, QueryKind::Read(_)) => kind,
                 (QueryKind::Change, _) | (_, QueryKind::Change) => QueryKind::Change,

@@ -151,6 +151,7 @@ help.compare = $(COMPARE_COMMANDS) random commands to a plain Redis and through 
 compare: servers versions checked
 	COMPARE_COMMANDS=$(COMPARE_COMMANDS) $(LONG_RUN) --test system -- --exact --nocapture --test-threads=1 \
 		proxy::same_as_redis::a_random_program_is_answered_as_by_a_plain_server \
+		proxy::same_as_redis::with_limits_for_clients_a_program_is_answered_as_by_a_plain_server \
 		proxy::same_as_redis::clients_with_users_and_databases_are_answered_as_by_a_plain_server \
 		proxy::same_as_redis::during_handovers_kept_clients_are_answered_as_by_a_plain_server \
 		proxy::same_as_redis::while_a_script_runs_every_command_is_answered_as_by_a_plain_server

@@ -19,5 +19,6 @@ mod refused_multi;
 mod same_as_master;
 mod same_as_redis;
 mod same_as_replica;
+mod server_limits;
 mod unix_socket_and_proxy_protocol;
 mod versions;

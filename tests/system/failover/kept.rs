@@ -2,6 +2,7 @@
 
 mod front;
 mod libraries;
+mod pipelines;
 mod state;
 mod subscribers;
 mod table;

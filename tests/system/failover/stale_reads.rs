@@ -1,11 +1,12 @@
 //! Reads from a standby cell may be stale. But their data is never older than --stale-reads-max-ms, and they never show data that could
 //! still be lost.
 
+use crate::support::read_ports::{Mode, ReadPorts};
 use redoubt_tests::{
-    DevCluster, Options, RawClient, ensure, eventually, exec, query, try_connect, try_query,
+    DevCluster, Options, RawClient, connect, ensure, eventually, exec, query, try_connect, try_query,
 };
 use rustix::process::Signal;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -174,4 +175,35 @@ async fn a_new_client_can_kill_a_script_that_keeps_the_standby_busy() {
     })
     .await;
     assert!(script.await.unwrap().is_err());
+}
+
+#[tokio::test]
+async fn a_scan_that_continues_after_a_takeover_misses_no_key() {
+    let mut cells = ReadPorts::start(Mode::MayBeOld, Options::default()).await;
+    let fill = "for n = 1, 2000 do redis.call('SET', n, n) end";
+    exec(&mut connect(cells.serving.clients).await, ("EVAL", fill, 0)).await;
+    cells.wait_for_standby().await;
+    let (mut cursor, mut keys) = (0, BTreeSet::<u32>::new());
+    for page in 0.. {
+        if page == 10 {
+            cells.hand_over().await;
+            cells.wait_for_standby().await;
+        }
+        let (next, found): (u64, Vec<u32>) = eventually("the next page", SOON, || async {
+            try_query(
+                &mut try_connect(cells.standby.reads).await?,
+                ("SCAN", cursor, "COUNT", 100),
+            )
+            .await
+        })
+        .await;
+        keys.extend(found);
+        cursor = next;
+        if cursor == 0 {
+            assert!(page > 10, "the scan has ended before the takeover");
+            break;
+        }
+    }
+    assert_eq!(keys.len(), 2000);
+    cells.cluster.down().await;
 }

@@ -57,11 +57,23 @@ fn prepare_servers(generator: &mut Generator, both: &mut Comparison) {
 
 #[tokio::test]
 async fn a_random_program_is_answered_as_by_a_plain_server() {
+    compare_random_program("--timeout 0").await;
+}
+
+#[tokio::test]
+async fn with_limits_for_clients_a_program_is_answered_as_by_a_plain_server() {
+    compare_random_program(
+        "--timeout 600 --maxmemory-clients 512mb --client-output-buffer-limit normal 256mb 64mb 60",
+    )
+    .await;
+}
+
+async fn compare_random_program(server_flags: &str) {
     let seed = env_seed("COMPARE_SEED");
     let wanted = env_number("COMPARE_COMMANDS").unwrap_or(COMMANDS);
     println!("COMPARE_COMMANDS={wanted}");
-    let plain = Server::start(&[]).await;
-    let mut cluster = DevCluster::start(Options::default().replicas(0)).await;
+    let plain = Server::start(&words_of(server_flags)).await;
+    let mut cluster = DevCluster::start(Options::default().replicas(0).flags("master", server_flags)).await;
     let mut plain_conn = plain.connect().await;
     let docs: redis::Value = query(&mut plain_conn, ("COMMAND", "DOCS")).await;
     let info: redis::Value = query(&mut plain_conn, ("COMMAND", "INFO")).await;

@@ -123,7 +123,6 @@ async fn a_handover_closes_the_listed_connections() {
         ("CLIENT TRACKING on", "+OK"),
         ("SUBSCRIBE __redis__:invalidate", ":1"),
         ("CLIENT REPLY ON", "+OK"),
-        ("CLIENT NO-EVICT on", "+OK"),
         ("MULTI|SELECT 1|EXEC", "*1\r\n+OK"),
         ("HELLO 3 AUTH nobody pw", "disabled."),
         ("HELLO 3|SUBSCRIBE news|MULTI|EXEC", "*0"),

@@ -8,6 +8,7 @@ use crate::cell::serving_cell::ServingCell;
 use crate::serve::keep::ending::Ending;
 use crate::serve::keep::lend::{Returned, lend};
 use crate::serve::keep::{Keeper, KeptClient, login_delay};
+use crate::session::client_limits::ClientLimits;
 use crate::session::watched::wait_until;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -22,8 +23,9 @@ pub(super) async fn serve_client(common: Arc<ThreadContext>, replica: ShardRepli
     let identified = Box::pin(async {
         let times_out = async {
             let session = wait_for_session(&mut common.serving.clone()).await;
-            let limits = Arc::clone(&session.services.client_limits);
-            drop(session);
+            let limits: Arc<ClientLimits> = session
+                .map(|it| Arc::clone(&it.services.client_limits))
+                .unwrap_or_default();
             limits.wait_for_timeout(&common.env).await;
         };
         tokio::select! {

@@ -24,7 +24,7 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: Deletion) -> Result<(),
     }
     let journal = find(nodes, name).await?;
     let dataset = check_deletion(env, nodes, name).await?;
-    let has_writer = describe_journal(&journal);
+    describe_journal(&journal);
     warn_about_pair(&journal);
     let mut export = args.export;
     let repeated = match args.confirm {
@@ -47,7 +47,7 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: Deletion) -> Result<(),
         }));
     }
     if let Some(path) = &export {
-        let exported = export_last(env, &nodes.of_journal(name), path, args.scratch, has_writer).await;
+        let exported = export_last(env, &nodes.of_journal(name), path, args.scratch).await;
         exported.map_err(|failure| failure.with_message(format!("nothing was deleted: {failure}")))?;
     }
     if let Some(dataset) = dataset {
@@ -88,14 +88,14 @@ async fn check_deletion(
     }
 }
 
-/// Prints what would be deleted. Returns whether it printed a warning about a live writer.
-fn describe_journal(journal: &ListedJournal) -> bool {
+/// Prints what would be deleted.
+fn describe_journal(journal: &ListedJournal) {
     let name = &journal.name;
     let Some(copy) = journal.described() else {
         output::note(&format!(
             "No node reports the size of journal {name}, or whether it has a writer."
         ));
-        return false;
+        return;
     };
     output::note(&format!(
         "Journal {name} ends at offset {}, and takes up to {} on a node. Deleting it removes all its editlogs and bases. Archives are kept.",
@@ -106,7 +106,7 @@ fn describe_journal(journal: &ListedJournal) -> bool {
     match writer {
         None => output::note("No proxy is writing to this journal."),
         Some(writer) => output::note(&format!(
-            "warning: the journal's writer {} {} live; the deletion stops it from serving clients. For a complete export, stop the journal's proxies first.",
+            "warning: the journal's writer {} {} live; the deletion stops it from serving clients.",
             writer.holder_name,
             if writer.lease_remaining.is_some() {
                 "is"
@@ -115,7 +115,6 @@ fn describe_journal(journal: &ListedJournal) -> bool {
             }
         )),
     }
-    writer.is_some()
 }
 
 async fn offer_export(env: &Env) -> Result<Option<PathBuf>, Failure> {
@@ -128,32 +127,27 @@ async fn offer_export(env: &Env) -> Result<Option<PathBuf>, Failure> {
     Ok((!file.is_empty()).then(|| file.into()))
 }
 
-/// Exports the dataset at the journal's tail. Fails if a writer has appeared and the user got no warning about it.
-async fn export_last(
-    env: &Env,
-    journal: &Client,
-    path: &Path,
-    scratch: Scratch,
-    has_writer: bool,
-) -> Result<(), Failure> {
-    let describe = async || {
+/// Exports the dataset at the journal's tail. Fails unless the file has every acknowledged write.
+async fn export_last(env: &Env, journal: &Client, path: &Path, scratch: Scratch) -> Result<(), Failure> {
+    let final_tail = async || {
         let described = journal.describe(REQUEST_TIMEOUT).await;
-        described.map_err(|e| Failure::from_client_error("no quorum confirms where the journal ends", &e))
+        let described = described
+            .map_err(|e| Failure::from_client_error("no quorum confirms where the journal ends", &e))?;
+        let listed = find(journal, journal.journal()).await?;
+        let writer = listed.described().and_then(|copy| copy.writer.as_ref());
+        Ok::<_, Failure>((!writer.is_some_and(may_be_live)).then_some(described.position.tail))
     };
-    let before = describe().await?;
-    restore::to_file(env, journal, Moment::Tail, path, scratch).await?;
-    let path = path.display();
-    if has_writer {
-        output::note(&format!(
-            "warning: {path} may be incomplete: the journal has a writer, whose later writes are not in this export"
+    let Some(tail) = final_tail().await? else {
+        return Err(Failure::failed(
+            "a proxy still serves the journal, so an export would lack the last writes. Stop the journal's proxies. To give those writes \
+             up, run `redoubt export`, and then delete the journal without --export",
         ));
-        return Ok(());
-    }
-    let now = find(journal, journal.journal()).await?;
-    let writer = now.described().and_then(|copy| copy.writer.as_ref());
-    if writer.is_some_and(may_be_live) || describe().await?.position.tail != before.position.tail {
+    };
+    restore::to_file(env, journal, Moment::Tail, path, scratch).await?;
+    if final_tail().await? != Some(tail) {
         return Err(Failure::failed(format!(
-            "a proxy began to write during the export, so {path} may be incomplete: stop the journal's proxies"
+            "a proxy began to write during the export, so {} may be incomplete: stop the journal's proxies",
+            path.display()
         )));
     }
     Ok(())

@@ -208,15 +208,18 @@ async fn a_named_journal_is_read_archived_and_deleted_beside_its_neighbour() {
         ("journal delete default --confirm default", 1, "can't be deleted"),
         ("journal delete shard-2", 1, "nothing was deleted"),
         (
-            &format!("{delete} --export {dir}/cluster.json"),
+            &format!("{delete} --export {dir}/dump.rdb"),
+            1,
+            "Stop the journal's proxies",
+        ),
+        ("journal create idle", 0, "is created"),
+        (
+            &format!("journal delete idle --confirm idle --export {dir}/cluster.json"),
             1,
             "nothing was deleted",
         ),
-        (
-            &format!("{delete} --export {dir}/dump.rdb"),
-            0,
-            "may be incomplete",
-        ),
+        (&format!("export --journal shard-2 {dir}/dump.rdb"), 0, ""),
+        (delete, 0, "is deleted"),
     ] {
         shell.assert_prints(line, code, words).await;
     }

@@ -187,12 +187,12 @@ impl Position {
 pub enum Unfollowable {
     /// It holds keys and no position.
     #[error(
-        "it holds {0} keys and no position key, so the replay can't know where to continue. Use an empty server (FLUSHALL), or \
+        "it holds {0} keys and no position key, so the replay can't know where to continue. Use an empty server, or \
          name the key that holds the position (--position-key)"
     )]
     HasKeys(u64),
     /// It holds functions and no position.
-    #[error("it holds {0} function libraries and no position key: use an empty server (FUNCTION FLUSH)")]
+    #[error("it holds {0} function libraries and no position key: use an empty server")]
     HasFunctions(usize),
     /// The position's key holds some other value.
     #[error("its key {0:?} does not hold a journal position: choose another key with --position-key")]

@@ -17,12 +17,13 @@ pub enum Unfit {
     #[error("it is still loading its data set: try again later")]
     Loading,
     /// It has keys.
-    #[error("it holds {0} keys, which a rebuild would delete: use an empty server, or FLUSHALL it first")]
+    #[error(
+        "it holds {0} keys, which a rebuild would delete: use an empty server. To restore into a cluster that is in use, run \
+         `redoubt restore --into redis://PROXY:PORT`"
+    )]
     HasKeys(u64),
     /// It has function libraries.
-    #[error(
-        "it holds {0} function libraries, which a rebuild would delete: use an empty server, or FUNCTION FLUSH it first"
-    )]
+    #[error("it holds {0} function libraries, which a rebuild would delete: use an empty server")]
     HasFunctions(usize),
     /// It is a replica.
     #[error("it is a replica of {0}: send it REPLICAOF NO ONE first, if nothing else feeds it")]

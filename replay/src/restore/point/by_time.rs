@@ -6,7 +6,7 @@
 use super::MomentError;
 use super::timeline::Timeline;
 use crate::source::{HistoryError, Moment, PositionSearch, StreamPosition, next_entry};
-use redoubt_client::{Client, ClientError, Reason, Tailer};
+use redoubt_client::{Client, ClientError, Reason, TailError, Tailer};
 use redoubt_env::Env;
 use redoubt_types::limits::CLOCK_DIFFERENCE_MAX;
 use redoubt_types::warning::rough_duration;
@@ -31,7 +31,7 @@ pub(super) async fn find(
     for equal in bases.chunk_by(|a, b| a.captured == b.captured) {
         let is_at_an_end = [bases.first(), bases.last()].contains(&equal.first());
         match equal[0].captured > wanted && (equal.len() > 1 || is_at_an_end) {
-            true => dated.extend(date_by_stream(env, client, equal, wanted, tail).await),
+            true => dated.extend(date_by_stream(env, client, equal, wanted, tail).await?),
             false => dated.extend(equal),
         }
     }
@@ -47,7 +47,7 @@ pub(super) async fn find(
             if start.captured > wanted {
                 let end = match next {
                     Some(next) => Some(next.captured),
-                    None if start.at < tail => time_beside(env, client, tail, tail).await,
+                    None if start.at < tail => time_beside(env, client, tail, tail).await?,
                     None => None,
                 };
                 is_optional = end.is_some_and(|end| start.captured.since(end) > CLOCK_DIFFERENCE_MAX);
@@ -66,6 +66,7 @@ pub(super) async fn find(
         match open.read(env, client, until, &mut timeline).await {
             Ok(()) if next.is_none() => timeline.end(open.search.position()),
             Ok(()) if !(timeline.is_past() || (is_optional && skips(index + 1))) => continue,
+            Err(error) if !is_gap(&error) => return Err(error.into()),
             // An archive may lack the stream after the moment.
             Err(_) if is_optional && next.is_some() => {}
             Err(error) if timeline.crossings() == known => return Err(error.into()),
@@ -110,11 +111,28 @@ impl Reader {
     }
 }
 
-/// Returns the time of the entry at `at`, or that of the last entry if `at` is the tail.
-async fn time_beside(env: &Env, client: &Client, at: Offset, tail: Offset) -> Option<WallTime> {
+/// Returns the time of the entry at `at`, or that of the last entry if `at` is the tail. Returns `None` in a gap.
+async fn time_beside(
+    env: &Env,
+    client: &Client,
+    at: Offset,
+    tail: Offset,
+) -> Result<Option<WallTime>, HistoryError> {
     let from = at.min(Offset::new(tail.get().saturating_sub(1)));
-    let entry = next_entry(env, &mut client.tail(from, true), tail).await;
-    Some(entry.ok()?.captured)
+    match next_entry(env, &mut client.tail(from, true), tail).await {
+        Err(error) if is_gap(&error) => Ok(None),
+        entry => Ok(Some(entry?.captured)),
+    }
+}
+
+/// Whether the source lacks this part of the stream. After any other error, the unread part may still show a clock's jump.
+fn is_gap(error: &HistoryError) -> bool {
+    use TailError::{BeforeBeginning, BeyondEnd, DamagedEverywhere};
+    matches!(
+        error,
+        HistoryError::Short(_)
+            | HistoryError::Tail(BeforeBeginning { .. } | BeyondEnd { .. } | DamagedEverywhere(_))
+    )
 }
 
 /// Returns those of the `bases` that show where `wanted` lies among them. They all have the same time, which is too late. Up to version
@@ -125,27 +143,27 @@ async fn date_by_stream(
     bases: &[StreamPosition],
     wanted: WallTime,
     tail: Offset,
-) -> Vec<StreamPosition> {
+) -> Result<Vec<StreamPosition>, HistoryError> {
     let date = |index: usize| async move {
         let mut base = bases[index];
-        if let Some(time) = time_beside(env, client, base.at, tail).await {
+        if let Some(time) = time_beside(env, client, base.at, tail).await? {
             base.captured = base.captured.min(base.captured.followed_by(time));
         }
-        base
+        Ok::<_, HistoryError>(base)
     };
     let (mut earlier, mut later) = (0, bases.len() - 1);
-    let mut dated = BTreeMap::from([(later, date(later).await)]);
+    let mut dated = BTreeMap::from([(later, date(later).await?)]);
     if dated[&later].captured == bases[later].captured {
-        return bases.to_vec();
+        return Ok(bases.to_vec());
     }
     while earlier < later && dated[&later].captured > wanted {
         let middle = earlier.midpoint(later);
-        let base = date(middle).await;
+        let base = date(middle).await?;
         dated.insert(middle, base);
         match base.captured > wanted {
             true => later = middle,
             false => earlier = middle + 1,
         }
     }
-    dated.into_values().collect()
+    Ok(dated.into_values().collect())
 }

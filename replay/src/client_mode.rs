@@ -40,7 +40,7 @@ pub use base::BaseError;
 pub use batch::Failure;
 pub use detach::{DetachReport, detach};
 pub use endpoint::{Endpoint, EndpointError};
-pub use filter::Filter;
+pub use filter::{Filter, parse_prefix};
 pub use follow::follow;
 pub use position::Unfollowable;
 pub use transactions::TransactionError;
@@ -59,6 +59,8 @@ pub struct SinkConfig {
     pub position_key: String,
     /// The parts of the stream to exclude.
     pub filter: Filter,
+    /// Whether the target may evict keys.
+    pub allows_eviction: bool,
     /// The maximum number of commands per second.
     pub commands_per_second_max: Option<u32>,
     /// Whether to stop at the journal's tail instead of following new writes. A quorum confirms that tail when the replay starts.

@@ -6,7 +6,6 @@ use super::repair::Skipping;
 use super::shard_data::ShardArchives;
 use crate::timestamp;
 use clap::ArgGroup;
-use clap::builder::NonEmptyStringValueParser;
 use redoubt_replay::Moment;
 use redoubt_replay::client_mode::{Endpoint, EndpointError};
 use redoubt_types::{JournalName, Offset, Txid, WallTime};
@@ -124,7 +123,7 @@ pub(crate) struct Merge {
     #[arg(long, value_name = "N", requires = "into")]
     pub(crate) only_db: Vec<u32>,
     /// Restore only keys whose names begin with this prefix (can be repeated).
-    #[arg(long, value_name = "PREFIX", requires = "into", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "PREFIX", requires = "into", value_parser = redoubt_replay::client_mode::parse_prefix)]
     pub(crate) only_prefix: Vec<String>,
     /// Restore only the key with exactly this name (can be repeated).
     #[arg(long, value_name = "KEY", conflicts_with = "rdb")]

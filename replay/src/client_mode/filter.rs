@@ -76,6 +76,21 @@ fn word(name: &[u8]) -> String {
     name.iter().map(escaped).collect()
 }
 
+/// Parses the value of `--only-prefix`.
+///
+/// # Errors
+/// When the value is empty, or ends like a pattern. Such a prefix would silently match no key.
+pub fn parse_prefix(text: &str) -> Result<String, String> {
+    match (text.strip_suffix("\\*"), text.strip_suffix('*')) {
+        (Some(start), _) => Ok(format!("{start}*")),
+        (_, Some(start)) => Err(format!(
+            "a prefix is no pattern: write '{start}'. If the keys really have a * there, write '{start}\\*'"
+        )),
+        _ if text.is_empty() => Err("a prefix can't be empty".to_owned()),
+        _ => Ok(text.to_owned()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

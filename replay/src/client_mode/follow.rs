@@ -7,7 +7,7 @@ use super::batch::{BATCH_COMMANDS_MAX, Batch};
 use super::position::{Place, Position, Stage, TargetState, Unfollowable, resume};
 use super::progress::{Progress, page, report_periodically};
 use super::rate_limit::CommandRate;
-use super::target::{Target, TargetError};
+use super::target::{ServerState, Target, TargetError};
 use super::transactions::TransactionSplitter;
 use super::translate::{POSITION_DB, Translator};
 use super::{SinkConfig, SinkError, refused, unfit};
@@ -17,7 +17,7 @@ use futures_util::FutureExt;
 use redoubt_client::{Client, ClientConfig, TailError, TailEvent, Tailer};
 use redoubt_env::net::{BoxFuture, Net};
 use redoubt_env::{Env, Retry, ServiceState};
-use redoubt_resp::command_table::CommandTable;
+use redoubt_resp::command_table::{CommandTable, is_known};
 use redoubt_security::Reloads;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning};
@@ -275,6 +275,16 @@ impl Follower {
             let commands = target.call(&[b"COMMAND"]).await?;
             self.translator.keys = CommandTable::from_reply(&commands);
         }
+        // The name of a module's command has a dot, and the target need not have that module.
+        let skipped = self.config.filter.commands.iter();
+        for name in skipped.filter(|name| !is_known(name) && !name.contains(&b'.')) {
+            let listed = target.call(&[b"COMMAND", b"INFO", name]).await?;
+            if CommandTable::from_reply(&listed).get(name).is_none() {
+                return Err(DisconnectReason::Unfit(Unfollowable::UnknownCommand(
+                    name.escape_ascii().to_string(),
+                )));
+            }
+        }
         let target_state = self.read_target_state(&mut target).await?;
         self.uncertain_batch.take_if(|(at, _)| *at != target_state);
         let mut place = match target_state {
@@ -315,18 +325,26 @@ impl Follower {
             place = self.own_position.place.clone();
             batch = self.next_batch(&mut source, &place).await?;
         }
+        // The first connection is inside a transaction.
+        let mut last = Target::open(&self.env, &self.net, &self.config.into).await?;
+        self.check_eviction(&last.state().await?)?;
         Err(DisconnectReason::Done(place.offset))
+    }
+
+    /// Refuses a new target that may evict keys. A target that has followed the journal before goes on until it has evicted one.
+    fn check_eviction(&self, state: &ServerState) -> Result<(), DisconnectReason> {
+        match state.evicted_keys {
+            _ if !state.evicts || self.config.allows_eviction => Ok(()),
+            _ if state.keys.is_empty() => Err(DisconnectReason::Unfit(Unfollowable::MayEvict)),
+            0 => Ok(()),
+            count => Err(DisconnectReason::Unfit(Unfollowable::HasEvicted(count))),
+        }
     }
 
     /// Watches the position key, and returns how much of the journal the target holds.
     async fn read_target_state(&mut self, target: &mut Target) -> Result<TargetState, DisconnectReason> {
         let state = target.state().await?;
-        if state.evicts && self.last_read_position.is_none() {
-            tracing::warn!(
-                target = self.config.into.address(),
-                "the target evicts keys when its memory is full, and would then differ from the master: set `maxmemory-policy noeviction`"
-            );
-        }
+        self.check_eviction(&state)?;
         if state.is_cluster {
             return Err(DisconnectReason::Unfit(Unfollowable::IsCluster));
         }

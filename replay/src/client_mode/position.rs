@@ -225,6 +225,22 @@ pub enum Unfollowable {
     /// Another program moved the position.
     #[error("another program moves its position key (now at offset {0}): only one replay may write to it")]
     Taken(Offset),
+    /// It is empty, and evicts keys once its memory is full.
+    #[error(
+        "it evicts keys when its memory is full: set its `maxmemory-policy` to `noeviction`. To accept missing keys, pass --allow-eviction"
+    )]
+    MayEvict,
+    /// It has evicted this many keys.
+    #[error(
+        "it has evicted {0} keys, so it differs from the journal: use an empty server with `maxmemory-policy noeviction`. To accept missing \
+         keys, pass --allow-eviction"
+    )]
+    HasEvicted(u64),
+    /// Neither it nor a tested server has a command that the filter skips.
+    #[error(
+        "neither it nor another known server has the command {0}: correct --skip-command. `redoubt tail` shows the journal's commands"
+    )]
+    UnknownCommand(String),
     /// It is a replica.
     #[error("it is a replica: pass the address of its master to --into")]
     IsReplica,

@@ -62,6 +62,8 @@ pub(crate) struct ServerState {
     pub(crate) is_cluster: bool,
     /// Whether it evicts keys when it reaches a memory limit.
     pub(crate) evicts: bool,
+    /// The number of keys that it has evicted.
+    pub(crate) evicted_keys: u64,
 }
 
 /// A connection to the target.
@@ -101,6 +103,7 @@ impl Target {
             keys: info.keys_by_db().collect(),
             is_replica: info.get("role") == Some("slave"),
             is_cluster: info.get("cluster_enabled") == Some("1"),
+            evicted_keys: info.number("evicted_keys").unwrap_or(0),
             evicts: info.get("maxmemory").is_some_and(|max| max != "0")
                 && info
                     .get("maxmemory_policy")

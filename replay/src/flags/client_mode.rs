@@ -1,12 +1,11 @@
 //! Defines the flags of client mode, and runs that mode: the replay writes to a target server as an ordinary client.
 
 use clap::Args;
-use clap::builder::NonEmptyStringValueParser;
 use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_env::net::tls::{ClientFiles, Identity};
 use redoubt_replay::Config;
-use redoubt_replay::client_mode::{Endpoint, Filter, SinkConfig, detach, follow};
+use redoubt_replay::client_mode::{Endpoint, Filter, SinkConfig, detach, follow, parse_prefix};
 use redoubt_types::Db;
 use std::path::PathBuf;
 
@@ -48,8 +47,11 @@ pub(crate) struct ClientModeFlags {
     #[arg(long, value_name = "NAME", requires = "into", value_parser = command_name)]
     skip_command: Vec<String>,
     /// Apply only writes to keys with this prefix (can be repeated).
-    #[arg(long, value_name = "PREFIX", requires = "into", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "PREFIX", requires = "into", value_parser = parse_prefix)]
     only_prefix: Vec<String>,
+    /// Also write to a server that evicts keys when its memory is full. It may then lack keys.
+    #[arg(long, requires = "into")]
+    allow_eviction: bool,
     /// Also apply PUBLISH and SPUBLISH.
     #[arg(long, requires = "into")]
     publish: bool,
@@ -137,6 +139,7 @@ impl ClientModeFlags {
                 prefixes: self.only_prefix.into_iter().map(String::into_bytes).collect(),
                 publish: self.publish,
             },
+            allows_eviction: self.allow_eviction,
             commands_per_second_max: self.max_commands_per_second,
             until_tail: self.until_tail,
             endpoints: config.endpoints,

@@ -160,3 +160,36 @@ async fn filtered_commands_are_skipped_and_the_target_remembers_the_filter() {
     .await;
     cluster.down().await;
 }
+
+#[tokio::test]
+async fn flags_and_targets_that_would_lose_keys_in_silence_are_refused() {
+    let mut cluster = cluster().await;
+    let mut client = cluster.connect("proxy-1").await;
+    run_commands(&mut client, "SET user:1 a").await;
+    let server = Server::start(&words_of("--maxmemory 8mb --maxmemory-policy allkeys-lru")).await;
+    let feed = Feed::new(&cluster, server);
+    for (flags, words) in [
+        ("--only-prefix user:*", "write 'user:'"),
+        (
+            "--allow-eviction --skip-command FLUSHAL",
+            "correct --skip-command",
+        ),
+        ("--only-db 0", "--allow-eviction"),
+    ] {
+        feed.assert_fails(&words_of(&format!("--until-tail {flags}")), &[words])
+            .await;
+    }
+    feed.assert_succeeds(&["--until-tail", "--allow-eviction"]).await;
+    feed.assert_succeeds(&["--until-tail"]).await;
+    // The position's key has no expiry time, so it stays.
+    exec(
+        &mut feed.server.connect().await,
+        ("CONFIG", "SET", "maxmemory-policy", "volatile-lru"),
+    )
+    .await;
+    for n in 0..2000 {
+        exec(&mut client, ("SET", n, vec![b'x'; 5000], "EX", 1000)).await;
+    }
+    feed.assert_fails(&["--until-tail"], &["has evicted"]).await;
+    cluster.down().await;
+}

@@ -22,6 +22,9 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
+/// How often one read asks for the addresses, if they keep changing.
+const DUMPS_MAX: u32 = 10;
+
 /// A number that identifies the addresses that one keeper of virtual IPs has added, even after that keeper has crashed. The kernel stores
 /// the number as the address's metric, which has no effect on an address without a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,9 +66,16 @@ impl Kernel {
             links: self.read_links()?,
             ..Network::default()
         };
-        let mut messages = self.netlink.address().dump().execute();
+        let mut attempts = 1..DUMPS_MAX;
+        let messages: Vec<_> = loop {
+            match self.netlink.address().dump().execute().try_collect().await {
+                // An address has changed during the dump.
+                Err(rtnetlink::Error::IncompleteDump) if attempts.next().is_some() => {}
+                dumped => break dumped.map_err(io_error)?,
+            }
+        };
         let mark = AddressAttribute::RoutePriority(self.mark.0);
-        while let Some(message) = messages.try_next().await.map_err(io_error)? {
+        for message in messages {
             if message.attributes.contains(&mark) {
                 network.marked.extend(parse_address(&message));
             } else {

@@ -46,6 +46,8 @@ data:
                 failureThreshold: 60
               securityContext:
                 runAsNonRoot: true
+                seccompProfile:
+                  type: RuntimeDefault
                 {{- with (include "redoubt.podSecurity" (dict "root" .) | fromJson).runAsUser }}
                 runAsUser: {{ int64 . }}
                 {{- end }}

@@ -84,7 +84,7 @@ async fn commands_stay_in_order_when_a_client_changes_connections() {
     client.exchange("UNWATCH\r\n", "+OK\r\n").await;
     lab.env.sleep(Duration::from_millis(50)).await;
     let before = connections(&lab).await;
-    return_to_shared(&mut client).await;
+    return_to_shared_once_more(&mut client).await;
     lab.env.sleep(Duration::from_millis(50)).await;
     assert!(connections(&lab).await < before, "it has kept its connection");
 }
@@ -141,6 +141,15 @@ pub(crate) async fn return_to_shared(client: &mut Client) {
     }
 }
 
+/// Works like [`return_to_shared`], for a client that has often moved. Such a client needs up to 16,384 plain commands.
+async fn return_to_shared_once_more(client: &mut Client) {
+    for _ in 0..17 {
+        client
+            .exchange("PING\r\n".repeat(1024), "+PONG\r\n".repeat(1024))
+            .await;
+    }
+}
+
 #[tokio::test]
 async fn shared_clients_get_replies_in_their_own_resp_version() {
     let lab = Lab::committing().await;
@@ -188,13 +197,13 @@ async fn a_client_may_change_its_version_of_resp_and_back() {
             assert_eq!(reported_version, version);
             ids.push(id);
             client.exchange("GET none\r\n", null_reply).await;
-            return_to_shared(&mut client).await;
+            return_to_shared_once_more(&mut client).await;
             lab.env.sleep(Duration::from_millis(50)).await;
             client.exchange("GET none\r\n", null_reply).await;
             // A refused HELLO changes nothing.
             client.send("HELLO 7\r\n").await;
             client.expect("-NOPROTO unsupported protocol version\r\n").await;
-            return_to_shared(&mut client).await;
+            return_to_shared_once_more(&mut client).await;
             client.exchange("GET none\r\n", null_reply).await;
         }
     }

@@ -43,3 +43,14 @@ async fn a_client_is_closed_when_its_server_connection_ends() {
     lab.server.kill();
     idle.expect_end().await;
 }
+
+#[tokio::test]
+async fn h37_a_subscribers_receipt_holds_although_a_later_command_ends_the_count() {
+    let lab = Lab::committing().await;
+    let mut client = lab.client().await;
+    client
+        .send("HELLO 3\r\nSUBSCRIBE a\r\nCLIENT KILL ID 999999\r\nCLIENT REPLY ON\r\nECHO end\r\n")
+        .await;
+    while !client.read_line().await.starts_with("subscribe") {}
+    client.expect("$1\r\na\r\n:1\r\n:0\r\n+OK\r\n$3\r\nend\r\n").await;
+}

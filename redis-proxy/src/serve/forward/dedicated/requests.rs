@@ -127,6 +127,8 @@ struct CommandCounts {
     replies: u64,
     /// Whether replies can no longer be matched to commands.
     uncountable: bool,
+    /// The number of the last command before that.
+    last_counted: u64,
 }
 
 /// The effect of `CLIENT PAUSE … WRITE` or an outage on one connection.
@@ -210,7 +212,7 @@ pub(crate) struct Requests {
     server: Option<Arc<ServerCommands>>,
     /// Whether the client has ever subscribed to messages.
     has_subscribed: bool,
-    /// Set by the first command about subscriptions, while replies can be matched to commands.
+    /// Set by the first command about subscriptions, until the last counted command has its reply.
     pub(super) subscriptions: Option<Box<Subscriptions>>,
     /// Whether a command that changes functions was forwarded since the last `take_function_change`.
     changes_functions: bool,

@@ -82,6 +82,8 @@ impl Requests {
     /// Takes a `piece` of a frame, while command `next` has no reply. `kind` is the frame's type, if the piece ends the frame. Returns that
     /// type as the client's count sees it: each frame of a subscriber that completes no reply counts as a push.
     pub(crate) fn on_frame_piece(&mut self, next: u64, piece: &[u8], kind: Option<u8>) -> Option<u8> {
+        self.subscriptions
+            .take_if(|_| self.counts.uncountable && next > self.counts.last_counted);
         let Some(subscriptions) = &mut self.subscriptions else {
             return kind;
         };

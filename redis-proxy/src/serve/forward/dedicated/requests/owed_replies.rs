@@ -11,6 +11,9 @@ use redoubt_resp::request::RequestHead;
 impl Requests {
     /// Records how the last command is answered. `phase` is the transaction's before that command.
     pub(super) fn track_counting(&mut self, head: &RequestHead, phase: Phase) {
+        if self.counts.uncountable {
+            return;
+        }
         let mut is_counted = !self.facts.has(Fact::UncountedReplies);
         if !is_counted {
             if self.unanswered.take().is_some() {
@@ -19,7 +22,7 @@ impl Requests {
             }
             // A shard's server ends a subscription by itself when a slot moves.
             let may_end_unasked = self.peers.shard().is_some() && head.is(0, "ssubscribe");
-            is_counted = changes_subscriptions(head) && !may_end_unasked && !self.counts.uncountable;
+            is_counted = changes_subscriptions(head) && !may_end_unasked;
             self.subscriptions.get_or_insert_default();
         }
         let whole = || self.scanner.whole_head();
@@ -33,10 +36,11 @@ impl Requests {
             return;
         }
         // From now on, only a blocking command that is still unanswered counts as one.
-        if !self.counts.uncountable && !self.is_blocked(self.counts.replies) {
+        if !self.is_blocked(self.counts.replies) {
             self.counts.last_blocking_command = 0;
         }
-        (self.counts.uncountable, self.subscriptions) = (true, None);
+        self.counts.uncountable = true;
+        self.counts.last_counted = number - 1;
     }
 
     /// Begins with the `subscriptions` that the connection has already.
@@ -47,7 +51,7 @@ impl Requests {
 
     /// Whether the server has confirmed a subscription. The result is `false` once replies can't be matched to commands.
     pub(crate) fn is_subscribed(&self) -> bool {
-        self.subscriptions.as_ref().is_some_and(|it| it.is_subscribed())
+        !self.counts.uncountable && self.subscriptions.as_ref().is_some_and(|it| it.is_subscribed())
     }
 
     /// Whether the server has a part of a command.

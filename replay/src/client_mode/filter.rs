@@ -79,15 +79,14 @@ fn word(name: &[u8]) -> String {
 /// Parses the value of `--only-prefix`.
 ///
 /// # Errors
-/// When the value is empty, or ends like a pattern. Such a prefix would silently match no key.
+/// When the value is empty, or has a `*` without a backslash before it. Such a pattern would silently match no key.
 pub fn parse_prefix(text: &str) -> Result<String, String> {
-    match (text.strip_suffix("\\*"), text.strip_suffix('*')) {
-        (Some(start), _) => Ok(format!("{start}*")),
-        (_, Some(start)) => Err(format!(
-            "a prefix is no pattern: write '{start}'. If the keys really have a * there, write '{start}\\*'"
+    match text.replace("\\*", "").split_once('*') {
+        Some((start, _)) => Err(format!(
+            "a prefix is no pattern: write '{start}'. If the keys really have a *, write it as \\*"
         )),
-        _ if text.is_empty() => Err("a prefix can't be empty".to_owned()),
-        _ => Ok(text.to_owned()),
+        None if text.is_empty() => Err("a prefix can't be empty".to_owned()),
+        None => Ok(text.replace("\\*", "*")),
     }
 }
 

@@ -32,6 +32,8 @@ const REPAIR_CHECK_EVERY: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// A new connection counts as idle if the journal has no batch for it within this time.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// How often the replay asks a target that gets writes whether it has evicted keys.
+const EVICTION_CHECK_EVERY: Duration = Duration::from_secs(10);
 /// How many times the connection may break at the same batch. Some servers close the connection when they reject a request
 /// (`client-query-buffer-limit`). Without this limit, the replay would retry such a batch for ever.
 const BATCH_ATTEMPTS_MAX: u32 = 20;
@@ -319,26 +321,37 @@ impl Follower {
                 self.next_batch(&mut source, &place).await?
             }
         };
+        let mut checked_at = self.env.now();
         while !batch.is_empty() {
             let (before, after) = (TargetState::At(place), TargetState::At(batch.end().clone()));
             self.commit(&mut target, batch, &before, &after).await?;
             place = self.own_position.place.clone();
+            if self.env.now().since(checked_at) >= EVICTION_CHECK_EVERY {
+                self.check_eviction_again().await?;
+                checked_at = self.env.now();
+            }
             batch = self.next_batch(&mut source, &place).await?;
         }
-        // The first connection is inside a transaction.
-        let mut last = Target::open(&self.env, &self.net, &self.config.into).await?;
-        self.check_eviction(&last.state().await?)?;
+        self.check_eviction_again().await?;
         Err(DisconnectReason::Done(place.offset))
     }
 
-    /// Refuses a new target that may evict keys. A target that has followed the journal before goes on until it has evicted one.
+    /// Refuses a target that has evicted keys, and a new one that may do so.
     fn check_eviction(&self, state: &ServerState) -> Result<(), DisconnectReason> {
         match state.evicted_keys {
-            _ if !state.evicts || self.config.allows_eviction => Ok(()),
-            _ if state.keys.is_empty() => Err(DisconnectReason::Unfit(Unfollowable::MayEvict)),
+            _ if self.config.allows_eviction => Ok(()),
+            0 if state.evicts && state.keys.is_empty() => {
+                Err(DisconnectReason::Unfit(Unfollowable::MayEvict))
+            }
             0 => Ok(()),
             count => Err(DisconnectReason::Unfit(Unfollowable::HasEvicted(count))),
         }
+    }
+
+    /// Makes that check on a new connection, because the one for the batches is inside a transaction.
+    async fn check_eviction_again(&self) -> Result<(), DisconnectReason> {
+        let mut target = Target::open(&self.env, &self.net, &self.config.into).await?;
+        self.check_eviction(&target.state().await?)
     }
 
     /// Watches the position key, and returns how much of the journal the target holds.

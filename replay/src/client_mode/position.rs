@@ -232,8 +232,8 @@ pub enum Unfollowable {
     MayEvict,
     /// It has evicted this many keys.
     #[error(
-        "it has evicted {0} keys, so it differs from the journal: use an empty server with `maxmemory-policy noeviction`. To accept missing \
-         keys, pass --allow-eviction"
+        "it has evicted {0} keys, so it may differ from the journal: use a new, empty server with `maxmemory-policy noeviction`. To accept \
+         missing keys, pass --allow-eviction"
     )]
     HasEvicted(u64),
     /// Neither it nor a tested server has a command that the filter skips.

@@ -191,5 +191,11 @@ async fn flags_and_targets_that_would_lose_keys_in_silence_are_refused() {
         exec(&mut client, ("SET", n, vec![b'x'; 5000], "EX", 1000)).await;
     }
     feed.assert_fails(&["--until-tail"], &["has evicted"]).await;
+    exec(
+        &mut feed.server.connect().await,
+        ("CONFIG", "SET", "maxmemory", 0),
+    )
+    .await;
+    feed.assert_fails(&["--until-tail"], &["has evicted"]).await;
     cluster.down().await;
 }

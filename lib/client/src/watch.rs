@@ -6,7 +6,7 @@ use crate::error::ClientError;
 use crate::fault::NodeFault;
 use crate::health::{Health, NodeSearch, SearchStep, SearchTarget};
 use crate::printable::printable;
-use crate::refusal::{Refusal, RefusalScope};
+use crate::refusal::{NodeError, Refusal, RefusalScope};
 use crate::types::{JournalEvent, Writer};
 use redoubt_proto::v1;
 use redoubt_types::limits::{RPC_DEADLINE, TAIL_MARK_EVERY, TAIL_SILENCE_MAX};
@@ -72,9 +72,10 @@ impl Client {
                 let mut journal = nodes.journal(node)?;
                 nodes.call(RPC_DEADLINE, journal.watch_events(request)).await
             };
-            let mut events: Streaming<_> = match opened.await {
+            let mut events: Streaming<_> = match opened.await.map_err(NodeError::from) {
                 Ok(events) => events,
-                Err(fault) => {
+                Err(NodeError::Refused(refused)) => return Err(refused.into()),
+                Err(NodeError::Fault(fault)) => {
                     why = format!("{}: {}", nodes.endpoint(node), fault.text);
                     nodes.record_failure(node, &fault);
                     continue;

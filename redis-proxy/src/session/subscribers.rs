@@ -82,6 +82,11 @@ impl Arrivals {
         is_in_time || planted::on("late_subscriber_is_kept")
     }
 
+    /// Records that a subscriber has come, and begins to repeat its subscriptions. The wait for the next one begins again.
+    pub(crate) fn note_arrival(&self) {
+        self.0.send_modify(|_| ());
+    }
+
     /// Counts a subscriber whose subscriptions the server has confirmed. Returns `false` if it may have missed a message before that.
     pub(crate) fn admit(&self, from: Epoch, now: BootTime) -> bool {
         let is_in_time = self.expects(from, now);

@@ -257,7 +257,9 @@ async fn let_subscribers_in_first(
 ) -> Option<()> {
     let arrivals = &session.services.arrivals;
     if let Some(subscriber) = arrival.subscriber() {
-        return arrivals.expects(subscriber.epoch, common.env.now()).then_some(());
+        return arrivals
+            .expects(subscriber.epoch, common.env.now())
+            .then(|| arrivals.note_arrival());
     }
     match arrivals.is_waiting() {
         true => unless_abandoned(common, arrival, session.wait_for_subscribers()).await,

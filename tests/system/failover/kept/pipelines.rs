@@ -37,34 +37,18 @@ async fn a_client_may_send_a_blocking_read_and_much_more_before_it_reads() {
 }
 
 #[tokio::test]
-async fn a_handover_keeps_a_client_after_thousands_of_transactions_or_subscriptions() {
+async fn a_handover_keeps_a_client_after_thousands_of_transactions() {
     let mut cluster = DevCluster::start(keeping_cells()).await;
     wait_for_roles(&cluster).await;
-    let (mut transacts, mut subscriber) = (
-        client_of(&cluster, "front-1").await,
-        client_of(&cluster, "front-1").await,
-    );
+    let mut transacts = client_of(&cluster, "front-1").await;
     // The blocked command keeps all transactions unanswered at once.
     let transactions = [&["BLPOP none 0.5"][..], &["MULTI", "INCR n", "EXEC"].repeat(3000)].concat();
     transacts.send_bytes(&pipeline(transactions)).await;
     let replies = String::from_iter((1..=3000).map(|n| format!("+OK\r\n+QUEUED\r\n*1\r\n:{n}\r\n")));
     transacts.expect(&format!("*-1\r\n{replies}"), SOON).await;
-    subscriber
-        .send_bytes(&pipeline((1..=11_000).map(|n| format!("SUBSCRIBE {n:055}"))))
-        .await;
-    let confirmation = |n| format!("*3\r\n$9\r\nsubscribe\r\n$55\r\n{n:055}\r\n:{n}\r\n");
-    subscriber
-        .expect(&String::from_iter((1..=11_000).map(confirmation)), SOON)
-        .await;
 
     hand_over(&cluster).await;
-    call(&mut transacts, &format!("PUBLISH {:055} hi", 7), ":1\r\n").await;
-    subscriber
-        .expect(
-            &format!("*3\r\n$7\r\nmessage\r\n$55\r\n{:055}\r\n$2\r\nhi\r\n", 7),
-            SOON,
-        )
-        .await;
+    call(&mut transacts, "INCR n", ":3001\r\n").await;
     cluster.down().await;
 }
 

@@ -412,3 +412,20 @@ fn the_next_master_gets_a_long_name_whole_and_the_modes_that_are_on() {
         .moves(Ending::Drained)
         .master_gets(&format!("{name}; CLIENT NO-TOUCH on"));
 }
+
+#[test]
+fn a_subscriber_of_forty_thousand_names_is_kept() {
+    let mut script = Script::new();
+    for n in 1..=40_000 {
+        script.client_sends(&format!("SUBSCRIBE {n:055}"));
+        script.conversation.pass(usize::MAX, BootTime::default, |_| ());
+        let confirmation = format!("*3\r\n$9\r\nsubscribe\r\n$55\r\n{n:055}\r\n:{n}\r\n");
+        script.conversation.on_delivered(confirmation.as_bytes(), at(0));
+    }
+    let login = script
+        .moves(Ending::Drained)
+        .conversation
+        .take_login(Epoch::FIRST)
+        .unwrap();
+    assert_eq!(login.subscriber.unwrap().subscriptions.commands().len(), 40_000);
+}

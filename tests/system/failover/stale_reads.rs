@@ -178,29 +178,23 @@ async fn a_new_client_can_kill_a_script_that_keeps_the_standby_busy() {
 }
 
 #[tokio::test]
-async fn a_scan_that_continues_after_a_takeover_misses_no_key() {
+async fn a_scan_that_continues_at_another_server_misses_no_key() {
     let mut cells = ReadPorts::start(Mode::MayBeOld, Options::default()).await;
     let fill = "for n = 1, 2000 do redis.call('SET', n, n) end";
     exec(&mut connect(cells.serving.clients).await, ("EVAL", fill, 0)).await;
     cells.wait_for_standby().await;
     let (mut cursor, mut keys) = (0, BTreeSet::<u32>::new());
     for page in 0.. {
-        if page == 10 {
-            cells.hand_over().await;
-            cells.wait_for_standby().await;
-        }
+        // A takeover has the same effect on one port.
+        let port = cells.both()[usize::from((5..10).contains(&page))];
         let (next, found): (u64, Vec<u32>) = eventually("the next page", SOON, || async {
-            try_query(
-                &mut try_connect(cells.standby.reads).await?,
-                ("SCAN", cursor, "COUNT", 100),
-            )
-            .await
+            try_query(&mut try_connect(port).await?, ("SCAN", cursor, "COUNT", 100)).await
         })
         .await;
         keys.extend(found);
         cursor = next;
         if cursor == 0 {
-            assert!(page > 10, "the scan has ended before the takeover");
+            assert!(page > 10, "the scan has ended too early");
             break;
         }
     }

@@ -90,8 +90,15 @@ async fn a_list_of_thousands_of_ids_among_thousands_of_clients_costs_no_lease() 
             .take(3000)
             .filter_map(|line| line.split(['=', ' ']).nth(1)),
     );
-    let listed: String = query(&mut admin, ("CLIENT", "LIST", "ID", &ids)).await;
-    assert_eq!(listed.lines().count(), 3000);
+    let mut transaction = redis::pipe();
+    for _ in 0..10 {
+        transaction.atomic().cmd("CLIENT").arg("LIST").arg("ID").arg(&ids);
+    }
+    let lists: Vec<String> = transaction.query_async(&mut admin).await.unwrap();
+    assert_eq!(
+        Vec::from_iter(lists.iter().map(|list| list.lines().count())),
+        [3000; 10]
+    );
     assert_eq!(cluster.epoch().await, epoch);
     cluster.down().await;
 }

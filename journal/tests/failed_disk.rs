@@ -2,10 +2,14 @@
 
 use crate::cluster::power::SimNode;
 use crate::cluster::writer::{Written, acquire, bootstrap, load, read_journal, within};
+use crate::cluster::{REPLID, append, outcome};
+use futures_util::{StreamExt, stream};
 use redoubt_env::ports::free_address;
 use redoubt_env::sim_files::{Call, Fault, SimFiles};
 use redoubt_journal::config::NodeError;
 use redoubt_journal::storage::Options;
+use redoubt_proto::v1::journal_client::JournalClient;
+use redoubt_types::Chain;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -108,6 +112,7 @@ async fn a_node_process_exits_with_an_error_when_a_write_fails() {
 
 #[tokio::test]
 async fn the_followers_commit_while_the_leaders_sync_hangs() {
+    const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
     let mut nodes = ["n0", "n1", "n2"].map(|name| SimNode::new(name, SimFiles::new(1)));
     let addresses = nodes.each_ref().map(|node| node.address.clone());
     nodes.iter_mut().for_each(SimNode::boot);
@@ -115,11 +120,13 @@ async fn the_followers_commit_while_the_leaders_sync_hangs() {
     let (leader, grant) = within("a writer", acquire(&addresses, 1)).await.unwrap();
     let at = addresses.iter().position(|address| *address == leader).unwrap();
     let hanging = nodes[at].files.hold_syncs(1);
-    // The load ends when the leader has noticed its disk, and has handed over.
-    let mut written = Written::default();
-    let load = load(&leader, grant.epoch, &mut written, std::future::pending());
-    within("the leader's handover", load).await.unwrap();
-    assert!(written.acked > 0, "the leader has waited for its own disk");
+    let mut client = JournalClient::connect(format!("http://{leader}")).await.unwrap();
+    let request = append(grant.epoch, REPLID, 0, Chain::EMPTY, PING);
+    let requests = stream::iter([request]).chain(stream::pending());
+    let mut responses = client.append(requests).await.unwrap().into_inner();
+    let response = within("the acknowledgement", responses.message()).await.unwrap();
+    let (end, _) = outcome(&response.unwrap().unwrap()).unwrap();
+    assert_eq!(end, PING.len() as u64);
     drop(hanging);
     nodes.iter_mut().for_each(|node| node.power_cut(0));
 }

@@ -13,7 +13,7 @@
 //!
 //! A server ignores the tag's bits. So a tagged cursor that the proxy can't see, as in a script's arguments, works within its session.
 
-use super::server_info::{array, elements};
+use super::server_info::edit_elements;
 use crate::protocol::number::parse_number;
 use bytes::Bytes;
 use redoubt_resp::command_table::{Fact, Facts};
@@ -97,13 +97,7 @@ impl CursorTag {
 
     /// Tags the cursors in the reply to an `EXEC`, whose commands at these positions are `scans`.
     pub(crate) fn add_to_all(self, reply: &[u8], scans: &[usize]) -> Option<Vec<u8>> {
-        let mut replies = Vec::from_iter(elements(reply)?.into_iter().map(<[u8]>::to_vec));
-        for at in scans {
-            if let Some(tagged) = self.add_to(replies.get(*at)?) {
-                replies[*at] = tagged;
-            }
-        }
-        Some(array(&replies))
+        edit_elements(reply, scans.iter().map(|at| (*at, self)), Self::add_to)
     }
 
     /// Returns a scan's reply, or its first bytes, with a tagged cursor. Returns `None` if they stay unchanged.

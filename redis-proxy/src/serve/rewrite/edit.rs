@@ -5,7 +5,7 @@
 
 use super::clients::Query;
 use super::prefixes::{Edit, IncomingReply};
-use super::server_info::{Redacted, array, elements, redact_by_content};
+use super::server_info::{Redacted, edit_elements, redact_by_content};
 use crate::session::upstream::protected_connections::Peers;
 use bytes::{BufMut, BytesMut};
 use redoubt_resp::reply::FrameEnd;
@@ -62,14 +62,8 @@ impl ReplyEdit {
                 query.finish(shown.as_deref().unwrap_or(frame), peers).or(shown)
             }
             ReplyEdit::Exec(queued) => {
-                let mut replies = Vec::from_iter(elements(frame)?.into_iter().map(<[u8]>::to_vec));
-                for (at, edit) in queued {
-                    let reply = replies.get_mut(*at)?;
-                    if let Some(shown) = edit.show(reply, peers) {
-                        *reply = shown;
-                    }
-                }
-                Some(array(&replies))
+                let edits = queued.iter().map(|(at, edit)| (*at, edit));
+                edit_elements(frame, edits, |edit, reply| edit.show(reply, peers))
             }
         }
     }

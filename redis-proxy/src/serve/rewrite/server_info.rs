@@ -114,7 +114,7 @@ fn entries(count: &[u8]) -> Option<Redacted> {
 }
 
 /// Splits an array into its frames.
-pub(crate) fn elements(frame: &[u8]) -> Option<Vec<&[u8]>> {
+fn elements(frame: &[u8]) -> Option<Vec<&[u8]>> {
     let line_end = frame.windows(2).position(|w| w == b"\r\n")?;
     let count = std::str::from_utf8(frame[..line_end].strip_prefix(b"*")?).ok()?;
     let count: usize = count.parse().ok()?;
@@ -128,7 +128,22 @@ pub(crate) fn elements(frame: &[u8]) -> Option<Vec<&[u8]>> {
     Some(all)
 }
 
-pub(crate) fn array(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
+/// Returns the array `frame` with changed elements. Each of the `edits` has a position. `show` returns `None` to keep an element.
+pub(super) fn edit_elements<T>(
+    frame: &[u8],
+    edits: impl IntoIterator<Item = (usize, T)>,
+    show: impl Fn(T, &[u8]) -> Option<Vec<u8>>,
+) -> Option<Vec<u8>> {
+    let mut replies = Vec::from_iter(elements(frame)?.into_iter().map(<[u8]>::to_vec));
+    for (at, edit) in edits {
+        if let Some(shown) = show(edit, replies.get(at)?) {
+            replies[at] = shown;
+        }
+    }
+    Some(array(&replies))
+}
+
+fn array(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut out = format!("*{}\r\n", elements.len()).into_bytes();
     for element in elements {
         out.extend_from_slice(element.as_ref());

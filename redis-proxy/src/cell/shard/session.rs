@@ -97,7 +97,7 @@ impl ShardSession {
         &(&routes.server_slots().0 - &routes.frozen) - &leaving.unwrap_or_default()
     }
 
-    /// Returns the tracker for a new dedicated connection.
+    /// Returns the record of the session's unanswered commands.
     pub(crate) fn unanswered(&self) -> Unanswered {
         self.unanswered.clone()
     }

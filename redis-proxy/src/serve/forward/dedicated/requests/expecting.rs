@@ -160,3 +160,36 @@ impl Requests {
         self.pair_reply(number, is_error);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::hold::ServerCommands;
+    use crate::session::upstream::protected_connections::Peers;
+    use crate::test_support::entry;
+    use bytes::BytesMut;
+    use redoubt_resp::reply::Value;
+
+    fn after(commands: &str) -> Requests {
+        let mut requests = Requests::new(Peers::default(), "REFUSED-".into());
+        let table = Value::Array(vec![entry("get", "readonly", 1, &[])]);
+        requests.know_server(Some(ServerCommands::of(&table).into()));
+        requests.pass(&mut commands.into(), &mut BytesMut::new(), usize::MAX);
+        requests
+    }
+
+    #[test]
+    fn h25_a_refusal_that_answers_no_command_is_not_believed() {
+        let (mut requests, busy) = (after("GET k\n"), b"-BUSY Redis is busy running a script.\r\n");
+        assert!(requests.kind_of_reply(1, busy).answered.reveals_nothing);
+        requests.on_reply(1, busy);
+        assert!(!requests.kind_of_reply(2, busy).answered.reveals_nothing);
+    }
+
+    #[test]
+    fn the_queue_of_a_client_that_reads_no_reply_stays_bounded() {
+        let requests = after(&"MULTI\n".repeat(300_000));
+        assert_eq!(requests.counts.commands, 300_000);
+        assert_eq!(requests.expected.len(), 256 * 1024);
+    }
+}

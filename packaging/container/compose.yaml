@@ -1,6 +1,7 @@
 # Three journal nodes, and two cells with a stock Redis each. All on one machine: to try it, and as a pattern for several.
 #     docker compose --file packaging/container/compose.yaml up --build
 #     redis-cli -p 6379 set greeting hello; redis-cli -p 6380 get greeting
+# The servers have no password, so the proxies' ports are published only on loopback.
 name: redoubt
 
 x-redoubt: &redoubt
@@ -64,7 +65,7 @@ services:
     restart: unless-stopped
     command: >-
       redis-server --port 7201 --replicaof replay-a 7301 --appendonly no --propagation-error-behavior panic-on-replicas
-      --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db --crash-memcheck-enabled no
+      --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db --crash-memcheck-enabled no --protected-mode no
     volumes: ["redis-a:/data"]
     depends_on: [replay-a]
   proxy-a:
@@ -86,7 +87,7 @@ services:
     restart: unless-stopped
     command: >-
       redis-server --port 7201 --replicaof replay-b 7301 --appendonly no --propagation-error-behavior panic-on-replicas
-      --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db --crash-memcheck-enabled no
+      --repl-diskless-sync-delay 0 --repl-diskless-load on-empty-db --crash-memcheck-enabled no --protected-mode no
     volumes: ["redis-b:/data"]
     depends_on: [replay-b]
   proxy-b:

@@ -14,8 +14,7 @@ for pair in node:node-pods cell:cell-pods admin:admin; do
     kubectl -n redoubt create secret generic redoubt-${pair%:*}-tls \
         --from-file ca.crt=$dir/ca.pem,tls.crt=$dir/cert.pem,tls.key=$dir/key.pem
 done";
-const VALUES: &str =
-    "clusterDomain=east.example,tls.keys.ca=ca.crt,tls.keys.cert=tls.crt,tls.keys.key=tls.key";
+const VALUES: &str = "clusterDomain=east.example,tls.keys.ca=ca.crt,tls.keys.cert=tls.crt,tls.keys.key=tls.key,cells.allowNoPassword=true";
 
 pub(super) struct Release {
     pub(super) dir: PathBuf,

@@ -38,6 +38,8 @@ ipv6: false
 # Mutual TLS between all programs. Make the three Secrets before you install: docs/setup/helm.md has the commands.
 tls:
   enabled: true
+  # `enabled: false` needs this consent, because every pod of the cluster can then read and write all data at the nodes, without a password.
+  allowPlaintext: false
   # The default name of a Secret is that of the Service, with -node-tls, -cell-tls, -admin-tls or -front-tls.
   secrets:
     node: ""
@@ -85,8 +87,9 @@ cells:
   # Further cells that serve current reads and never take over. They have the settings below, and the Service of readService.
   readReplicas: 0
   # The Secret whose key `password` the servers and replays require. The value must have no final newline and no byte order mark.
-  # Without it, every pod of the cluster may use the data, and `redoubt status` warns.
   passwordSecret: ""
+  # true lets the cells run without passwordSecret and without the servers' protected mode. Every pod of the cluster can then use the data.
+  allowNoPassword: false
   # A Secret with another password that the servers accept too. docs/setup/helm.md shows how to change the password with it.
   secondPasswordSecret: ""
   # true lets the proxy see that its server has stopped, so a standby takes over within 5 s instead of 22 s.

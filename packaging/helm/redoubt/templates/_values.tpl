@@ -5,7 +5,7 @@ fails if that can't be known. Every template file calls it first. Missing and em
 */}}
 {{- define "redoubt.readValues" -}}
 {{- $paths := dict
-  "switch" "ipv6 tls.enabled journal.bootstrap journal.bootstrapOnUpgrade journal.leaderPlacement cells.enabled cells.shareProcessNamespace front.enabled"
+  "switch" "ipv6 tls.enabled tls.allowPlaintext cells.allowNoPassword journal.bootstrap journal.bootstrapOnUpgrade journal.leaderPlacement cells.enabled cells.shareProcessNamespace front.enabled"
   "count" "dnsCacheSeconds journal.nodes cells.count cells.readReplicas service.port readService.port front.port"
   "text" "journal.storage journal.bootstrapStorage cells.storage image.repository image.tag clusterDomain journal.storageClass journal.bootstrapStorageClass cells.storageClass cells.passwordSecret cells.secondPasswordSecret cells.server.image cells.server.command"
   "map" "tls.secrets tls.keys service.annotations readService.annotations"

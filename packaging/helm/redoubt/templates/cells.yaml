@@ -1,6 +1,9 @@
 {{- include "redoubt.readValues" . -}}
 {{- /* An upgrade with --reuse-values may lack the key. */}}
 {{- if ne (toString .Values.cells.enabled) "false" }}
+{{- if not (or .Values.cells.passwordSecret .Values.cells.allowNoPassword) }}
+{{- fail "every pod of the cluster could use the data without a password: set cells.passwordSecret, or cells.allowNoPassword=true" }}
+{{- end }}
 {{- $fullname := include "redoubt.fullname" . }}
 {{- /* The read replicas get the same objects again, as a component of their own. So no selector of the other cells matches them. */}}
 {{- $readReplicas := int .Values.cells.readReplicas }}
@@ -199,6 +202,9 @@ spec:
             {{- end }}
             {{- else if .Values.cells.secondPasswordSecret }}
             {{- fail "cells.secondPasswordSecret needs cells.passwordSecret" }}
+            {{- else }}
+            - --protected-mode
+            - "no"
             {{- end }}
             {{- range .Values.cells.server.modules }}
             - --loadmodule

@@ -4,6 +4,9 @@
 {{- if mod (add (int .Values.journal.nodes) (len (.Values.journal.otherNodes | default list))) 2 | eq 0 }}
 {{- fail "journal.nodes must be odd, together with journal.otherNodes: an even number stands no more losses than one node fewer" }}
 {{- end }}
+{{- if not (or .Values.tls.enabled .Values.tls.allowPlaintext) }}
+{{- fail "without TLS, every pod of the cluster could read and write all data at the nodes: set tls.enabled=true, or tls.allowPlaintext=true" }}
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -69,6 +72,11 @@ spec:
             {{- if eq (toString .Values.journal.leaderPlacement) "false" }}
             - name: REDOUBT_NODE_LEADER_PLACEMENT
               value: "off"
+            {{- end }}
+            {{- if not .Values.tls.enabled }}
+            {{- /* An older image ignores the variable, but would refuse the flag. */}}
+            - name: REDOUBT_NODE_ALLOW_PLAINTEXT
+              value: "true"
             {{- end }}
             {{- include "redoubt.tlsEnv" . | nindent 12 }}
           command:

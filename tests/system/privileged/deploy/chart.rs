@@ -17,7 +17,7 @@ const NO_CLUSTER: &str = "kubectl needs a Kubernetes cluster";
 const PASSWORD: &str = "$(cat /volumes/redoubt-password/password)";
 const ZONE_FIELD: &str = "metadata.labels['topology.kubernetes.io/zone']";
 /// Helm values that enable the template branches that the default values skip.
-const OTHER_VALUES: &str = "--set tls.enabled=false,journal.nodes=5,journal.antiAffinity=preferred,\
+const OTHER_VALUES: &str = "--set tls.enabled=false,tls.allowPlaintext=true,journal.nodes=5,journal.antiAffinity=preferred,\
     cells.readReplicas=2,ipv6=true,journal.leaderPlacement=false,cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
     --set 'imagePullSecrets[0].name=registry,cells.replay.envFrom[0].secretRef.name=store' \
     --set 'cells.replay.args={--archive=/mnt},cells.server.args={--maxmemory,4gb}' \

@@ -94,6 +94,8 @@ fn the_compose_file_has_the_described_cells() {
         let settings =
             |service: &str| flags(as_text(&file["services"][format!("{service}-{name}")]["command"]));
         let [server, replay, proxy] = ["redis", "replay", "proxy"].map(settings);
+        // The servers have no password, and their clients are not on loopback.
+        assert_has("the compose file", &server, &["protected-mode no".to_owned()]);
         // Each program has a container, and so a host, of its own.
         let mut cell = Cell::new(format!("replay-{name}"), 7201, 7301);
         cell.server_bind = None;

@@ -10,6 +10,11 @@ use std::process::Command;
 
 /// Renders the chart with a values file and further flags. Returns the resources, or Helm's error. The release's name is a YAML boolean.
 fn template(file: &str, flags: &str) -> Result<Vec<Value>, String> {
+    template_as_given(file, &format!("--set cells.allowNoPassword=true {flags}"))
+}
+
+/// Works like [`template`], but adds no consent to cells without a password.
+fn template_as_given(file: &str, flags: &str) -> Result<Vec<Value>, String> {
     let dir = tempfile::tempdir().unwrap();
     let (values, rendered) = (dir.path().join("values.yaml"), dir.path().join("rendered.yaml"));
     std::fs::write(&values, file).unwrap();
@@ -34,6 +39,49 @@ fn container<'a>(all: &'a [Value], component: &str, name: &str) -> &'a Value {
     let pod = &find(all, "StatefulSet", &format!("on-redoubt-{component}"))["spec"]["template"]["spec"];
     let mut containers = elements(&pod["initContainers"]).chain(elements(&pod["containers"]));
     containers.find(|found| found["name"] == name).unwrap()
+}
+
+#[test]
+fn open_cells_and_nodes_without_tls_need_consent() {
+    for (values, key) in [
+        ("cells.count=2", "cells.allowNoPassword=true"),
+        ("cells.allowNoPassword=no", "cells.allowNoPassword=true"),
+        (
+            "cells.passwordSecret=p,tls.enabled=false",
+            "tls.allowPlaintext=true",
+        ),
+        ("cells.enabled=false,tls.enabled=false", "tls.allowPlaintext=true"),
+    ] {
+        let error = template_as_given("", &format!("--is-upgrade --set {values}")).unwrap_err();
+        assert!(error.contains(key), "{values}: {error}");
+    }
+    template_as_given("", "--set cells.enabled=false").unwrap();
+    for (values, is_open) in [("tls.enabled=false", true), ("cells.passwordSecret=p", false)] {
+        let all = template("", &format!("--set tls.allowPlaintext=true,{values}")).unwrap();
+        let server = container(&all, "cells", "server")["command"].to_string();
+        assert_eq!(server.contains(r#""--protected-mode","no""#), is_open, "{server}");
+        let node = container(&all, "journal", "journal")["env"].to_string();
+        assert_eq!(node.contains("REDOUBT_NODE_ALLOW_PLAINTEXT"), is_open, "{node}");
+    }
+}
+
+#[test]
+fn a_misspelled_key_is_refused_by_name() {
+    for key in [
+        "cell",
+        "cells.paswordSecret",
+        "cells.replay.arg",
+        "cells.replay.envFrom[0].secretref",
+        "cells.server.resources.limit",
+        "journal.nodeselector",
+        "tls.secrets.cells",
+    ] {
+        let error = template("", &format!("--set {key}=x")).unwrap_err();
+        let name = key.rsplit('.').next().unwrap();
+        assert!(error.contains(&format!("'{name}' not allowed")), "{key}: {error}");
+    }
+    // An earlier chart and a parent chart add these keys.
+    template("{journal: {tcpProbe: false}, global: {a: b}, enabled: true}", "").unwrap();
 }
 
 #[test]
@@ -90,7 +138,7 @@ fn names_that_look_like_numbers_or_booleans_stay_text() {
 fn a_switch_means_the_same_in_every_spelling() {
     let render = |flag: &str, on: &str, off: &str| {
         let flags = format!(
-            "--is-upgrade {flag} ipv6={on},tls.enabled={off},journal.bootstrapOnUpgrade={off},journal.leaderPlacement={off},\
+            "--is-upgrade {flag} ipv6={on},tls.enabled={off},tls.allowPlaintext={on},journal.bootstrapOnUpgrade={off},journal.leaderPlacement={off},\
              cells.shareProcessNamespace={off}"
         );
         template("", &flags).unwrap()

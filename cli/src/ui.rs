@@ -46,6 +46,7 @@ pub(crate) async fn serve(env: &Env, args: Ui) -> Result<Task<()>, Failure> {
     let read = |path| read_password(env.files().as_ref(), path).map_err(Failure::at("read", path));
     let token = args.token_file.as_deref().map(read).transpose()?;
     let guard = Guard::new(&args.listen, token, args.allow_host).map_err(Failure::failed)?;
+    let guard = guard.with_plaintext(args.allow_plaintext);
     let listener = env.net().listen(&args.listen).await;
     let listener = listener.map_err(|e| Failure::io(format_args!("listen on {}", args.listen), &e))?;
     Ok(http::serve(env, listener, guard, Api::new(env, args.journals)))

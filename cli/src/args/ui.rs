@@ -18,4 +18,7 @@ pub(crate) struct Ui {
     /// A host name under which browsers reach the page, other than the host of --listen. You can repeat this flag.
     #[arg(long, value_name = "NAME", requires = "token_file")]
     pub(crate) allow_host: Vec<String>,
+    /// Show the page to other hosts, which otherwise get only /metrics. Their browsers then send the token without TLS.
+    #[arg(long, requires = "token_file")]
+    pub(crate) allow_plaintext: bool,
 }

@@ -143,6 +143,7 @@ async fn serve_ui(env: &Env, layout: Layout) -> Option<Task<()>> {
         listen: layout.ui_address(),
         token_file: None,
         allow_host: Vec::new(),
+        allow_plaintext: false,
     };
     let note = |why: &Failure| output::note(&format!("note: the cluster runs without its web page: {why}"));
     ui::serve(env, args).await.inspect_err(note).ok()

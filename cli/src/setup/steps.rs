@@ -339,10 +339,9 @@ pub(super) fn usage(choices: &Choices, host: &Host) -> String {
         .map(|_| format!("REDISCLI_AUTH=\"$(cat {ETC}/{PASSWORD})\" "));
     format!(
         "Try it:\n    {}{program} --tls --cacert {ETC}/{CA} -h {cell} -p {}{} ping\n\
-         The page is at http://{}/, and asks for the token in {ETC}/{TOKEN}.",
+         After `ssh -L {PAGE_PORT}:127.0.0.1:{PAGE_PORT} {host}`, the page is at http://127.0.0.1:{PAGE_PORT}/. It asks for the token in {ETC}/{TOKEN}.",
         login.unwrap_or_default(),
         TLS.clients,
         user_flag(choices),
-        host.at(PAGE_PORT)
     )
 }

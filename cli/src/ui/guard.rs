@@ -4,7 +4,7 @@
 //! carries the site's name in `Host`, so only known names are accepted.
 
 use redoubt_env::net::{host_of, is_loopback};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// Nothing slows down a client that guesses, so the token must be long.
 const TOKEN_BYTES_MIN: usize = 16;
@@ -13,6 +13,7 @@ const TOKEN_BYTES_MIN: usize = 16;
 pub(super) struct Guard {
     token: Option<String>,
     names: Vec<String>,
+    allows_plaintext: bool,
 }
 
 impl Guard {
@@ -34,7 +35,28 @@ impl Guard {
             }
             _ => names.push(host_of(address).to_owned()),
         }
-        Ok(Guard { token, names })
+        Ok(Guard {
+            token,
+            names,
+            allows_plaintext: false,
+        })
+    }
+
+    /// Sets whether other hosts get the page.
+    pub(super) fn with_plaintext(self, allows_plaintext: bool) -> Guard {
+        Guard {
+            allows_plaintext,
+            ..self
+        }
+    }
+
+    /// Whether the client at `peer` may request `path`. The port has no TLS, so a token that crosses the network opens only the metrics.
+    pub(super) fn accepts_peer(&self, peer: &str, path: &str) -> bool {
+        // A listener on [::] sees an IPv4 client at a mapped address.
+        let is_local = peer
+            .parse()
+            .is_ok_and(|peer: SocketAddr| peer.ip().to_canonical().is_loopback());
+        is_local || self.allows_plaintext || path == "/metrics"
     }
 
     /// Whether a `Host` header names this server. Any port is accepted, because a tunnel may change it.
@@ -95,6 +117,18 @@ mod tests {
             assert!(guard.accepts_host(host), "{host}");
         }
         assert!(!guard.accepts_host("a.test:1") && !guard.accepts_host(""));
+    }
+
+    #[test]
+    fn other_hosts_get_only_the_metrics_unless_plaintext_is_allowed() {
+        let guard = Guard::new("[::]:1", Some(TOKEN.into()), Vec::new()).unwrap();
+        for peer in ["127.0.0.1:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
+            assert!(guard.accepts_peer(peer, "/"), "{peer}");
+        }
+        let other = "192.0.2.1:1";
+        assert!(guard.accepts_peer(other, "/metrics"));
+        assert!(!guard.accepts_peer(other, "/") && !guard.accepts_peer(other, "/api/status"));
+        assert!(guard.with_plaintext(true).accepts_peer(other, "/"));
     }
 
     #[test]

@@ -22,6 +22,9 @@ const CONNECTION_DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum size of a request's headers. It leaves space for a browser's cookies. A body is never read.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
+const NO_TLS: &str = "This port has no TLS, so the network would see your token. Open the page through a tunnel, as with \
+    `ssh -L 7009:127.0.0.1:7009 HOST`, or give `redoubt ui` the flag --allow-plaintext.";
+
 /// The path, type and content of each file. The files say nothing about the cluster, so they need no token.
 const FILES: [(&str, &str, &str); 8] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
@@ -59,17 +62,20 @@ pub(super) fn serve(env: &Env, listener: Box<dyn Listener>, guard: Guard, api: A
             let accepted = listener.accept().await;
             connections.retain(|task| !task.is_finished());
             match accepted {
-                Ok((conn, _)) => connections.push(inner.spawn(answer(inner.clone(), conn, site.clone()))),
+                Ok((conn, peer)) => {
+                    connections.push(inner.spawn(answer(inner.clone(), conn, peer, site.clone())))
+                }
                 Err(_) => inner.sleep(ACCEPT_PAUSE).await,
             }
         }
     })
 }
 
-async fn answer(env: Env, conn: Box<dyn Conn>, site: Arc<(Guard, Api)>) {
+async fn answer(env: Env, conn: Box<dyn Conn>, peer: String, site: Arc<(Guard, Api)>) {
     let (guard, api) = &*site;
+    let peer = peer.as_str();
     let service = service_fn(|request| async move {
-        Ok::<_, Infallible>(match route(guard, api, &request).await {
+        Ok::<_, Infallible>(match route(guard, api, peer, &request).await {
             Ok((content_type, body)) => response(StatusCode::OK, content_type, body),
             Err((status, why)) => response(status, "text/plain; charset=utf-8", why + "\n"),
         })
@@ -88,6 +94,7 @@ async fn answer(env: Env, conn: Box<dyn Conn>, site: Arc<(Guard, Api)>) {
 async fn route(
     guard: &Guard,
     api: &Api,
+    peer: &str,
     request: &Request<Incoming>,
 ) -> Result<(&'static str, String), Refusal> {
     let header = |name: HeaderName| {
@@ -95,7 +102,9 @@ async fn route(
         value.and_then(|value| value.to_str().ok()).unwrap_or_default()
     };
     let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
-    if !guard.accepts_host(header(HOST)) {
+    if !guard.accepts_peer(peer, path) {
+        Err((StatusCode::FORBIDDEN, NO_TLS.into()))
+    } else if !guard.accepts_host(header(HOST)) {
         Err((
             StatusCode::FORBIDDEN,
             "The host name in this URL is not allowed. Add it with --allow-host.".into(),

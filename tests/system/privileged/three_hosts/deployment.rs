@@ -211,7 +211,11 @@ impl Deployment {
         };
         for name in HOSTS {
             let page = get(&self.site.localize(&format!("{name}:7009")), "/", &token);
-            assert_contains(&page, &[" 200 ", "<title>"]);
+            assert_contains(&page, &[" 403 ", "ssh -L"]);
+            let request = r"GET / HTTP/1.0\r\nHost: localhost\r\n\r\n";
+            let tunnel =
+                format!("bash -c \"exec 3<>/dev/tcp/127.0.0.1/7009 && printf '{request}' >&3 && cat <&3\"");
+            assert_contains(&self.site.host(name).run(&tunnel), &[" 200 ", "<title>"]);
         }
         let targets = admin.run(
             r#"grep -v '^ *#' prod/prometheus.yaml | grep -oE '([a-z0-9.]+|\[[0-9a-f:]+\]):(7009|91[012]1)'"#,

@@ -6,8 +6,10 @@ make_builder() (
 	cd "$(mktemp -d)"
 	mkdir programs bin
 	for name in redoubt redoubt-{journal,proxy,replay,agent,operator}; do strip -o "programs/$name" "$1/$name"; done
-	printf '#!/bin/sh\ntest -f Cargo.lock && mkdir -p target/dist && cp /opt/programs/* target/dist/\n' >bin/cargo
+	printf '#!/bin/sh\n[ "$1" = build ] || exit 0\ntest -f Cargo.lock && mkdir -p target/dist && cp /opt/programs/* target/dist/\n' >bin/cargo
 	printf '#!/bin/sh\nexec cp "$4" "$3"\n' >bin/strip
+	# With these, packaging/notices finds no crate.
+	for name in cargo-about jq rustc; do echo '#!/bin/sh' >"bin/$name"; done
 	chmod 755 bin/*
 	image "$RUST_IMAGE" 'FROM lab-base' 'COPY programs/ /opt/programs/' 'COPY bin/ /usr/local/bin/'
 )
@@ -26,4 +28,5 @@ need 'the stand-in for the Redis image builds' make_redis_image
 need 'the pause image builds' make_pause_image
 need "the last release's image builds" build_with "$RELEASE/bin" released
 need 'the image builds' build_with "$PROGRAMS" "$(version_in "$HERE/../../packaging")"
+check 'the image has the notices and the bill' docker run --rm redoubt ls /usr/share/doc/redoubt/{THIRD-PARTY-NOTICES,redoubt.cdx.json}
 need 'the images are saved' docker save --output "$TOOLS/images/all.tar" redoubt registry.example.com/redoubt "$REDIS_IMAGE" lab.invalid/pause:1

@@ -207,6 +207,7 @@ async fn restore_a_moment(deployment: &Deployment<'_>) {
             sentinel-port = 26400
             tls-secret = 'clients'
             tls-client-certificates = true
+            allow-no-password = true
             {NEW_SERVER}
             restore = {{ archive = '{archive}', journal = 'orders', time = '{moment}' }}"
         ))

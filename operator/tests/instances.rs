@@ -378,8 +378,8 @@ async fn foreign_servers_and_undeclared_instances_are_left_alone() {
         [rules]
         two = {{ master = 'east', replicas = ['west'] }}
         [instances]
-        cache = {{ rule = 'two', containers = 2, port = 7000, journal = false }}
-        carts = {{ rule = 'two', containers = 1, port = 8000, addresses = ['10.77.0.100/24'] }}",
+        cache = {{ rule = 'two', containers = 2, port = 7000, journal = false, allow-no-password = true }}
+        carts = {{ rule = 'two', containers = 1, port = 8000, addresses = ['10.77.0.100/24'], allow-no-password = true }}",
         clusters(&[A1, A2, B1])
     ));
     for line in [
@@ -408,7 +408,7 @@ async fn start_on_one_host(lab: &Lab) -> [Process; 2] {
 }
 
 fn declare_on_one_host(lab: &Lab, keys: &str) {
-    let instance = "[rules.one]\nmaster = 'east'\n[instances.orders]\nrule = 'one'\ncontainers = 1";
+    let instance = "[rules.one]\nmaster = 'east'\n[instances.orders]\nrule = 'one'\ncontainers = 1\nallow-no-password = true";
     lab.declare(&format!("{}{instance}\n{keys}", clusters(&[A1])));
 }
 
@@ -442,6 +442,31 @@ async fn a_wrong_setting_is_named_and_changes_nothing() {
         assert!(plan.contains(line), "{plan}");
     }
     assert_eq!(record(), before);
+}
+
+#[tokio::test]
+async fn an_instance_that_would_expose_its_data_or_a_password_is_not_created() {
+    let Some(lab) = Lab::enter() else { return };
+    let [_agent, operator] = start_on_one_host(&lab).await;
+    declare_on_one_host(
+        &lab,
+        "[instances]
+        open = { rule = 'one', containers = 1, port = 7000 }
+        shown = { rule = 'one', containers = 1, port = 8000, secret = 's', config = ['user app on >hunter2'] }
+        valid = { rule = 'one', containers = 1, port = 9000, allow-no-password = true }",
+    );
+    operator.wait_for_log("open: its declaration is refused").await;
+    lab.plan_until("the valid instance", |plan| plan.master("valid").is_some())
+        .await;
+    let plan = lab.run_operator_command(&["plan"]).await.unwrap();
+    for (name, key) in [
+        ("open", "allow-no-password"),
+        ("shown", "allow-readable-passwords"),
+    ] {
+        let refusal = format!("`{key} = true`), so it is not created");
+        assert!(plan.contains(&refusal), "{plan}");
+        assert!(!lab.workload_dir(A1, name).exists());
+    }
 }
 
 #[tokio::test]

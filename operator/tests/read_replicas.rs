@@ -11,6 +11,7 @@ fn declare(lab: &Lab, read_replicas: u32) {
         [instances.orders]
         rule = 'one'
         containers = 1
+        allow-no-password = true
         read-replicas = {read_replicas}",
         clusters(&[A1, A2])
     ));

@@ -13,6 +13,7 @@ fn declare(lab: &Lab, host: Host, keys: &str) {
         [instances.orders]
         rule = 'one'
         containers = 1
+        allow-no-password = true
         {keys}",
         clusters(&[host])
     ));

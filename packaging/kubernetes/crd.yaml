@@ -191,6 +191,8 @@ spec:
                           type: object
                           additionalProperties: {type: integer}
                     mirror: {type: boolean}
+                    allowNoPassword: {type: boolean}
+                    allowReadablePasswords: {type: boolean}
                     pause: {type: boolean}
                     delete: {type: boolean}
                     upgradeFrom: {type: string}

@@ -2,6 +2,7 @@
 
 mod capacity;
 mod counts;
+mod exposure;
 mod file;
 mod instance;
 mod parse;
@@ -86,6 +87,12 @@ pub(crate) struct Instance {
     /// Whether a new instance gets no container until its journal is paired with another region's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) mirror: bool,
+    /// Whether the user accepts that every client gets in without a password.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) allow_no_password: bool,
+    /// Whether the user accepts that every reader of the operator's journal sees the passwords in `config`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) allow_readable_passwords: bool,
     /// The version from which the user allows an upgrade.
     #[serde(default)]
     pub(crate) upgrade_from: Option<String>,
@@ -191,6 +198,8 @@ impl Instance {
         without_nulls(json!({
             "rule": rule,
             "mirror": self.mirror.then_some(true),
+            "allowNoPassword": self.allow_no_password.then_some(true),
+            "allowReadablePasswords": self.allow_readable_passwords.then_some(true),
             "pause": self.pause,
             "delete": self.delete,
             "upgradeFrom": self.upgrade_from,

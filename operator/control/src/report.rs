@@ -209,7 +209,10 @@ async fn new_records(context: &Context, records: &[Record], report: &mut Report)
                 shards::Plan::Wait(why) => report.add_wait_reason(&shards::subject(name), why),
             },
             true => {}
-            false => new.push(Record::new(instance.clone())),
+            false => match instance.exposure() {
+                Some(why) => report.add_wait_reason(name, format!("{why}, so it is not created")),
+                None => new.push(Record::new(instance.clone())),
+            },
         }
     }
     new

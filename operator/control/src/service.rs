@@ -96,6 +96,11 @@ async fn follow_declaration(context: Arc<Context>, mut changes: mpsc::Receiver<R
                     instances = declaration.instances.len(),
                     "the declaration is in effect"
                 );
+                for instance in declaration.instances.values().filter(|instance| !instance.delete) {
+                    if let Some(why) = instance.exposure() {
+                        tracing::error!("{}: its declaration is refused: {why}", instance.name);
+                    }
+                }
                 context.set_declaration(declaration);
             }
             Err(why) => tracing::error!(
@@ -190,7 +195,7 @@ async fn run_loops(context: &Arc<Context>, store: &Arc<OperatorStore>) -> Result
             // Skip an instance that is declared as deleted and has no record. The operator has nothing to delete. If a journal of that name
             // exists, it belongs to somebody else.
             let declared = declaration.instances.get(name);
-            let new = declared.filter(|new| !new.delete && new.shards.is_none());
+            let new = declared.filter(|new| !new.delete && new.shards.is_none() && new.exposure().is_none());
             if let Entry::Vacant(entry) = instances.entry(name.to_owned())
                 && let Some(record) = store.record(name)?.or_else(|| new.cloned().map(Record::new))
                 && (record.holds_data || !shards::has_shards(&store.records(&format!("{name}-"))?, name))

@@ -25,6 +25,7 @@ replicas = ["west"]
 rule = "two-sites"
 containers = 3
 port = 6379
+allow-no-password = true
 addresses = ["10.77.0.100/24", "fd77::100/64"]
 "#;
 

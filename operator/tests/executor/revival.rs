@@ -19,8 +19,9 @@ async fn the_operator_revives_a_server_beside_bad_hosts() {
     // would distort the measured time.
     let mut declaration = clusters(&[A1]) + "[rules.east]\nmaster = \"east\"\nreplicas = []\n";
     for n in 0..PHASES.len() {
-        declaration +=
-            &format!("[instances.i{n}]\nrule = \"east\"\ncontainers = 1\njournal = false\nport = 63{n}0\n");
+        declaration += &format!(
+            "[instances.i{n}]\nrule = \"east\"\ncontainers = 1\njournal = false\nport = 63{n}0\nallow-no-password = true\n"
+        );
     }
     lab.declare(&declaration);
     let webhook = FakeHost::start(Behaviour::Refuses);

@@ -117,6 +117,7 @@ fn declaration(dns_cache_seconds: u64, settings: &[(&str, &str)]) -> String {
         rule = 'east'
         containers = 2
         port = 6379
+        allow-no-password = true
         config = {config:?}"
     )
 }

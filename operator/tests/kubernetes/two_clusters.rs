@@ -81,9 +81,12 @@ impl Test {
         );
         let short_cache = format!("dns-cache-seconds = {}\npeer-domain", dns::SHORT_CACHE.as_secs());
         let declaration = blocks(&self.page, "toml declaration").replace("peer-domain", &short_cache);
+        // The clients that write to `orders` can't log in.
+        let declaration = declaration.replace("secret = \"orders-password\"", "allow-no-password = true");
         let declaration = SHORT_WAITS.to_owned() + &declaration;
         fs::write(self.dir.join("declaration.toml"), declaration).unwrap();
         self.run_section("Prepare the clusters").await;
+        fs::remove_file(self.dir.join("orders-password")).unwrap();
         self.run_section("Start the journal").await;
         self.west
             .admin

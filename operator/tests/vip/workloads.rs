@@ -134,7 +134,7 @@ async fn the_master_moves_to_a_host_that_can_hold_the_address() {
     lab.spawn("agent-a2", unprivileged.args(flags.split(' ')));
     lab.write_members(&[("journal-1", A1)]);
     let instance = "[rules.east]\nmaster = 'east'\nreplicas = []\n\
-                    [instances.orders]\nrule = 'east'\ncontainers = 3\njournal = false\n\
+                    [instances.orders]\nrule = 'east'\ncontainers = 3\njournal = false\nallow-no-password = true\n\
                     addresses = ['10.77.0.100/24', 'fd77::100/64']";
     lab.declare(&format!("down-after = '2s'\n{}{instance}", clusters(&EAST)));
     lab.start_operator("op-1", CLIENT, &[]);

@@ -39,7 +39,7 @@ master = "west"
 rule = "one-site"
 containers = 2
 port = 6379
-secret = "cache-password"
+secret = "orders-password"
 END
 
 need 'the cluster starts' start_cluster a a b
@@ -48,7 +48,7 @@ need 'the instance is well' settle
 check 'the cells run under the declared user' prints '^20002$' kubectl exec orders-0 -c proxy -- id -u
 check 'one cell is in the second zone' prints node3 kubectl get pods -l team=data -o wide
 service=$(address_of orders)
-cp cache-password password
+cp orders-password password
 check "the backlog suits the server's limit" prints '^16777216$' client CONFIG GET repl-backlog-size
 background ledger ledger reconnect connections "$service"
 

@@ -27,7 +27,7 @@ impl Watchers {
         let declaration = format!(
             "clusters.east.hosts = {{ a1 = '{agent}' }}\n\
              rules.one = {{ master = 'east' }}\n\
-             instances.orders = {{ rule = 'one', containers = 1 }}\n"
+             instances.orders = {{ rule = 'one', containers = 1, allow-no-password = true }}\n"
         );
         std::fs::write(nodes.dir().join("declaration.toml"), declaration).unwrap();
         let start = |program: &str, args: String| {

@@ -47,6 +47,8 @@ pub(super) struct InstanceTable {
     journal: Option<bool>,
     secret: Option<String>,
     second_secret: Option<String>,
+    allow_no_password: bool,
+    allow_readable_passwords: bool,
     tls_secret: Option<String>,
     tls_client_certificates: bool,
     sentinel_port: Option<u16>,
@@ -187,6 +189,8 @@ pub(super) fn instance(
         replay,
         pause: table.pause,
         mirror: table.mirror,
+        allow_no_password: table.allow_no_password,
+        allow_readable_passwords: table.allow_readable_passwords,
         upgrade_from: upgrade_from.map(|version| version.to_string()),
         disk_quota: limit("disk-quota", table.disk_quota.as_deref(), Quota::DISK_BYTES_MIN)?,
         rate_quota: limit(

@@ -221,6 +221,23 @@ fn the_error_for_a_mistake_names_its_location() {
 }
 
 #[test]
+#[rustfmt::skip]
+fn an_open_instance_and_a_password_in_config_need_consent() {
+    let exposure = |keys: &str| parse(FILE.replace("= 4", &format!("= 4, {keys}")).as_bytes()).unwrap().instances["orders"].exposure();
+    assert!(exposure("journal = false").unwrap().contains("`allow-no-password = true`"));
+    assert_eq!(exposure("allow-no-password = true"), None);
+    for line in ["user app on >hunter2", "USER app \">hunter2 x\"", "requirepass hunter2", "masterauth hunter2", "tls-key-file-pass hunter2"] {
+        let keys = format!("secret = 's', config = ['hz 5', '{line}']");
+        let why = exposure(&keys).expect(line);
+        assert!(why.contains("line 2") && !why.contains("hunter2"), "{why}");
+        assert_eq!(exposure(&format!("{keys}, allow-readable-passwords = true")), None);
+    }
+    for line in ["user app on #9f86 ~a>b +@all", "aclfile /users", "tls-auth-clients no"] {
+        assert_eq!(exposure(&format!("secret = 's', config = ['{line}']")), None);
+    }
+}
+
+#[test]
 fn shards_that_cannot_work_are_refused() {
     let refusal = |name: &str, keys: &str| {
         let text = format!(

@@ -9,6 +9,9 @@ use redoubt_workload::Deployed;
 impl Record {
     /// Returns why the instance must keep its earlier declaration instead of `declared`.
     pub(crate) fn refusal(&self, declared: &Instance, observed: &ObservedInstance) -> Option<String> {
+        if let Some(why) = declared.exposure() {
+            return Some(why);
+        }
         let earlier = &self.instance;
         if declared.journal != earlier.journal {
             return Some("the setting `journal` of an existing instance can't change".to_owned());

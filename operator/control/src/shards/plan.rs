@@ -80,6 +80,9 @@ fn next_step(declared: &Instance, records: &[Record], map: &SlotMap, is_mirror: 
     if declared.delete {
         return Ok(None);
     }
+    if let Some(why) = declared.exposure() {
+        return Err(format!("{why}, so it gets no new shard"));
+    }
     if declared.mirror && map.shards.is_empty() && inputs.records.is_empty() {
         return Err(format!(
             "it gets its shards once it is a mirror: run `redoubt mirror add --dataset {}` at the source",

@@ -10,7 +10,7 @@ use redoubt_types::{ClusterId, Epoch, JournalName, Offset};
 
 fn declared(name: &str, keys: &str) -> Instance {
     let text = format!(
-        "clusters.c.hosts.h = 'h:1'\nrules.r.master = 'c'\ninstances.{name} = {{ rule = 'r', containers = 1, {keys} }}"
+        "clusters.c.hosts.h = 'h:1'\nrules.r.master = 'c'\ninstances.{name} = {{ rule = 'r', containers = 1, secret = 's', {keys} }}"
     );
     parse(text.as_bytes()).unwrap().instances[name].clone()
 }
@@ -242,5 +242,16 @@ fn a_mirror_only_runs_the_cells_of_the_shards_that_it_gets() {
         world
             .run(keys, 9)
             .starts_with("it mirrors 2 shards, and would change that to 3")
+    );
+}
+
+#[test]
+fn a_dataset_without_a_password_gets_no_shard() {
+    let mut open = declared("d", "shards = 2");
+    open.server.secret = None;
+    let plan = plan(&open, &[], &SlotMap::default(), false);
+    assert!(
+        matches!(&plan, Plan::Wait(why) if why.contains("allow-no-password")),
+        "{plan:?}"
     );
 }

@@ -111,6 +111,10 @@ pub(crate) fn template(group: Group, config: &SiteConfig, spec: &WorkloadSpec) -
     config.pods.spread_over_zones(&mut body, &pod.selector());
     if !spec.is_plain() {
         pod.add_later_parts(&mut body["containers"][0]);
+        // The proxy enforces its server's protected mode. A cell without a secret is open by the user's choice.
+        if let Some(lines) = body["initContainers"][1]["command"].as_array_mut() {
+            lines.extend(server.secret.is_none().then(|| json!("protected-mode no")));
+        }
     }
     Ok(json!({ "metadata": metadata, "spec": body }))
 }

@@ -130,6 +130,19 @@ fn the_released_templates_keep_their_checksums() {
 }
 
 #[test]
+fn only_a_cell_without_a_secret_leaves_the_protected_mode() {
+    for (secret, expected) in [(json!(null), true), (json!("orders"), false)] {
+        let mut server = server();
+        server["secret"] = secret;
+        let template = pod::template(Group::Main, &config(), &cell(server)).unwrap();
+        let lines = template["spec"]["initContainers"][1]["command"]
+            .as_array()
+            .unwrap();
+        assert_eq!(lines.contains(&json!("protected-mode no")), expected);
+    }
+}
+
+#[test]
 fn only_a_change_that_affects_a_pod_makes_it_outdated() {
     // Each row holds a server's field, its new value, and two flags. The first flag says whether a plain server needs a restart, and the
     // second says whether a cell does.

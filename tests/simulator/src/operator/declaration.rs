@@ -54,6 +54,7 @@ impl Declaration {
             "rule = \"rule\"".to_owned(),
             format!("containers = {}", self.cells()),
             format!("port = {PROXY_PORT}"),
+            "allow-no-password = true".to_owned(),
             format!("config = [{:?}]", self.setting()),
         ];
         for Cell { name, host, .. } in &self.hosts {

@@ -27,6 +27,7 @@ master = "east"
 rule = "one-site"
 containers = 1
 port = 7000
+allow-no-password = true
 addresses = ["10.0.0.100/24"]
 "#;
 

@@ -72,6 +72,26 @@ fn a_version_that_is_final_or_too_old_changes_nothing() {
 }
 
 #[test]
+fn a_running_instance_keeps_its_declaration_and_its_repairs_if_the_new_one_exposes_it() {
+    for journal in [true, false] {
+        for (line, allows_no_password, key) in [
+            ("hz 5", false, "allow-no-password"),
+            ("user app on >hunter2", true, "allow-readable-passwords"),
+        ] {
+            let mut world = settled(journal);
+            declare(&mut world, &format!("config = ['{line}']"));
+            let declared = world.declaration.instances.get_mut("orders").unwrap();
+            declared.allow_no_password = allows_no_password;
+            assert_eq!(world.run(99), "", "{line}");
+            assert!(wait_reasons(&mut world).contains(key), "{line}");
+            assert!(world.record.instance.server.directives.is_empty());
+            world.unit("a2").state = ProcessState::Ended;
+            assert!(world.run(99).starts_with("start the ended processes on a2"));
+        }
+    }
+}
+
+#[test]
 fn an_upgrade_stops_at_a_standby_that_runs_another_version() {
     let mut world = settled(true);
     world.forced_version = Some("redis 7.2.4");

@@ -86,7 +86,7 @@ fn declaration(journal: bool, drain: &str, keys: &str) -> Declaration {
         clusters.west.kubernetes = {{ namespace = 'redoubt', image = 'redoubt' }}
         rules.east = {{ master = 'east', replicas = ['west'] }}
         rules.west = {{ master = 'west', replicas = ['east'] }}
-        instances.orders = {{ journal = {journal}, {keys} }}"
+        instances.orders = {{ journal = {journal}, allow-no-password = true, {keys} }}"
     );
     parse(text.as_bytes()).unwrap()
 }

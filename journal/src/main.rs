@@ -36,6 +36,9 @@ struct Args {
     /// The address at which clients and other nodes reach this node, if --listen is a wildcard or a router translates it [default: --listen].
     #[arg(long, value_name = "HOST:PORT", value_parser = advertised)]
     advertise: Option<String>,
+    /// Listen beyond loopback without TLS. Anyone who reaches the port can then read and write all data.
+    #[arg(long)]
+    allow_plaintext: bool,
     /// Addresses of the other nodes. Needed only if all of them have moved since this node last ran.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     peers: Vec<String>,
@@ -163,7 +166,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Parses `--advertise`. A node that advertises loopback would not warn of its open port.
+/// Parses `--advertise`. A node that advertises loopback would not notice that its port is open.
 fn advertised(text: &str) -> Result<String, String> {
     let address = HostPort::parse(text).filter(|address| address.port() != 0);
     let host = address.ok_or("write HOST:PORT")?.host();
@@ -180,6 +183,9 @@ async fn run(
     limits: ConnectionLimits,
     service: Service,
 ) -> Result<(), Box<dyn std::error::Error>> {
+    let address = args.advertise.unwrap_or_else(|| args.listen.clone());
+    args.tls
+        .check_port(&address, args.allow_plaintext, "read and write all data")?;
     let signals = StopSignals::listen()?;
     let (reloads, _reloading) = service.reload_at_hangup(&Env::real())?;
     let ports = PortOptions {
@@ -211,7 +217,7 @@ async fn run(
     };
     let config = NodeConfig {
         name: args.name,
-        address: args.advertise.unwrap_or_else(|| args.listen.clone()),
+        address,
         listen: Some(args.listen),
         peers: args.peers,
         metrics: args.metrics.map(|address| MetricsPort {

@@ -36,7 +36,6 @@ use crate::host::{
     sync_members,
 };
 use crate::mirror::remote::Remote;
-use authorize::is_open_to_all;
 use futures_util::future::maybe_done;
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, ServiceState, Task};
@@ -76,13 +75,6 @@ async fn run_until(env: Env, config: NodeConfig, stop: BoxFuture<'static, ()>) -
     let listen = config.listen.clone().unwrap_or_else(|| config.address.clone());
     let env = config.tls.reloadable_towards_nodes(&env, &config.ports.reloads);
     let env = env.map_err(NodeError::Tls)?;
-    if is_open_to_all(&config) {
-        tracing::warn!(
-            address = config.address,
-            "without TLS, any client that reaches this address can read and write the journal, and remove \
-                 its nodes. Set --cluster-ca, --cluster-cert and --cluster-key"
-        );
-    }
     let remote = Remote {
         env: config
             .remote_tls

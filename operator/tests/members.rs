@@ -24,6 +24,7 @@ async fn two_operators_bootstrap_one_journal_and_a_third_finishes_it() {
     let Some(lab) = Lab::enter() else { return };
     let start = |host: Host, dir: &str| {
         let mut node = host.command(binary("redoubt-journal"));
+        node.arg("--allow-plaintext");
         lab.spawn(
             host.name,
             node.args(["--name", host.name, "--listen", &host.address(7100), "--dir", dir]),

@@ -43,7 +43,10 @@ fn start(lab: &Lab, host: Host, role: &str, program: impl AsRef<OsStr>, words: &
 }
 
 fn start_node(lab: &Lab, host: Host) -> Process {
-    let words = format!("--name {host} --listen {} --dir node-{host}", host.address(7100));
+    let words = format!(
+        "--name {host} --listen {} --dir node-{host} --allow-plaintext",
+        host.address(7100)
+    );
     start(lab, host, "node", binary("redoubt-journal"), &words)
 }
 

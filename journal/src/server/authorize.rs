@@ -13,7 +13,7 @@ use futures_util::TryFutureExt;
 use futures_util::future::{Either, Ready, ready};
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
-use redoubt_env::net::{BoxFuture, Conn, Listener, Prepare, Prepared, host_of, is_loopback};
+use redoubt_env::net::{BoxFuture, Conn, Listener, Prepare, Prepared, host_of};
 use redoubt_security::limits::{Eviction, UnauthenticatedConnections};
 use redoubt_security::{Caller, PacedLog, Role, needed};
 use std::sync::Arc;
@@ -115,11 +115,7 @@ async fn identify(
 
 /// Whether the node has no TLS and listens beyond loopback, so that any caller may do everything.
 pub(crate) fn is_open_to_all(config: &NodeConfig) -> bool {
-    !config.tls.is_set() && is_exposed(&config.address)
-}
-
-fn is_exposed(address: &str) -> bool {
-    !is_loopback(host_of(address))
+    config.tls.leaves_open(&config.address)
 }
 
 /// A service that receives only authorized requests.
@@ -284,20 +280,5 @@ where
                 Box::pin(response_future.map_ok(|response| response.map(|body| meter.charge_response(body))))
             }
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_address_except_loopback_is_exposed() {
-        for address in ["127.0.0.1:7101", "localhost:1", "[::1]:7101", "127.8.0.1:2"] {
-            assert!(!is_exposed(address), "{address}");
-        }
-        for address in ["0.0.0.0:7101", "10.0.0.3:1", "[::]:7101", "journal-1:2"] {
-            assert!(is_exposed(address), "{address}");
-        }
     }
 }

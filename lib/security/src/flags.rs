@@ -3,6 +3,7 @@
 use crate::{Caller, Reloads, Role};
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles, TlsNet, TlsServer};
+use redoubt_env::net::{host_of, is_loopback};
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
@@ -58,6 +59,24 @@ impl ClusterTls {
     /// Whether TLS is configured.
     pub fn is_set(&self) -> bool {
         self.cluster_ca.is_some()
+    }
+
+    /// Whether other machines can use a port at `address` without a certificate.
+    pub fn leaves_open(&self, address: &str) -> bool {
+        !self.is_set() && !is_loopback(host_of(address))
+    }
+
+    /// Checks a port that needs no password. `danger` says what any caller of an open port could do.
+    ///
+    /// # Errors
+    /// When the port is open to other machines, unless `--allow-plaintext` allows that.
+    pub fn check_port(&self, address: &str, allows_plaintext: bool, danger: &str) -> Result<(), String> {
+        match self.leaves_open(address) && !allows_plaintext {
+            true => Err(format!(
+                "anyone who reaches {address} could {danger}: set --cluster-ca, --cluster-cert and --cluster-key, or --allow-plaintext"
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Returns the CA file and this program's identity, or `None` without TLS.

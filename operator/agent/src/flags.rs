@@ -95,17 +95,14 @@ pub(crate) enum RunnerKind {
 impl Flags {
     /// Whether other machines can use the port without a certificate.
     pub(crate) fn is_open_to_all(&self) -> bool {
-        !self.tls.is_set() && !self.listen.ip().is_loopback()
+        self.tls.leaves_open(&self.listen.to_string())
     }
 
     /// Checks the flags against each other, and describes the host.
     pub(crate) fn host(&self) -> Result<Host, String> {
-        if self.is_open_to_all() && !self.allow_plaintext {
-            return Err(format!(
-                "anyone who reaches {} could run code on this host: set --cluster-ca, --cluster-cert and --cluster-key, or --allow-plaintext",
-                self.listen
-            ));
-        }
+        let listen = self.listen.to_string();
+        self.tls
+            .check_port(&listen, self.allow_plaintext, "run code on this host")?;
         self.addresses.virtual_ips()?;
         let ip = self.advertise.unwrap_or(self.listen.ip());
         if ip.is_unspecified() {

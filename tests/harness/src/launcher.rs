@@ -52,10 +52,15 @@ impl Launcher {
         self
     }
 
-    /// Sets the address on which nodes and proxies listen. Servers and replays stay on loopback.
+    /// Sets the address on which nodes and proxies listen. Servers and replays stay on loopback. Beyond loopback, the nodes need no TLS
+    /// and the servers no password, so the address must belong to a private network of the test.
     pub fn ip(mut self, ip: impl ToString) -> Launcher {
         self.ip = ip.to_string();
         self
+    }
+
+    fn is_beyond_loopback(&self) -> bool {
+        !redoubt_env::net::is_loopback(&self.ip)
     }
 
     /// Prepares a Redoubt program, or any program with an absolute path. Its log is `NAME.log`.
@@ -72,6 +77,10 @@ impl Launcher {
         let line = format!("--name {name} --listen {}:{port} {flags}", self.ip);
         let mut node = self.process(name, "redoubt-journal", &line);
         node.set_flag("--dir", self.dir.join(name).display());
+        if self.is_beyond_loopback() {
+            // Earlier releases would refuse the flag, but they ignore the variable.
+            node.env.push(("REDOUBT_NODE_ALLOW_PLAINTEXT", "true".to_owned()));
+        }
         node
     }
 
@@ -80,6 +89,9 @@ impl Launcher {
         let mut server = self.process("server", &options.server_path(), flags);
         server.set_flag("--save", "");
         server.set_flag("--dir", self.dir.display());
+        if self.is_beyond_loopback() {
+            server.set_flag("--protected-mode", "no");
+        }
         options.apply("server", server)
     }
 

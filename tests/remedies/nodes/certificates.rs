@@ -88,7 +88,8 @@ async fn open_nodes_get_certificates_and_old_certificates_are_renewed() {
         .status();
     assert!(added.unwrap().success());
     let mut nodes = [1, 2, 3].map(|node| {
-        let line = format!("--name n{node} --dir {dir}/n{node} --listen 10.77.0.1:710{node}");
+        let line =
+            format!("--name n{node} --dir {dir}/n{node} --listen 10.77.0.1:710{node} --allow-plaintext");
         Process::new("redoubt-journal", &line, scratch.join(format!("n{node}.log")))
     });
     nodes.iter_mut().for_each(Process::start);

@@ -2,6 +2,8 @@
 
 # Small files make a node cheap to start.
 export REDOUBT_NODE_EDITLOG_BYTES=4MiB REDOUBT_NODE_RESERVE_BYTES=4MiB
+# The pages leave the choice between TLS and --allow-plaintext to the reader.
+export REDOUBT_NODE_ALLOW_PLAINTEXT=true
 # A busy machine must not cause a failover that the script doesn't expect.
 export REDOUBT_PROXY_LEASE_MS=10s
 declare -A cell_numbers=([a]=1 [b]=2)

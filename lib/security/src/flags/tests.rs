@@ -242,3 +242,21 @@ async fn a_revoked_intermediate_ca_in_the_ca_file_is_not_trusted() {
     server.read_again().unwrap();
     assert_closes(&mut pair.accepted, "UnknownIssuer").await;
 }
+
+#[test]
+fn every_address_except_loopback_needs_tls_or_consent() {
+    let plain = ClusterTls::default();
+    let with_tls = ClusterTls {
+        cluster_ca: Some("ca.pem".into()),
+        ..ClusterTls::default()
+    };
+    for address in ["127.0.0.1:7101", "localhost:1", "[::1]:7101", "127.8.0.1:2"] {
+        assert_eq!(plain.check_port(address, false, "read"), Ok(()));
+    }
+    for address in ["0.0.0.0:7101", "10.0.0.3:1", "[::]:7101", "journal-1:2"] {
+        let refusal = plain.check_port(address, false, "read").unwrap_err();
+        assert!(refusal.contains("--allow-plaintext"), "{refusal}");
+        assert_eq!(plain.check_port(address, true, "read"), Ok(()));
+        assert_eq!(with_tls.check_port(address, false, "read"), Ok(()));
+    }
+}

@@ -113,6 +113,41 @@ fn a_log_trimmed_beyond_its_end_continues_after_the_trim() {
     }
 }
 
+/// A leader's snapshot may end after a follower's uncommitted records, and in an earlier term. openraft 0.10.2 does not truncate those
+/// records, and can't start from a log that has them beside the snapshot. So the trim must remove them in the same durable step.
+#[test]
+fn a_trim_beyond_the_end_removes_records_of_a_later_term_at_once() {
+    let last = LogId::new(2, 0, 100);
+    let mut trimmed = 0;
+    for calls in 0..40 {
+        let node = Node::new(7);
+        let storage = node.start();
+        fill(&storage, 3, 0, 5, 900);
+        let all = read_all(&storage).unwrap();
+        node.files.power_off_after(calls);
+        let is_acknowledged = trim(&storage, last, b"theirs").is_ok();
+        drop(storage);
+        node.files.power_cut(calls);
+        let (storage, recovered) = node.open().unwrap_or_else(|e| panic!("{calls}: {e}"));
+        if recovered.beginning.is_none() {
+            assert!(read_all(&storage).unwrap() == all && !is_acknowledged, "{calls}");
+            continue;
+        }
+        trimmed += 1;
+        assert_eq!(
+            (storage.trimmed(), storage.last_log_id()),
+            (Some(last), Some(last))
+        );
+        assert_not_found(&storage, 0..101);
+        // The next records may still be from the snapshot's term.
+        fill(&storage, 2, 101, 105, 900);
+        drop(storage);
+        node.files.kill();
+        assert_eq!(read_all(&node.start()).unwrap().len(), 4, "{calls}");
+    }
+    assert!((1..40).contains(&trimmed), "{trimmed} of 40");
+}
+
 #[test]
 fn a_trim_to_a_record_of_another_log_fails() {
     let node = Node::new(3);

@@ -28,6 +28,7 @@ pub(super) const HEADINGS: [&str; 5] = [
     "Containers",
 ];
 const CELL_ADDRESSES: [&str; 2] = ["10.0.0.1", "10.0.0.2"];
+const LOGGED_IN: &str = "REDISCLI_AUTH=$(cat /etc/redoubt/password) redis-cli";
 const WIDEN_SANDBOX: &str = r"
 set -e
 install -d -o redoubt /mnt/archive
@@ -114,7 +115,10 @@ async fn set_up(site: &Site) {
 }
 
 async fn write_and_compact(site: &Site) {
-    assert_eq!(site.host("a").run("redis-cli set greeting hello"), "OK");
+    assert_eq!(
+        site.host("a").run(&format!("{LOGGED_IN} set greeting hello")),
+        "OK"
+    );
     for port in [6379, 6380, 7201, 7301, 7400] {
         let plain = format!("redis-cli -h 10.0.0.1 -p {port} ping");
         let (answered, printed) = site.host("b").try_run(&plain);
@@ -123,7 +127,7 @@ async fn write_and_compact(site: &Site) {
     site.host("a").run(". ~/.exported; redoubt compact");
     wait_for_status(site, "a base with the key", |status| status["base"]["keys"] == 1).await;
     for cell in ["a", "b"] {
-        let info = site.host(cell).run("redis-cli -p 7201 info");
+        let info = site.host(cell).run(&format!("{LOGGED_IN} -p 7201 info"));
         let gave_its_data = !info.contains("sync_full:0");
         assert_eq!(
             gave_its_data,
@@ -138,7 +142,9 @@ async fn upgrade(site: &Site) {
     let [node, cell, failover] = page.take("Steps");
     page.assert_nothing_left();
     let client = site.host("journal-1");
-    let writer = Writer::start(client, "--cacert /etc/redoubt/tls/ca.pem", &CELL_ADDRESSES);
+    let password = site.host("a").run("cat /etc/redoubt/password");
+    let options = format!("--cacert /etc/redoubt/tls/ca.pem -a {password}");
+    let writer = Writer::start(client, &options, &CELL_ADDRESSES);
     writer.wait_for_more(client, &CELL_ADDRESSES).await;
     for name in NODES {
         node.run(site.host(name));

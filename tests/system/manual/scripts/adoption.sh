@@ -10,7 +10,7 @@ is OK client -p 7000 set after adoption
 
 # The server has saved nothing. With the page's configuration it gets everything back from the journal.
 crash server
-spawn server redis-server "$(block replicaof conf)" --dir /var/lib/redoubt
+spawn server redis-server "$(block replicaof conf)" --dir /var/lib/redoubt --protected-mode no
 eventually is adoption client -p 7000 get after
 is adoption client -p 7000 get before
 

@@ -20,7 +20,7 @@ export REDOUBT_CONFIG=/etc/redoubt/redoubt.toml
 
 start_journal
 spawn replay redoubt-replay
-spawn server redis-server "$(block tls-replication text)" --port 7201 --dir /var/lib/redoubt
+spawn server redis-server "$(block tls-replication text)" --port 7201 --dir /var/lib/redoubt --protected-mode no
 spawn proxy redoubt-proxy --listen 10.0.0.1:6379
 eventually is OK client set key value
 eventually status_has 'all(.nodes[]; .error == null and (.is_open_to_all | not))'

@@ -4,7 +4,7 @@ start_shard() {
     sed "$renumber" "$(block shard-bus)" >"$1.toml"
     sed "$renumber" "$(block cluster-enabled text)" >"$1.conf"
     spawn "replay-$1" redoubt-replay --config "$1.toml"
-    spawn "server-$1" redis-server "$1.conf" --dir /var/lib/redoubt
+    spawn "server-$1" redis-server "$1.conf" --dir /var/lib/redoubt --protected-mode no
     spawn "proxy-$1" redoubt-proxy --config "$1.toml"
 }
 slot_counts() { redoubt shards list --json | jq -c '[.datasets[].shards[].slot_count]'; }

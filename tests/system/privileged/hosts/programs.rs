@@ -45,8 +45,7 @@ impl Programs {
             let mut plan = CellPlan::at(host.name, &endpoints, [6379, SERVER_PORT, REPLAY_PORT]);
             plan.description.server_bind = Some(format!("127.0.0.1 {}", host.address()));
             let mut cell = programs.launcher(host).cell(plan);
-            cell.server
-                .add_flags("--protected-mode no --enable-debug-command yes");
+            cell.server.add_flags("--enable-debug-command yes");
             programs.add(host, "redoubt-replay", cell.replay);
             programs.add(host, REDIS_SERVER, cell.server);
             programs.add(host, "redoubt-proxy", cell.proxy);

@@ -51,8 +51,8 @@ struct Flags {
     /// a standby's reads wait less. The leader sends the stream once more for each replica.
     #[arg(long)]
     follow_leader: bool,
-    /// Directory in which a replica's dataset is saved before a full sync, if it may hold acknowledged writes that `redoubt recover` has
-    /// dropped from the journal. [default: --compact-dir if that is set, or else the working directory]
+    /// Directory in which a replica's dataset is saved before a full sync, if it may hold acknowledged writes that the journal
+    /// lacks. [default: --compact-dir if that is set, or else the working directory]
     #[arg(long, value_name = "DIRECTORY", env = "REDOUBT_ASIDE_DIR")]
     aside_dir: Option<PathBuf>,
     /// Address that serves GET /metrics in the Prometheus text format.

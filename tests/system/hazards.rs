@@ -12,6 +12,7 @@ mod min_replicas;
 mod miscounts;
 mod next_server;
 mod nodes;
+mod other_data;
 mod outage;
 mod restart;
 mod retry;

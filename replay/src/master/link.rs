@@ -8,7 +8,7 @@ use super::budget::Share;
 use super::full_sync::{FullSync, check_loadable, continue_from_min};
 use super::hold;
 use super::registry::address;
-use super::save::Who;
+use super::save::{OTHER_DATA, Who};
 use super::shared::Shared;
 use crate::config::{
     CATCH_UP_POLL_EVERY, CLOSE_DEADLINE, HANDSHAKE_DEADLINE, KEEPALIVE_EVERY, LINK_BUFFER_BYTES,
@@ -276,7 +276,8 @@ async fn await_with_keepalive<T>(
 }
 
 /// Saves the replica's dataset if it may hold acknowledged writes that a recovery has dropped from the journal (H35). It also
-/// saves a former master that may hold a write which the stream does not reproduce (H36).
+/// saves a former master that may hold a write which the stream does not reproduce (H36), and saves or refuses a server that has started
+/// with other data.
 ///
 /// # Errors
 /// Unless the replica may get a full sync on this link.
@@ -290,13 +291,21 @@ async fn save_lost_writes(
 ) -> Result<(), LinkError> {
     let (shared, address) = (&replica.shared, &replica.address);
     // A peer that announces no port is no server.
-    let (Some(saver), Some(_), PsyncAsk::Partial { replid, held }) =
-        (&shared.saver, request.port, request.ask)
-    else {
+    let (Some(saver), Some(_)) = (&shared.saver, request.port) else {
         return Ok(());
     };
-    let (lineage, position) = (&journal.lineage, (replid, held));
-    let may_have_lost = lineage.may_have_lost(journal.cluster, journal.position.tail, position)
+    let (lineage, tail) = (&journal.lineage, journal.position.tail);
+    let is_known =
+        matches!(request.ask, PsyncAsk::Partial { replid, .. } if lineage.end_of(&replid, tail).is_some());
+    let asking = saver.has_data_from_its_start(&shared.env, address, handshake, tail > Offset::ZERO);
+    let has_other_data = !is_known && await_with_keepalive(shared, conn, input, asking).await?;
+    let position = match request.ask {
+        PsyncAsk::Partial { replid, held } => (replid, held),
+        PsyncAsk::Full if has_other_data => return refuse(conn, OTHER_DATA.0, OTHER_DATA.1).await,
+        PsyncAsk::Full => return Ok(()),
+    };
+    let may_have_lost = has_other_data
+        || lineage.may_have_lost(journal.cluster, tail, position)
         || (is_foreign(&request.ask, lineage)
             && await_with_keepalive(shared, conn, input, may_be_created_again(&shared.client)).await?);
     let who = {

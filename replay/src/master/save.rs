@@ -8,6 +8,9 @@
 //!
 //! The file's name ends with the replica's position. So no position is saved twice, even after a restart of the replay.
 //!
+//! A server that has started from a file with other data is saved in the same way. If that file names no replication position, the server
+//! can't accept `+CONTINUE`, so the replay refuses it.
+//!
 //! Other threads make the file calls. While they hang, only the replicas that may need a save wait.
 
 use crate::config::{
@@ -39,6 +42,13 @@ const LOGIN: &str = "Set `replica-password-file` of redoubt-replay to a file wit
                      and PSYNC. Don't restart that replica, which would lose the writes.";
 const BY_HAND: &str = "Send `SAVE` to that replica, and move the RDB file out of its `dir`. Then restart it without RDB and AOF files. \
                        `redoubt restore --saved FILE` brings the writes back.";
+
+/// Why a server that has started with other data gets no full sync, and the remedy.
+pub(super) const OTHER_DATA: (&str, &str) = (
+    "the server has started with data that is not from this journal, and a full sync would erase that data",
+    "To keep the data, restart that server without its `replicaof` line, and run `redoubt adopt` as docs/guides/adoption.md shows. To \
+     discard it, stop that server, move the RDB and AOF files out of its `dir`, and start it.",
+);
 
 /// The servers that must be saved.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -97,6 +107,24 @@ impl Saver {
     pub(crate) async fn warn_of_files(&self, env: &Env) {
         let counts = |parts: &[&str]| matches!(parts, [_, _, replid] if replid.len() == 8);
         match env.warn_of_saved_files(&self.dir, counts, &self.saved).await {}
+    }
+
+    /// Whether the replica at `address` still holds the dataset that it has loaded at its start. Returns `false` if it can't be asked,
+    /// because a replay need not reach its replicas. `was_written` says that the journal's stream is not empty.
+    pub(super) async fn has_data_from_its_start(
+        &self,
+        env: &Env,
+        address: &str,
+        handshake: &MasterHandshake,
+        was_written: bool,
+    ) -> bool {
+        match env
+            .timeout(HANDSHAKE_DEADLINE, self.inspect(env, address, handshake))
+            .await
+        {
+            Ok(Ok((_, info))) => has_data_from_its_start(info.as_bytes().unwrap_or_default(), was_written),
+            _ => false,
+        }
     }
 
     /// Prepares to save the replica at `address`, which has sent `handshake`. Returns `None` if the replica may be overwritten.
@@ -215,6 +243,19 @@ fn was_master(info: &[u8]) -> bool {
         .any(|it| count(it, "calls=") > count(it, "failed_calls="))
 }
 
+/// Whether the reply to `INFO` shows a replica that has data, although it has had no link and no other role since its start. A `REPLICAOF`
+/// command is a decision to replace the data, and the proxy sends it only after its own checks.
+fn has_data_from_its_start(text: &[u8], was_written: bool) -> bool {
+    let info = parse_info(text);
+    let has_data = info.keys() > 0 || info.number("number_of_libraries") > Some(0);
+    let is_unchanged = ["master_link_down_since_seconds", "second_repl_offset"]
+        .iter()
+        .all(|field| info.get(field) == Some("-1"));
+    // An AOF names no replication position, so a standby with an AOF would be refused after each restart.
+    let may_be_standby = was_written && info.number("aof_enabled") == Some(1);
+    has_data && is_unchanged && !was_master(text) && !may_be_standby
+}
+
 /// Whether the reply to `INFO` is from the replica of the stream `replid`, and shows that it holds nothing.
 fn is_empty(info: &[u8], replid: ReplId) -> bool {
     let info = parse_info(info);
@@ -315,6 +356,26 @@ impl Download<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn h35_only_data_from_a_servers_start_counts_as_other_data() {
+        let counts = |down: i64, lines: &str, was_written| {
+            let info =
+                format!("master_link_down_since_seconds:{down}\r\nsecond_repl_offset:-1\r\n{lines}\r\n");
+            has_data_from_its_start(info.as_bytes(), was_written)
+        };
+        assert!(counts(-1, "db0:keys=1", true));
+        assert!(counts(-1, "number_of_libraries:1", true));
+        assert!(!counts(-1, "number_of_libraries:0", true), "it is empty");
+        assert!(!counts(3, "db0:keys=1", true), "it has had a link");
+        assert!(!counts(
+            -1,
+            "db0:keys=1\r\ncmdstat_replicaof:calls=1,failed_calls=0",
+            true
+        ));
+        assert!(counts(-1, "db0:keys=1\r\naof_enabled:1", false));
+        assert!(!counts(-1, "db0:keys=1\r\naof_enabled:1", true));
+    }
 
     #[test]
     fn h35_only_an_empty_server_needs_no_copy() {

@@ -17,7 +17,7 @@ const OWNED_PROXY: &str = "endpoints journal advertise metrics peer-listen repla
     upstream upstream-tls upstream-password-file shard-bus has-virtual-ip";
 const OWNED_REPLAY: &str = "endpoints journal tls-listen compact-dir redis-server replica-password-file \
     listen-password-file from-archive into let-go until-tail";
-const OWNED_NODE: &str = "dir";
+const OWNED_NODE: &str = "dir allow-plaintext";
 const OWNED_ETCD: &str = "data-dir wal-dir config-file";
 
 /// Checks the description of a workload. `others` are the workloads that the host already has.

@@ -22,6 +22,8 @@ pub(crate) struct Runner {
     pub(crate) directory: Directory,
     pub(crate) systemd: Option<Systemd>,
     pub(crate) stop_timeout: Duration,
+    /// Whether the agent has `--allow-plaintext`, and so passes it to its journal nodes.
+    pub(crate) allows_plaintext: bool,
 }
 
 impl Runner {
@@ -38,6 +40,10 @@ impl Runner {
             self.stop(name, role, Some(&leftover)).await?;
         }
         let Invocation { mut command, config } = rendering.processes[&role].clone();
+        // The flag is no part of the rendering, because a running node needs no restart for it.
+        if role == Role::Node && self.allows_plaintext {
+            command.push("--allow-plaintext".to_owned());
+        }
         if let Some(file) = &rendering.secret {
             let copy = secrets::copy_of(&self.directory, name, file);
             for word in &mut command {

@@ -84,6 +84,7 @@ async fn run(flags: Flags, host: Host, service: Service) -> Result<(), Box<dyn E
         directory,
         systemd,
         stop_timeout: flags.stop_timeout,
+        allows_plaintext: flags.allow_plaintext,
     };
     let workloads = Arc::new(Workloads::open(host, runner, flags.restart_after).await?);
     let node_env = flags.tls.reloadable_towards_nodes(&env, &ports.reloads)?;

@@ -107,6 +107,23 @@ impl Reading {
         self.state.partner.is_some() && Stream::of(own).is_some_and(|own| own.lacks(&self.stream()))
     }
 
+    /// Whether this reading has every lineage step that the mirror `own` has copied. An adoption gives an unused source another first replid.
+    pub(crate) fn has_steps_of(&self, own: &Admission) -> bool {
+        own.region().role != RegionRole::Mirror
+            || own.is_untouched()
+            || own.lineage().is_some_and(|steps| self.lineage.begins_with(steps))
+    }
+
+    /// Returns the source's writer, if `own` may copy it (R18). A reading that lacks a copied step or session is too old, or comes from a
+    /// snapshot. An adopted server's session makes no step.
+    pub(crate) fn writer_for(&self, own: &Admission) -> Option<&SourceWriter> {
+        let needs_session = own.region().role == RegionRole::Mirror && own.session().is_some();
+        self.writer.as_ref().filter(|writer| {
+            (self.has_steps_of(own) && (writer.session.is_some() || !needs_session))
+                || planted::on("r18_copies_an_earlier_session")
+        })
+    }
+
     /// Whether the other journal leads at `rank`, even if it has ended the pair.
     pub(crate) fn leads_at(&self, rank: u64) -> bool {
         self.state.role.leads() && self.state.rank == rank

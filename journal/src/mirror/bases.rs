@@ -123,9 +123,7 @@ async fn reset(copier: &Copier<'_>, source: &Reading) -> Result<(), String> {
     // No server may get the dataset without its users, or without the session that names the version of its server.
     let has_settings =
         || copier.copy.state().admission.region().copied_settings >= Some(source.settings_revision);
-    if let Some(writer) = copier.source(|_| has_settings()).await.writer.clone() {
-        copier.commit(RegionChange::Writer(writer)).await?;
-    }
+    copier.copy_writer(|_| has_settings()).await?;
     let (base, at) = (
         source.base.clone(),
         source.base.as_ref().map_or(Offset::ZERO, Base::at),

@@ -65,6 +65,18 @@ impl Copier<'_> {
         }
     }
 
+    /// Waits for a reading that `accepts` and that has this journal's steps. Commits its writer, unless that would remove the session (R18).
+    pub(super) async fn copy_writer(&self, accepts: impl Fn(&Reading) -> bool) -> Result<(), String> {
+        let source = self
+            .source(|it| accepts(it) && it.has_steps_of(&self.copy.state().admission))
+            .await;
+        let writer = source.writer_for(&self.copy.state().admission).cloned();
+        match writer {
+            Some(writer) => self.commit(RegionChange::Writer(writer)).await,
+            None => Ok(()),
+        }
+    }
+
     /// Returns a client that the other journal refuses after a rejoin of its own.
     pub(super) fn client_of(&self, source: &Reading) -> Client {
         self.remote.client(self.copy, source.cluster)

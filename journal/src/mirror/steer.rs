@@ -29,9 +29,9 @@ pub(super) fn decide(own: &Admission, remote: &Reading) -> Option<Step> {
         .rank_over(own)
         .filter(|_| !planted::on("r16_yielded_ignores_a_removal"));
     let (record, rank, lineage) = (own.region(), remote.leading_rank().or(higher)?, own.lineage()?);
-    let has_own_steps = remote.lineage.begins_with(lineage);
     if rank > record.rank {
-        let is_prefix = has_own_steps && remote.shared_end(own) == Some(own.position().tail);
+        let is_prefix =
+            remote.lineage.begins_with(lineage) && remote.shared_end(own) == Some(own.position().tail);
         // An adoption gives the source another first replid.
         let loses_nothing = is_prefix || own.is_untouched();
         return match (matches!(record.role, Mirror | Yielded) && loses_nothing) || own.awaits_first_base() {
@@ -43,16 +43,9 @@ pub(super) fn decide(own: &Admission, remote: &Reading) -> Option<Step> {
         return None;
     }
     let has_yielded = remote.state.role == Yielded;
-    // A reading that lacks a copied step or session is too old, or comes from a snapshot (R18). An adopted server's session makes no step.
-    let is_outdated = |writer: &SourceWriter| {
-        record.role == Mirror
-            && (!has_own_steps || (writer.session.is_none() && own.session().is_some()))
-            && !planted::on("r18_copies_an_earlier_session")
-    };
     if let Some(writer) = remote
-        .writer
-        .as_ref()
-        .filter(|writer| !is_outdated(writer) && lacks(own, writer, has_yielded))
+        .writer_for(own)
+        .filter(|writer| lacks(own, writer, has_yielded))
     {
         return commit(RegionChange::Writer(writer.clone()));
     }

@@ -170,10 +170,7 @@ fn is_far_behind(copier: &Copier<'_>, end: Offset) -> bool {
 
 /// Commits a step of the lineage after the session that made it. No server then gets the step's bytes without the check of its version (H17).
 async fn copy_step(copier: &Copier<'_>, index: usize, step: LineageStep) -> Result<(), String> {
-    let source = copier.source(|source| source.lineage.len() > index).await;
-    if let Some(writer) = source.writer.clone() {
-        copier.commit(RegionChange::Writer(writer)).await?;
-    }
+    copier.copy_writer(|source| source.lineage.len() > index).await?;
     let index = index as u64;
     copier.commit(RegionChange::Step { index, step }).await
 }

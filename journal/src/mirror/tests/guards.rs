@@ -132,6 +132,16 @@ fn r18_a_reading_from_before_an_adopted_servers_session_does_not_remove_it() {
     b.read(&a);
     assert_eq!(b.0.session(), a.0.session());
     assert_eq!(decide(&b.0, &earlier), None);
+    // A step and a reset don't wait for a reading with a session, because the source may never get one.
+    assert!(earlier.has_steps_of(&b.0) && earlier.writer_for(&b.0).is_none());
+}
+
+#[test]
+fn r18_an_unused_mirror_gets_the_session_of_a_source_with_another_first_replid() {
+    let ((_, b), mut adopted) = (pair(), Journal::new(3));
+    assert!(adopted.acquire());
+    adopted.record_session();
+    assert!(adopted.reading().writer_for(&b.0).is_some());
 }
 
 #[test]
@@ -146,6 +156,7 @@ fn r18_a_reading_from_before_a_copied_step_does_not_replace_the_session() {
         assert!(b.copy(&a.write(PING).unwrap()));
         assert_eq!(b.0.session(), a.0.session());
         assert_eq!(decide(&b.0, &earlier), None);
+        assert!(!earlier.has_steps_of(&b.0) && a.reading().has_steps_of(&b.0));
         a.release();
         assert!(a.acquire());
     }

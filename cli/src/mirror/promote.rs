@@ -1,6 +1,6 @@
 //! `redoubt mirror promote`: makes a mirror the source, and says which writes it has kept.
 
-use super::region::Region;
+use super::region::{Region, refuse_unserved};
 use crate::args::Loss;
 use crate::failure::Failure;
 use crate::{duration, journal, output, timestamp};
@@ -44,6 +44,7 @@ pub(super) async fn run(region: &Region, loss: Loss, timeout: Duration) -> Resul
 /// Checks that the journal is the source, or may be promoted.
 pub(super) async fn check(region: &Region, loss: Loss) -> Result<(), Failure> {
     let seen = region.read().await?;
+    refuse_unserved(region, &seen)?;
     if seen.status.own.role == RegionRole::Source {
         return Ok(());
     }
@@ -67,6 +68,7 @@ pub(super) async fn check(region: &Region, loss: Loss) -> Result<(), Failure> {
 pub(super) async fn force(region: &Region, loss: Loss) -> Result<bool, Failure> {
     let is_source = |status: &RegionStatus| status.own.role == RegionRole::Source;
     let (mut seen, mut knowledge) = (region.read().await?, None);
+    refuse_unserved(region, &seen)?;
     if !is_source(&seen.status) {
         // A reset since the check has changed the data. A later one changes the revision too.
         if seen.is_catching_up() && !loss.accept_old_data {

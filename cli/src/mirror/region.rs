@@ -5,7 +5,7 @@ use crate::failure::Failure;
 use crate::{duration, output};
 use redoubt_client::{Client, RegionAction, RegionReading};
 use redoubt_env::Env;
-use redoubt_types::{JournalName, RegionRole, RegionStatus};
+use redoubt_types::{JournalName, Offset, RegionRole, RegionStatus};
 use std::time::Duration;
 
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -24,6 +24,21 @@ pub(super) fn silence(status: &RegionStatus) -> Option<String> {
         "the other region does not answer: {}",
         status.error.as_ref()?
     ))
+}
+
+/// Refuses a journal that has a dataset, but no session. Only the adopted server can serve it, so the other region's cells would wait for ever.
+pub(super) fn refuse_unserved(region: &Region, seen: &RegionReading) -> Result<(), Failure> {
+    let journal = &seen.journal;
+    let is_unserved =
+        journal.base.is_some() && journal.position.tail > Offset::ZERO && journal.writer.session.is_none();
+    // The operator's journal has no cells.
+    match is_unserved && region.client.journal().as_str() != redoubt_store::JOURNAL {
+        true => Err(Failure::failed(
+            "an adoption or a restore is unfinished in this journal, so no cell could serve it. Repeat `redoubt adopt` or the restore at the \
+             source first. If the source is lost, keep using the adopted server, or save this journal's data with `redoubt export FILE`",
+        )),
+        false => Ok(()),
+    }
 }
 
 impl Region {

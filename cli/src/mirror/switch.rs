@@ -1,6 +1,6 @@
 //! `redoubt mirror switch`: asks the source to yield, and waits until the other region serves. The nodes take all steps after the request.
 
-use super::region::{POLL_EVERY, Region, silence};
+use super::region::{POLL_EVERY, Region, refuse_unserved, silence};
 use crate::failure::Failure;
 use redoubt_client::{RegionAction, RegionReading};
 use redoubt_types::{RegionRole, RegionStatus};
@@ -20,6 +20,7 @@ pub(super) const fn action(accept_newer_server: bool) -> RegionAction {
 
 pub(super) async fn run(region: &Region, action: RegionAction, timeout: Duration) -> Result<(), Failure> {
     let seen = region.read_paired().await?;
+    refuse_unserved(region, &seen)?;
     let (own, nodes) = (&seen.status.own, &seen.status.remote_endpoints);
     let done = match own.role {
         RegionRole::Source => {
@@ -72,6 +73,7 @@ pub(super) async fn run(region: &Region, action: RegionAction, timeout: Duration
 /// Checks that the journal may begin a switch, unless it is no longer the source.
 pub(super) async fn check(region: &Region, action: RegionAction) -> Result<(), Failure> {
     let seen = region.read_paired().await?;
+    refuse_unserved(region, &seen)?;
     match seen.status.own.role {
         RegionRole::Source => repeat_refused(region, async || region.check(&seen, action).await).await,
         _ => Ok(()),
@@ -96,6 +98,7 @@ async fn request(
 ) -> Result<(), Failure> {
     let (env, revision) = (&region.env, seen.status.own.revision);
     let send = async || {
+        refuse_unserved(region, &region.read().await?)?;
         // A check leaves no record in the audit log.
         region.check(seen, action).await?;
         region

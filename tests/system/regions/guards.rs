@@ -363,3 +363,27 @@ async fn r14_a_cell_reports_its_settings_as_soon_as_it_is_fit() {
     let fit = wait_for_report(&a, |cell| cell.unfit.is_empty()).await;
     assert_contains(&fit.settings.join(" "), &["users=app,"]);
 }
+
+#[tokio::test]
+async fn an_unfinished_adoption_is_neither_switched_nor_promoted() {
+    let Some((link, [a, b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    let server = redoubt_tests::Server::start(&[]).await;
+    exec(&mut server.connect().await, ("SET", "key", 1)).await;
+    let line = format!("adopt {} --dir {}", server.address(), a.dir.display());
+    // No proxy runs, so the adoption never ends. Dropping the command interrupts it.
+    tokio::select! {
+        biased;
+        ended = a.run(&line) => panic!("{ended:?}"),
+        _ = b.wait_for("the adopted dataset", |it| it.own.tail.get() > 0 && it.own.lag.is_some()) => {}
+    }
+    assert_refused(&a, "mirror switch", "is unfinished").await;
+    link.set_cut(true);
+    for flags in ["", "--accept-loss --accept-old-data"] {
+        assert_refused(&b, &format!("mirror promote {flags}"), "is unfinished").await;
+    }
+    for region in [a, b] {
+        region.wait_for("the first roles", |it| it.own.rank == 0).await;
+    }
+}

@@ -88,6 +88,14 @@ pub enum FormatError {
     /// Some bytes have changed since they were written.
     #[error("the object is damaged: {0}")]
     Damaged(&'static str),
+    /// No writer makes an object of this size, so it was not read.
+    #[error("the object is damaged: it has {bytes} bytes, and the limit for its kind is {bytes_max}")]
+    TooLarge {
+        /// The object's size.
+        bytes: u64,
+        /// The limit.
+        bytes_max: u64,
+    },
     /// The checksums match, but the content is invalid.
     #[error("the object is invalid: {0}")]
     Invalid(String),

@@ -16,6 +16,14 @@ pub(crate) const OVERDUE_AGE_MAX: Duration = Duration::from_secs(1);
 pub(crate) const PIECE_SPANS: usize = 2;
 /// How many bytes a reader requests when it wants only an object's header. Nearly all headers are smaller, so one request is enough.
 pub(crate) const HEADER_BYTES: u64 = 16 * 1024;
+/// The most bytes that a reader requests for an object's header and its first entry. A header has up to 16 MiB, and an entry about 1 MiB.
+pub(crate) const HEADER_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// The largest stream object, piece or lineage object that is read. Each entry adds about 100 bytes to its payload, so [`SPAN_BYTES`] of the
+/// smallest entries take up to 180 MiB.
+pub(crate) const LARGE_OBJECT_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// The largest manifest, result or settings object that is read. The settings are the largest of those, with up to 14 MiB.
+pub(crate) const SMALL_OBJECT_BYTES_MAX: u64 = 16 * 1024 * 1024;
+const _: () = assert!(redoubt_proto::settings::FILE_BYTES_MAX as u64 <= SMALL_OBJECT_BYTES_MAX);
 /// The most listings or small reads that a reader sends to the store at the same time.
 pub(crate) const REQUESTS_AT_ONCE: usize = 16;
 /// The most bytes that one request reads. A larger object is read with several requests. Each request is retried separately, so the limit

@@ -24,7 +24,7 @@ pub use find::Overview;
 
 use crate::fault::{self, StoreFault};
 use crate::format::{self, Extras, FormatError, StreamChunk};
-use crate::limits::{HEADER_BYTES, READ_BYTES};
+use crate::limits::{HEADER_BYTES, HEADER_BYTES_MAX, LARGE_OBJECT_BYTES_MAX, READ_BYTES};
 use crate::span::{Piece, Span};
 use bytes::{Bytes, BytesMut};
 use connection::Connection;
@@ -349,6 +349,12 @@ impl JournalArchive {
                 // Read again only if the object may be longer than the bytes received.
                 Err(FormatError::Short { wanted: more, .. }) if bytes.len() as u64 == wanted => {
                     wanted = more as u64;
+                    if wanted > HEADER_BYTES_MAX {
+                        return Err(format_error(
+                            &path,
+                            FormatError::Damaged("its first entry's length is too large"),
+                        ));
+                    }
                 }
                 read => return read.map_err(|e| format_error(&path, e)),
             }
@@ -359,18 +365,20 @@ impl JournalArchive {
     /// byte after offset `at`.
     pub(crate) async fn read_chunk(&self, name: Offset, at: Offset) -> Result<StreamChunk, ArchiveError> {
         let path = self.span_path(name);
-        let chunk = format::open_span(&self.read_object(&path).await?).map_err(|e| format_error(&path, e))?;
+        let object = self.read_object(&path, LARGE_OBJECT_BYTES_MAX).await?;
+        let chunk = format::open_span(&object).map_err(|e| format_error(&path, e))?;
         let Some(piece) = chunk.span.piece(at) else {
             return Ok(chunk);
         };
         let path = self.pieces.clone().join(piece.name.as_str());
-        let entries =
-            format::open_piece(&self.read_object(&path).await?, piece).map_err(|e| format_error(&path, e))?;
+        let object = self.read_object(&path, LARGE_OBJECT_BYTES_MAX).await?;
+        let entries = format::open_piece(&object, piece).map_err(|e| format_error(&path, e))?;
         Ok(StreamChunk { entries, ..chunk })
     }
 
-    async fn read_object(&self, path: &Path) -> Result<Bytes, ArchiveError> {
-        let mut chunks = self.stream_bytes(path.clone(), 0);
+    /// Reads a whole object. An object of more than `bytes_max` counts as damaged.
+    async fn read_object(&self, path: &Path, bytes_max: u64) -> Result<Bytes, ArchiveError> {
+        let mut chunks = self.stream_bytes(path.clone(), 0, bytes_max);
         let mut all = BytesMut::new();
         while let Some(chunk) = chunks.try_next().await? {
             all.extend_from_slice(&chunk);
@@ -379,8 +387,13 @@ impl JournalArchive {
     }
 
     /// Streams an object from byte `from`, in chunks as they arrive. Each request reads at most [`READ_BYTES`]. A single request for a
-    /// large object could take so long that it would be abandoned.
-    fn stream_bytes(&self, path: Path, from: u64) -> BoxStream<'static, Result<Bytes, ArchiveError>> {
+    /// large object could take so long that it would be abandoned. It reads no content of an object that has more than `bytes_max`.
+    fn stream_bytes(
+        &self,
+        path: Path,
+        from: u64,
+        bytes_max: u64,
+    ) -> BoxStream<'static, Result<Bytes, ArchiveError>> {
         let store = self.store.clone();
         let requests = stream::try_unfold(Some(from), move |from| {
             let (store, path) = (store.clone(), path.clone());
@@ -400,6 +413,15 @@ impl JournalArchive {
                     Err(e) => return Err(store_error(format!("read {path}"))(e)),
                 };
                 let (end, size) = (read.range.end, read.meta.size);
+                if size > bytes_max {
+                    return Err(format_error(
+                        &path,
+                        FormatError::TooLarge {
+                            bytes: size,
+                            bytes_max,
+                        },
+                    ));
+                }
                 let chunks = read
                     .into_stream()
                     .map_err(move |e| store_error(format!("read {path}"))(e));
@@ -437,10 +459,13 @@ impl JournalArchive {
     /// not delete, so a stored object with the same bytes counts as written.
     async fn put_unless_equal(&self, path: &Path, object: &[Bytes]) -> Result<(), ArchiveError> {
         match self.put(path, object, PutPolicy::Overwrite).await {
-            Err(error) if error.fault() == Some(StoreFault::Denied) => match self.read_object(path).await {
-                Ok(stored) if stored == object.concat() => Ok(()),
-                _ => Err(error),
-            },
+            Err(error) if error.fault() == Some(StoreFault::Denied) => {
+                let object = object.concat();
+                match self.read_object(path, object.len() as u64).await {
+                    Ok(stored) if stored == object => Ok(()),
+                    _ => Err(error),
+                }
+            }
             written => written.map(drop),
         }
     }

@@ -574,6 +574,27 @@ async fn verify_finds_damaged_missing_and_inconsistent_objects() {
     assert!(matches!(read, Err(TailError::DamagedEverywhere(_))), "{read:?}");
 }
 
+#[tokio::test]
+async fn an_oversized_object_counts_as_damaged_and_is_not_read() {
+    let (dir, archive) = source(&seed(50)).await;
+    let stream_object = walk(dir.path()).pop().unwrap();
+    let (base, rdb) = base_at(&gathered(&entries(&seed(50))).0.end);
+    archive.put_base(&base, rdb_stream(rdb)).await.unwrap();
+    verify_intact(&archive).await;
+    let manifest = walk(dir.path())
+        .into_iter()
+        .find(|path| path.extension().is_some_and(|it| it == "base"));
+    for (path, limit) in [(manifest.unwrap(), 16 << 20), (stream_object, 256 << 20)] {
+        let file = std::fs::File::options().write(true).open(path).unwrap();
+        file.set_len(600_000_000).unwrap();
+        let (found, words) = (
+            verified(&archive).await,
+            format!("the limit for its kind is {limit}"),
+        );
+        assert!(found.damage.iter().any(|it| it.contains(&words)), "{found:?}");
+    }
+}
+
 /// Returns all files below `dir`.
 fn walk(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
     let entries = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().path());

@@ -76,21 +76,28 @@ impl File {
         if text.contains('\0') {
             return Err(vec!["seems to be saved as UTF-16: save it as UTF-8".to_owned()]);
         }
+        let line_starts = LineStarts::of(&text);
         let (root, errors) = DeTable::parse_recoverable(&text);
         if !errors.is_empty() {
-            let line = |e: &toml::de::Error| e.span().map_or(1, |at| line_at(&text, at.start));
+            let line = |e: &toml::de::Error| e.span().map_or(1, |at| line_starts.line_at(at.start));
             let mut by_line: Vec<_> = errors.iter().map(|e| (line(e), e.message())).collect();
             by_line.sort_by_key(|(line, _)| *line);
             // Later errors in a line are consequences of the first.
             by_line.dedup_by_key(|(line, _)| *line);
-            let sentence = |(line, why)| {
-                let why = explain_common_mistake(&text, line).unwrap_or_else(|| String::from(why));
+            let lines = Vec::from_iter(text.lines());
+            let sentence = |(line, why): (usize, &str)| {
+                let why = lines
+                    .get(line - 1)
+                    .copied()
+                    .and_then(explain_common_mistake)
+                    .unwrap_or_else(|| String::from(why));
                 format!("line {line} can't be understood: {why}")
             };
             return Err(by_line.into_iter().map(sentence).collect());
         }
         let mut parser = FileParser {
             text: &text,
+            line_starts,
             file: File::default(),
             problems: Vec::new(),
         };
@@ -107,6 +114,7 @@ impl File {
 
 struct FileParser<'a> {
     text: &'a str,
+    line_starts: LineStarts,
     file: File,
     problems: Vec<String>,
 }
@@ -116,7 +124,7 @@ impl FileParser<'_> {
         // The line of each key, to detect duplicates. TOML treats `listen` and `Listen` as different keys, but this parser does not.
         let mut lines = BTreeMap::<String, usize>::new();
         for (key, value) in content {
-            let line = line_at(self.text, key.span().start);
+            let line = self.line_starts.line_at(key.span().start);
             let key = key.get_ref().to_lowercase().replace('_', "-");
             if let Some(first) = lines.insert(key.clone(), line) {
                 let (first, line) = (first.min(line), first.max(line));
@@ -178,13 +186,22 @@ impl FileParser<'_> {
     }
 }
 
-fn line_at(text: &str, position: usize) -> usize {
-    text.bytes().take(position).filter(|byte| *byte == b'\n').count() + 1
+/// The position of each line except the first. Counting the lines again for each key would take quadratic time.
+struct LineStarts(Vec<usize>);
+
+impl LineStarts {
+    fn of(text: &str) -> Self {
+        LineStarts(text.match_indices('\n').map(|(at, _)| at + 1).collect())
+    }
+
+    fn line_at(&self, position: usize) -> usize {
+        self.0.partition_point(|start| *start <= position) + 1
+    }
 }
 
 /// Explains two common mistakes better than the TOML parser does: spaces that TOML does not accept, and text without quotes.
-fn explain_common_mistake(text: &str, line: usize) -> Option<String> {
-    let (key, value) = text.lines().nth(line - 1)?.split_once('=')?;
+fn explain_common_mistake(line: &str) -> Option<String> {
+    let (key, value) = line.split_once('=')?;
     let has_unusual_space = |text: &str| text.trim() != text.trim_matches([' ', '\t']);
     if has_unusual_space(key) || has_unusual_space(value) {
         return Some(

@@ -218,8 +218,7 @@ pub(crate) fn read_all_zeroing_unreadable(file: &dyn File, path: &Path) -> Resul
         Err(OpenError::Io { source, .. }) if is_unreadable(&source) => {}
         read => return read,
     }
-    let len = file.len().map_err(OpenError::io("measure", path))?;
-    let mut bytes = vec![0; len as usize];
+    let mut bytes = buffer_for(file, path)?;
     fill_by_pages(file, path, &mut bytes, 0).map_err(OpenError::io("read", path))?;
     Ok(bytes)
 }
@@ -254,10 +253,22 @@ fn fill_by_pages(file: &dyn File, path: &Path, buf: &mut [u8], pos: u64) -> io::
     Ok(())
 }
 
+/// Returns a buffer for the whole file, unless the file is larger than any that a node writes.
+fn buffer_for(file: &dyn File, path: &Path) -> Result<Vec<u8>, OpenError> {
+    /// An editlog exceeds its size by its last batch.
+    const BYTES_MAX: u64 = 2 * crate::EDITLOG_BYTES_MAX as u64;
+    match file.len().map_err(OpenError::io("measure", path))? {
+        len @ ..=BYTES_MAX => Ok(vec![0; len as usize]),
+        _ => {
+            let why = format!("the file has more than {BYTES_MAX} bytes");
+            Err(OpenError::io("read", path)(io::Error::other(why)))
+        }
+    }
+}
+
 /// Reads a whole file.
 pub(crate) fn read_all(file: &dyn File, path: &Path) -> Result<Vec<u8>, OpenError> {
-    let len = file.len().map_err(OpenError::io("measure", path))?;
-    let mut bytes = vec![0; len as usize];
+    let mut bytes = buffer_for(file, path)?;
     let read = file.read_at(&mut bytes, 0).map_err(OpenError::io("read", path))?;
     bytes.truncate(read);
     Ok(bytes)

@@ -173,11 +173,12 @@ pub(crate) fn find(files: &dyn Files, dir: &Path, names: &[String]) -> Result<Lo
     let opened = editlog::open(files, &path, Mode::Write)?;
     // The contents may be only in the page cache. Sync them, because from here on they count as durable.
     opened.sync_data().map_err(OpenError::io("sync", &path))?;
-    let bytes = editlog::read_all_zeroing_unreadable(&*opened, &path)?;
     let rot = || OpenError::bad_header(path.clone(), editlog);
-    if bytes.len() > 2 * (STATE_AT + STATE_BYTES_MAX + 4) {
+    let len = opened.len().map_err(OpenError::io("measure", &path))?;
+    if len > 2 * (STATE_AT + STATE_BYTES_MAX + 4) as u64 {
         return Err(rot());
     }
+    let bytes = editlog::read_all_zeroing_unreadable(&*opened, &path)?;
     let (first, second) = bytes.split_at(bytes.len() / 2);
     let (first, second) = (Beginning::decode(first), Beginning::decode(second));
     let has_damaged_copy = first.is_none() || first != second;

@@ -383,3 +383,15 @@ proptest! {
         prop_assert_eq!(read_all(&storage).unwrap().len(), 3);
     }
 }
+
+#[test]
+fn an_oversized_file_is_not_read() {
+    use redoubt_env::files::{Files, Mode, RealFiles};
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("editlog");
+    let file = RealFiles.open(&path, Mode::CreateNew).unwrap();
+    file.set_len(3 << 30).unwrap();
+    let read = crate::files::editlog::read_all_zeroing_unreadable(&*file, &path);
+    let error = read.map(|bytes| bytes.len()).unwrap_err();
+    assert!(format!("{error:?}").contains("has more than"), "{error:?}");
+}

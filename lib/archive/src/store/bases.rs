@@ -2,7 +2,7 @@
 
 use super::{ArchiveError, JournalArchive, format_error, store_error};
 use crate::format::{self, FormatError};
-use crate::limits::{PART_BYTES, PARTS_AT_ONCE, PARTS_MAX, REQUESTS_AT_ONCE};
+use crate::limits::{PART_BYTES, PARTS_AT_ONCE, PARTS_MAX, REQUESTS_AT_ONCE, SMALL_OBJECT_BYTES_MAX};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
@@ -122,7 +122,8 @@ impl JournalArchive {
     /// Reads a base's manifest.
     pub(crate) async fn base(&self, name: &BaseName) -> Result<Base, ArchiveError> {
         let path = self.base_path(name, MANIFEST);
-        let base = format::open_base(&self.read_object(&path).await?).map_err(|e| format_error(&path, e))?;
+        let object = self.read_object(&path, SMALL_OBJECT_BYTES_MAX).await?;
+        let base = format::open_base(&object).map_err(|e| format_error(&path, e))?;
         if base.name != *name {
             let error = FormatError::Invalid(format!("it describes another base, {}", base.name));
             return Err(format_error(&path, error));
@@ -168,7 +169,7 @@ impl JournalArchive {
         name: &BaseName,
         from: u64,
     ) -> Result<BoxStream<'static, Result<Bytes, ArchiveError>>, ArchiveError> {
-        let mut chunks = self.stream_bytes(self.base_path(name, RDB), from);
+        let mut chunks = self.stream_bytes(self.base_path(name, RDB), from, u64::MAX);
         // Read the first chunk now, to find out whether the RDB exists.
         let first = chunks.try_next().await?;
         Ok(stream::iter(first.map(Ok)).chain(chunks).boxed())

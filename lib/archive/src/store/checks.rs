@@ -3,6 +3,7 @@
 
 use super::{ArchiveError, JournalArchive, PutPolicy};
 use crate::format;
+use crate::limits::SMALL_OBJECT_BYTES_MAX;
 use object_store::path::Path;
 use redoubt_types::ArchiveCheck;
 
@@ -41,11 +42,14 @@ impl JournalArchive {
             return Ok(None);
         };
         match self
-            .read_object(&super::numbered_path(&self.checks(kind), number))
+            .read_object(
+                &super::numbered_path(&self.checks(kind), number),
+                SMALL_OBJECT_BYTES_MAX,
+            )
             .await
         {
             Ok(object) => Ok(format::open_check(&object).ok().map(|check| (number, check))),
-            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) if error.is_damage() => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -3,6 +3,7 @@
 
 use super::{ArchiveError, JournalArchive, format_error, numbered_path};
 use crate::format::{self, FormatError};
+use crate::limits::LARGE_OBJECT_BYTES_MAX;
 use crate::span::Span;
 use redoubt_env::blocking::lock;
 use redoubt_proto::{known_steps, v1::KnownSteps};
@@ -66,7 +67,7 @@ impl JournalArchive {
 
     async fn read_lineage(&self, name: u64, steps: KnownSteps) -> Result<Lineage, ArchiveError> {
         let path = numbered_path(&self.lineages, name);
-        let read = format::open_lineage(&self.read_object(&path).await?);
+        let read = format::open_lineage(&self.read_object(&path, LARGE_OBJECT_BYTES_MAX).await?);
         let checked = read.and_then(|lineage| match has(&lineage, steps) {
             true => Ok(lineage),
             false => Err(FormatError::Damaged(

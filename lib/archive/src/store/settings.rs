@@ -1,6 +1,7 @@
 //! Reads and writes the object with a journal's users and parameters. Its name is its revision, so a slow writer replaces no newer object.
 
 use super::{ArchiveError, JournalArchive, format_error, numbered_path};
+use crate::limits::SMALL_OBJECT_BYTES_MAX;
 use object_store::path::Path;
 use redoubt_proto::settings::{from_file, to_file};
 use redoubt_types::{Offset, Settings};
@@ -33,9 +34,12 @@ impl JournalArchive {
             return Ok(false);
         };
         if *intact != Some(newest) {
-            match self.read_object(&self.settings_path(newest.0)).await {
+            match self
+                .read_object(&self.settings_path(newest.0), SMALL_OBJECT_BYTES_MAX)
+                .await
+            {
                 Ok(object) => *intact = from_file(&object).is_ok().then_some(newest),
-                Err(error) if error.is_not_found() => {}
+                Err(error) if error.is_damage() => {}
                 Err(error) => return Err(error),
             }
         }
@@ -50,13 +54,16 @@ impl JournalArchive {
             return Ok(settings);
         }
         let path = self.settings_path(revision);
-        let object = self.read_object(&path).await.map_err(|error| match error {
-            ArchiveError::Store { source, .. } => ArchiveError::Store {
-                doing: "read the archived users and parameters".to_owned(),
-                source,
-            },
-            other => other,
-        })?;
+        let object = self
+            .read_object(&path, SMALL_OBJECT_BYTES_MAX)
+            .await
+            .map_err(|error| match error {
+                ArchiveError::Store { source, .. } => ArchiveError::Store {
+                    doing: "read the archived users and parameters".to_owned(),
+                    source,
+                },
+                other => other,
+            })?;
         from_file(&object).map_err(|e| format_error(&path, e.into()))
     }
 
@@ -68,7 +75,7 @@ impl JournalArchive {
         let mut missing = None;
         while let Some(revision) = self.settings_revisions().await?.pop_last() {
             let path = self.settings_path(revision);
-            match self.read_object(&path).await {
+            match self.read_object(&path, SMALL_OBJECT_BYTES_MAX).await {
                 // A writer has stored a newer revision since the listing.
                 Err(e) if e.is_not_found() && missing != Some(revision) => missing = Some(revision),
                 object => return from_file(&object?).map_err(|e| format_error(&path, e.into())),

@@ -5,7 +5,7 @@
 //! low-weight alarms delays other alarms. No message shows the webhook's URL, since any part of it may be a secret.
 
 use crate::{Command, ExecutorFlags, Weight, program, root_cause};
-use redoubt_env::files::decode_text;
+use redoubt_env::files::{decode_text, read_through};
 use redoubt_env::{Env, Task};
 use redoubt_security::redact;
 use serde::Serialize;
@@ -193,8 +193,10 @@ impl Alarms {
 
 impl AlarmRoute {
     fn webhook(file: &Path) -> Result<AlarmRoute, String> {
-        let text = std::fs::read_to_string(file).map_err(|error| format!("can't read the file: {error}"))?;
-        let url = Url::parse(decode_text(text.as_bytes()).trim())
+        const FILE_BYTES_MAX: usize = 64 * 1024;
+        let bytes =
+            read_through(file, FILE_BYTES_MAX).map_err(|error| format!("can't read the file: {error}"))?;
+        let url = Url::parse(decode_text(&bytes).trim())
             .ok()
             .filter(|url| matches!(url.scheme(), "http" | "https"))
             .ok_or("the file must hold an http or https URL")?;

@@ -8,6 +8,7 @@ use kube::api::{
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::core::Request;
 use kube::{Client, Config, Resource};
+use redoubt_env::files::read_through;
 use serde_json::Value;
 use std::time::Duration;
 use tracing::instrument::WithSubscriber;
@@ -16,6 +17,8 @@ use tracing::instrument::WithSubscriber;
 pub(crate) const MANAGER: &str = "redoubt-operator";
 /// The client closes a connection on which it has received nothing for this duration.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// The largest kubeconfig. A cluster with its certificates takes about 6 KB.
+const KUBECONFIG_BYTES_MAX: usize = 16 << 20;
 
 /// The kinds of objects that the operator uses. packaging/kubernetes/rbac.yaml lists its permissions for each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,6 +182,9 @@ async fn client(site: KubernetesConfig) -> Result<Client, Box<dyn std::error::Er
                 context,
                 ..KubeConfigOptions::default()
             };
+            // Only `read_from` resolves the file's relative paths, and it has no limit.
+            read_through(&path, KUBECONFIG_BYTES_MAX)
+                .map_err(|error| format!("can't read the kubeconfig {}: {error}", path.display()))?;
             let file = Kubeconfig::read_from(&path).map_err(|error| match error {
                 // The parser's message quotes the file, which holds secrets.
                 kube::config::KubeconfigError::Parse(_) => {

@@ -53,8 +53,6 @@ use wire::FetchError;
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// The longer pause after an attempt to repair or open a copy that found the disk full. Each attempt to repair fetches the records again.
 pub(crate) const FULL_DISK_PAUSE: Duration = Duration::from_secs(2);
-/// The number of attempts between two log messages.
-const LOG_EVERY_ATTEMPTS: u32 = 100;
 /// The node asks all known nodes for the list of members at this interval, counted in repair attempts.
 const DISCOVER_EVERY_ATTEMPTS: u32 = 10;
 /// The number of log entries that are searched at once for a membership.
@@ -211,14 +209,13 @@ impl Repair {
             for gap in gaps.iter().filter(|gap| !gap.waits()) {
                 match self.fill_gap(gap).await? {
                     Ok(()) => closed.push(*gap),
-                    Err(why) if attempts.is_multiple_of(LOG_EVERY_ATTEMPTS) => {
+                    Err(why) => {
                         tracing::warn!(
                             first = gap.first_wanted(),
                             "the damaged log can't be repaired yet: {why}. The repair keeps trying. \
                              If other nodes are down, start them. If all have new addresses, give those in --peers"
                         );
                     }
-                    Err(_) => {}
                 }
             }
             // The remaining gaps may depend on the filled ones, so the directory must be read again first.

@@ -40,8 +40,6 @@ use tokio::sync::watch;
 
 /// How often a leader asks the others whether another process has its identity.
 const DUPLICATE_CHECK_EVERY: Duration = Duration::from_secs(5);
-/// The minimum time between two different log messages about unreachable members.
-const LOG_EVERY: Duration = Duration::from_secs(10);
 /// A leader finishes a half-done membership change once this many successive checks have seen it. The leader then assumes that the change
 /// was abandoned.
 const FINISH_CHANGE_AFTER_CHECKS: u32 = 10;
@@ -201,8 +199,8 @@ pub(crate) struct ProbeHistory {
     last_duplicate_check: Option<BootTime>,
     /// The number of successive checks that saw a half-done membership change.
     unfinished_change_checks: u32,
-    /// The last logged message, and its time.
-    last_logged: Option<(String, BootTime)>,
+    /// The last logged message.
+    last_logged: Option<String>,
 }
 
 impl ProbeHistory {
@@ -213,13 +211,11 @@ impl ProbeHistory {
         }
     }
 
-    /// Logs `text` unless it repeats the last message. The rate is limited, since timeouts and refused connections may alternate.
-    fn log_warning(&mut self, text: String, now: BootTime) {
-        let should_log =
-            |(last_logged, at): &(String, BootTime)| *last_logged != text && now.since(*at) >= LOG_EVERY;
-        if self.last_logged.as_ref().is_none_or(should_log) {
+    /// Logs `text` unless it repeats the last message.
+    fn log_warning(&mut self, text: String) {
+        if self.last_logged.as_ref() != Some(&text) {
             tracing::warn!("{text}");
-            self.last_logged = Some((text, now));
+            self.last_logged = Some(text);
         }
     }
 }
@@ -291,7 +287,7 @@ impl AddressKeeper {
             let (led, ()) = tokio::join!(self.update_membership(&raft, &stored, committed, history), ask);
             if let Err(why) = led {
                 let text = format!("can't update the cluster's list of members yet: {why}");
-                history.log_warning(text, now);
+                history.log_warning(text);
             }
         } else if moved || is_lost {
             self.announce_address(&caller, moved, history).await;
@@ -418,7 +414,7 @@ impl AddressKeeper {
             history.last_logged = None;
         } else {
             let text = format!("the cluster {problem} {}: {}", caller.address, why.join("; "));
-            history.log_warning(text, self.env.now());
+            history.log_warning(text);
         }
     }
 

@@ -21,8 +21,6 @@ use std::time::Duration;
 
 /// The pause between two checks of the other nodes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// While the node can't leave for its repair, it logs the reason. This is the number of checks from one such log message to the next.
-const LOG_EVERY_CHECKS: u32 = 60;
 
 /// Decides when this node closes its copy of a journal to repair damage on the disk.
 pub(crate) struct RepairTrigger {
@@ -40,19 +38,16 @@ impl RepairTrigger {
             // The storage has closed, which is reported elsewhere.
             return std::future::pending().await;
         };
-        let mut checks: u32 = 0;
         loop {
             let jitter_ms = self.env.random_nonzero() % CHECK_INTERVAL.as_millis() as u64;
             self.env.sleep(Duration::from_millis(jitter_ms)).await;
             match self.check_quorum_without_self().await {
                 Ok(()) => break,
-                Err(why) if checks.is_multiple_of(LOG_EVERY_CHECKS) => tracing::error!(
+                Err(why) => tracing::error!(
                     path = %rot.path.display(),
                     "a file is damaged, and the repair waits until the other nodes have a quorum without this node: {why}"
                 ),
-                Err(_) => {}
             }
-            checks = checks.wrapping_add(1);
             self.env.sleep(CHECK_INTERVAL).await;
         }
         self.transfer.hand_over().await;

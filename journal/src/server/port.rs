@@ -83,11 +83,9 @@ async fn accept(env: &Env, listener: &mut Acceptor) -> Accepted {
             // cause is that no file descriptor is left while connections are still queued.
             Err(error) => {
                 failures = failures.saturating_add(1);
-                if failures == 2 {
+                if failures > 1 {
                     tracing::warn!(%error, "can't accept connections. If the node is out of file descriptors, raise \
                          `ulimit -Hn` or systemd's LimitNOFILE");
-                }
-                if failures > 1 {
                     env.sleep(ACCEPT_PAUSE).await;
                 }
             }

@@ -76,8 +76,8 @@ pub(crate) struct ShardArchives {
     /// Ignore the archived journal with this cluster id (can be repeated).
     #[arg(long, value_name = "CLUSTER-ID", value_delimiter = ',', requires = "archive")]
     pub(crate) skip: Vec<ClusterId>,
-    /// Refuse an archive in which some slots end this much earlier than the others.
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
+    /// Refuse an archive in which some slots end this much earlier than the others. The default allows one upload interval.
+    #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = duration::parse)]
     pub(crate) lag_max: Duration,
 }
 

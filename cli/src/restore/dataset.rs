@@ -167,3 +167,21 @@ pub(crate) fn failure(error: ShardedError) -> Failure {
         _ => Failure::failed(message),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::args::DatasetSource;
+    use clap::{Args, Command, FromArgMatches};
+    use redoubt_archive::SPAN_AGE_MAX;
+    use std::time::Duration;
+
+    #[test]
+    fn by_default_a_shard_may_lack_its_current_upload_but_not_two() {
+        let command = DatasetSource::augment_args(Command::new("restore"));
+        let source =
+            DatasetSource::from_arg_matches(&command.get_matches_from(["restore", "orders"])).unwrap();
+        // An idle master pings every 10 s, and an upload interval begins with its first entry.
+        let healthy = SPAN_AGE_MAX + Duration::from_secs(10);
+        assert!((healthy..2 * SPAN_AGE_MAX).contains(&source.archives.lag_max));
+    }
+}

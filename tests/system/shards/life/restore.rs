@@ -57,7 +57,7 @@ async fn s16_a_moment_inside_a_move_has_each_key_once() {
     pause.release();
     dataset.wait_for_move(opened).await.unwrap();
     wait_until_archived(&dataset, 1, url).await;
-    let out = assert_exports(&dataset, &format!("data --archive {url}"), &before).await;
+    let out = assert_exports(&dataset, &format!("data --archive {url} --lag-max 1h"), &before).await;
     assert_contains(
         &out,
         &[

@@ -79,20 +79,37 @@ fn word(name: &[u8]) -> String {
 /// Parses the value of `--only-prefix`.
 ///
 /// # Errors
-/// When the value is empty, or has a `*` without a backslash before it. Such a pattern would silently match no key.
+/// When the value is empty, or has a `*`, `?` or `[` without a backslash before it. Such a pattern would silently match no key.
 pub fn parse_prefix(text: &str) -> Result<String, String> {
-    match text.replace("\\*", "").split_once('*') {
-        Some((start, _)) => Err(format!(
-            "a prefix is no pattern: write '{start}'. If the keys really have a *, write it as \\*"
-        )),
-        None if text.is_empty() => Err("a prefix can't be empty".to_owned()),
-        None => Ok(text.replace("\\*", "*")),
+    let mut prefix = String::new();
+    for c in text.chars() {
+        if matches!(c, '*' | '?' | '[') {
+            if !prefix.ends_with('\\') {
+                return Err(format!(
+                    "a prefix is no pattern: write '{prefix}'. If the keys really have a {c}, write it as \\{c}"
+                ));
+            }
+            prefix.pop();
+        }
+        prefix.push(c);
+    }
+    match prefix.is_empty() {
+        true => Err("a prefix can't be empty".to_owned()),
+        false => Ok(prefix),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_prefix_is_no_pattern() {
+        for pattern in ["user:*", "user:?", "user:[12]"] {
+            assert!(parse_prefix(pattern).unwrap_err().contains("write 'user:'"));
+        }
+        assert_eq!(parse_prefix(r"a\*\?\[1]\b").unwrap(), r"a*?[1]\b");
+    }
 
     #[test]
     fn the_filters_text_lists_its_rules() {

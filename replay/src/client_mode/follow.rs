@@ -10,14 +10,14 @@ use super::rate_limit::CommandRate;
 use super::target::{ServerState, Target, TargetError};
 use super::transactions::TransactionSplitter;
 use super::translate::{POSITION_DB, Translator};
-use super::{SinkConfig, SinkError, refused, unfit};
+use super::{Filter, SinkConfig, SinkError, refused, unfit};
 use crate::metrics;
 use crate::source::confirmed;
 use futures_util::FutureExt;
 use redoubt_client::{Client, ClientConfig, TailError, TailEvent, Tailer};
 use redoubt_env::net::{BoxFuture, Net};
 use redoubt_env::{Env, Retry, ServiceState};
-use redoubt_resp::command_table::{CommandTable, is_known};
+use redoubt_resp::command_table::{CommandTable, Fact, Facts, is_known};
 use redoubt_security::Reloads;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning};
@@ -277,17 +277,11 @@ impl Follower {
             let commands = target.call(&[b"COMMAND"]).await?;
             self.translator.keys = CommandTable::from_reply(&commands);
         }
-        // The name of a module's command has a dot, and the target need not have that module.
-        let skipped = self.config.filter.commands.iter();
-        for name in skipped.filter(|name| !is_known(name) && !name.contains(&b'.')) {
-            let listed = target.call(&[b"COMMAND", b"INFO", name]).await?;
-            if CommandTable::from_reply(&listed).get(name).is_none() {
-                return Err(DisconnectReason::Unfit(Unfollowable::UnknownCommand(
-                    name.escape_ascii().to_string(),
-                )));
-            }
-        }
         let target_state = self.read_target_state(&mut target).await?;
+        // A target that holds data can't change its filter.
+        if target_state == TargetState::Empty {
+            check_skipped_commands(&self.config.filter, &mut target).await?;
+        }
         self.uncertain_batch.take_if(|(at, _)| *at != target_state);
         let mut place = match target_state {
             TargetState::At(place) => {
@@ -336,15 +330,11 @@ impl Follower {
         Err(DisconnectReason::Done(place.offset))
     }
 
-    /// Refuses a target that has evicted keys, and a new one that may do so.
+    /// Refuses a target that may lack keys, unless the user allows that.
     fn check_eviction(&self, state: &ServerState) -> Result<(), DisconnectReason> {
-        match state.evicted_keys {
-            _ if self.config.allows_eviction => Ok(()),
-            0 if state.evicts && state.keys.is_empty() => {
-                Err(DisconnectReason::Unfit(Unfollowable::MayEvict))
-            }
-            0 => Ok(()),
-            count => Err(DisconnectReason::Unfit(Unfollowable::HasEvicted(count))),
+        match self.config.allows_eviction {
+            true => Ok(()),
+            false => state.check_eviction().map_err(DisconnectReason::Unfit),
         }
     }
 
@@ -462,4 +452,22 @@ impl Follower {
             }
         }
     }
+}
+
+/// Refuses a filter that names a command in vain, so that the target would get the unwanted writes.
+async fn check_skipped_commands(filter: &Filter, target: &mut Target) -> Result<(), DisconnectReason> {
+    for name in &filter.commands {
+        let text = name.escape_ascii().to_string();
+        if Facts::of_name(name).has_any(&[Fact::Rewritten, Fact::RunsScript]) {
+            return Err(DisconnectReason::Unfit(Unfollowable::RewrittenCommand(text)));
+        }
+        // The name of a module's command has a dot, and the target need not have that module.
+        if !is_known(name) && !name.contains(&b'.') {
+            let listed = target.call(&[b"COMMAND", b"INFO", name]).await?;
+            if CommandTable::from_reply(&listed).get(name).is_none() {
+                return Err(DisconnectReason::Unfit(Unfollowable::UnknownCommand(text)));
+            }
+        }
+    }
+    Ok(())
 }

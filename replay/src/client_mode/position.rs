@@ -236,6 +236,17 @@ pub enum Unfollowable {
          missing keys, pass --allow-eviction"
     )]
     HasEvicted(u64),
+    /// It does not say whether it has evicted keys.
+    #[error(
+        "its INFO has no `evicted_keys`, so it may evict keys unnoticed. To accept missing keys, pass --allow-eviction"
+    )]
+    HidesEvictions,
+    /// The filter skips a command that the stream never has.
+    #[error(
+        "it would get the writes of {0}, because the journal holds them as other commands: correct --skip-command. `redoubt tail` shows the \
+         journal's commands"
+    )]
+    RewrittenCommand(String),
     /// Neither it nor a tested server has a command that the filter skips.
     #[error(
         "neither it nor another known server has the command {0}: correct --skip-command. `redoubt tail` shows the journal's commands"

@@ -7,6 +7,7 @@
 
 use super::batch::{Batch, Outcome, is_temporary, outcome_of};
 use super::endpoint::Endpoint;
+use super::position::Unfollowable;
 use bytes::BytesMut;
 use redoubt_env::net::Net;
 use redoubt_env::{Env, planted};
@@ -61,9 +62,36 @@ pub(crate) struct ServerState {
     pub(crate) is_replica: bool,
     pub(crate) is_cluster: bool,
     /// Whether it evicts keys when it reaches a memory limit.
-    pub(crate) evicts: bool,
-    /// The number of keys that it has evicted.
-    pub(crate) evicted_keys: u64,
+    evicts: bool,
+    /// The number of keys that it has evicted, if it reports that.
+    evicted_keys: Option<u64>,
+}
+
+impl ServerState {
+    fn from_info(text: &[u8]) -> Self {
+        let info = parse_info(text);
+        ServerState {
+            server: info.product_and_version().unwrap_or_default(),
+            keys: info.keys_by_db().collect(),
+            is_replica: info.get("role") == Some("slave"),
+            is_cluster: info.get("cluster_enabled") == Some("1"),
+            evicted_keys: info.number("evicted_keys"),
+            evicts: info.get("maxmemory").is_some_and(|max| max != "0")
+                && info
+                    .get("maxmemory_policy")
+                    .is_some_and(|policy| policy != "noeviction"),
+        }
+    }
+
+    /// Refuses a target without proof that it has evicted no key, and a new one that may evict.
+    pub(crate) fn check_eviction(&self) -> Result<(), Unfollowable> {
+        match self.evicted_keys {
+            None => Err(Unfollowable::HidesEvictions),
+            Some(0) if self.evicts && self.keys.is_empty() => Err(Unfollowable::MayEvict),
+            Some(0) => Ok(()),
+            Some(count) => Err(Unfollowable::HasEvicted(count)),
+        }
+    }
 }
 
 /// A connection to the target.
@@ -97,18 +125,7 @@ impl Target {
     /// Reads the state that decides whether the server is a valid target.
     pub(crate) async fn state(&mut self) -> Result<ServerState, TargetError> {
         let reply = self.call(&[b"INFO"]).await?;
-        let info = parse_info(reply.as_bytes().unwrap_or_default());
-        Ok(ServerState {
-            server: info.product_and_version().unwrap_or_default(),
-            keys: info.keys_by_db().collect(),
-            is_replica: info.get("role") == Some("slave"),
-            is_cluster: info.get("cluster_enabled") == Some("1"),
-            evicted_keys: info.number("evicted_keys").unwrap_or(0),
-            evicts: info.get("maxmemory").is_some_and(|max| max != "0")
-                && info
-                    .get("maxmemory_policy")
-                    .is_some_and(|policy| policy != "noeviction"),
-        })
+        Ok(ServerState::from_info(reply.as_bytes().unwrap_or_default()))
     }
 
     /// Returns the number of function libraries, or 0 if the server has no functions.
@@ -277,5 +294,20 @@ fn refused(command: &str, error: &str) -> TargetError {
             command: command.to_owned(),
             error: error.to_owned(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_count_of_evicted_keys_is_no_proof() {
+        let check = |info: &str| ServerState::from_info(info.as_bytes()).check_eviction();
+        assert!(check("role:master\r\nevicted_keys:0\r\n").is_ok());
+        assert!(matches!(
+            check("role:master\r\n"),
+            Err(Unfollowable::HidesEvictions)
+        ));
     }
 }

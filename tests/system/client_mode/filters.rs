@@ -174,6 +174,10 @@ async fn flags_and_targets_that_would_lose_keys_in_silence_are_refused() {
             "--allow-eviction --skip-command FLUSHAL",
             "correct --skip-command",
         ),
+        (
+            "--allow-eviction --skip-command SETEX",
+            "holds them as other commands",
+        ),
         ("--only-db 0", "--allow-eviction"),
     ] {
         feed.assert_fails(&words_of(&format!("--until-tail {flags}")), &[words])

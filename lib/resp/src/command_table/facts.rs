@@ -70,6 +70,8 @@ facts! {
     ReadsCluster,
     /// Lacks the flag `write`, but may add to the stream.
     MayReplicate,
+    /// Is a write that never appears in the stream, because a master sends other commands in its place.
+    Rewritten,
     /// Sends a message to subscribers.
     Publishes,
     /// Only frames the other commands of the stream.

@@ -6,12 +6,16 @@ use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_env::ports::free_port;
 use redoubt_replay::{Moment, RebuildError, RebuildReport, Unfit, rebuild};
-use redoubt_types::Offset;
+use redoubt_types::{Offset, WallTime};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
 async fn rebuild_into(node: &FakeNode, target: &str) -> Result<RebuildReport, RebuildError> {
+    rebuild_at(node, target, Moment::Tail).await
+}
+
+async fn rebuild_at(node: &FakeNode, target: &str, moment: Moment) -> Result<RebuildReport, RebuildError> {
     let env = Env::real();
     let config = ClientConfig {
         endpoints: vec![node.endpoint.clone()],
@@ -19,7 +23,7 @@ async fn rebuild_into(node: &FakeNode, target: &str) -> Result<RebuildReport, Re
         cluster: None,
     };
     let client = Client::new(env.clone(), config);
-    rebuild(env, client, target, Moment::Tail, |_| {}).await
+    rebuild(env, client, target, moment, |_| {}).await
 }
 
 fn address(redis: &Redis) -> String {
@@ -194,4 +198,21 @@ async fn a_failed_rebuild_detaches_the_server_and_reports_it() {
     );
     assert_eq!(redis.replication("role").await, "master");
     assert_eq!(redis.call(&["EXISTS", "b"]).await, "0");
+}
+
+/// The unread part of the stream may hold a clock's jump.
+#[tokio::test]
+async fn a_read_error_after_the_wanted_time_is_reported() {
+    let (journal, node, _) = filled_journal().await;
+    let (redis, early) = (Redis::start(&[]).await, Moment::Time(WallTime::from_ms(1)));
+    let refusal = async || {
+        rebuild_at(&node, &address(&redis), early)
+            .await
+            .unwrap_err()
+            .to_string()
+    };
+    assert!(refusal().await.contains("nothing had been written"));
+    journal.append_garbage();
+    let text = refusal().await;
+    assert!(text.contains("not a valid replication stream"), "{text}");
 }

@@ -134,12 +134,25 @@ impl FakeJournal {
             let args: Vec<&[u8]> = command.iter().map(|a| a.as_bytes()).collect();
             redoubt_resp::stream::encode_command(&args, &mut payload);
         }
+        self.append_entry(&payload, |scanner| {
+            let mut transactions = 0;
+            scanner.scan(&payload, |_| transactions += 1).unwrap();
+            assert!(scanner.at_boundary(), "the test appended half a group");
+            transactions
+        })
+    }
+
+    /// Appends an entry with valid checksums, whose bytes are no command.
+    pub fn append_garbage(&self) {
+        self.append_entry(b"*garbage\r\n", |_| 1);
+    }
+
+    /// `scan` returns the number of transactions in `payload`.
+    fn append_entry(&self, payload: &[u8], scan: impl FnOnce(&mut StreamScanner) -> u32) -> u64 {
         self.change(|s| {
             let (start, db) = (s.bytes.len() as u64, s.scanner.db().get());
-            let mut transactions = 0;
-            s.scanner.scan(&payload, |_| transactions += 1).unwrap();
-            assert!(s.scanner.at_boundary(), "the test appended half a group");
-            s.bytes.extend_from_slice(&payload);
+            let transactions = scan(&mut s.scanner);
+            s.bytes.extend_from_slice(payload);
             let last = *s.lineage.last();
             s.entries.push(Entry {
                 start,
@@ -151,7 +164,7 @@ impl FakeJournal {
                 transactions,
                 db,
             });
-            s.chain = s.chain.extend(&payload);
+            s.chain = s.chain.extend(payload);
             s.transactions += u64::from(transactions);
             s.bytes.len() as u64
         })

@@ -22,13 +22,19 @@ async fn h32_a_pipeline_of_a_thousand_users_is_kept_and_handed_over() {
     )
     .await;
 
-    // One barrier would have to commit a whole transaction.
+    // One barrier would have to commit a whole transaction. No barrier reads the users of a transaction that has not run.
+    let mut master = cluster.connect(servers(&cluster).await.0).await;
+    exec(&mut master, ("CONFIG", "RESETSTAT")).await;
     pipeline.atomic().cmd("ACL").arg(&["DELUSER", "tenant-999"]);
     let result = pipeline.exec_async(&mut admin).await;
     assert!(
         result.as_ref().is_err_and(|error| !error.is_io_error()),
         "{result:?}"
     );
+    let stats: String = query(&mut master, ("INFO", "commandstats")).await;
+    let reads = stats.split_once("cmdstat_acl|getuser:calls=");
+    let reads = reads.map_or("0", |(_, rest)| rest.split_once(',').unwrap().0);
+    assert!(reads.parse::<u32>().unwrap() < 100, "{stats}");
 
     // The second master has had its users as changes. The third has them from its own session, and from the second.
     for change in ["ACL SETUSER tenant-3 off", "ACL DELUSER tenant-4"] {

@@ -396,6 +396,7 @@ impl Requests {
         self.not_forwarded.is_some()
             || self.write_pause.stalled
             || self.asks_for_map()
+            || self.waits_for_multi(head)
             || form.is_some_and(|form| self.waits_to_mend(form))
     }
 

@@ -3,7 +3,8 @@
 
 use super::setting_changes::SETTINGS_PER_BARRIER;
 use super::{NotForwarded, Requests};
-use crate::protocol::transaction::Phase;
+use crate::cell::settings::names::changed_by;
+use crate::protocol::transaction::{Phase, UNCOUNTED};
 use crate::serve::inspect::pause::WriteCommands;
 use crate::session::hold::{BusyState, RequestKind};
 use redoubt_resp::command_table::Fact;
@@ -100,6 +101,14 @@ impl Requests {
     /// all of them, and the replies of other clients wait for it too. A transaction can't be divided.
     pub(crate) fn awaits_commit(&self) -> bool {
         self.settings.uncommitted >= SETTINGS_PER_BARRIER && !self.may_be_in_transaction()
+    }
+
+    /// Whether the next command changes a setting, and waits for the reply to its `MULTI`. Without that reply, the server may run the
+    /// command at once, so every barrier would have to read its setting. Redis 7.0 takes milliseconds for each user.
+    pub(super) fn waits_for_multi(&mut self, head: &RequestHead) -> bool {
+        matches!(self.sharing.state.phase(), Phase::Requested(multi) if multi != UNCOUNTED
+            && !changed_by(head, || self.scanner.whole_head()).is_empty()
+            && self.waits_for_reply(multi))
     }
 
     /// Ends [`Requests::awaits_commit`].

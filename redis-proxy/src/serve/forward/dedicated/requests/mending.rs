@@ -22,6 +22,8 @@ pub(super) struct Mending {
     login: Option<(u64, User)>,
     /// The number of the last command that may have changed the conditions.
     last_change: u64,
+    /// The number of the last command whose reply no command waits for any more.
+    given_up: u64,
     modes: Modes,
     /// The conditions for the commands that have arrived.
     conditions: Option<Arc<Conditions>>,
@@ -33,7 +35,7 @@ pub(super) struct Mending {
 /// The event that the next command waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MendingWait {
-    /// The reply to an earlier command, which may change the conditions.
+    /// The reply to an earlier command, which may change the conditions or begin a transaction.
     Reply,
     /// A call to [`Requests::set_conditions`].
     Conditions,
@@ -93,6 +95,7 @@ impl Requests {
             user,
             login: None,
             last_change: 0,
+            given_up: 0,
             modes: Modes::default(),
             conditions: None,
             in_use: None,
@@ -108,7 +111,7 @@ impl Requests {
     /// Ends [`MendingWait::Reply`] without that reply.
     pub(crate) fn stop_waiting_for_reply(&mut self) {
         if let Some(mending) = &mut self.mending {
-            mending.last_change = 0;
+            mending.given_up = self.counts.commands;
         }
     }
 
@@ -136,12 +139,20 @@ impl Requests {
             return false;
         };
         mending.in_use = mending.conditions.clone();
-        mending.wait = match () {
-            () if self.counts.replies < mending.last_change => Some(MendingWait::Reply),
-            () if mending.in_use.is_none() && form.needs_conditions() => Some(MendingWait::Conditions),
-            () => None,
+        let lacks_conditions = mending.in_use.is_none() && form.needs_conditions();
+        mending.wait = lacks_conditions.then_some(MendingWait::Conditions);
+        let last_change = mending.last_change;
+        self.waits_for_reply(last_change) || lacks_conditions
+    }
+
+    /// Whether the next command must wait for the reply to the command with this `number`.
+    pub(super) fn waits_for_reply(&mut self, number: u64) -> bool {
+        let is_awaited = |mending: &&mut Mending| self.counts.replies.max(mending.given_up) < number;
+        let Some(mending) = self.mending.as_mut().filter(is_awaited) else {
+            return false;
         };
-        mending.wait.is_some()
+        mending.wait = Some(MendingWait::Reply);
+        true
     }
 
     /// Takes the next `bytes` of a command with this `form`.

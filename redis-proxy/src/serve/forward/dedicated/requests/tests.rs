@@ -328,3 +328,22 @@ fn held_write_delays_later_commands_but_not_earlier_reads() {
     let reads = [&encoded("MULTI")[..], &get, &exec].concat();
     assert_eq!(pass_held(&mut requests, &reads, true).0, reads);
 }
+
+#[test]
+fn h32_a_change_in_a_transaction_waits_for_the_reply_to_multi() {
+    let (before, change) = (
+        ["MULTI", "SET k v"].map(encoded).concat(),
+        encoded("ACL SETUSER ann on"),
+    );
+    let (mut requests, mut output) = (requests(), BytesMut::new());
+    let mut input = BytesMut::from(&[&before[..], &change].concat()[..]);
+    requests.begin_mending();
+    requests.pass(&mut input, &mut output, NO_BOUND);
+    assert_eq!(output.split(), before);
+    assert_eq!(requests.mending_wait(), Some(MendingWait::Reply));
+    assert_eq!(requests.take_setting_changes().len(), 0);
+
+    requests.stop_waiting_for_reply();
+    requests.pass(&mut input, &mut output, NO_BOUND);
+    assert_eq!(output, change);
+}

@@ -222,12 +222,8 @@ pub(crate) enum Command {
         /// The cell, by the name that `redoubt status` shows. For `dev up`, cell-1 means proxy-1 [default: the one that is nearest to the tail].
         #[arg(long, value_name = "CELL")]
         to: Option<String>,
-        /// Hand over although the new master lacks a `rename-command` line of the current master.
-        #[arg(long)]
-        accept_missing_lines: bool,
-        /// Hand over although the new master's clock is far ahead, so that it expires keys early.
-        #[arg(long)]
-        accept_clock_ahead: bool,
+        #[command(flatten)]
+        consent: HandoverConsent,
     },
     /// Inspect the archives that `redoubt-replay --archive` writes.
     Archive {
@@ -271,6 +267,20 @@ impl Command {
         };
         skipping.skip_failed_commands
     }
+}
+
+// The losses that the administrator accepts in a handover.
+#[derive(Debug, clap::Args)]
+pub(crate) struct HandoverConsent {
+    /// Hand over although the new master lacks a `rename-command` line of the current master.
+    #[arg(long)]
+    pub(crate) accept_missing_lines: bool,
+    /// Hand over although the new master's clock is far ahead, so that it expires keys early.
+    #[arg(long)]
+    pub(crate) accept_clock_ahead: bool,
+    /// Hand over although the data exceeds the new master's lower `maxmemory`, so that it evicts keys or refuses writes.
+    #[arg(long)]
+    pub(crate) accept_eviction: bool,
 }
 
 /// The flags of `redoubt events`.

@@ -1,6 +1,6 @@
 //! `redoubt failover`: hands the writer's role over to another cell, and checks that this cell serves clients.
 
-use crate::args::Journal;
+use crate::args::{HandoverConsent, Journal};
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::leader::{Leader, LeaderView, SETTINGS_WAIT, SILENT_PROXY, reason_of};
@@ -31,8 +31,7 @@ struct Handover<'a> {
     leader: Leader,
     /// The writer at the start of the command.
     before: Writer,
-    accepts_missing_lines: bool,
-    accepts_clock_ahead: bool,
+    consent: HandoverConsent,
     /// The `rename-command` lines in the journal, as a cell would report them.
     recorded_renames: Vec<String>,
 }
@@ -46,8 +45,7 @@ pub(crate) async fn run(
     env: &Env,
     journal: Journal,
     to: Option<&str>,
-    accepts_missing_lines: bool,
-    accepts_clock_ahead: bool,
+    consent: HandoverConsent,
 ) -> Result<(), Failure> {
     let journal = crate::connect::leave_out_old_nodes(env, journal).await;
     let (leader, client) = (Leader::new(env, &journal), crate::connect::client(env, journal));
@@ -60,8 +58,7 @@ pub(crate) async fn run(
         client,
         leader,
         before: described.writer,
-        accepts_missing_lines,
-        accepts_clock_ahead,
+        consent,
     };
     let next = handover.request(to).await?;
     handover.wait_for(&next, described.leader).await?;
@@ -113,7 +110,8 @@ impl Handover<'_> {
                 },
             };
             let is_unsettled = view.cells.iter().any(|cell| cell.settings.is_empty());
-            let wait = match is_unsettled && !self.recorded_renames.is_empty() {
+            let is_at_limit = view.cells.iter().any(|cell| cell.details.exceeds_memory_limit);
+            let wait = match is_unsettled && (is_at_limit || !self.recorded_renames.is_empty()) {
                 true => SETTINGS_WAIT,
                 false => CELL_DISCOVERY_WAIT,
             };
@@ -146,7 +144,7 @@ impl Handover<'_> {
         let master = master.unwrap_or(view.writer.renewed_wall);
         let ahead = |cell: &'v Cell| Some((cell, cell.details.wall?.since(master)));
         let mut cells = Vec::from_iter(view.cells.iter().filter_map(ahead));
-        cells.retain(|(_, ahead)| *ahead > CLOCK_DIFFERENCE_MAX && !self.accepts_clock_ahead);
+        cells.retain(|(_, ahead)| *ahead > CLOCK_DIFFERENCE_MAX && !self.consent.accept_clock_ahead);
         if !cells.is_empty() {
             let (journal, survey) = (
                 self.client.journal(),
@@ -177,7 +175,12 @@ impl Handover<'_> {
                 cell.name,
                 rough_duration(*difference)
             )),
-            None if self.accepts_missing_lines || missing(cell).is_empty() => None,
+            None if !self.consent.accept_eviction && has_less_memory(cell, wanted) => Some(format!(
+                "the data exceeds the `maxmemory` of the server of {}, so it would evict keys or refuse writes. Send `CONFIG SET maxmemory SIZE` \
+                 to a proxy, which gives every server that limit. To give those keys up, pass --accept-eviction",
+                cell.name
+            )),
+            None if self.consent.accept_missing_lines || missing(cell).is_empty() => None,
             None => Some(format!(
                 "{} does not report these lines of the serving server's configuration: {}. Add them, and restart its server: `redoubt settings lines` \
                  prints them. To give them up, pass --accept-missing-lines",
@@ -275,6 +278,19 @@ impl Handover<'_> {
         let why = hand_over_refusal(cell)?;
         Some(Failure::failed(format!("{} can't hand over: {why}", cell.name)))
     }
+}
+
+/// Whether the data exceeds the limit of `standby`, without proof that a master with the settings `master` has no higher limit. The standby
+/// of a full cache may exceed the same limit slightly.
+fn has_less_memory(standby: &Cell, master: &[String]) -> bool {
+    let limit = |settings: &[String]| {
+        let mut values = settings
+            .iter()
+            .filter_map(|it| it.strip_prefix("maxmemory=")?.parse::<u64>().ok());
+        values.find(|limit| *limit > 0)
+    };
+    let limits = limit(&standby.settings).zip(limit(master));
+    standby.details.exceeds_memory_limit && limits.is_none_or(|(own, masters)| own < masters)
 }
 
 /// Returns the name under which the cell `name` reports to the leader. A cell reports under its proxy's name. `dev up` calls a cell

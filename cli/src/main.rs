@@ -162,20 +162,8 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
         }
         Command::RepairKeys(args) => repair::repair_keys(env, args).await,
         Command::Events(args) => events::run(env, tls, args).await,
-        Command::Failover {
-            journal,
-            to,
-            accept_missing_lines,
-            accept_clock_ahead,
-        } => {
-            failover::run(
-                env,
-                journal,
-                to.as_deref(),
-                accept_missing_lines,
-                accept_clock_ahead,
-            )
-            .await
+        Command::Failover { journal, to, consent } => {
+            failover::run(env, journal, to.as_deref(), consent).await
         }
         Command::Archive { command } => match command {
             ArchiveCommand::List(of) => archive::list(env, of).await,

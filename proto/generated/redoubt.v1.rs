@@ -11810,6 +11810,9 @@ pub struct CellDetails {
     /// The cell's wall clock when it sent the report.
     #[prost(uint64, optional, tag = "12")]
     pub wall_ms: ::core::option::Option<u64>,
+    /// The server's data needs more memory than its `maxmemory`. As a master, it would evict keys or refuse writes.
+    #[prost(bool, tag = "13")]
+    pub exceeds_memory_limit: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportRequest {

@@ -87,6 +87,7 @@ pub fn details_to(details: &CellDetails) -> v1::CellDetails {
         unsettled_settings: details.unsettled_settings.clone(),
         inspection_age_ms: details.inspection_age.map(|age| age.as_millis() as u64),
         wall_ms: details.wall.map(WallTime::ms),
+        exceeds_memory_limit: details.exceeds_memory_limit,
     }
 }
 
@@ -105,6 +106,7 @@ pub fn details_from(m: v1::CellDetails) -> CellDetails {
         unsettled_settings: m.unsettled_settings,
         inspection_age: m.inspection_age_ms.map(Duration::from_millis),
         wall: m.wall_ms.map(WallTime::from_ms),
+        exceeds_memory_limit: m.exceeds_memory_limit,
     }
 }
 

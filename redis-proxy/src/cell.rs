@@ -4,6 +4,7 @@
 //! decides where clients go: the journal's epochs decide which cell may write. [`service`] measures whether clients are served, and
 //! [`report`] tells the journal's leader. [`settings`] keeps users and parameters in the journal, and [`shard`] keeps a shard's slots.
 
+pub(crate) mod access;
 pub(crate) mod compatibility;
 pub mod configuration;
 pub(crate) mod durations;

@@ -128,6 +128,7 @@ impl Lab {
             clean_reads: settings.clean_reads,
             proxy_protocol: false,
             peer_port: None,
+            has_open_port: false,
             journal: Default::default(),
         };
         // There is no other cell.

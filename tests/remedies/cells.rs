@@ -210,6 +210,7 @@ async fn an_unsafe_setting_is_named_with_the_flags_that_end_it() {
     for cell in &mut deployment.cells {
         cell.proxy.set_flag("--listen", format!("0.0.0.0:{}", cell.port));
         cell.proxy.set_flag("--advertise", cell.address());
+        send(cell.server_port, "CONFIG SET protected-mode no").await;
         cell.proxy.restart().await;
     }
     let local = deployment.wait_for("setting", "enable-debug-command local").await;

@@ -8,6 +8,7 @@ mod control_characters;
 mod expiry;
 mod limits;
 mod private_files;
+pub(crate) mod protected_mode;
 mod replay_guards;
 mod secrets;
 mod server_password;

@@ -408,6 +408,8 @@ fn server_config(choices: &Choices, secrets: &Secrets, cell: &Description) -> St
             "\n{}\n",
             cell::password_lines(&quoted(&secrets.password)).join("\n")
         );
+    } else {
+        text += "\n# This deployment was set up with --no-password.\nprotected-mode no\n";
     }
     for name in old.map(|_| DEFAULT_USER).into_iter().chain(choices.own_user()) {
         text += &user(name, old, &secrets.password, "+@all");

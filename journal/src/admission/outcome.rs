@@ -32,6 +32,11 @@ impl WriterState {
         self.name.split_once('\t').map_or(&*self.name, |(name, _)| name)
     }
 
+    /// Whether a proxy with this `name` and `address` belongs to its cell. A restart may change either of them.
+    pub(crate) fn is_cell(&self, name: &str, address: &str) -> bool {
+        self.called() == name || self.address() == Some(address)
+    }
+
     /// Its address for clients as `host:port`, if it gave one.
     pub fn address(&self) -> Option<&str> {
         self.name.split_once('\t').map(|(_, address)| address)

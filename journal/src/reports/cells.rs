@@ -5,7 +5,8 @@
 //! itself as unfit, so it never gets priority.
 //!
 //! A cell with a *newer* server than the last master's comes last, because the older servers could not take over from it (H17). A cell
-//! whose clock is far ahead comes even later, because its server would expire keys early.
+//! whose clock is far ahead comes even later, because its server would expire keys early. A cell whose server would evict keys
+//! comes after all others.
 
 mod regions;
 
@@ -42,6 +43,9 @@ const SUCCESSOR_SILENCE_MAX: Duration = Duration::from_secs(5);
 const HAND_OVER_MAX: Duration = Duration::from_secs(5);
 /// How long a claimant must wait for a free lease if another cell's server is nearer to the tail.
 const NEAREST_CELL_HEAD_START: Duration = Duration::from_millis(150);
+
+/// How long the other cells wait for the proxy of an adopted server.
+const ADOPTED_RETURN_MAX: Duration = Duration::from_secs(30);
 
 /// A requested handover.
 #[derive(Clone, Copy)]
@@ -83,6 +87,8 @@ struct CellReports {
     writer_zone: Option<(Epoch, Option<Zone>)>,
     /// The epoch whose lease was found free, and when this was first noticed.
     free: Option<(Epoch, BootTime)>,
+    /// When the cell of an adopted server was first heard after its lease of this epoch had ended.
+    adopted_heard: Option<(Epoch, BootTime)>,
     /// The latest report that a holder has stopped serving: the epoch, the holder, and the time at which it stopped, by its own wall clock.
     ended: Option<((Epoch, HolderId), WallTime)>,
     /// The description of the last master's server.
@@ -127,8 +133,11 @@ impl CellReports {
     }
 
     /// Returns the rank of a cell in a takeover. The lowest rank comes first.
-    fn rank(&self, cell: &v1::Cell, now: BootTime) -> (bool, bool) {
-        (self.is_ahead(cell, now), self.is_newer(cell))
+    fn rank(&self, cell: &v1::Cell, now: BootTime) -> (bool, bool, bool) {
+        let would_evict = self
+            .details_of(cell)
+            .is_some_and(|details| details.exceeds_memory_limit);
+        (would_evict, self.is_ahead(cell, now), self.is_newer(cell))
     }
 
     fn is_read_replica(&self, cell: &v1::Cell) -> bool {
@@ -164,6 +173,12 @@ impl CellReports {
             self.hand_over = Some(HandOver { until, ..planned });
         }
     }
+}
+
+/// Returns the time that `known` has for `epoch`. The first call for an epoch records `now`.
+fn first_time(known: &mut Option<(Epoch, BootTime)>, epoch: Epoch, now: BootTime) -> BootTime {
+    let same = known.filter(|(known, _)| *known == epoch);
+    known.insert(same.unwrap_or((epoch, now))).1
 }
 
 /// Whether the cell served clients when it sent this report.
@@ -414,6 +429,26 @@ impl Cells {
         (known == (epoch, holder)).then_some(at)
     }
 
+    /// Returns how long other cells must wait for the cell of `writer`, whose server was adopted. That server may still have direct
+    /// clients, and only its own proxy can bring their writes into the journal. A proxy that runs gets the time of one lease for that.
+    pub(crate) fn must_wait_for_adopted(&self, writer: &WriterState, now: BootTime) -> Option<Duration> {
+        let (mut reports, epoch) = (lock(&self.0), writer.epoch);
+        if reports.hand_over.is_some_and(|planned| planned.epoch == epoch) {
+            return None;
+        }
+        let since = first_time(&mut reports.free, epoch, now);
+        let mut until = since.plus(ADOPTED_RETURN_MAX);
+        // A proxy that stops may send a last report after its release.
+        let is_heard = |(cell, at): &(v1::Cell, BootTime)| {
+            writer.is_cell(&cell.name, &cell.address)
+                && (cell.holder != writer.holder.get() || at.since(since) >= REPORT_FRESH_FOR / 4)
+        };
+        if reports.cells.values().any(is_heard) {
+            until = until.min(first_time(&mut reports.adopted_heard, epoch, now).plus(writer.lease));
+        }
+        Some(until.since(now)).filter(|wait| !wait.is_zero())
+    }
+
     /// Returns how long `claimant` must wait before it takes the lease that `writer` no longer holds. A claimant waits only if another cell
     /// has priority.
     pub(crate) fn must_wait_for(
@@ -434,8 +469,7 @@ impl Cells {
         // may not be a cell at all (the operator is one example), and then has no server that could lag.
         let (own, _) = reports.cells.get(&claimant.get())?;
         let (offset, is_newer, rank) = (own.offset, reports.is_newer(own), reports.rank(own, now));
-        let known = reports.free.filter(|(known, _)| *known == epoch);
-        let (_, since) = *reports.free.insert(known.unwrap_or((epoch, now)));
+        let since = first_time(&mut reports.free, epoch, now);
         let mut rivals = reports.cells.values().filter_map(|(cell, at)| {
             // Ignore the last writer. Its server may report an offset beyond the tail, but those extra bytes are not in the journal.
             let could_win = cell.holder != claimant.get()

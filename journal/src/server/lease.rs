@@ -3,14 +3,14 @@
 
 use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, check_count, check_leader, check_length};
 use super::responses::{invalid, invalid_field, proposal_refusal, refusal, unexpected_outcome};
-use crate::admission::{Acquire, AdmissionOutcome, Command, LeaseDecision};
+use crate::admission::{Acquire, AdmissionOutcome, Command, LeaseDecision, WriterState};
 use crate::election::appeals::Appellant;
 use crate::open_copy::OpenCopy;
 use crate::raft::JournalState;
 use redoubt_env::blocking::lock;
 use redoubt_proto::{InvalidField, holder, lineage_after, reports, v1};
 use redoubt_types::warning::Topic;
-use redoubt_types::{HolderId, WallTime, Zone};
+use redoubt_types::{HolderId, Offset, WallTime, Zone};
 use std::time::Duration;
 use v1::Reason;
 
@@ -27,6 +27,19 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const MESSAGE_BYTES_MAX: usize = 1024;
 /// The maximum number of settings, or of warnings, in a cell's report.
 const SETTINGS_MAX: usize = 32;
+
+/// Whether `writer` is a cell that has served an adopted server. Only a cell has an address.
+fn has_adopted_server(state: &JournalState, writer: &WriterState) -> bool {
+    let admission = &state.admission;
+    let has_served = admission
+        .session()
+        .is_some_and(|it| it.epoch == writer.epoch && it.at > Offset::ZERO);
+    has_served
+        && writer.address().is_some()
+        && admission
+            .lineage()
+            .is_some_and(|it| it.is_adopted(it.last().replid))
+}
 
 impl OpenCopy {
     pub(crate) async fn acquire(
@@ -131,9 +144,18 @@ impl OpenCopy {
             return Err(lease_held(why.to_owned(), LEASE_MIN));
         }
         let decision = state.lease.decide(writer, requester, now);
-        if matches!(decision, LeaseDecision::Free { .. })
-            && let Some(remaining) = writer.and_then(|w| self.cells.must_wait_for(requester, w, now))
+        let former = writer.filter(|_| matches!(decision, LeaseDecision::Free { .. }));
+        if let Some(adopted) =
+            former.filter(|w| !w.is_cell(&r.holder_name, &r.holder_address) && has_adopted_server(state, w))
+            && let Some(remaining) = self.cells.must_wait_for_adopted(adopted, now)
         {
+            let why = format!(
+                "{:?} has the adopted server, which may still have direct clients: other cells wait up to 30 s for its proxy",
+                adopted.called()
+            );
+            return Err(lease_held(why, remaining));
+        }
+        if let Some(remaining) = former.and_then(|w| self.cells.must_wait_for(requester, w, now)) {
             return Err(lease_held(
                 "the lease is reserved for a moment: another cell is the successor, has more data, or has an older server".into(),
                 remaining,

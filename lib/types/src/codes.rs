@@ -101,6 +101,8 @@ pub struct CellDetails {
     pub inspection_age: Option<Duration>,
     /// The cell's wall clock when it sent the report.
     pub wall: Option<WallTime>,
+    /// Whether the server's data needs more memory than its `maxmemory`. As a master, it would evict keys or refuse writes.
+    pub exceeds_memory_limit: bool,
 }
 
 impl CellDetails {

@@ -108,6 +108,11 @@ impl Lineage {
         &self.steps[self.len() - 1]
     }
 
+    /// Whether a master that writes under `replid` is an adopted server. Every promotion adds a replid, so no other master has the first.
+    pub fn is_adopted(&self, replid: ReplId) -> bool {
+        self.steps[0].replid == replid
+    }
+
     /// Returns all steps, oldest first.
     pub fn steps(&self) -> impl ExactSizeIterator<Item = &LineageStep> + DoubleEndedIterator {
         self.steps.iter()

@@ -1,6 +1,7 @@
 //! Inspects the cell's server twice a second, gives a standby the journal's settings, and decides whether the standby is fit.
 
 use super::CellStatus;
+use super::access::Access;
 use super::fitness::{self, Progress};
 use super::warnings::{Audit, Warnings};
 use crate::cell::configuration::CellLines;
@@ -60,6 +61,10 @@ pub(crate) struct ServerObservation {
     pub(crate) would_fail: String,
     /// The cell's warnings.
     pub(crate) warnings: Warnings,
+    /// The last known access to the server.
+    pub(crate) access: Option<Access>,
+    /// Whether the server's data needs more memory than its `maxmemory`.
+    pub(crate) exceeds_memory_limit: bool,
 }
 
 impl ServerObservation {
@@ -153,6 +158,7 @@ impl Observer {
                 Err(error) => self.observe_failure(&error, began),
             };
             observation.warnings = self.audit.warnings().clone();
+            observation.access = self.audit.access;
             observation.warnings.harmful_lines = checks.lines.warning().filter(|_| observation.is_master);
             observation.asked_at = observation.at.and(Some(began));
             match self.context.env.now() >= checks.settled_at {
@@ -212,10 +218,6 @@ impl Observer {
         let has_stalled = checks
             .progress
             .has_stalled(offset, read, tail, self.context.env.now());
-        // A loading server refuses some of the audit's commands.
-        if !state.server.loading && (is_due || self.audit.is_new(run_id)) {
-            self.audit.run(&mut self.server, run_id).await;
-        }
         let is_writer = writer.is_some_and(|w| w.holder == Some(self.context.holder) && !w.released);
         let mut unfit = match is_writer {
             true => None,
@@ -264,12 +266,22 @@ impl Observer {
         }
         let has_paused = std::mem::replace(&mut checks.has_changed, has_changed) && !has_changed;
         let at_takeover = is_writer.then(|| self.applier.take_lines_at_takeover()).flatten();
-        if is_new_process || is_due || at_takeover.is_some() {
+        let may_differ = is_due || has_paused || at_takeover.is_some();
+        // A loading server refuses some of the audit's commands.
+        if !state.server.loading
+            && (may_differ || self.audit.is_new(run_id) || self.audit.stops_remote_clients())
+        {
+            self.audit.run(&mut self.server, run_id).await;
+        }
+        if is_new_process || may_differ {
             if let Some((revision, recorded)) = at_takeover {
                 checks.lines.note_recorded(revision, recorded);
             }
             let epoch = writer.and_then(|writer| writer.epoch).filter(|_| is_writer);
-            checks.lines.update(&self.context, run_id, epoch).await;
+            checks
+                .lines
+                .update(&self.context, (run_id, self.audit.access), epoch)
+                .await;
         }
         let needs_summary = has_paused || is_due || checks.settings.is_empty();
         // A summary without the lines would show a difference that does not exist.
@@ -301,6 +313,7 @@ impl Observer {
             is_master: state.is_master(),
             is_fed: !state.is_master() && state.replication.link_up,
             offset,
+            exceeds_memory_limit: self.server.backlog.exceeds_limit(),
             unfit: unfit.unwrap_or_default(),
             would_fail: would_fail.unwrap_or_default(),
             ..ServerObservation::default()
@@ -356,6 +369,16 @@ impl Observer {
         if self.status.is_read_replica {
             return None;
         }
+        if let Some(port) = self.audit.open_port.as_ref().filter(|_| self.would_deny_more()) {
+            return Some(with_remedy(
+                &format!(
+                    "it would deny the clients from other hosts at {port}, which the serving cell admits: its server has no password, and \
+                     runs in protected mode"
+                ),
+                "Give every server a password (docs/setup/deploy.md). Or, to serve anybody who reaches that port, send \
+                 `CONFIG SET protected-mode no` to this cell's server, and add `protected-mode no` to its configuration.",
+            ));
+        }
         let (env, upstream) = (&self.context.env, &self.context.upstream);
         let current = Some((state.server.run_id, checks.settings.clone()));
         let has_changed = checks.rehearsed != current;
@@ -367,6 +390,16 @@ impl Observer {
             }
         }
         checks.rehearsal_failure.clone()
+    }
+
+    /// Whether this cell's server is protected, without proof that the serving cell's server is protected too.
+    fn would_deny_more(&self) -> bool {
+        let location = self.status.writer_location.borrow();
+        let protected = location.forwarding.borrow().protected;
+        self.audit.access == Some(Access::Protected)
+            && location
+                .other_serving_cell()
+                .is_some_and(|cell| Some(cell.holder) != protected)
     }
 
     fn with_remedy(&self, error: &impl HasCause) -> String {

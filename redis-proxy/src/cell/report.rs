@@ -213,6 +213,7 @@ impl Reporter {
         };
         let seen = self.status.server.borrow().clone();
         (details.server, details.unsettled_settings) = (seen.condition, seen.unsettled_settings);
+        details.exceeds_memory_limit = seen.exceeds_memory_limit;
         details.inspection_age = seen.asked_at.map(|at| self.env.now().since(at));
         let has_sentinel = !self.cell.sentinel.is_empty() || !self.cell.tls_sentinel.is_empty();
         details.master_name_crc = has_sentinel.then(|| payload_crc(self.master_name.as_bytes()));

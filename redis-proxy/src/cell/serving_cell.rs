@@ -34,6 +34,8 @@ pub(crate) struct Forwarding {
     pub(crate) unreached: Option<(HolderId, String)>,
     /// Whether the cells demand a header of the PROXY protocol. Only a front has to find that out.
     pub(crate) needs_header: Option<bool>,
+    /// The process that has last said that its server is in protected mode.
+    pub(crate) protected: Option<HolderId>,
 }
 
 /// This cell's knowledge of the journal's writer.

@@ -1,15 +1,15 @@
 //! Finds the settings of a cell that work, but are unsafe. The log, `redoubt status` and the metrics show these settings.
 //!
-//! The server sees every client's connection as a loopback connection from the proxy. So the server's protected mode admits all clients,
-//! and settings with the value `local` apply to all clients.
+//! The server sees every client's connection as a loopback connection from the proxy. So settings with the value `local` apply to all
+//! clients.
 
+use crate::cell::access::{Access, needs_login};
 use crate::cell::server::Server;
 use crate::session::config::Config;
-use crate::session::upstream::{Control, OWN, Upstream, unblock};
+use crate::session::upstream::{Upstream, unblock};
 use redoubt_env::Env;
 use redoubt_env::net::{UNIX, host_of, is_loopback};
 use redoubt_types::RunId;
-use redoubt_types::limits::PROVE_DEADLINE;
 use redoubt_types::warning::with_remedy;
 
 /// Server settings that can allow a dangerous command to local clients only.
@@ -59,7 +59,9 @@ pub(crate) struct Audit {
     /// A port through which other hosts reach the server.
     remote_port: Option<String>,
     /// A port that other hosts can reach, and that requires no client certificate.
-    open_port: Option<String>,
+    pub(super) open_port: Option<String>,
+    /// The last known access to the server.
+    pub(super) access: Option<Access>,
     /// The run id of the server process that has been checked.
     checked: Option<RunId>,
     warnings: Warnings,
@@ -88,6 +90,7 @@ impl Audit {
             upstream,
             remote_port,
             open_port,
+            access: None,
             checked: None,
             warnings: Warnings::default(),
         }
@@ -102,6 +105,11 @@ impl Audit {
         self.checked != Some(run_id)
     }
 
+    /// Whether the proxy refuses the clients from other hosts, or lets them wait.
+    pub(super) fn stops_remote_clients(&self) -> bool {
+        self.open_port.is_some() && self.access.is_none_or(|access| access == Access::Protected)
+    }
+
     /// Checks the server, whose process is `run_id`, and logs each new warning.
     pub(crate) async fn run(&mut self, server: &mut Server, run_id: RunId) {
         let known = self.warnings.messages();
@@ -111,13 +119,14 @@ impl Audit {
             self.warnings.cannot_unblock = refusal.map(|error| unblock::warning(&error));
         }
         self.checked = Some(run_id);
+        self.access = self.read_access(server).await.or(self.access);
         let mut found = Vec::new();
         if let Some(port) = &self.open_port
-            && self.needs_no_password().await
+            && self.access == Some(Access::Open)
         {
             let why = format!(
-                "anybody who reaches {port} may use the server: it has no password, and its protected mode does not apply to the \
-                 proxy's clients (docs/setup/security.md)"
+                "anybody who reaches {port} may use the server: it has no password, and its protected mode is off \
+                 (docs/setup/security.md)"
             );
             let remedy = "Write a password to a file. Restart the server with `requirepass PASSWORD` and `masterauth PASSWORD`, \
                           `redoubt-proxy` with `--upstream-password-file FILE`, and `redoubt-replay` with `--replica-password-file FILE` \
@@ -150,16 +159,14 @@ impl Audit {
         }
     }
 
-    async fn needs_no_password(&self) -> bool {
-        if self.upstream.login().is_none() {
-            return true;
+    async fn read_access(&self, server: &mut Server) -> Option<Access> {
+        if needs_login(&self.env, &self.upstream).await.ok()? {
+            return Some(Access::Login);
         }
-        let ping = async {
-            let mut anonymous = Control::over(&self.env, self.upstream.connect(&self.env).await?);
-            anonymous.call(&[b"PING", OWN], PROVE_DEADLINE).await
-        };
-        let reply = self.env.timeout(PROVE_DEADLINE, ping).await;
-        matches!(reply, Ok(Ok(reply)) if reply.as_error().is_none())
+        Some(match &*server.config_get("protected-mode").await.ok()? {
+            "no" => Access::Open,
+            _ => Access::Protected,
+        })
     }
 }
 

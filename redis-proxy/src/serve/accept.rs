@@ -9,7 +9,7 @@
 //! client to [`crate::serve::forward`], or to the cell that currently serves clients. `parking` repeats that for each master of a kept
 //! client. `abandoned` drops a client that gives up while it waits. `thread_state` holds the state that the clients of one thread share.
 //! `closing` gives a client its last replies. `port` accepts the connections of the Sentinel and stale-reads ports. `own_port` leads
-//! the latter's reads to the session.
+//! the latter's reads to the session. `protected` refuses the clients that the server's protected mode would refuse.
 
 pub(crate) mod abandoned;
 pub mod client_limit;
@@ -19,6 +19,7 @@ pub mod listeners;
 pub(crate) mod own_port;
 mod parking;
 pub(crate) mod port;
+pub(crate) mod protected;
 pub(crate) mod proxy_protocol;
 mod read_only;
 mod route;
@@ -28,6 +29,7 @@ mod virtual_ip;
 
 pub use thread_state::Options;
 
+use crate::cell::observe::ServerObservation;
 use crate::cell::serving_cell::WriterLocation;
 use crate::cell::shard::ShardCell;
 use crate::protocol::port_kind::PortKind;
@@ -95,6 +97,7 @@ pub(crate) struct CellParts {
     pub(crate) replica: Option<Arc<Replica>>,
     pub(crate) has_virtual_ip: bool,
     pub(crate) keeper: Option<Arc<Keeper>>,
+    pub(crate) server: Option<watch::Receiver<ServerObservation>>,
 }
 
 /// Works like [`serve`], for a cell with further parts.
@@ -142,6 +145,7 @@ pub(crate) async fn serve_cell(
             shard: parts.shard.clone(),
             may_have_virtual_ip: Arc::clone(&may_have_virtual_ip),
             keeper: parts.keeper.clone(),
+            server: parts.server.clone(),
             closing: ClosingClients::new(env.clone(), draining.clone()),
             env: env.clone(),
         });
@@ -166,7 +170,8 @@ pub(crate) async fn serve_cell(
                     let thread_slot = thread_loads.assign();
                     let thread = thread_slot.thread();
                     if let Some(permit) = client_limit.try_admit(thread_slot) {
-                        let arrival = IncomingClient { port, ..IncomingClient::new(conn, peer, permit) };
+                        let is_remote = options.is_subject_to_protection(&peer);
+                        let arrival = IncomingClient { port, is_remote, ..IncomingClient::new(conn, peer, permit) };
                         let replica = parts.replica.clone().map(|replica| (replica, thread));
                         clients.push(env.spawn_on(thread, serve_client(Arc::clone(&threads[thread]), replica, arrival)));
                     } else {

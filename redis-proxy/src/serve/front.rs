@@ -7,8 +7,8 @@ mod status;
 use super::accept::{CellParts, Options, serve_cell};
 use super::keep::Keeper;
 use super::ports::{Ports, serve_metrics};
-use super::relay::connect_to_cell;
 use super::relay::watch::CellWatch;
+use super::relay::{connect_to_cell, probe_cell};
 use crate::cell::holder;
 use crate::cell::serving_cell::{WriterLocation, follow_writer};
 use crate::cell::warnings::remote_ports;
@@ -123,34 +123,34 @@ async fn report_certificates(env: Env, journal: Client, reloads: Reloads) {
     }
 }
 
-/// Logs a warning if the server needs no password, because other hosts reach the front's `port`.
+/// Logs a warning if the server admits anybody, because other hosts reach the front's `port`.
 async fn warn_of_open_port(
     env: Env,
     options: Options,
     mut location: watch::Receiver<WriterLocation>,
     port: String,
 ) {
-    let reply = loop {
+    let is_open = loop {
         wait_until(&mut location, |known| known.other_serving_cell().is_some()).await;
         let ping = async {
             let cell = location.borrow().other_serving_cell()?;
             let link = connect_to_cell(&env, &options, &location, ("", false), &cell)
                 .await
                 .ok()?;
-            Control::over(&env, link.conn)
-                .call(&[b"PING"], PROVE_DEADLINE)
-                .await
-                .ok()
+            let mut anonymous = Control::over(&env, link.conn);
+            let reply = anonymous.call(&[b"PING"], PROVE_DEADLINE).await.ok()?;
+            let is_protected = probe_cell(&env, &options, &location, &cell).await.ok()??;
+            Some(reply.as_error().is_none() && !is_protected)
         };
         match env.timeout(options.release_deadline, ping).await {
-            Ok(Some(reply)) => break reply,
+            Ok(Some(is_open)) => break is_open,
             _ => env.sleep(PROVE_DEADLINE).await,
         }
     };
-    if reply.as_error().is_none() {
+    if is_open {
         tracing::warn!(
-            "anybody who reaches {port} may use the server: it has no password, and its protected mode does not apply to the front's \
-             clients. Give the front a `--listen` on loopback, or give the server a password (docs/setup/security.md)"
+            "anybody who reaches {port} may use the server: it has no password, and its protected mode is off. Give the front a \
+             `--listen` on loopback, or give the server a password (docs/setup/security.md)"
         );
     }
 }

@@ -5,10 +5,11 @@ mod introduction;
 pub(crate) mod watch;
 
 pub(crate) use introduction::{
-    CellLink, answer_keeper, begins_with, confirm_introduction, connect_to_cell, is_forwarded,
+    CellLink, answer_keeper, begins_with, confirm_introduction, connect_to_cell, is_forwarded, probe_cell,
     read_first_bytes,
 };
 
+use crate::cell::access::DENIED;
 use crate::cell::serving_cell::{ServingCell, WriterLocation};
 use crate::serve::accept::abandoned::{SLOW_AFTER, unless_abandoned};
 use crate::serve::accept::closing::{ClosingClient, discard_input};
@@ -65,14 +66,15 @@ pub(crate) async fn relay_client(
     };
     let (env, location) = (&common.env, &common.writer_location);
     let peer = arrival.peer.clone();
-    let reaching = reach(
-        env,
-        &common.options,
-        location,
-        (&peer, arrival.is_kept),
-        to,
-        retry,
-    );
+    let (is_kept, is_remote) = (arrival.is_kept, arrival.is_remote);
+    let reaching = async {
+        let mut link = reach(env, &common.options, location, (&peer, is_kept), to, retry).await?;
+        if is_remote && !is_kept && link.early.is_empty() {
+            let is_protected = probe_cell(env, &common.options, location, to).await?;
+            link.is_protected = is_protected.ok_or_else(|| io::Error::other(TOO_MANY_CLIENTS))?;
+        }
+        Ok(link)
+    };
     let mut reaching = pin!(async {
         tokio::select! {
             biased;
@@ -110,6 +112,10 @@ pub(crate) async fn relay_client(
             return Some(arrival);
         }
     };
+    if is_remote && link.is_protected {
+        reject_client(env, arrival.conn, DENIED).await;
+        return None;
+    }
     let mut first_bytes = link.login_bytes(arrival.login.take())?;
     first_bytes.extend_from_slice(&std::mem::take(&mut arrival.input));
     // A cell with too many clients sends no last byte, and has closed the client on purpose.

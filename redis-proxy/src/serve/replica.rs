@@ -33,9 +33,9 @@ mod transaction;
 mod watch_server;
 
 use crate::protocol::port_kind::PortKind;
-use crate::serve::accept::port;
 use crate::serve::accept::thread_choice::ThreadLoads;
 use crate::serve::accept::thread_state::{wait_for_request, wait_for_session};
+use crate::serve::accept::{port, protected};
 use bytes::BytesMut;
 pub(crate) use cell::ReplicaCell;
 use client::Client;
@@ -141,7 +141,15 @@ impl Replica {
 
     /// Serves a client until it leaves, or until this cell starts or stops serving as the master. Once `drains` is ready, the client gets
     /// the replies to the commands that it has sent, and is closed. Returns whether the cell's role has changed.
-    pub(crate) async fn serve(&self, arrival: ReplicaClient, drains: impl Future<Output = ()>) -> bool {
+    pub(crate) async fn serve(&self, mut arrival: ReplicaClient, drains: impl Future<Output = ()>) -> bool {
+        let (env, options) = (self.cell.context.env.clone(), &self.cell.options);
+        if options.is_subject_to_protection(&arrival.peer) {
+            let admitted = protected::admit_remote(&env, options, &self.cell.status.server, arrival.conn);
+            let Some(conn) = Box::pin(admitted).await else {
+                return false;
+            };
+            arrival.conn = conn;
+        }
         let mut serving = self.cell.status.serving.clone();
         serving.mark_unchanged();
         let role_changes = async {
@@ -150,7 +158,6 @@ impl Replica {
                 None => drop(serving.changed().await),
             }
         };
-        let env = self.cell.context.env.clone();
         let events = poll_fn(|cx| Poll::Ready(RareEvents::of(cx))).await;
         let charge = self.cell.client_limit.share();
         let client = Client::new(env, arrival.conn, arrival.input, charge, Arc::clone(&events));

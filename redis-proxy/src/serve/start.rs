@@ -7,7 +7,7 @@ use super::health::Health;
 use super::keep::Keeper;
 use super::metrics::MetricSources;
 use super::ports::{Ports, serve_metrics};
-use super::relay::watch::CellWatch;
+use super::relay::watch::{CellWatch, follow_protection};
 use super::replica::{Replica, ReplicaCell};
 use super::sentinel;
 use crate::cell::shard::ShardCell;
@@ -52,6 +52,9 @@ impl Serving {
         let mut tasks = Vec::from(tasks);
         let (client, location) = (cell.context.client.clone(), status.writer_location.clone());
         tasks.push(env.spawn(CellWatch::new(env.clone(), client, options.clone(), location).run()));
+        if options.has_open_port {
+            tasks.push(env.spawn(follow_protection(env.clone(), options.clone(), status.clone())));
+        }
         if !ports.sentinel.is_empty() {
             let location = status.writer_location.clone();
             tasks.push(env.spawn(sentinel::run(
@@ -111,6 +114,7 @@ impl Serving {
             shard,
             has_virtual_ip,
             keeper,
+            server: Some(status.server.clone()),
         };
         let clients = env.spawn(serve_cell(
             ports.clients,

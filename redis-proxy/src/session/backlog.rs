@@ -146,6 +146,11 @@ impl Backlog {
         }
     }
 
+    /// Whether the data alone exceeds `maxmemory`.
+    pub(crate) fn exceeds_limit(&self) -> bool {
+        self.limit.is_some_and(|limit| self.used > limit)
+    }
+
     /// Adds the limit of the server's container, which `INFO` does not show.
     pub(crate) fn within(self, container: Option<u64>) -> Backlog {
         let memory = self.memory.into_iter().chain(container).min();

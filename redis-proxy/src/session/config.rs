@@ -262,6 +262,10 @@ pub struct Config {
     #[arg(long)]
     pub wait_for_adoption: bool,
 
+    /// Let this cell take over although its server needs no login, and the last master demanded one.
+    #[arg(long)]
+    pub allow_no_login: bool,
+
     /// Clients reach the master at a virtual IP (docs/automate/virtual-ip.md). After a handover, this cell forwards no client until that
     /// address has moved.
     #[arg(long)]

@@ -77,7 +77,7 @@ impl Performer {
                 env.clone(),
                 client.clone(),
                 upstream.clone(),
-                &context.config.aside_dir,
+                &context.config,
             )),
             settings: None,
             shard: None,

@@ -51,7 +51,8 @@ pub(super) async fn warn_of_saved_files(context: Arc<CellContext>, saved: Arc<No
 pub(super) struct NotSaved {
     /// A message for people.
     pub(super) why: String,
-    /// Whether the dataset may hold acknowledged writes that a recovery has dropped from the journal (H35), or that the stream does not reproduce (H36).
+    /// Whether the dataset may hold acknowledged writes: those of an adopted server's direct clients, those that a recovery has dropped
+    /// from the journal (H35), or those that the stream does not reproduce (H36).
     pub(super) may_be_acknowledged: bool,
 }
 
@@ -79,7 +80,12 @@ pub(super) async fn save_if_diverged(
             let (tail, position) = (journal.position.tail, (state.replication.replid, offset));
             let is_lost = journal.lineage.may_have_lost(journal.cluster, tail, position);
             is_known = journal.lineage.end_of(&replication.replid, tail).is_some();
-            (state.beyond(&LastWriter::from(journal)), is_lost || is_unique)
+            // An adopted server may have had direct clients.
+            let is_adopted = journal.lineage.is_adopted(replication.replid);
+            (
+                state.beyond(&LastWriter::from(journal)),
+                is_lost || is_unique || is_adopted,
+            )
         }
         // The journal does not respond, so assume that it has none of the server's bytes.
         Err(_) => (offset.get(), true),

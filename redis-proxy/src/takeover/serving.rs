@@ -89,12 +89,7 @@ impl Cell {
             session.peers.guard(DEFAULT_USER);
         }
         let mut backlog = self.performer.server.backlog;
-        // Every promotion adds a replid, so only an adopted master writes under the first one.
-        backlog.is_adopted = grant
-            .lineage
-            .steps()
-            .next()
-            .is_some_and(|first| first.replid == replid);
+        backlog.is_adopted = grant.lineage.is_adopted(replid);
         keep_backlog::publish(backlog, &session);
         keeper.bind(&session);
         let shard = self.performer.shard.as_mut().map(|shard| shard.start(&session));

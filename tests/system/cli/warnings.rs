@@ -7,7 +7,7 @@ const SOON: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn an_open_port_a_local_setting_and_an_unknown_rdb_version_are_reported() {
-    let server = "--enable-protected-configs local";
+    let server = "--enable-protected-configs local --protected-mode no";
     let options = Options::default().replicas(0).flags("master", server);
     // `127.1` is a loopback address, but the proxy treats it as a host name.
     let options = options.arg("proxy", format!("--stale-reads=127.1:{}", free_port()));

@@ -1,6 +1,6 @@
 //! Clients keep their connections while the master changes. The simulator has the many timings, and these tests have a real server.
 
-mod front;
+pub(crate) mod front;
 mod libraries;
 mod pipelines;
 mod state;

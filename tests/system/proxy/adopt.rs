@@ -239,7 +239,6 @@ async fn h22_a_server_is_adopted_under_writes_and_is_not_durable_before() {
     let replay = journal.replay.split_once(':').unwrap();
     let next = Server::start(&["--replicaof", replay.0, replay.1]).await;
     drop(server);
-    proxy.kill().await;
     let (_proxy, port) = journal.proxy(&next, "cell-2");
     let mut client = connect_when_serving(port).await;
     outcome.assert_kept_by(&mut client).await;
@@ -271,13 +270,12 @@ async fn h32_an_adopted_server_brings_its_users_and_parameters() {
         "ACL SETUSER app resetpass >new|ACL DELUSER gone",
     )
     .await;
-    let (proxy, _) = journal.proxy(&server, "cell-1");
+    let _adopted = journal.proxy(&server, "cell-1");
     wait_for_log("(users: 1, parameters: ", SOON, || adopting.log()).await;
 
     let replay = journal.replay.split_once(':').unwrap();
     let next = Server::start(&["--replicaof", replay.0, replay.1, "--hz", "20"]).await;
     drop(server);
-    proxy.kill().await;
     let (_proxy, port) = journal.proxy(&next, "cell-2");
     let mut client = connect_when_serving(port).await;
     for (line, expected) in [
@@ -509,6 +507,53 @@ async fn a_repeated_adoption_succeeds_only_while_a_proxy_serves() {
         code == 3 && out.is_empty() && err.contains("no cell serves clients"),
         "{code}: {out}{err}"
     );
+}
+
+/// This test is slow because the standby waits 30 s.
+#[tokio::test]
+async fn h22_the_writes_of_direct_clients_outlast_a_crash_of_the_adopted_servers_proxy() {
+    let journal = Journal::start().await;
+    let server = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
+    let aside = journal.dir.path().join("aside").display().to_string();
+    let start_proxy = || {
+        journal.proxy_at(
+            &server.address(),
+            "cell-1",
+            &["--wait-for-adoption", "--aside-dir", &aside],
+        )
+    };
+    let (proxy, _) = start_proxy();
+    assert!(
+        journal
+            .adopt(&server)
+            .wait_for_exit(ADOPT_TIMEOUT)
+            .await
+            .success()
+    );
+    let replay = journal.replay.split_once(':').unwrap();
+    let next = Server::start(&["--replicaof", replay.0, replay.1]).await;
+    let (standby, port) = journal.proxy(&next, "cell-2");
+    let mut direct = server.connect().await;
+
+    proxy.kill().await;
+    run_commands(&mut direct, "SET early 1").await;
+    wait_for_log("has the adopted server", SOON, || standby.log()).await;
+    let (proxy, _) = start_proxy();
+    wait_for_log("serving epoch=", SOON, || proxy.log()).await;
+    assert_eq!(
+        query::<u64>(&mut connect_when_serving(port).await, ("GET", "early")).await,
+        1
+    );
+
+    proxy.kill().await;
+    run_commands(&mut direct, "SET late 1").await;
+    wait_for_log("serving epoch=", SOON * 2, || standby.log()).await;
+    let _proxy = start_proxy();
+    eventually("the saved file in the verdict", SOON, || async {
+        let (_, health, _) = redoubt(&["health", "--endpoints", &journal.endpoints]).await;
+        ensure(health.contains("redoubt restore --saved"), health)
+    })
+    .await;
 }
 
 async fn info_role(conn: &mut MultiplexedConnection) -> String {

@@ -376,3 +376,66 @@ fn the_nearest_cell_gets_a_short_head_start() {
         None
     );
 }
+
+#[test]
+fn a_cell_that_would_evict_keys_comes_last() {
+    let (cells, lease) = (Cells::default(), Duration::from_secs(3));
+    cells.put(cell(2, 90, ""), at(0));
+    cells.put(cell(3, 50, ""), at(0));
+    let details = CellDetails {
+        exceeds_memory_limit: true,
+        ..Default::default()
+    };
+    cells.put_details(id(2), details);
+    let former = WriterState {
+        lease,
+        ..writer(Epoch::FIRST)
+    };
+    assert_eq!(cells.must_wait_for(id(2), &former, at(0)), Some(lease));
+    assert_eq!(cells.must_wait_for(id(3), &former, at(0)), None);
+    let from = (Epoch::FIRST, id(1), Offset::new(50));
+    assert_eq!(cells.plan(from, None, at(0)).unwrap().holder, 3);
+}
+
+#[test]
+fn h22_standbys_wait_for_the_proxy_of_an_adopted_server() {
+    let adopted = WriterState {
+        name: "cell-1\ta:1".to_owned(),
+        lease: Duration::from_secs(2),
+        ..writer(Epoch::FIRST)
+    };
+    let wait = |cells: &Cells, ms| {
+        cells
+            .must_wait_for_adopted(&adopted, at(ms))
+            .map(|it| it.as_millis())
+    };
+
+    let dead = Cells::default();
+    dead.put(cell(1, 0, ""), at(0));
+    assert_eq!(wait(&dead, 1000), Some(30_000));
+    dead.put(cell(2, 0, ""), at(2000));
+    assert_eq!(wait(&dead, 30_000), Some(1000));
+    assert_eq!(wait(&dead, 31_000), None);
+
+    // The same proxy runs without its server, or a new proxy can't resume that server.
+    for holder in [1, 7] {
+        let cells = Cells::default();
+        assert_eq!(wait(&cells, 0), Some(30_000));
+        cells.put(
+            v1::Cell {
+                holder,
+                ..cell(1, 0, "")
+            },
+            at(5000),
+        );
+        assert_eq!(wait(&cells, 5000), Some(2000));
+        assert_eq!(wait(&cells, 7000), None);
+    }
+
+    let requested = Cells::default();
+    requested.put(cell(2, 0, ""), at(0));
+    requested
+        .give_way((Epoch::FIRST, id(1), Offset::ZERO), at(0))
+        .unwrap();
+    assert_eq!(wait(&requested, 0), None);
+}

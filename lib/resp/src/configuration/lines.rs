@@ -18,6 +18,9 @@ const STOCK_DATABASES: u64 = 16;
 /// Begins the line of a renamed command whose new name is unknown. A server takes that line for a comment.
 const UNKNOWN_NAME: &str = "# The new name of this command is unknown: ";
 
+/// Stands for the lines that give a server its password. A server takes it for a comment.
+const NEEDS_LOGIN: &str = "# The server demands a login.";
+
 /// The lines that must match. A stock server has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lines {
@@ -27,6 +30,8 @@ pub struct Lines {
     pub renames: Renames,
     /// The path and the arguments of each module.
     pub modules: Vec<Vec<String>>,
+    /// Whether a new connection must log in. Only the journal's setting has this fact.
+    pub needs_login: bool,
 }
 
 impl Lines {
@@ -123,7 +128,7 @@ impl Lines {
     pub fn to_setting(&self) -> Setting {
         Setting {
             name: Lines::setting_name(),
-            value: Some(self.to_string().into()),
+            value: Some(format!("{self}{}", if self.needs_login { NEEDS_LOGIN } else { "" }).into()),
             is_created: false,
         }
     }
@@ -131,12 +136,20 @@ impl Lines {
     /// Reads the journal's setting.
     pub fn from_setting(setting: Option<&Setting>) -> Lines {
         let text = setting.and_then(|setting| setting.value.as_deref());
-        Lines::parse(&String::from_utf8_lossy(text.unwrap_or_default())).unwrap_or_default()
+        let text = String::from_utf8_lossy(text.unwrap_or_default());
+        Lines {
+            needs_login: text.ends_with(NEEDS_LOGIN),
+            ..Lines::parse(&text).unwrap_or_default()
+        }
     }
 
-    /// Removes the lines from a journal's settings, and returns them. Only users and parameters remain.
+    /// Removes the lines from a journal's settings, and returns those that a configuration file can have. Only users and
+    /// parameters remain.
     pub fn take_from(settings: &mut Settings) -> Lines {
-        Lines::from_setting(settings.forget(&Lines::setting_name()).as_ref())
+        Lines {
+            needs_login: false,
+            ..Lines::from_setting(settings.forget(&Lines::setting_name()).as_ref())
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 //! The last master's lines can always replay the stream from the newest base on, because that master has done so itself.
 
 use super::server::{command_names, read_server, try_names};
+use crate::cell::access::Access;
 use crate::session::context::CellContext;
 use crate::session::upstream::Control;
 use redoubt_resp::configuration::Lines;
@@ -42,9 +43,14 @@ impl CellLines {
         }
     }
 
-    /// Reads the lines of the process `run_id` once, and records them if the cell holds `epoch`. The next call repeats a failed step.
-    pub(crate) async fn update(&mut self, context: &CellContext, run_id: RunId, epoch: Option<Epoch>) {
-        if let Err(error) = self.try_update(context, run_id, epoch).await {
+    /// Reads the lines of the `server` once, and records them with its access if the cell holds `epoch`. The next call repeats a failed step.
+    pub(crate) async fn update(
+        &mut self,
+        context: &CellContext,
+        server: (RunId, Option<Access>),
+        epoch: Option<Epoch>,
+    ) {
+        if let Err(error) = self.try_update(context, server, epoch).await {
             tracing::debug!("can't read or record the server's lines that must match: {error}");
         }
     }
@@ -52,7 +58,7 @@ impl CellLines {
     async fn try_update(
         &mut self,
         context: &CellContext,
-        run_id: RunId,
+        (run_id, access): (RunId, Option<Access>),
         epoch: Option<Epoch>,
     ) -> io::Result<()> {
         let connect = || Control::connect(&context.env, &context.upstream, PROVE_DEADLINE);
@@ -79,8 +85,9 @@ impl CellLines {
         let Some(Process { lines, .. }) = &mut self.process else {
             return Ok(());
         };
+        lines.needs_login = access == Some(Access::Login);
         let lacks_names = !lines.renames.unknown().is_empty();
-        let epoch = epoch.filter(|_| !lines.is_empty() || !self.recorded.is_empty());
+        let epoch = epoch.filter(|_| access.is_some() && (!lines.is_empty() || !self.recorded.is_empty()));
         if !lacks_names && epoch.is_none() {
             return Ok(());
         }

@@ -10,9 +10,11 @@ pub(crate) use before_serving::ServingGuard;
 use super::FEW_USERS;
 use super::originals::Originals;
 use super::server::{self, CallError, USER_RIGHTS, Values};
+use crate::cell::access::needs_login;
+use crate::session::config::Config;
 use crate::session::upstream::cause::{Cause, Diagnosis, HasCause};
 use crate::session::upstream::remedy::REACH_THE_NODES;
-use crate::session::upstream::{Control, OWN, Upstream};
+use crate::session::upstream::{Control, DEFAULT_USER, OWN, Upstream};
 use redoubt_client::{Client, WriterError};
 use redoubt_env::blocking::lock;
 use redoubt_env::{Env, planted};
@@ -22,7 +24,6 @@ use redoubt_types::limits::{PROVE_DEADLINE, RPC_DEADLINE};
 use redoubt_types::warning::{Topic, Warning, with_remedy};
 use redoubt_types::{BootTime, RunId, Setting, SettingName, SettingsEdit, SettingsTable, SettingsUpdate};
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -96,6 +97,7 @@ pub(crate) struct Applier {
     client: Client,
     upstream: Upstream,
     originals: Arc<Originals>,
+    allows_no_login: bool,
     /// Its lock is held for each write to the server, and from a takeover until the session's end.
     state: Arc<Mutex<ApplierState>>,
     /// The process of a standby's server, while it must follow the journal's settings.
@@ -137,17 +139,18 @@ impl ApplierState {
 }
 
 impl Applier {
-    pub(crate) fn new(env: Env, client: Client, upstream: Upstream, aside_dir: &Path) -> Self {
+    pub(crate) fn new(env: Env, client: Client, upstream: Upstream, config: &Config) -> Self {
         Applier {
             originals: Arc::new(Originals::new(
                 env.clone(),
                 client.clone(),
-                aside_dir,
+                &config.aside_dir,
                 upstream.address(),
             )),
             env,
             client,
             upstream,
+            allows_no_login: config.allow_no_login,
             state: Arc::default(),
             standby: watch::Sender::default(),
             status: watch::Sender::default(),
@@ -331,8 +334,37 @@ impl Applier {
                 None => self.write_all(state, &mut control, run_id).await?,
             }
         }
+        let has_passed = is_idle && applied_on(&self.status.borrow(), run_id).is_some();
         (state.complete, state.undo) = (Some(run_id), None);
-        Ok(())
+        match has_passed {
+            true => Ok(()),
+            false => self.check_login(&state.table).await,
+        }
+    }
+
+    /// Refuses a server that needs no login if the last master demanded one, unless an administrator has consented.
+    async fn check_login(&self, table: &SettingsTable) -> Result<(), ApplyError> {
+        let default_user = table.get(&SettingName::User(DEFAULT_USER.into()));
+        let rules = default_user.and_then(|user| user.value.as_deref());
+        // A client has removed the password, and the master may not have recorded its lines since.
+        let has_no_password = self.upstream.own_user() != DEFAULT_USER
+            && rules.is_some_and(|rules| rules.split(|byte| *byte == b' ').any(|rule| rule == b"nopass"));
+        let was_demanded =
+            table.is_on() && Lines::from_setting(table.get(&Lines::setting_name())).needs_login;
+        if !was_demanded
+            || has_no_password
+            || self.allows_no_login
+            || needs_login(&self.env, &self.upstream)
+                .await
+                .map_err(CallError::from)?
+        {
+            return Ok(());
+        }
+        Err(ApplyError::Refused(with_remedy(
+            "its server needs no login, but the last master demanded one",
+            "Restart the server with `requirepass PASSWORD`, and `redoubt-proxy` with `--upstream-password-file FILE`. To serve without \
+             a login, restart `redoubt-proxy` with `--allow-no-login`.",
+        )))
     }
 
     async fn write_changes(

@@ -25,6 +25,8 @@ pub(crate) struct IncomingClient {
     /// The client's address.
     pub(crate) peer: String,
     pub(crate) port: PortKind,
+    /// Whether the server's protected mode refuses the client. Only the proxy that holds the client's socket knows that.
+    pub(crate) is_remote: bool,
     /// Whether a standby forwards the client.
     pub(crate) is_forwarded: bool,
     /// Whether the proxy that forwards the client keeps it, and so wants to know how the connection has ended.
@@ -54,6 +56,7 @@ impl IncomingClient {
             conn,
             peer,
             port: PortKind::Plain,
+            is_remote: false,
             is_forwarded: false,
             wants_ending: false,
             is_kept: false,

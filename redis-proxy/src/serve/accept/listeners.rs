@@ -1,6 +1,7 @@
 //! Opens the ports for clients. A client connects without TLS or with TLS, and may come through a load balancer or through another cell.
 
 use super::proxy_protocol::read_header;
+use crate::cell::access::is_remote;
 use crate::cell::peer_tls::PeerPort;
 use crate::protocol::port_kind::PortKind;
 use crate::session::config::Config;
@@ -107,7 +108,13 @@ pub(crate) fn prepared(
         let (tls, journal, log) = (tls.clone(), journal.clone(), log.clone());
         Box::pin(async move {
             if expects_proxy_header && let Some(client) = read_header(&mut conn).await? {
-                peer = client.to_string();
+                // The loopback interface of another host is not local.
+                let client = client.to_string();
+                peer = if is_remote(&peer) && !is_remote(&client) {
+                    peer
+                } else {
+                    client
+                };
             }
             let conn = match tls {
                 Some((tls, roles)) => {

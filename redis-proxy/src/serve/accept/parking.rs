@@ -81,6 +81,7 @@ async fn keep(
         input,
         peer,
         port,
+        is_remote,
         permit,
         ..
     } = arrival;
@@ -101,6 +102,7 @@ async fn keep(
         let (lent, returned) = lend(client);
         let arrival = IncomingClient {
             port,
+            is_remote,
             is_kept: true,
             has_waited,
             waiting_since,

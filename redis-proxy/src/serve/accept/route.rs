@@ -3,7 +3,7 @@
 use super::abandoned::unless_abandoned;
 use super::incoming::{IncomingClient, log_no_serving_cell};
 use super::thread_state::{ThreadContext, drain_requested, other_serving_cell, wait_for_session};
-use super::{read_only, virtual_ip};
+use super::{protected, read_only, virtual_ip};
 use crate::cell::serving_cell::ServingCell;
 use crate::protocol::port_kind::PortKind;
 use crate::serve::forward::dedicated::serve_dedicated_only;
@@ -62,7 +62,11 @@ pub(super) async fn admit_kept_client(common: &ThreadContext, arrival: &mut Inco
         Location::Cell(_) => false,
         Location::Stopping => return None,
     };
-    env.timeout(deadline, relay::answer_keeper(arrival, is_served))
+    let is_protected = match common.server.as_ref().filter(|_| is_served) {
+        Some(server) => protected::is_protected(env, &common.options, server).await?,
+        None => false,
+    };
+    env.timeout(deadline, relay::answer_keeper(arrival, is_served, is_protected))
         .await
         .ok()?
 }
@@ -236,6 +240,10 @@ pub(super) async fn other_region_serves(common: &ThreadContext) -> &'static str 
 
 /// Serves a client under this cell's session. If another cell has started to serve meanwhile, returns the client to the caller.
 async fn serve_here(common: &ThreadContext, mut arrival: IncomingClient) -> Option<IncomingClient> {
+    if let Some(server) = common.server.as_ref().filter(|_| arrival.is_remote) {
+        let admitted = protected::admit_remote(&common.env, &common.options, server, arrival.conn);
+        arrival.conn = Box::pin(admitted).await?;
+    }
     let session = common.serving.borrow().clone();
     if let Some(session) = session {
         Box::pin(let_subscribers_in_first(common, &session, &mut arrival)).await?;

@@ -3,9 +3,12 @@
 
 use super::closing::ClosingClients;
 use super::incoming::IncomingClient;
+use crate::cell::access::is_remote;
+use crate::cell::observe::ServerObservation;
 use crate::cell::peer_tls::PeerPort;
 use crate::cell::serving_cell::{ServingCell, WriterLocation};
 use crate::cell::shard::ShardCell;
+use crate::cell::warnings::remote_ports;
 use crate::serve::keep::Keeper;
 use crate::serve::refused_logins::RefusedLogins;
 use crate::session::Session;
@@ -45,6 +48,15 @@ pub struct Options {
     pub peer_port: Option<PeerPort>,
     /// The journal of this cell. Clients may be forwarded only to cells of the same journal.
     pub journal: JournalName,
+    /// Whether other hosts can reach a port that demands no client certificate.
+    pub has_open_port: bool,
+}
+
+impl Options {
+    /// Whether the server's protected mode refuses the client at `peer`.
+    pub(crate) fn is_subject_to_protection(&self, peer: &str) -> bool {
+        self.has_open_port && is_remote(peer)
+    }
 }
 
 impl From<&Config> for Options {
@@ -59,6 +71,7 @@ impl From<&Config> for Options {
             proxy_protocol: config.proxy_protocol,
             peer_port: None,
             journal: config.journal.clone(),
+            has_open_port: remote_ports(config).1.is_some(),
         }
     }
 }
@@ -88,6 +101,8 @@ pub(crate) struct ThreadContext {
     pub(crate) may_have_virtual_ip: Arc<AtomicBool>,
     /// `None` if the proxy keeps no client.
     pub(crate) keeper: Option<Arc<Keeper>>,
+    /// The observations of this cell's server. A front has none.
+    pub(crate) server: Option<watch::Receiver<ServerObservation>>,
     pub(crate) closing: ClosingClients,
     pub(crate) env: Env,
 }

@@ -45,8 +45,10 @@ const CONFIRMED: &[u8] = b"+SAME-JOURNAL\r\n";
 /// How long a cell of the journal `default` waits for an introduction on a new connection. After this time, the cell serves the connection
 /// as an ordinary client. A standby whose introduction arrives too late tries again.
 const INTRODUCTION_WAIT: Duration = Duration::from_millis(50);
-/// A writer's reply to `FORWARD_MARKER` if the client had to wait for its takeover.
-const WAITED: &[u8] = b"+WAITED\r\n";
+/// Begins a writer's reply to `FORWARD_MARKER` if the client had to wait for its takeover.
+const WAITED: &[u8] = b"+WAITED";
+/// Ends a writer's reply to `FORWARD_MARKER` if its server admits only local clients.
+const PROTECTED: &[u8] = b" PROTECTED\r\n";
 /// The longest reply to `FORWARD_MARKER`.
 const REPLY_BYTES_MAX: usize = 1024;
 /// The longest [`FormerLogin`]. It has at most eight commands beside its subscriptions, and a proxy records no command that it can't hold.
@@ -118,7 +120,7 @@ pub(crate) async fn confirm_introduction(
     for (introduction, wants_ending) in of_holder {
         if begins_with(&mut arrival.conn, &mut arrival.input, &introduction).await? {
             arrival.input.advance(introduction.len());
-            (arrival.is_forwarded, arrival.wants_ending) = (true, wants_ending);
+            (arrival.is_forwarded, arrival.wants_ending, arrival.is_remote) = (true, wants_ending, false);
             if !wants_ending {
                 arrival.conn.write_all(CONFIRMED).await.ok()?;
             }
@@ -130,19 +132,25 @@ pub(crate) async fn confirm_introduction(
 
 /// Answers the introduction and the marker of a proxy that keeps the client, and reads the client's login. Returns `None` when the
 /// connection must end.
-pub(crate) async fn answer_keeper(arrival: &mut IncomingClient, is_served: bool) -> Option<()> {
+pub(crate) async fn answer_keeper(
+    arrival: &mut IncomingClient,
+    is_served: bool,
+    is_protected: bool,
+) -> Option<()> {
     if !is_forwarded(arrival).await? {
         return None;
     }
     arrival.input.advance(FORWARD_MARKER.len());
-    let answer = match is_served {
-        true if arrival.has_waited => WAITED,
-        true => b"+OK\r\n",
-        false => STANDBY,
-    };
     // The keeping proxy judges whether the client has given up.
-    arrival.has_waited = false;
-    let answer = [CONFIRMED, answer].concat();
+    let start = if std::mem::take(&mut arrival.has_waited) {
+        WAITED
+    } else {
+        b"+OK"
+    };
+    let answer = match is_served {
+        true => [CONFIRMED, start, if is_protected { PROTECTED } else { b"\r\n" }].concat(),
+        false => [CONFIRMED, STANDBY].concat(),
+    };
     if arrival.conn.write_all(&answer).await.is_err() || !is_served {
         return None;
     }
@@ -191,6 +199,8 @@ pub(crate) struct CellLink {
     pub(super) has_last_byte: bool,
     /// Whether the cell was still taking over when the connection reached it.
     pub(super) has_waited: bool,
+    /// Whether the cell has said that its server admits only local clients. It says so only for a kept client.
+    pub(super) is_protected: bool,
 }
 
 impl CellLink {
@@ -230,6 +240,18 @@ pub(crate) async fn connect_to_cell(
         }
         link => link,
     }
+}
+
+/// Checks that the cell `to` serves, and returns whether its server admits only local clients. A cell with too many clients does not
+/// say that. The cell itself answers the introduction of a kept client, so its server sees no command.
+pub(crate) async fn probe_cell(
+    env: &Env,
+    options: &Options,
+    location: &watch::Receiver<WriterLocation>,
+    to: &ServingCell,
+) -> io::Result<Option<bool>> {
+    let link = connect_to_cell(env, options, location, ("", true), to).await?;
+    Ok(link.has_last_byte.then_some(link.is_protected))
 }
 
 /// Makes one attempt of [`connect_to_cell`]. The connection begins with a PROXY header if `peer` is given. The error is
@@ -289,12 +311,14 @@ async fn introduce(
                 early: reply,
                 has_last_byte: false,
                 has_waited: false,
+                is_protected: false,
             });
         }
         if let Some(end) = end_of_reply(&reply)? {
             return Ok(CellLink {
                 conn,
                 has_waited: reply.starts_with(WAITED),
+                is_protected: reply[..end].ends_with(PROTECTED),
                 early: reply.split_off(end),
                 has_last_byte: wants_ending,
             });

@@ -5,8 +5,10 @@
 //! *probe*, which is a connection without a client. Without one, it gives up its connections to that cell.
 
 use super::{
-    CHECK_THE_PATH, CONNECT_DEADLINE, LAST_REPLIES_WAIT, connect_to_cell, link_patience, remedy_for_own_limit,
+    CHECK_THE_PATH, CONNECT_DEADLINE, LAST_REPLIES_WAIT, link_patience, probe_cell, remedy_for_own_limit,
 };
+use crate::cell::CellStatus;
+use crate::cell::access::Access;
 use crate::cell::serving_cell::{ServingCell, WriterLocation};
 use crate::serve::accept::thread_state::Options;
 use futures_util::future::join_all;
@@ -162,8 +164,7 @@ impl CellWatch {
 
     /// Probes `cell`, and returns the reason if it does not answer.
     async fn why_unreached(&self, cell: &ServingCell, deadline: Duration) -> Option<String> {
-        // The cell itself answers the introduction of a kept client, so its server sees no command.
-        let probe = connect_to_cell(&self.env, &self.options, &self.location, ("", true), cell);
+        let probe = probe_cell(&self.env, &self.options, &self.location, cell);
         let silence = || io::Error::other("it does not answer");
         let error = self
             .env
@@ -196,6 +197,26 @@ impl CellWatch {
                 true => self.env.sleep(SURVEY_EVERY).await,
                 false => self.pause().await,
             }
+        }
+    }
+}
+
+/// Records for ever whether the serving cell's server is in protected mode, while this cell's own server is.
+pub(crate) async fn follow_protection(env: Env, options: Options, mut status: CellStatus) {
+    while status.server.changed().await.is_ok() {
+        let is_protected = status.server.borrow().access == Some(Access::Protected);
+        let (location, serving) = (
+            &status.writer_location,
+            status.writer_location.borrow().other_serving_cell(),
+        );
+        if let Some(cell) = serving.filter(|_| is_protected)
+            && let Ok(Ok(Some(is_protected))) = env
+                .timeout(RPC_DEADLINE, probe_cell(&env, &options, location, &cell))
+                .await
+        {
+            location
+                .borrow()
+                .record_forwarding(|it| it.protected = is_protected.then_some(cell.holder));
         }
     }
 }

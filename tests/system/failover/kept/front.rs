@@ -2,7 +2,7 @@
 
 use super::{SOON, call, client_of, keeping_cells, wait_for_roles, wait_for_route};
 use redoubt_tests::{
-    Cell, CellPlan, DevCluster, NodeSet, Options, Program, RawClient, assert_contains, ensure, eventually,
+    CellPlan, DevCluster, NodeSet, Options, Program, RawClient, assert_contains, ensure, eventually,
     free_port, isolated, on_path, redoubt, succeeded, words_of,
 };
 use rustix::process::Signal;
@@ -26,7 +26,7 @@ impl Front {
         Front::start_at("127.0.0.1", endpoints, flags).await
     }
 
-    async fn start_at(host: &str, endpoints: &str, flags: &str) -> Front {
+    pub(crate) async fn start_at(host: &str, endpoints: &str, flags: &str) -> Front {
         let (port, metrics, dir) = (free_port(), free_port(), tempfile::tempdir().unwrap());
         let line = format!(
             "--front --listen {host}:{port} --metrics 127.0.0.1:{metrics} --endpoints {endpoints} {flags}"
@@ -215,7 +215,9 @@ async fn a_front_warns_of_an_open_port() {
         return;
     }
     let nodes = NodeSet::start_single("").await;
-    let _cell = Cell::start(&nodes, "default").await;
+    let mut cell = CellPlan::new("cell", &nodes.endpoints()).in_temp_dir();
+    cell.server.add_flags("--protected-mode no");
+    cell.start().await;
     let front = Front::start_at("0.0.0.0", &nodes.endpoints(), "").await;
     front.wait_for_log("it has no password").await;
     assert_contains(&front.program.log(), &[&format!("0.0.0.0:{}", front.port)]);

@@ -1,9 +1,10 @@
 //! Gives the server all settings during a takeover, and creates the session's recorder. An adopted server's settings go to the journal instead.
 
 use super::{Applier, ApplierState, ApplyError, write_defaults};
+use crate::cell::access::needs_login;
 use crate::cell::settings::changes::Changes;
 use crate::cell::settings::record::{Recorder, state_of, turn_on};
-use crate::cell::settings::server::USER_RIGHTS;
+use crate::cell::settings::server::{CallError, USER_RIGHTS};
 use crate::cell::settings::{adopt, server};
 use crate::session::Session;
 use crate::session::limits::JOURNAL_DEADLINE;
@@ -86,9 +87,13 @@ impl Applier {
             if result.is_ok() {
                 result = self.write_parameters(&state, &mut control, run_id).await;
             }
+            if result.is_ok() {
+                result = self.check_login(&state.table).await;
+            }
             state.complete.take_if(|_| result.is_err());
             self.publish(&state, run_id, self.env.now(), result)?;
         }
+        self.record_login(&mut state, epoch).await?;
         // The standby's task begins anew after the session.
         self.status.send_replace(None);
 
@@ -140,17 +145,45 @@ impl Applier {
                 ..Default::default()
             };
             if !edit.entries.is_empty() {
-                let revision = state.table.revision();
-                self.client
-                    .edit_settings(epoch, revision, &edit, JOURNAL_DEADLINE)
-                    .await?;
-                let update = self.client.settings_since(revision, JOURNAL_DEADLINE).await?;
-                state.table.update(update);
+                self.commit(state, epoch, &edit).await?;
             }
         }
         state.complete = Some(run_id);
         state.read_configured(control).await?;
         Ok(write_defaults(&state.table, control).await?)
+    }
+
+    /// Records that the server demands a login, before any client relies on that.
+    async fn record_login(&self, state: &mut ApplierState, epoch: Epoch) -> Result<(), ApplyError> {
+        let mut lines = Lines::from_setting(state.table.get(&Lines::setting_name()));
+        if lines.needs_login || !state.table.is_on() {
+            return Ok(());
+        }
+        lines.needs_login = needs_login(&self.env, &self.upstream)
+            .await
+            .map_err(CallError::from)?;
+        let mut edit = SettingsEdit::default();
+        edit.entries.push(lines.to_setting());
+        match lines.needs_login {
+            true => self.commit(state, epoch, &edit).await,
+            false => Ok(()),
+        }
+    }
+
+    async fn commit(
+        &self,
+        state: &mut ApplierState,
+        epoch: Epoch,
+        edit: &SettingsEdit,
+    ) -> Result<(), ApplyError> {
+        let revision = state.table.revision();
+        self.client
+            .edit_settings(epoch, revision, edit, JOURNAL_DEADLINE)
+            .await?;
+        state
+            .table
+            .update(self.client.settings_since(revision, JOURNAL_DEADLINE).await?);
+        Ok(())
     }
 
     async fn write_parameters(

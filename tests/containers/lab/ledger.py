@@ -18,7 +18,10 @@ from pathlib import Path
 class Connection:
     def __init__(self, address: str) -> None:
         host, port = address.split(":")
-        self.file = socket.create_connection((host, int(port)), 3).makefile("rwb")
+        try:
+            self.file = socket.create_connection((host, int(port)), 3).makefile("rwb")
+        except TimeoutError:
+            raise OSError("no host has accepted the connection") from None
         if Path("password").exists():
             self.ask("AUTH", Path("password").read_text().strip())
 

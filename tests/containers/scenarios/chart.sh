@@ -69,6 +69,8 @@ background ledger ledger reconnect connections "$service"
 need 'a roll-out begins' upgrade --set podAnnotations.round=2 --set 'journal.args={--leader-placement=on}' --set 'cells.server.args={--hz,20}'
 need 'the roll-out ends' settle
 check 'the roll-out has refused no connection' not grep -i refused connections
+check 'the roll-out has answered every accepted connection' not grep 'timed out' connections
+grep ' error ' connections
 check "the roll-out has failed no command of the front's client" prints ' 2/2 +Running +0 ' kubectl get pods -l app=app
 need 'the application stops' kubectl delete deployment app
 

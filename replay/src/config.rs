@@ -55,11 +55,13 @@ pub struct ReplicaLogin {
     pub tls: Option<ClientFiles>,
 }
 
-/// Which replicas a replay admits. The default requires no password.
+/// Which replicas a replay admits. The default requires no password, unless the servers demand a login.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     /// The file with the password that replicas must send, on every port.
     pub password_file: Option<PathBuf>,
+    /// Whether a port without a password may give away data that the servers protect with a login.
+    pub allows_no_login: bool,
     /// Which certificates the TLS port accepts.
     pub roles: PortRoles,
 }
@@ -122,6 +124,9 @@ pub(crate) const SAVE_PAUSE: Duration = Duration::from_secs(30);
 pub(crate) const WARNINGS_REPORTED_MAX: usize = 8;
 /// One report names at most this many replicas that differ from the journal. Nodes accept no more than this number.
 pub(crate) const DIFFERING_REPORTED_MAX: usize = 64;
+/// How often a replay without a password asks whether the servers demand a login.
+pub(crate) const LOGIN_CHECK_EVERY: Duration = Duration::from_secs(5);
+
 /// The longest time from connecting to a complete PSYNC. A stock replica needs a few round trips, and itself waits 5 s for each reply.
 pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
 /// How long a replica may be silent before its link is closed. This is the default `repl-timeout` of a stock master. Replicas acknowledge

@@ -28,6 +28,9 @@ struct Flags {
     /// File with the password that replicas must send (`masterauth`), on the plain port and the TLS port.
     #[arg(long, value_name = "FILE")]
     listen_password_file: Option<PathBuf>,
+    /// Feed replicas without a password although the servers demand a login. Anyone who reaches the port can then read all data.
+    #[arg(long)]
+    allow_no_login: bool,
     /// The journal's nodes, host:port each, separated by commas.
     #[arg(
         long,
@@ -128,6 +131,7 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
         listen: flags.listen,
         access: Access {
             password_file: flags.listen_password_file,
+            allows_no_login: flags.allow_no_login,
             roles: PortRoles::new(&env, &flags.tls, flags.replica_tls.tls_client_role)?,
         },
         tls: flags.replica_tls.server_files(),

@@ -3,7 +3,10 @@
 use crate::compact::run_compactions;
 use crate::config::{CompactionConfig, Config};
 use crate::error::Error;
-use crate::master::{PortPassword, Saver, Shared, accept, exposures, listen_on, listen_with_tls, report};
+use crate::master::{
+    PortPassword, Saver, Shared, accept, checks_login, exposures, listen_on, listen_with_tls, report,
+    report_missing_password,
+};
 use crate::metrics;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::net::{Listener, Listeners};
@@ -27,7 +30,7 @@ impl Replay {
     /// # Errors
     /// When no endpoint or port is configured, an address can't be bound, or a password or TLS file can't be used.
     pub async fn bind(config: Config, env: Env) -> Result<Self, Error> {
-        let exposures = exposures(&config);
+        let (exposures, checks_login) = (exposures(&config), checks_login(&config));
         let (access, endpoints, ports) = (config.access, config.endpoints, config.ports);
         if endpoints.is_empty() {
             return Err(Error::NoEndpoints);
@@ -72,6 +75,7 @@ impl Replay {
             .clone()
             .map(|dir| Saver::new(dir, config.replica_login.clone()));
         shared.login_file = config.replica_login.password_file;
+        shared.checks_login = checks_login;
         shared.follows_leader = config.follow_leader;
         let shared = Arc::new(shared);
         let metrics = match config.metrics {
@@ -116,6 +120,7 @@ impl Replay {
                 saver.warn_of_files(&shared.env).await;
             }
         });
+        let _checking = env.spawn(report_missing_password(self.shared.clone()));
         let _reporting = env.spawn(report(self.shared.clone(), self.name));
         env.notify_service_manager(ServiceState::Ready);
         accept(self.shared, self.listener).await;

@@ -36,7 +36,11 @@ pub async fn compacting_replay(
     let config = Config {
         listen: listen.to_owned(),
         tls: None,
-        access: Default::default(),
+        // The fake journal has no settings.
+        access: redoubt_replay::Access {
+            allows_no_login: true,
+            ..Default::default()
+        },
         endpoints: nodes.iter().map(|n| n.endpoint.clone()).collect(),
         journal: Default::default(),
         cluster: None,

@@ -6,10 +6,10 @@
 
 use super::budget::Share;
 use super::full_sync::{FullSync, check_loadable, continue_from_min};
-use super::hold;
 use super::registry::address;
 use super::save::{OTHER_DATA, Who};
 use super::shared::Shared;
+use super::{hold, login};
 use crate::config::{
     CATCH_UP_POLL_EVERY, CLOSE_DEADLINE, HANDSHAKE_DEADLINE, KEEPALIVE_EVERY, LINK_BUFFER_BYTES,
     REPLICA_SILENCE_MAX,
@@ -197,6 +197,10 @@ async fn link(
         let quorum = confirmed(&shared.env, &shared.client, &shared.endpoints);
         let description = await_with_keepalive(shared, &mut conn, &mut input, quorum).await?;
         shared.learn_repair(&description);
+        if let Some(why) = await_with_keepalive(shared, &mut conn, &mut input, login::refusal(shared)).await?
+        {
+            return refuse(&mut conn, &why, login::REMEDY).await;
+        }
         save_lost_writes(
             &replica,
             &request,

@@ -58,14 +58,26 @@ pub(crate) async fn listen_with_tls(
 /// The name of a port's setting, with a warning if the port is unsafe.
 pub(crate) type Exposure = (&'static str, Option<String>);
 
+/// Returns each port's setting, with its address if the port needs neither a password nor a certificate.
+fn open_ports(config: &Config) -> [(&'static str, Option<&String>); 2] {
+    let plain = Some(&config.listen).filter(|address| *address != "none");
+    let tls = config.tls.as_ref().filter(|(_, files)| files.client_ca.is_none());
+    let ports = [("listen", plain), ("tls-listen", tls.map(|(address, _)| address))];
+    ports.map(|(setting, address)| (setting, address.filter(|_| config.access.password_file.is_none())))
+}
+
+/// Whether a port needs no authentication, and the administrator has not allowed that for protected data.
+pub(crate) fn checks_login(config: &Config) -> bool {
+    !config.access.allows_no_login && open_ports(config).iter().any(|(_, address)| address.is_some())
+}
+
 /// Finds the ports that expose the data without authentication.
 pub(crate) fn exposures(config: &Config) -> Vec<Exposure> {
-    let servers_have_password = config.compaction.as_ref().is_some_and(|c| c.auth.is_some());
-    let warning = |address: &str| {
+    let bypasses_login = config.access.allows_no_login && config.replica_login.password_file.is_some();
+    let warning = |address: &String| {
         let audience = match is_loopback(host_of(address)) {
-            _ if config.access.password_file.is_some() => return None,
             false => "anyone who can reach this address",
-            true if servers_have_password => "every user of this host",
+            true if bypasses_login => "every user of this host",
             true => return None,
         };
         let cause = format!("{audience} can read all data: {address} requires no password");
@@ -73,12 +85,7 @@ pub(crate) fn exposures(config: &Config) -> Vec<Exposure> {
                       `listen-password-file` of redoubt-replay to a file with that password, and restart the replay.";
         Some(with_remedy(&cause, remedy))
     };
-    let plain = Some(&config.listen).filter(|address| *address != "none");
-    let tls = config.tls.as_ref().filter(|(_, files)| files.client_ca.is_none());
-    vec![
-        ("listen", plain.and_then(|address| warning(address))),
-        ("tls-listen", tls.and_then(|(address, _)| warning(address))),
-    ]
+    Vec::from(open_ports(config).map(|(setting, address)| (setting, address.and_then(warning))))
 }
 
 async fn bind(env: &Env, address: &str) -> Result<Box<dyn Listener>, Error> {

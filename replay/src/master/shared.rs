@@ -71,6 +71,8 @@ pub(crate) struct Shared {
     pub(crate) reloads: Reloads,
     /// The password that replicas must send.
     pub(super) password: Option<PortPassword>,
+    /// Whether the replay must refuse replicas if the servers demand a login.
+    pub(crate) checks_login: bool,
     /// How compaction logs in to servers.
     pub(crate) login: Mutex<Option<Auth>>,
     /// The file from which the password of `login` was read.
@@ -104,6 +106,7 @@ impl Shared {
             exposures: Vec::new(),
             reloads: Reloads::default(),
             password,
+            checks_login: false,
             login: Mutex::default(),
             login_file: None,
             tls_to_servers: TlsEnv::default(),

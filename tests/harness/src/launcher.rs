@@ -116,10 +116,15 @@ impl Launcher {
         };
         let proxy = format!("{common} --listen {}:{port}", self.ip);
         let server = format!("--{SYNC_AT_ONCE} --{}", description.server.join(" --"));
+        let mut replay = program("replay", &common, description.replay);
+        // A test may give the server a password, and leave the replay without one.
+        replay
+            .env
+            .push(("REDOUBT_REPLAY_ALLOW_NO_LOGIN", "true".to_owned()));
         CellProcesses {
             proxy: program("proxy", &proxy, description.proxy),
             server: self.server(&server, options),
-            replay: program("replay", &common, description.replay),
+            replay,
             name: plan.name,
             journal: plan.journal,
             port,

@@ -102,7 +102,7 @@ async fn a_compaction_without_the_servers_password_names_the_setting() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("password").display().to_string();
     std::fs::write(&file, "secret").unwrap();
-    let cluster = start_without_proxy(Options::default()).await;
+    let cluster = start_without_proxy(Options::default().arg("replay", "--allow-no-login")).await;
     cluster.dev("stop", "master-1").await;
     let replay = cluster.port("replay-1").to_string();
     let settings = ["--replicaof", "127.0.0.1", &replay];

@@ -1,4 +1,4 @@
-//! Tests three things: which peers receive a server's password, which certificates a TLS port accepts, and when a standby is offered to
+//! Tests four things: which peers receive a server's password, which receive its data, which certificates a TLS port accepts, and when a standby is offered to
 //! clients for reads.
 
 use crate::support::second_proxy::{Standby, start_without_proxy};
@@ -8,8 +8,9 @@ use redoubt_rdb::empty_rdb;
 use redoubt_resp::psync::MasterHandshake;
 use redoubt_security::ClusterTls;
 use redoubt_tests::{
-    Authority, DevCluster, Options, Program, Scrape, Server, assert_contains, eventually, free_address,
-    free_port, run_commands, sign_with_cluster_ca, try_connect_as, try_exec, wait_for_log, words_of,
+    Authority, CellPlan, DevCluster, NodeSet, Options, Program, Scrape, Server, assert_contains, ensure,
+    eventually, free_address, free_port, redoubt, run_commands, sign_with_cluster_ca, try_connect_as,
+    try_exec, wait_for_log, words_of,
 };
 use std::io;
 use std::path::Path;
@@ -40,9 +41,8 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("password").display().to_string();
     std::fs::write(&file, PASSWORD).unwrap();
-    let cluster =
-        start_without_proxy(Options::default().arg("replay", format!("--replica-password-file={file}")))
-            .await;
+    let options = Options::default().arg("replay", format!("--replica-password-file={file}"));
+    let cluster = start_without_proxy(options.arg("replay", "--allow-no-login")).await;
     cluster.dev("stop", "master-1").await;
     let replay = cluster.component("replay-1");
     let settings = format!(
@@ -63,6 +63,9 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
     let handshake =
         format!("REPLCONF listening-port {port} capa psync2\r\nPSYNC ? -1\r\nREPLCONF ACK 999999\r\n");
     stranger.write_all(handshake.as_bytes()).await.unwrap();
+    // The replay asks the stranger for its `INFO` before it answers.
+    assert!(!first_request(&listener).await.0.contains(PASSWORD));
+    stranger.read_u8().await.unwrap();
     // The replay may connect for a trial too. Only the compaction begins with `PING`.
     let mut was_asked_for_its_data = false;
     let gets_no_password = async {
@@ -85,6 +88,56 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
     assert!(cluster.log("replay-1").contains(warning));
     let metrics = Scrape::fetch(&replay.metrics.unwrap()).await.unwrap();
     assert_eq!(metrics.value(r#"redoubt_replay_unsafe{setting="listen"}"#), 1.0);
+}
+
+/// Asks the replay at `port` for all data, and returns the answer to `PSYNC`.
+async fn ask_for_the_data(port: u16, first_commands: &str) -> String {
+    let mut conn = BufReader::new(TcpStream::connect(("127.0.0.1", port)).await.unwrap());
+    let request = format!("{first_commands}REPLCONF capa psync2\r\nPSYNC ? -1\r\n");
+    conn.write_all(request.as_bytes()).await.unwrap();
+    let mut lines = conn.lines();
+    loop {
+        let line = lines.next_line().await.unwrap().expect("an answer");
+        if !["", "+OK"].contains(&line.as_str()) {
+            return line;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_replay_without_a_password_gives_nobody_the_data_that_needs_a_login() {
+    let nodes = NodeSet::start_single("").await;
+    let mut cell = CellPlan::new("a", &nodes.endpoints()).in_temp_dir();
+    let file = cell.require_password(PASSWORD);
+    cell.replay.env.clear();
+    cell.start().await;
+    cell.wait_until_serving().await;
+    let answer = ask_for_the_data(cell.replay_port, "").await;
+    assert_contains(&answer, &["-NOMASTERLINK the servers demand a login"]);
+    eventually("the verdict", SOON, || async {
+        let (_, health, _) = redoubt(&["health", "--endpoints", &nodes.endpoints()]).await;
+        ensure(health.contains("`--allow-no-login`"), health)
+    })
+    .await;
+
+    let with_password = format!("--listen-password-file {}", file.display());
+    let args = cell.replay.args.clone();
+    for (flags, login) in [
+        (&*with_password, format!("AUTH {PASSWORD}\r\n")),
+        ("--allow-no-login", String::new()),
+    ] {
+        cell.replay.args.clone_from(&args);
+        cell.replay.add_flags(flags);
+        cell.replay.restart().await;
+        eventually("the replay", SOON, || {
+            TcpStream::connect(("127.0.0.1", cell.replay_port))
+        })
+        .await;
+        assert_contains(
+            &ask_for_the_data(cell.replay_port, &login).await,
+            &["+FULLRESYNC"],
+        );
+    }
 }
 
 #[tokio::test]

@@ -124,7 +124,8 @@ async fn running_programs_show_no_secret_at_any_log_level() {
 
     let (replay_port, port, metrics) = (free_port(), free_port(), free_address());
     let line = format!(
-        "--archive-every 1s --name own --listen 127.0.0.1:{replay_port} --compact-dir {at} --replica-password-file {at}/right"
+        "--archive-every 1s --name own --listen 127.0.0.1:{replay_port} --compact-dir {at} --replica-password-file {at}/right \
+         --listen-password-file {at}/right"
     );
     let replay = start(
         "replay",

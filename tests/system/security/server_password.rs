@@ -19,6 +19,11 @@ const PROXY_PASSWORD: &str = "of-the-proxys-user";
 const RIGHTS: &str = "+info +client|info +client|kill +client|unblock +config|get +config|set +command +replicaof +replconf +psync +ping \
      +acl|list +acl|setuser +acl|deluser";
 
+/// Starts a cluster whose replay feeds the cells of these tests without a password.
+async fn start_cluster() -> DevCluster {
+    start_without_proxy(Options::default().arg("replay", "--allow-no-login")).await
+}
+
 /// A cell whose server has a password. The test starts this cell in addition to the cells that `redoubt dev up` starts.
 struct Cell {
     server: Server,
@@ -86,7 +91,7 @@ async fn value(client: &mut MultiplexedConnection, key: &str) -> usize {
 
 #[tokio::test]
 async fn cells_whose_servers_have_passwords_serve_and_fail_over() {
-    let cluster = start_without_proxy(Options::default()).await;
+    let cluster = start_cluster().await;
     let plain = Path::new("redis-server");
     let first = Cell::start(&cluster, plain, PROXY_PASSWORD, &[]).await;
     let mut client = first.client().await;
@@ -214,7 +219,7 @@ async fn assert_login_required(cell: &Cell) {
 }
 
 async fn check_servers(programs: &[PathBuf]) {
-    let cluster = start_without_proxy(Options::default()).await;
+    let cluster = start_cluster().await;
     let mut written = 0;
     for (nth, program) in programs.iter().enumerate() {
         // Alternate between shared and dedicated connections.
@@ -259,7 +264,7 @@ fn catches_a_client_that_is_left_with_the_proxys_login() {
 
 #[tokio::test]
 async fn after_sighup_the_proxy_never_sends_its_old_password() {
-    let cluster = start_without_proxy(Options::default()).await;
+    let cluster = start_cluster().await;
     let cell = Cell::start(&cluster, Path::new("redis-server"), PROXY_PASSWORD, &[]).await;
     write(&mut cell.client().await, "n", 1).await;
     let mut direct = cell.direct().await;
@@ -285,7 +290,7 @@ async fn after_sighup_the_proxy_never_sends_its_old_password() {
 
 #[tokio::test]
 async fn the_log_explains_how_to_fix_a_wrong_password() {
-    let cluster = start_without_proxy(Options::default()).await;
+    let cluster = start_cluster().await;
     let cell = Cell::start(&cluster, Path::new("redis-server"), "wrong", &[]).await;
     cell.proxy
         .wait_for_log("refuses the proxy's login: WRONGPASS", "panicked")

@@ -5,7 +5,7 @@ use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::leader::{Leader, LeaderView, SETTINGS_WAIT, SILENT_PROXY, reason_of};
 use crate::output;
-use redoubt_client::{Cell, Client, Writer, WriterError};
+use redoubt_client::{Cell, Client, Successor, Writer, WriterError};
 use redoubt_env::Env;
 use redoubt_resp::compatibility::is_older;
 use redoubt_resp::configuration::{Difference, Lines};
@@ -95,7 +95,7 @@ impl Handover<'_> {
             let refused = match successor {
                 Err(refused) => refused,
                 // The deadline allows no second try after a lost response. The first try may have caused the handover.
-                Ok(to) => match self.client.hand_over(to, RPC_DEADLINE).await {
+                Ok(to) => match self.ask_for(to).await {
                     Ok(next) => {
                         output::note(&format!(
                             "  {} hands over to {}",
@@ -110,8 +110,7 @@ impl Handover<'_> {
                 },
             };
             let is_unsettled = view.cells.iter().any(|cell| cell.settings.is_empty());
-            let is_at_limit = view.cells.iter().any(|cell| cell.details.exceeds_memory_limit);
-            let wait = match is_unsettled && (is_at_limit || !self.recorded_renames.is_empty()) {
+            let wait = match is_unsettled && !self.recorded_renames.is_empty() {
                 true => SETTINGS_WAIT,
                 false => CELL_DISCOVERY_WAIT,
             };
@@ -120,6 +119,19 @@ impl Handover<'_> {
             }
             env.sleep(RETRY_PAUSE).await;
         }
+    }
+
+    async fn ask_for(&self, name: Option<&str>) -> Result<Cell, WriterError> {
+        let accepts_eviction = self.consent.accept_eviction;
+        self.client
+            .hand_over(
+                Successor {
+                    name,
+                    accepts_eviction,
+                },
+                RPC_DEADLINE,
+            )
+            .await
     }
 
     fn note_if_one_way(&self, next: &Cell) {
@@ -174,11 +186,6 @@ impl Handover<'_> {
                  up, pass --accept-clock-ahead",
                 cell.name,
                 rough_duration(*difference)
-            )),
-            None if !self.consent.accept_eviction && has_less_memory(cell, wanted) => Some(format!(
-                "the data exceeds the `maxmemory` of the server of {}, so it would evict keys or refuse writes. Send `CONFIG SET maxmemory SIZE` \
-                 to a proxy, which gives every server that limit. To give those keys up, pass --accept-eviction",
-                cell.name
             )),
             None if self.consent.accept_missing_lines || missing(cell).is_empty() => None,
             None => Some(format!(
@@ -244,6 +251,14 @@ impl Handover<'_> {
                             "{name} has not taken over: {SILENT_PROXY}"
                         )));
                     }
+                    // The cell's data may exceed its limit only once it has caught up. The leader's refusal explains that.
+                    if is_waiting
+                        && !self.consent.accept_eviction
+                        && report.is_some_and(|it| it.details.exceeds_memory_limit)
+                        && let Err(WriterError::Refused { message, .. }) = self.ask_for(Some(name)).await
+                    {
+                        return Err(Failure::failed(message));
+                    }
                     let has_expired = is_waiting && env.now().since(asked_at) >= CATCH_UP_WAIT;
                     if let Some(unfit) = report.filter(|it| has_expired && !it.unfit.is_empty()) {
                         return Err(Failure::failed(format!(
@@ -257,9 +272,7 @@ impl Handover<'_> {
                     }
                     // A leader keeps the request only in its memory. The repeated request names the cell, so it can't cause a second
                     // handover: the leader refuses a handover to the writer.
-                    if view.address != asked
-                        && view.writer.serves()
-                        && self.client.hand_over(Some(name), RPC_DEADLINE).await.is_ok()
+                    if view.address != asked && view.writer.serves() && self.ask_for(Some(name)).await.is_ok()
                     {
                         (asked, asked_at) = (view.address, env.now());
                     }
@@ -278,19 +291,6 @@ impl Handover<'_> {
         let why = hand_over_refusal(cell)?;
         Some(Failure::failed(format!("{} can't hand over: {why}", cell.name)))
     }
-}
-
-/// Whether the data exceeds the limit of `standby`, without proof that a master with the settings `master` has no higher limit. The standby
-/// of a full cache may exceed the same limit slightly.
-fn has_less_memory(standby: &Cell, master: &[String]) -> bool {
-    let limit = |settings: &[String]| {
-        let mut values = settings
-            .iter()
-            .filter_map(|it| it.strip_prefix("maxmemory=")?.parse::<u64>().ok());
-        values.find(|limit| *limit > 0)
-    };
-    let limits = limit(&standby.settings).zip(limit(master));
-    standby.details.exceeds_memory_limit && limits.is_none_or(|(own, masters)| own < masters)
 }
 
 /// Returns the name under which the cell `name` reports to the leader. A cell reports under its proxy's name. `dev up` calls a cell

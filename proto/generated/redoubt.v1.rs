@@ -886,6 +886,9 @@ pub struct HandOverRequest {
     /// The name of the cell that should take over. If absent, the leader chooses the cell that is nearest to the tail.
     #[prost(string, optional, tag = "3")]
     pub to: ::core::option::Option<::prost::alloc::string::String>,
+    /// Hand over although the data exceeds the cell's `maxmemory`, which is lower than the master's.
+    #[prost(bool, tag = "4")]
+    pub accept_eviction: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HandOverResponse {
@@ -11811,6 +11814,7 @@ pub struct CellDetails {
     #[prost(uint64, optional, tag = "12")]
     pub wall_ms: ::core::option::Option<u64>,
     /// The server's data needs more memory than its `maxmemory`. As a master, it would evict keys or refuse writes.
+    /// The leader clears this if the master's limit is no higher.
     #[prost(bool, tag = "13")]
     pub exceeds_memory_limit: bool,
 }

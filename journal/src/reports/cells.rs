@@ -46,6 +46,8 @@ const NEAREST_CELL_HEAD_START: Duration = Duration::from_millis(150);
 
 /// How long the other cells wait for the proxy of an adopted server.
 const ADOPTED_RETURN_MAX: Duration = Duration::from_secs(30);
+const WOULD_EVICT: &str = "the data exceeds its server's `maxmemory`, so it would evict keys or refuse writes. Send `CONFIG SET maxmemory SIZE` to \
+    a proxy, which gives every server that limit. To give those keys up, pass --accept-eviction to `redoubt failover`";
 
 /// A requested handover.
 #[derive(Clone, Copy)]
@@ -54,6 +56,7 @@ struct HandOver {
     epoch: Epoch,
     to: HolderId,
     until: BootTime,
+    accepts_eviction: bool,
 }
 
 impl HandOver {
@@ -132,12 +135,18 @@ impl CellReports {
             .is_some_and(|(own, vote)| vote.is_far_ahead(own))
     }
 
+    fn would_evict(&self, cell: &v1::Cell) -> bool {
+        self.details_of(cell)
+            .is_some_and(|details| details.exceeds_memory_limit)
+    }
+
     /// Returns the rank of a cell in a takeover. The lowest rank comes first.
     fn rank(&self, cell: &v1::Cell, now: BootTime) -> (bool, bool, bool) {
-        let would_evict = self
-            .details_of(cell)
-            .is_some_and(|details| details.exceeds_memory_limit);
-        (would_evict, self.is_ahead(cell, now), self.is_newer(cell))
+        (
+            self.would_evict(cell),
+            self.is_ahead(cell, now),
+            self.is_newer(cell),
+        )
     }
 
     fn is_read_replica(&self, cell: &v1::Cell) -> bool {
@@ -162,6 +171,10 @@ impl CellReports {
     /// Begins the planned handover, if `cell` is a new report of the successor, and shows that it has caught up in time. A report from
     /// before the request proves nothing, because the successor may have stopped since.
     fn begin_hand_over(&mut self, cell: &v1::Cell, now: BootTime) {
+        let would_evict = self.would_evict(cell);
+        self.catching_up.take_if(|(planned, _)| {
+            planned.to.get() == cell.holder && would_evict && !planned.accepts_eviction
+        });
         let caught_up = |(planned, tail): &mut (HandOver, Offset)| {
             planned.to.get() == cell.holder
                 && now < planned.until
@@ -240,7 +253,7 @@ impl Cells {
     /// writer has no service to protect, so the successor's last report is enough.
     pub(crate) fn give_way(&self, writer: (Epoch, HolderId, Offset), now: BootTime) -> Option<v1::Cell> {
         let hands_over = lock(&self.0).hands_over(writer.0, now);
-        let successor = (!hands_over).then(|| self.plan(writer, None, now).ok())??;
+        let successor = (!hands_over).then(|| self.plan(writer, None, true, now).ok())??;
         lock(&self.0).begin_hand_over(&successor, now);
         Some(successor)
     }
@@ -274,9 +287,6 @@ impl Cells {
             .cells
             .retain(|_, (old, at)| now.since(*at) < FORGET_CELL_AFTER && !is_same_cell(old));
         reports.remember_settings(&cell, &cell.settings, reported_at);
-        if reported_at == now {
-            reports.begin_hand_over(&cell, now);
-        }
         reports.cells.insert(cell.holder, (cell, reported_at));
         if reports.cells.len() > CELLS_MAX
             && let Some((&oldest, _)) = reports.cells.iter().min_by_key(|(_, (_, at))| *at)
@@ -293,9 +303,23 @@ impl Cells {
         {
             reports.remember_settings(&cell, &unsettled, at);
         }
+        // The standby of a full cache may exceed the master's own limit slightly.
+        new.exceeds_memory_limit &= !reports.known_settings.has_masters_memory(holder);
         let CellReports { cells, details, .. } = &mut *reports;
         details.insert(holder, new);
         details.retain(|holder, _| cells.contains_key(&holder.get()));
+    }
+
+    /// Begins the planned handover if its successor is `holder`, whose report and details have arrived `now`.
+    pub(crate) fn check_successor(&self, holder: HolderId, now: BootTime) {
+        let mut reports = lock(&self.0);
+        let report = reports
+            .cells
+            .get(&holder.get())
+            .filter(|(_, at)| *at == now && reports.catching_up.is_some());
+        if let Some((cell, _)) = report.cloned() {
+            reports.begin_hand_over(&cell, now);
+        }
     }
 
     /// Returns the details of all known cells.
@@ -362,6 +386,7 @@ impl Cells {
         &self,
         (epoch, from, tail): (Epoch, HolderId, Offset),
         to: Option<&str>,
+        accepts_eviction: bool,
         now: BootTime,
     ) -> Result<v1::Cell, String> {
         let mut reports = lock(&self.0);
@@ -372,7 +397,8 @@ impl Cells {
             .collect();
         let candidates = others
             .iter()
-            .filter(|(cell, at)| why_unfit(cell, from).is_empty() && now.since(*at) < REPORT_FRESH_FOR);
+            .filter(|(cell, at)| why_unfit(cell, from).is_empty() && now.since(*at) < REPORT_FRESH_FOR)
+            .filter(|(cell, _)| accepts_eviction || !reports.would_evict(cell));
         let Some((chosen, _)) =
             candidates.max_by_key(|(cell, _)| (Reverse(reports.rank(cell, now)), cell.offset))
         else {
@@ -385,6 +411,7 @@ impl Cells {
                             cell.name
                         )
                     }
+                    true if why_unfit(cell, from).is_empty() => format!("{}: {WOULD_EVICT}", cell.name),
                     true => format!("{}: {}", cell.name, why_unfit(cell, from)),
                     false => format!("{} last reported {:.0?} ago", cell.name, now.since(*at)),
                 });
@@ -402,7 +429,15 @@ impl Cells {
         let to = HolderId::new(chosen.holder)
             .ok_or("the chosen cell can't take over: its proxy reported no id")?;
         let until = now.plus(SUCCESSOR_CATCH_UP_MAX);
-        reports.catching_up = Some((HandOver { epoch, to, until }, tail));
+        reports.catching_up = Some((
+            HandOver {
+                epoch,
+                to,
+                until,
+                accepts_eviction,
+            },
+            tail,
+        ));
         Ok(chosen)
     }
 
@@ -440,8 +475,7 @@ impl Cells {
         let mut until = since.plus(ADOPTED_RETURN_MAX);
         // A proxy that stops may send a last report after its release.
         let is_heard = |(cell, at): &(v1::Cell, BootTime)| {
-            writer.is_cell(&cell.name, &cell.address)
-                && (cell.holder != writer.holder.get() || at.since(since) >= REPORT_FRESH_FOR / 4)
+            writer.is_cell(&cell.name, &cell.address) && at.since(since) >= REPORT_FRESH_FOR / 4
         };
         if reports.cells.values().any(is_heard) {
             until = until.min(first_time(&mut reports.adopted_heard, epoch, now).plus(writer.lease));

@@ -216,6 +216,7 @@ impl OpenCopy {
         self.cells.record_own_clock(self.copy.env().wall());
         self.cells.put(cell, now);
         self.cells.put_details(holder, details);
+        self.cells.check_successor(holder, now);
         let state = self.copy.state();
         self.cells
             .record_last_server(state.admission.session().map_or("", |it| &it.server));
@@ -304,6 +305,7 @@ impl OpenCopy {
         let planned = self.cells.plan(
             (writer.epoch, writer.holder, state.admission.position().tail),
             r.to.as_deref(),
+            r.accept_eviction,
             self.copy.env().now(),
         );
         planned.map_err(|why| refusal(Reason::Invalid, why))

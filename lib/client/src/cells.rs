@@ -30,6 +30,24 @@ pub struct CellResponse {
     pub voters: Vec<Member>,
 }
 
+/// The cell that a handover asks for.
+#[derive(Clone, Copy, Debug)]
+pub struct Successor<'a> {
+    /// Its name. Without one, the leader chooses the cell that is least behind the journal's end.
+    pub name: Option<&'a str>,
+    /// Whether it may have a lower `maxmemory` than the master and the data.
+    pub accepts_eviction: bool,
+}
+
+impl<'a> From<Option<&'a str>> for Successor<'a> {
+    fn from(name: Option<&'a str>) -> Self {
+        Successor {
+            name,
+            accepts_eviction: false,
+        }
+    }
+}
+
 impl Client {
     /// Returns a client that names `zone` in each [`Client::report_cell`].
     pub fn in_zone(self, zone: Option<Zone>) -> Client {
@@ -96,19 +114,23 @@ impl Client {
         self.call_leader(deadline, send_request).await
     }
 
-    /// Requests a handover to the cell named `to`. Without a name, the leader chooses the cell that is least behind the journal's end.
-    /// Returns the chosen cell, and does not wait until that cell has taken over.
+    /// Requests a handover. Returns the chosen cell, and does not wait until that cell has taken over.
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
-    pub async fn hand_over(&self, to: Option<&str>, deadline: Duration) -> Result<Cell, WriterError> {
-        let nodes = &self.inner.nodes;
+    pub async fn hand_over<'a>(
+        &self,
+        to: impl Into<Successor<'a>>,
+        deadline: Duration,
+    ) -> Result<Cell, WriterError> {
+        let (nodes, to) = (&self.inner.nodes, to.into());
         let send_request = |node, cluster_id, timeout| async move {
             let mut journal = nodes.journal(node)?;
             let request = v1::HandOverRequest {
                 cluster_id,
                 journal: self.inner.journal.clone(),
-                to: to.map(str::to_owned),
+                to: to.name.map(str::to_owned),
+                accept_eviction: to.accepts_eviction,
             };
             match nodes.call(timeout, journal.hand_over(request)).await?.outcome {
                 Some(Outcome::To(cell)) => Ok(convert::cell(&cell)?),

@@ -57,7 +57,7 @@ pub use base::upload::NoMajority;
 pub use base::{BaseReader, Chunks, CompactionAnswer};
 pub use catalog::{ClosedCopy, JournalCopy, JournalList, ListedJournal};
 pub use catch_up::CatchUp;
-pub use cells::CellResponse;
+pub use cells::{CellResponse, Successor};
 pub use client::{Client, ClientConfig};
 pub use confirm::{ConfirmedTail, TailConfirmer};
 pub use error::{AppendError, ClientError, TailError, WriterError};

@@ -44,6 +44,10 @@ impl Runner {
         if role == Role::Node && self.allows_plaintext {
             command.push("--allow-plaintext".to_owned());
         }
+        // Only the user's consent deploys an instance without a secret.
+        if role == Role::Proxy && rendering.secret.is_none() {
+            command.push("--allow-no-login".to_owned());
+        }
         if let Some(file) = &rendering.secret {
             let copy = secrets::copy_of(&self.directory, name, file);
             for word in &mut command {

@@ -514,7 +514,7 @@ async fn a_repeated_adoption_succeeds_only_while_a_proxy_serves() {
 async fn h22_the_writes_of_direct_clients_outlast_a_crash_of_the_adopted_servers_proxy() {
     let journal = Journal::start().await;
     let server = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
-    let aside = journal.dir.path().join("aside").display().to_string();
+    let aside = journal.dir.path().display().to_string();
     let start_proxy = || {
         journal.proxy_at(
             &server.address(),

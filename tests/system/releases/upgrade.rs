@@ -6,6 +6,7 @@
 mod cluster;
 mod deployment;
 mod journals;
+mod open_cells;
 mod open_nodes;
 mod regions;
 

@@ -18,6 +18,20 @@ pub(super) struct KnownSettings {
 }
 
 impl KnownSettings {
+    /// Whether the server of `holder` is known to have at least the master's `maxmemory`.
+    pub(super) fn has_masters_memory(&self, holder: HolderId) -> bool {
+        let limit = |settings: &[String]| {
+            let limit = settings.iter().find_map(|it| it.strip_prefix("maxmemory="));
+            limit?.parse::<std::num::NonZeroU64>().ok()
+        };
+        let own = self
+            .by_holder
+            .get(&holder.get())
+            .and_then(|settings| limit(settings));
+        let masters = self.master.as_ref().and_then(|(cell, _)| limit(&cell.settings));
+        own.zip(masters).is_some_and(|(own, masters)| own >= masters)
+    }
+
     fn describe(&self, cell: &v1::Cell, is_fit: bool) -> RegionCell {
         let mut described = region_cell(&cell.name, &cell.server, is_fit, &cell.settings);
         described.settings = self.by_holder.get(&cell.holder).cloned().unwrap_or_default();
@@ -65,10 +79,12 @@ impl Cells {
     pub(crate) fn reserve_lease(&self, epoch: Option<Epoch>, now: BootTime) -> BootTime {
         let (mut reports, until) = (lock(&self.0), now.plus(HAND_OVER_MAX));
         reports.catching_up = None;
-        reports.hand_over =
-            epoch
-                .zip(HolderId::new(u64::MAX))
-                .map(|(epoch, to)| HandOver { epoch, to, until });
+        reports.hand_over = epoch.zip(HolderId::new(u64::MAX)).map(|(epoch, to)| HandOver {
+            epoch,
+            to,
+            until,
+            accepts_eviction: false,
+        });
         until
     }
 

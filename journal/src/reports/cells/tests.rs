@@ -18,6 +18,12 @@ fn id(n: u64) -> HolderId {
     HolderId::new(n).unwrap()
 }
 
+fn put(cells: &Cells, cell: v1::Cell, now: BootTime) {
+    let holder = id(cell.holder);
+    cells.put(cell, now);
+    cells.check_successor(holder, now);
+}
+
 fn writer(epoch: Epoch) -> WriterState {
     WriterState {
         epoch,
@@ -48,18 +54,18 @@ fn only_the_holder_can_report_when_its_epoch_ended() {
 fn a_handover_goes_to_the_named_cell_or_else_the_nearest() {
     let cells = Cells::default();
     let now = (Epoch::FIRST, id(1), Offset::new(50));
-    let why = cells.plan(now, None, at(0)).unwrap_err();
+    let why = cells.plan(now, None, false, at(0)).unwrap_err();
     assert!(why.contains("no other cell"), "{why}");
     for (holder, offset, unfit) in [(1, 90, ""), (2, 50, ""), (3, 80, ""), (4, 99, "its link is down")] {
-        cells.put(cell(holder, offset, unfit), at(0));
+        put(&cells, cell(holder, offset, unfit), at(0));
     }
-    assert_eq!(cells.plan(now, None, at(10)).unwrap().holder, 3);
-    assert_eq!(cells.plan(now, Some("cell-2"), at(10)).unwrap().holder, 2);
-    let why = cells.plan(now, Some("cell-4"), at(10)).unwrap_err();
+    assert_eq!(cells.plan(now, None, false, at(10)).unwrap().holder, 3);
+    assert_eq!(cells.plan(now, Some("cell-2"), false, at(10)).unwrap().holder, 2);
+    let why = cells.plan(now, Some("cell-4"), false, at(10)).unwrap_err();
     assert!(why.contains("its link is down"), "{why}");
-    let why = cells.plan(now, Some("cell-9"), at(10)).unwrap_err();
+    let why = cells.plan(now, Some("cell-9"), false, at(10)).unwrap_err();
     assert!(why.contains("cell-3"), "{why}");
-    cells.put(cell(2, 50, ""), at(20));
+    put(&cells, cell(2, 50, ""), at(20));
     assert!(cells.must_hand_over(Epoch::FIRST, at(20)) && !cells.must_hand_over(Epoch::FIRST.next(), at(20)));
     assert_eq!(wait_of(&cells, 2, 20), None);
     assert!(wait_of(&cells, 1, 20).is_some());
@@ -75,7 +81,8 @@ fn h17_a_newer_server_waits_one_lease_for_a_fit_cell_of_the_present_version() {
     cells.record_last_server("redis 7.0.15, 16 databases");
     let report = |holder, offset, server: &str, unfit, ms| {
         let server = server.to_owned();
-        cells.put(
+        put(
+            &cells,
             v1::Cell {
                 server,
                 ..cell(holder, offset, unfit)
@@ -122,7 +129,7 @@ fn h17_a_newer_server_waits_one_lease_for_a_fit_cell_of_the_present_version() {
     report_both("", 8000);
     let successor = |name| {
         cells
-            .plan((Epoch::FIRST, id(1), Offset::new(50)), name, at(8000))
+            .plan((Epoch::FIRST, id(1), Offset::new(50)), name, false, at(8000))
             .unwrap()
             .holder
     };
@@ -145,7 +152,7 @@ fn a_cell_whose_clock_is_far_ahead_comes_last() {
             wall: Some(WallTime::from_ms(wall)),
             ..Default::default()
         };
-        cells.put(cell(holder, offset, ""), at(0));
+        put(&cells, cell(holder, offset, ""), at(0));
         cells.put_details(id(holder), details);
     }
     let writer = WriterState {
@@ -158,7 +165,7 @@ fn a_cell_whose_clock_is_far_ahead_comes_last() {
     );
     assert_eq!(
         cells
-            .plan((Epoch::FIRST, id(1), Offset::new(90)), None, at(0))
+            .plan((Epoch::FIRST, id(1), Offset::new(90)), None, false, at(0))
             .unwrap()
             .holder,
         2
@@ -170,10 +177,10 @@ fn a_silent_former_writer_is_unfit_and_has_no_priority() {
     let (cells, now) = (Cells::default(), (Epoch::FIRST.next(), id(1), Offset::new(50)));
     let mut former = cell(2, 90, "");
     former.upstream.get_or_insert_default().is_master = true;
-    cells.put(former, at(0));
-    let why = cells.plan(now, None, at(1600)).unwrap_err();
+    put(&cells, former, at(0));
+    let why = cells.plan(now, None, false, at(1600)).unwrap_err();
     assert!(why.contains("since it was the writer"), "{why}");
-    cells.put(cell(3, 50, ""), at(1600));
+    put(&cells, cell(3, 50, ""), at(1600));
     assert_eq!(wait_of(&cells, 3, 1600), None);
     let unfit_beside = |writer| {
         cells
@@ -185,21 +192,21 @@ fn a_silent_former_writer_is_unfit_and_has_no_priority() {
     };
     assert!(unfit_beside(1).contains("since it was the writer"));
     assert_eq!(unfit_beside(2), "");
-    assert_eq!(cells.plan(now, None, at(1600)).unwrap().holder, 3);
+    assert_eq!(cells.plan(now, None, false, at(1600)).unwrap().holder, 3);
 }
 
 #[test]
 fn a_writer_serves_until_the_next_cell_has_caught_up() {
     for (caught_up_at, begins) in [(3_000, true), (11_000, false)] {
         let cells = Cells::default();
-        cells.put(cell(2, 50, ""), at(0));
+        put(&cells, cell(2, 50, ""), at(0));
         cells
-            .plan((Epoch::FIRST, id(1), Offset::new(90)), None, at(0))
+            .plan((Epoch::FIRST, id(1), Offset::new(90)), None, false, at(0))
             .unwrap();
-        cells.put(cell(2, 89, ""), at(500));
+        put(&cells, cell(2, 89, ""), at(500));
         assert!(!cells.must_hand_over(Epoch::FIRST, at(500)));
         assert_eq!(wait_of(&cells, 3, 500), None);
-        cells.put(cell(2, 90, ""), at(caught_up_at));
+        put(&cells, cell(2, 90, ""), at(caught_up_at));
         assert_eq!(
             cells.must_hand_over(Epoch::FIRST, at(caught_up_at + 4_000)),
             begins
@@ -217,14 +224,14 @@ fn a_handover_needs_a_report_of_the_successor_from_after_the_request() {
         (&[6000, 6500], false),
     ] {
         let cells = Cells::default();
-        cells.put(cell(2, 50, ""), at(0));
+        put(&cells, cell(2, 50, ""), at(0));
         cells
-            .plan((Epoch::FIRST, id(1), Offset::new(50)), None, at(100))
+            .plan((Epoch::FIRST, id(1), Offset::new(50)), None, false, at(100))
             .unwrap();
-        cells.put(cell(1, 50, ""), at(200));
+        put(&cells, cell(1, 50, ""), at(200));
         for ms in reports_at {
             assert!(!cells.must_hand_over(Epoch::FIRST, at(*ms)));
-            cells.put(cell(2, 50, ""), at(*ms));
+            put(&cells, cell(2, 50, ""), at(*ms));
         }
         let now = at(*reports_at.last().unwrap_or(&200));
         assert_eq!(cells.must_hand_over(Epoch::FIRST, now), begins, "{reports_at:?}");
@@ -236,14 +243,14 @@ fn a_handover_outlasts_the_reports_of_an_earlier_term() {
     for (successor_reports_at, begins) in [(500, true), (6000, false)] {
         let cells = Cells::default();
         cells.lead(1, at(0));
-        cells.put(cell(2, 50, ""), at(0));
+        put(&cells, cell(2, 50, ""), at(0));
         cells
-            .plan((Epoch::FIRST, id(1), Offset::new(50)), None, at(100))
+            .plan((Epoch::FIRST, id(1), Offset::new(50)), None, false, at(100))
             .unwrap();
         cells.lead(2, at(200));
-        cells.put(cell(1, 50, ""), at(200));
+        put(&cells, cell(1, 50, ""), at(200));
         let now = at(successor_reports_at);
-        cells.put(cell(2, 50, ""), now);
+        put(&cells, cell(2, 50, ""), now);
         assert_eq!(cells.must_hand_over(Epoch::FIRST, now), begins);
     }
 }
@@ -251,9 +258,9 @@ fn a_handover_outlasts_the_reports_of_an_earlier_term() {
 #[test]
 fn a_writer_gives_way_once_and_only_to_a_fit_standby() {
     let (cells, writer) = (Cells::default(), (Epoch::FIRST, id(1), Offset::new(50)));
-    cells.put(cell(2, 50, "its disk is full too"), at(0));
+    put(&cells, cell(2, 50, "its disk is full too"), at(0));
     assert_eq!(cells.give_way(writer, at(0)), None);
-    cells.put(cell(2, 50, ""), at(500));
+    put(&cells, cell(2, 50, ""), at(500));
     assert_eq!(cells.give_way(writer, at(500)).unwrap().holder, 2);
     assert!(cells.must_hand_over(Epoch::FIRST, at(500)));
     assert_eq!(cells.give_way(writer, at(1000)), None);
@@ -266,14 +273,14 @@ fn a_read_replica_gets_no_handover_and_no_head_start() {
         is_read_replica: true,
         ..Default::default()
     };
-    cells.put(cell(3, 80, "any reason"), at(0));
+    put(&cells, cell(3, 80, "any reason"), at(0));
     cells.put_details(id(3), details);
     assert_eq!(cells.give_way(writer, at(0)), None);
-    cells.put(cell(2, 50, ""), at(0));
-    let why = cells.plan(writer, Some("cell-3"), at(0)).unwrap_err();
+    put(&cells, cell(2, 50, ""), at(0));
+    let why = cells.plan(writer, Some("cell-3"), false, at(0)).unwrap_err();
     assert!(why.contains("cell-3 is a read replica"), "{why}");
     assert_eq!(wait_of(&cells, 2, 0), None);
-    assert_eq!(cells.plan(writer, None, at(0)).unwrap().holder, 2);
+    assert_eq!(cells.plan(writer, None, false, at(0)).unwrap().holder, 2);
 }
 
 #[test]
@@ -287,7 +294,7 @@ fn a_burst_of_old_reports_does_not_end_a_cells_silence() {
         (9500, 0),
         (9600, 0),
     ] {
-        cells.put(cell(2, 50, ""), at(ms));
+        put(&cells, cell(2, 50, ""), at(ms));
         assert_eq!(cells.all(at(ms))[0].age_ms, age_ms);
     }
 }
@@ -296,7 +303,7 @@ fn a_burst_of_old_reports_does_not_end_a_cells_silence() {
 fn a_node_that_leads_again_forgets_its_old_reports() {
     let cells = Cells::default();
     assert!(cells.lead(1, at(0)));
-    cells.put(cell(2, 50, ""), at(0));
+    put(&cells, cell(2, 50, ""), at(0));
     assert!(!cells.lead(1, at(3000)));
     assert_eq!(cells.all(at(3000)).len(), 1);
     assert!(cells.lead(3, at(27_000)));
@@ -307,7 +314,7 @@ fn a_node_that_leads_again_forgets_its_old_reports() {
 fn no_report_from_before_a_rejoin_shows_a_fit_cell() {
     let cells = Cells::default();
     for fit in [0, 1] {
-        cells.put(cell(2, 50, ""), at(0));
+        put(&cells, cell(2, 50, ""), at(0));
         cells.forget_before_rejoin(1);
         assert_eq!(cells.fit_servers(at(0)).len(), fit);
     }
@@ -323,14 +330,14 @@ fn the_other_region_gets_the_last_settings_of_a_master_whose_proxy_restarts() {
         (master.settings.concat(), master.is_current)
     };
     master.settings = vec!["maxmemory=1".to_owned()];
-    cells.put(master.clone(), at(0));
+    put(&cells, master.clone(), at(0));
     assert_eq!(known(0), ("maxmemory=1".to_owned(), true));
     assert_eq!(known(2000), ("maxmemory=1".to_owned(), false));
     master.settings.clear();
-    cells.put(master.clone(), at(2000));
+    put(&cells, master.clone(), at(2000));
     assert_eq!(known(2000), ("maxmemory=1".to_owned(), false));
     (master.holder, master.upstream) = (2, None);
-    cells.put(master, at(2500));
+    put(&cells, master, at(2500));
     assert_eq!(known(2500), ("maxmemory=1".to_owned(), false));
 }
 
@@ -338,7 +345,7 @@ fn the_other_region_gets_the_last_settings_of_a_master_whose_proxy_restarts() {
 fn a_new_leader_learns_the_settings_while_users_keep_changing() {
     let (cells, mut details) = (Cells::default(), CellDetails::default());
     details.unsettled_settings = vec!["maxmemory=1".to_owned()];
-    cells.put(cell(2, 50, ""), at(0));
+    put(&cells, cell(2, 50, ""), at(0));
     cells.put_details(id(2), details);
     let known = cells.for_regions(at(0)).running.remove(0);
     assert_eq!(
@@ -354,7 +361,7 @@ fn the_other_region_gets_no_earlier_settings_of_a_standby_that_reports_none() {
     standby.server = "redis 8.0.0".to_owned();
     for settings in [vec!["maxmemory=1".to_owned()], Vec::new()] {
         standby.settings.clone_from(&settings);
-        cells.put(standby.clone(), at(0));
+        put(&cells, standby.clone(), at(0));
         assert_eq!(cells.for_regions(at(0)).running[0].settings, settings);
     }
 }
@@ -363,7 +370,7 @@ fn the_other_region_gets_no_earlier_settings_of_a_standby_that_reports_none() {
 fn the_nearest_cell_gets_a_short_head_start() {
     let cells = Cells::default();
     for (holder, offset) in [(2, 50), (3, 80)] {
-        cells.put(cell(holder, offset, ""), at(0));
+        put(&cells, cell(holder, offset, ""), at(0));
     }
     assert!(wait_of(&cells, 2, 100).is_some());
     assert_eq!(wait_of(&cells, 3, 100), None);
@@ -380,8 +387,8 @@ fn the_nearest_cell_gets_a_short_head_start() {
 #[test]
 fn a_cell_that_would_evict_keys_comes_last() {
     let (cells, lease) = (Cells::default(), Duration::from_secs(3));
-    cells.put(cell(2, 90, ""), at(0));
-    cells.put(cell(3, 50, ""), at(0));
+    put(&cells, cell(2, 90, ""), at(0));
+    put(&cells, cell(3, 50, ""), at(0));
     let details = CellDetails {
         exceeds_memory_limit: true,
         ..Default::default()
@@ -394,7 +401,7 @@ fn a_cell_that_would_evict_keys_comes_last() {
     assert_eq!(cells.must_wait_for(id(2), &former, at(0)), Some(lease));
     assert_eq!(cells.must_wait_for(id(3), &former, at(0)), None);
     let from = (Epoch::FIRST, id(1), Offset::new(50));
-    assert_eq!(cells.plan(from, None, at(0)).unwrap().holder, 3);
+    assert_eq!(cells.plan(from, None, false, at(0)).unwrap().holder, 3);
 }
 
 #[test]
@@ -411,9 +418,16 @@ fn h22_standbys_wait_for_the_proxy_of_an_adopted_server() {
     };
 
     let dead = Cells::default();
-    dead.put(cell(1, 0, ""), at(0));
+    put(
+        &dead,
+        v1::Cell {
+            holder: 7,
+            ..cell(1, 0, "")
+        },
+        at(0),
+    );
     assert_eq!(wait(&dead, 1000), Some(30_000));
-    dead.put(cell(2, 0, ""), at(2000));
+    put(&dead, cell(2, 0, ""), at(2000));
     assert_eq!(wait(&dead, 30_000), Some(1000));
     assert_eq!(wait(&dead, 31_000), None);
 
@@ -421,7 +435,8 @@ fn h22_standbys_wait_for_the_proxy_of_an_adopted_server() {
     for holder in [1, 7] {
         let cells = Cells::default();
         assert_eq!(wait(&cells, 0), Some(30_000));
-        cells.put(
+        put(
+            &cells,
             v1::Cell {
                 holder,
                 ..cell(1, 0, "")
@@ -433,9 +448,43 @@ fn h22_standbys_wait_for_the_proxy_of_an_adopted_server() {
     }
 
     let requested = Cells::default();
-    requested.put(cell(2, 0, ""), at(0));
+    put(&requested, cell(2, 0, ""), at(0));
     requested
         .give_way((Epoch::FIRST, id(1), Offset::ZERO), at(0))
         .unwrap();
     assert_eq!(wait(&requested, 0), None);
+}
+
+#[test]
+fn a_handover_needs_consent_if_its_successor_exceeds_a_lower_limit_once_it_has_caught_up() {
+    for (masters_limit, accepts_eviction, begins) in [
+        (0, false, false),
+        (9, false, false),
+        (9, true, true),
+        (5, false, true),
+    ] {
+        let (cells, from) = (Cells::default(), (Epoch::FIRST, id(1), Offset::new(50)));
+        let report = |holder, offset, limit: u64| v1::Cell {
+            settings: vec![format!("maxmemory={limit}")],
+            upstream: Some(v1::Upstream {
+                is_master: holder == 1,
+                ..Default::default()
+            }),
+            ..cell(holder, offset, "")
+        };
+        put(&cells, report(1, 50, masters_limit), at(0));
+        put(&cells, report(2, 0, 5), at(0));
+        cells.plan(from, None, accepts_eviction, at(0)).unwrap();
+        cells.put(report(2, 50, 5), at(10));
+        cells.put_details(
+            id(2),
+            CellDetails {
+                exceeds_memory_limit: true,
+                ..Default::default()
+            },
+        );
+        cells.check_successor(id(2), at(10));
+        assert_eq!(cells.must_hand_over(Epoch::FIRST, at(10)), begins);
+        assert_eq!(cells.plan(from, None, accepts_eviction, at(10)).is_ok(), begins);
+    }
 }

@@ -4,7 +4,7 @@ use super::job::{TaskContext, TaskOutcome, done};
 use crate::observed::{JournalEnd, RESTORE_WRITER};
 use crate::observer::{is_mirror, serving_cell};
 use crate::task::{RecordChange, Target};
-use redoubt_client::{Client, Description, WriterError};
+use redoubt_client::{Client, Description, Successor, WriterError};
 use redoubt_executor::{Command, Failure, Weight};
 use redoubt_types::{HolderId, Quota};
 use std::ffi::OsString;
@@ -89,7 +89,12 @@ pub(super) async fn hand_over(job: &TaskContext, to: Target) -> Result<TaskOutco
             // The leader keeps a handover request only in memory, so the request must be repeated to a new leader.
             if description.leader != requested_leader && description.writer.serves() {
                 job.check_lease()?;
-                let request = client.hand_over(Some(name), REQUEST_TIMEOUT);
+                // Only a change of the declaration gives a cell a lower `maxmemory`.
+                let to = Successor {
+                    name: Some(name),
+                    accepts_eviction: true,
+                };
+                let request = client.hand_over(to, REQUEST_TIMEOUT);
                 request.await.map_err(to_failure)?;
                 requested_leader = description.leader;
             }

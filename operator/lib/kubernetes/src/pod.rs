@@ -231,6 +231,9 @@ impl PodBuilder<'_> {
         let Some(variables) = proxy["env"].as_array_mut() else {
             return;
         };
+        if self.server.secret.is_none() {
+            variables.push(json!({ "name": "REDOUBT_PROXY_ALLOW_NO_LOGIN", "value": "true" }));
+        }
         variables.push(variable("REDOUBT_PROXY_ZONE", ZONE_FIELD));
         if self.config.resources.server.limits.contains_key("memory") {
             let limit = json!({ "containerName": "server", "resource": "limits.memory", "divisor": "1" });

@@ -231,6 +231,10 @@ spec:
                 fieldRef:
                   fieldPath: metadata.name
             {{- include "redoubt.zoneEnv" "REDOUBT_PROXY_ZONE" | nindent 12 }}
+            {{- if not .Values.cells.passwordSecret }}
+            - name: REDOUBT_PROXY_ALLOW_NO_LOGIN
+              value: "true"
+            {{- end }}
             {{- if ((.Values.cells.server.resources).limits).memory }}
             - name: REDOUBT_PROXY_SERVER_MEMORY
               valueFrom:

@@ -16,7 +16,7 @@ const OWNED_BY_ALL: &str =
 const OWNED_PROXY: &str = "endpoints journal advertise metrics peer-listen replay aside-dir \
     upstream upstream-tls upstream-password-file shard-bus has-virtual-ip allow-no-login";
 const OWNED_REPLAY: &str = "endpoints journal tls-listen compact-dir redis-server replica-password-file \
-    listen-password-file from-archive into let-go until-tail";
+    listen-password-file from-archive into let-go until-tail allow-no-login";
 const OWNED_NODE: &str = "dir allow-plaintext";
 const OWNED_ETCD: &str = "data-dir wal-dir config-file";
 

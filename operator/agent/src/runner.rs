@@ -45,7 +45,7 @@ impl Runner {
             command.push("--allow-plaintext".to_owned());
         }
         // Only the user's consent deploys an instance without a secret.
-        if role == Role::Proxy && rendering.secret.is_none() {
+        if matches!(role, Role::Proxy | Role::Replay) && rendering.secret.is_none() {
             command.push("--allow-no-login".to_owned());
         }
         if let Some(file) = &rendering.secret {

@@ -115,6 +115,10 @@ pub(crate) fn template(group: Group, config: &SiteConfig, spec: &WorkloadSpec) -
         if let Some(lines) = body["initContainers"][1]["command"].as_array_mut() {
             lines.extend(server.secret.is_none().then(|| json!("protected-mode no")));
         }
+        if let Some(variables) = body["initContainers"][0]["env"].as_array_mut() {
+            let consent = json!({ "name": "REDOUBT_REPLAY_ALLOW_NO_LOGIN", "value": "true" });
+            variables.extend(server.secret.is_none().then_some(consent));
+        }
     }
     Ok(json!({ "metadata": metadata, "spec": body }))
 }

@@ -122,6 +122,9 @@ spec:
             # The image of a8f4d5b ignores the variable, but would refuse the flag.
             - name: REDOUBT_REPLAY_LISTEN_PASSWORD_FILE
               value: /etc/redoubt/secret/password
+            {{- else }}
+            - name: REDOUBT_REPLAY_ALLOW_NO_LOGIN
+              value: "true"
             {{- end }}
           command:
             - redoubt-replay

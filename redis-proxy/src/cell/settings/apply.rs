@@ -363,7 +363,7 @@ impl Applier {
         Err(ApplyError::Refused(with_remedy(
             "its server needs no login, but the last master demanded one",
             "Restart the server with `requirepass PASSWORD`, and `redoubt-proxy` with `--upstream-password-file FILE`. To serve without \
-             a login, restart `redoubt-proxy` with `--allow-no-login`.",
+             a login, restart `redoubt-proxy` and `redoubt-replay` with `--allow-no-login`.",
         )))
     }
 

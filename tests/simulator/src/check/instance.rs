@@ -40,7 +40,7 @@ async fn follow_remedy(env: &Env, journal: &Journal, instance: &Instance) {
     if delays() != before {
         let home = &instance.declaration.get().hosts[0].name;
         tracing::info!("{} is handed over to {home}, as the remedy says", journal.name);
-        let _may_be_refused = journal.client(env).hand_over(Some(home), DEADLINE).await;
+        let _may_be_refused = journal.client(env).hand_over(Some(home.as_str()), DEADLINE).await;
     }
 }
 

@@ -128,7 +128,7 @@ impl Injection {
         let _may_be_refused = self
             .journal
             .client(env)
-            .hand_over(Some(&cell.name), Duration::from_secs(2))
+            .hand_over(Some(cell.name.as_str()), Duration::from_secs(2))
             .await;
         while serving().as_ref() != Some(&cell.name) && *self.cluster.stage.borrow() == Stage::Faults {
             env.sleep(self.cluster.setup.commit_time().max(Duration::from_millis(5)))

@@ -368,6 +368,7 @@ async fn the_next_replay_removes_the_files_of_a_killed_replay() {
     let port = free_port().to_string();
     let start = || {
         Command::new(env!("CARGO_BIN_EXE_redoubt-replay"))
+            .arg("--allow-no-login")
             .args(["--listen", &format!("127.0.0.1:{port}")])
             .args([
                 "--endpoints",

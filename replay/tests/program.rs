@@ -10,6 +10,8 @@ use tokio::process::{Child, Command};
 
 fn start(args: &[&str]) -> Child {
     Command::new(env!("CARGO_BIN_EXE_redoubt-replay"))
+        // The fake journal has no settings.
+        .arg("--allow-no-login")
         .args(args)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -503,6 +503,7 @@ impl Cells {
         // may not be a cell at all (the operator is one example), and then has no server that could lag.
         let (own, _) = reports.cells.get(&claimant.get())?;
         let (offset, is_newer, rank) = (own.offset, reports.is_newer(own), reports.rank(own, now));
+        let would_evict = reports.would_evict(own);
         let since = first_time(&mut reports.free, epoch, now);
         let mut rivals = reports.cells.values().filter_map(|(cell, at)| {
             // Ignore the last writer. Its server may report an offset beyond the tail, but those extra bytes are not in the journal.
@@ -514,14 +515,16 @@ impl Cells {
         });
         // A new leader may not have heard of an older cell yet. And a writer whose lease has lapsed may only have been delayed.
         let may_miss_cells = now.since(reports.term.1) < FIRST_REPORTS_WITHIN || !writer.released;
-        let head_start =
-            if (is_newer && may_miss_cells) || rivals.clone().any(|cell| reports.rank(cell, now) < rank) {
-                writer.lease
-            } else if rivals.any(|cell| cell.offset > offset && reports.rank(cell, now) == rank) {
-                NEAREST_CELL_HEAD_START
-            } else {
-                return None;
-            };
+        // The former writer's proxy may only be restarting.
+        let head_start = if would_evict {
+            SUCCESSOR_SILENCE_MAX.max(writer.lease)
+        } else if (is_newer && may_miss_cells) || rivals.clone().any(|cell| reports.rank(cell, now) < rank) {
+            writer.lease
+        } else if rivals.any(|cell| cell.offset > offset && reports.rank(cell, now) == rank) {
+            NEAREST_CELL_HEAD_START
+        } else {
+            return None;
+        };
         Some(since.plus(head_start).since(now)).filter(|wait| !wait.is_zero())
     }
 }

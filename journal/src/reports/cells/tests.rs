@@ -398,8 +398,17 @@ fn a_cell_that_would_evict_keys_comes_last() {
         lease,
         ..writer(Epoch::FIRST)
     };
-    assert_eq!(cells.must_wait_for(id(2), &former, at(0)), Some(lease));
+    assert_eq!(
+        cells.must_wait_for(id(2), &former, at(0)),
+        Some(SUCCESSOR_SILENCE_MAX)
+    );
     assert_eq!(cells.must_wait_for(id(3), &former, at(0)), None);
+    // No other cell reports any more, but one may be restarting.
+    assert_eq!(
+        cells.must_wait_for(id(2), &former, at(4000)),
+        Some(Duration::from_secs(1))
+    );
+    assert_eq!(cells.must_wait_for(id(2), &former, at(5000)), None);
     let from = (Epoch::FIRST, id(1), Offset::new(50));
     assert_eq!(cells.plan(from, None, false, at(0)).unwrap().holder, 3);
 }

@@ -299,8 +299,9 @@ async fn save_lost_writes(
         return Ok(());
     };
     let (lineage, tail) = (&journal.lineage, journal.position.tail);
-    let is_known =
-        matches!(request.ask, PsyncAsk::Partial { replid, .. } if lineage.end_of(&replid, tail).is_some());
+    // An adopted server may have acknowledged writes of direct clients beyond the journal's bytes.
+    let is_known = matches!(request.ask, PsyncAsk::Partial { replid, held }
+        if lineage.end_of(&replid, tail).is_some_and(|end| held <= end || !lineage.is_adopted(replid)));
     let asking = saver.has_data_from_its_start(&shared.env, address, handshake, tail > Offset::ZERO);
     let has_other_data = !is_known && await_with_keepalive(shared, conn, input, asking).await?;
     let position = match request.ask {

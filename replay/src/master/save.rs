@@ -46,8 +46,9 @@ const BY_HAND: &str = "Send `SAVE` to that replica, and move the RDB file out of
 /// Why a server that has started with other data gets no full sync, and the remedy.
 pub(super) const OTHER_DATA: (&str, &str) = (
     "the server has started with data that is not from this journal, and a full sync would erase that data",
-    "To keep the data, restart that server without its `replicaof` line, and run `redoubt adopt` as docs/guides/adoption.md shows. To \
-     discard it, stop that server, move the RDB and AOF files out of its `dir`, and start it.",
+    "To keep the data, restart that server without its `replicaof` line, and run `redoubt adopt` for an empty journal, as \
+     docs/guides/adoption.md shows. To discard it, stop that server, move the RDB and AOF files out of its `dir`, and \
+     start it.",
 );
 
 /// The servers that must be saved.

@@ -556,6 +556,32 @@ async fn h22_the_writes_of_direct_clients_outlast_a_crash_of_the_adopted_servers
     .await;
 }
 
+#[tokio::test]
+async fn h22_an_adopted_server_that_restarts_with_direct_writes_is_saved() {
+    let journal = Journal::start().await;
+    let server = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
+    let (proxy, _) = journal.proxy_at(&server.address(), "cell-1", &["--wait-for-adoption"]);
+    assert!(
+        journal
+            .adopt(&server)
+            .wait_for_exit(ADOPT_TIMEOUT)
+            .await
+            .success()
+    );
+    proxy.kill().await;
+    let mut direct = server.connect().await;
+    run_commands(&mut direct, "SET direct 1|SAVE").await;
+    let (_, dir): (String, String) = query(&mut direct, ("CONFIG", "GET", "dir")).await;
+
+    let replay = journal.replay.split_once(':').unwrap();
+    let _restarted = Server::start(&["--dir", &dir, "--replicaof", replay.0, replay.1]).await;
+    eventually("the saved file in the verdict", SOON, || async {
+        let (_, health, _) = redoubt(&["health", "--endpoints", &journal.endpoints]).await;
+        ensure(health.contains("redoubt restore --saved"), health)
+    })
+    .await;
+}
+
 async fn info_role(conn: &mut MultiplexedConnection) -> String {
     let role: redis::Value = query(conn, "ROLE").await;
     let redis::Value::Array(role) = role else {

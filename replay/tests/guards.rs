@@ -52,6 +52,7 @@ async fn start_program(node: &FakeNode, flags: &[&str]) -> (Child, String) {
             &node.endpoint,
             "--compact",
             "off",
+            "--allow-no-login",
         ])
         .args(flags)
         .kill_on_drop(true)

@@ -47,7 +47,8 @@ async fn redis_py_is_served_as_by_redis() {
         "tasks",
         "through_a_kill",
     ];
-    let mut cluster = DevCluster::start(Options::default()).await;
+    // A lapse of the lease would close the caching clients.
+    let mut cluster = DevCluster::start(Options::default().flags("proxy", "--lease-ms=20000")).await;
     for protocol in ["2", "3"] {
         exercise_library(&cluster, "redis_py.py", &[protocol], &PARTS).await;
         let mut master = cluster.connect("proxy-1").await;

@@ -31,6 +31,7 @@ mod tests;
 pub mod workers;
 
 pub use files::damage::Rot;
+pub use files::editlog::EDITLOG_BYTES_MAX;
 pub use files::metadata::{KeyValue, MapMetadata, Metadata, SledMetadata, metadata_at};
 pub use files::patch::{FILLER_LEADER, Gap};
 pub use files::spares::{FreeSpace, NextBase};
@@ -41,7 +42,7 @@ pub use record::types::{
     ClusterMembershipSeed, Execution, Identity, LogId, LogRecord, Options, PAYLOAD_BYTES_MAX, RecordKind,
     Recovered, SeedMember, Vote,
 };
-pub use recovery::open::{BASES, EDITLOG_BYTES_MAX};
+pub use recovery::open::BASES;
 pub use shared_disk::SharedDisk;
 pub use storage::Storage;
 pub use upkeep::merge::Merging;

@@ -8,6 +8,8 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The maximum size of an editlog.
+pub const EDITLOG_BYTES_MAX: u32 = 1024 * 1024 * 1024;
 pub(crate) const PREFIX: &str = "editlog-";
 const PATCH_PREFIX: &str = "patch-";
 pub(crate) const CONTENTS_PREFIX: &str = "contents-";
@@ -256,7 +258,7 @@ fn fill_by_pages(file: &dyn File, path: &Path, buf: &mut [u8], pos: u64) -> io::
 /// Returns a buffer for the whole file, unless the file is larger than any that a node writes.
 fn buffer_for(file: &dyn File, path: &Path) -> Result<Vec<u8>, OpenError> {
     /// An editlog exceeds its size by its last batch.
-    const BYTES_MAX: u64 = 2 * crate::EDITLOG_BYTES_MAX as u64;
+    const BYTES_MAX: u64 = 2 * EDITLOG_BYTES_MAX as u64;
     match file.len().map_err(OpenError::io("measure", path))? {
         len @ ..=BYTES_MAX => Ok(vec![0; len as usize]),
         _ => {

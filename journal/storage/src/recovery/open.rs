@@ -30,8 +30,6 @@ use std::sync::{Arc, Mutex};
 pub const BASES: &str = "bases";
 /// Entries of a data directory that this module does not look at.
 const IGNORED_ENTRIES: [&str; 4] = ["LOCK", "metadata", "lost+found", BASES];
-/// The maximum size of an editlog.
-pub const EDITLOG_BYTES_MAX: u32 = 1024 * 1024 * 1024;
 
 pub(crate) fn open(
     env: &Env,
@@ -114,7 +112,7 @@ pub(crate) fn open(
 fn clamp_editlog_bytes(options: &mut Options) {
     options.editlog_bytes = options
         .editlog_bytes
-        .clamp(2 * EDITLOG_HEADER_BYTES, EDITLOG_BYTES_MAX);
+        .clamp(2 * EDITLOG_HEADER_BYTES, editlog::EDITLOG_BYTES_MAX);
 }
 
 pub(crate) fn format_as(

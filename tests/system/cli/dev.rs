@@ -53,6 +53,12 @@ async fn a_clean_restart_under_load_needs_no_full_sync() {
     write_all_types(&mut cluster.connect("proxy-1").await).await;
     for round in 0..2 {
         let mut proxy = cluster.connect("proxy-1").await;
+        // A deletion after the proxy's stop would put the master ahead of the journal.
+        run_commands(
+            &mut cluster.connect("master-1").await,
+            "DEBUG SET-ACTIVE-EXPIRE 0",
+        )
+        .await;
         run_commands(&mut proxy, "SET short v PX 1500|INCR counter").await;
         // The clients are still writing when the cluster stops.
         let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, &format!("stop{round}"));

@@ -10,6 +10,7 @@ use redoubt_env::net::Net;
 use redoubt_env::{Env, raise_open_files};
 use redoubt_security::limits::{LOBBY_MAX, Limiter, PortLimits, Refusal};
 use redoubt_tests::{DevCluster, Options, certificate, eventually, free_address};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 /// The host that exceeds the limits.
@@ -132,6 +133,9 @@ async fn a_replays_ports_fill_separately_and_still_admit_its_own_server() {
     for index in 0..256 {
         replicas.push(net.connect(&tls).await.unwrap());
         assert_eq!(ask(&mut replicas[index], PING).await, "+PONG\r\n");
+        // The replay then waits for its nodes. Without a PSYNC, it would close the connection after 10 s.
+        replicas[index].write_all(b"PSYNC ? -1\r\n").await.unwrap();
+        replicas[index].flush().await.unwrap();
     }
     assert_eq!(ask(&mut net.connect(&tls).await.unwrap(), PING).await, FULL);
 }

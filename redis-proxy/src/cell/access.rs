@@ -3,6 +3,7 @@
 //! The server sees every client as the local proxy, so its protected mode refuses nobody. The proxy that holds a client's socket applies
 //! that mode instead. A proxy whose remote ports all demand a client certificate refuses nobody either.
 
+use crate::session::upstream::cause::{Cause, Diagnosis};
 use crate::session::upstream::{Control, OWN, Upstream};
 use redoubt_env::Env;
 use redoubt_types::limits::PROVE_DEADLINE;
@@ -46,10 +47,9 @@ pub(crate) async fn needs_login(env: &Env, upstream: &Upstream) -> io::Result<bo
     let reply = env.timeout(PROVE_DEADLINE, ping).await;
     let reply = reply.map_err(|late| io::Error::new(io::ErrorKind::TimedOut, late))??;
     match reply.as_error() {
-        Some(error) if error.starts_with("ERR max number of clients") => {
-            Err(io::Error::other(error.to_owned()))
-        }
-        error => Ok(error.is_some_and(|error| error.starts_with("NOAUTH"))),
+        // The server sends such an error before it checks the login.
+        Some(error) if error.starts_with("ERR ") => Err(io::Error::other(Diagnosis::of_reply(error, error))),
+        error => Ok(error.is_some_and(|error| Cause::of(error) == Cause::NoAuth)),
     }
 }
 

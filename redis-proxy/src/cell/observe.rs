@@ -266,12 +266,17 @@ impl Observer {
         }
         let has_paused = std::mem::replace(&mut checks.has_changed, has_changed) && !has_changed;
         let at_takeover = is_writer.then(|| self.applier.take_lines_at_takeover()).flatten();
-        let may_differ = is_due || has_paused || at_takeover.is_some();
+        let lacks_login = self.status.service.borrow().lacks_login;
+        let may_differ = is_due || has_paused || at_takeover.is_some() || lacks_login;
         // A loading server refuses some of the audit's commands.
         if !state.server.loading
             && (may_differ || self.audit.is_new(run_id) || self.audit.stops_remote_clients())
         {
             self.audit.run(&mut self.server, run_id).await;
+        }
+        // The audit's own connection is older than that password.
+        if lacks_login {
+            self.audit.access = Some(Access::Login);
         }
         if is_new_process || may_differ {
             if let Some((revision, recorded)) = at_takeover {

@@ -30,6 +30,8 @@ pub(crate) struct Service {
     pub(crate) warning: Option<Warning>,
     /// The fault for which the cell asks for a handover to a fit standby.
     pub(crate) gives_way: Option<fault::Fault>,
+    /// Whether the server demands a login that the proxy lacks.
+    pub(crate) lacks_login: bool,
 }
 
 impl Service {

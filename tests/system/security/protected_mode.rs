@@ -3,7 +3,7 @@
 use crate::failover::kept::front::Front;
 use redoubt_tests::{
     CellPlan, CellProcesses, NodeSet, assert_contains, config_set, connect, ensure, eventually, exec,
-    free_port, isolated, query, redoubt, succeeded, try_connect_as, words_of,
+    free_port, isolated, query, redoubt, succeeded, try_connect_as, wait_for_link, words_of,
 };
 use std::process::Command;
 use std::time::Duration;
@@ -157,6 +157,21 @@ async fn a_cell_without_a_login_serves_after_a_master_with_one_only_by_consent()
     let mut later = cell("c", &nodes);
     later.start().await;
     hand_over(&nodes, "--to c").await;
+}
+
+#[tokio::test]
+async fn a_password_that_only_the_masters_server_gets_moves_no_client_to_an_open_standby() {
+    let nodes = NodeSet::start_single("").await;
+    let [mut master, mut standby] = ["a", "b"].map(|name| cell(name, &nodes));
+    master.proxy.add_flags("--lease-ms 20000");
+    master.start().await;
+    master.wait_until_serving().await;
+    standby.start().await;
+    wait_for_link(standby.server_port, SOON).await;
+    config_set(&mut connect(master.server_port).await, "requirepass", "secret").await;
+    wait_for_health(&nodes, "--upstream-password-file").await;
+    wait_for_health(&nodes, "but the last master demanded one").await;
+    assert!(!standby.proxy.log().contains("serving epoch="));
 }
 
 #[tokio::test]

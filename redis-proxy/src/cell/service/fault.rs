@@ -94,6 +94,11 @@ impl Fault {
         matches!(self, Fault::Refused(Refusal::Misconf | Refusal::Oom, _))
     }
 
+    /// Whether the server has got a password, and the proxy has none.
+    pub(super) fn is_missing_login(&self) -> bool {
+        matches!(self, Fault::NoNewConnection(error) if error.cause == Cause::NoAuth)
+    }
+
     /// How long the fault may last before the cell acts.
     pub(super) fn patience(&self) -> Duration {
         match self {
@@ -109,6 +114,8 @@ impl Fault {
     pub(super) fn is_local(&self) -> bool {
         match self {
             Fault::Refused(refusal, _) => *refusal != Refusal::Oom,
+            // A standby would serve without the new password.
+            _ if self.is_missing_login() => false,
             Fault::NoNewConnection(error) => {
                 !matches!(error.cause, Cause::TooManyClients | Cause::TooManyFiles)
             }

@@ -94,6 +94,7 @@ impl Probe {
                     Service {
                         warning: Some(warning),
                         gives_way: lasting.gives_way.then(|| lasting.fault.clone()),
+                        lacks_login: lasting.fault.is_missing_login(),
                     }
                 }
                 None => Service {
@@ -101,7 +102,7 @@ impl Probe {
                         .refusals
                         .warning(server)
                         .filter(|_| !planted::on("probe_is_not_reported")),
-                    gives_way: None,
+                    ..Service::default()
                 },
             };
             service.send_if_modified(|published| publish(published, measured));

@@ -45,7 +45,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(5);
 const NEAREST_CELL_HEAD_START: Duration = Duration::from_millis(150);
 
 /// How long the other cells wait for the proxy of an adopted server.
-const ADOPTED_RETURN_MAX: Duration = Duration::from_secs(30);
+pub(crate) const ADOPTED_RETURN_MAX: Duration = Duration::from_secs(30);
 const WOULD_EVICT: &str = "the data exceeds its server's `maxmemory`, so it would evict keys or refuse writes. Send `CONFIG SET maxmemory SIZE` to \
     a proxy, which gives every server that limit. To give those keys up, pass --accept-eviction to `redoubt failover`";
 
@@ -276,8 +276,20 @@ impl Cells {
         server.clone_into(&mut lock(&self.0).last_server);
     }
 
-    /// Records a cell's report.
-    pub(crate) fn put(&self, cell: v1::Cell, now: BootTime) {
+    /// Records the report of `holder`, which may begin a planned handover.
+    pub(crate) fn record_report(
+        &self,
+        holder: HolderId,
+        cell: v1::Cell,
+        details: CellDetails,
+        now: BootTime,
+    ) {
+        self.put(cell, now);
+        self.put_details(holder, details);
+        self.check_successor(holder, now);
+    }
+
+    fn put(&self, cell: v1::Cell, now: BootTime) {
         let mut reports = lock(&self.0);
         reports.drop_plan_of_silent_successor(now);
         let reported_at = reports.time_of_report(cell.holder, now);
@@ -296,7 +308,7 @@ impl Cells {
     }
 
     /// Records the details in the report of `holder`, and forgets those of forgotten cells.
-    pub(crate) fn put_details(&self, holder: HolderId, mut new: CellDetails) {
+    fn put_details(&self, holder: HolderId, mut new: CellDetails) {
         let (mut reports, unsettled) = (lock(&self.0), std::mem::take(&mut new.unsettled_settings));
         if !unsettled.is_empty()
             && let Some((cell, at)) = reports.cells.get(&holder.get()).cloned()
@@ -311,7 +323,7 @@ impl Cells {
     }
 
     /// Begins the planned handover if its successor is `holder`, whose report and details have arrived `now`.
-    pub(crate) fn check_successor(&self, holder: HolderId, now: BootTime) {
+    fn check_successor(&self, holder: HolderId, now: BootTime) {
         let mut reports = lock(&self.0);
         let report = reports
             .cells

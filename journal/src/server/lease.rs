@@ -7,6 +7,7 @@ use crate::admission::{Acquire, AdmissionOutcome, Command, LeaseDecision, Writer
 use crate::election::appeals::Appellant;
 use crate::open_copy::OpenCopy;
 use crate::raft::JournalState;
+use crate::reports::cells::ADOPTED_RETURN_MAX;
 use redoubt_env::blocking::lock;
 use redoubt_proto::{InvalidField, holder, lineage_after, reports, v1};
 use redoubt_types::warning::Topic;
@@ -150,8 +151,9 @@ impl OpenCopy {
             && let Some(remaining) = self.cells.must_wait_for_adopted(adopted, now)
         {
             let why = format!(
-                "{:?} has the adopted server, which may still have direct clients: other cells wait up to 30 s for its proxy",
-                adopted.called()
+                "{:?} has the adopted server, which may still have direct clients: other cells wait up to {} s for its proxy",
+                adopted.called(),
+                ADOPTED_RETURN_MAX.as_secs()
             );
             return Err(lease_held(why, remaining));
         }
@@ -214,9 +216,7 @@ impl OpenCopy {
                 .record_arrival(Appellant::Standby);
         }
         self.cells.record_own_clock(self.copy.env().wall());
-        self.cells.put(cell, now);
-        self.cells.put_details(holder, details);
-        self.cells.check_successor(holder, now);
+        self.cells.record_report(holder, cell, details, now);
         let state = self.copy.state();
         self.cells
             .record_last_server(state.admission.session().map_or("", |it| &it.server));

@@ -132,15 +132,15 @@ async fn round(cluster: &DevCluster, random: &mut Random, kills: u64) -> Coverag
             args = vec!["--max-commands-per-second", "400"];
         }
         let replay = feed.start(&args);
-        // This replay may start slowly. Don't kill it before it has found the partly loaded base on the target.
-        if from_base && (kill / 2) % 3 == 1 {
-            let starts = |log: &str| {
-                log.matches("loading the journal's base").count()
-                    + log.matches("applying the journal to the target").count()
-            };
+        // A replay may start slowly, so only every fourth kill may come before it has read the target.
+        let starts = |log: &str| {
+            log.matches("loading the journal's base").count()
+                + log.matches("applying the journal to the target").count()
+        };
+        if kill % 4 != 3 {
             eventually("a replay that has read the target", SOON, || async {
                 let log = replay.log();
-                (starts(&log) > starts(&logs[1])).then_some(()).ok_or(log)
+                ensure(starts(&log) > starts(&logs[usize::from(from_base)]), log)
             })
             .await;
         }

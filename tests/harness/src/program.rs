@@ -206,7 +206,7 @@ impl Program {
     /// # Panics
     /// When it does not exit in time.
     pub async fn wait_for_exit(mut self, timeout: Duration) -> std::process::ExitStatus {
-        let ended = tokio::time::timeout(timeout, self.child.wait()).await;
+        let ended = tokio::time::timeout(redoubt_env::planted::patience(timeout), self.child.wait()).await;
         let ended = ended.unwrap_or_else(|_| {
             let (log, threads) = (self.log.display(), describe_threads(self.pid()));
             panic!("the program of {log} goes on after {timeout:?}. Its threads:\n{threads}")

@@ -1,5 +1,6 @@
 //! A raw connection, for tests that must notice every single byte.
 
+use redoubt_env::planted::patience;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -123,7 +124,7 @@ impl RawClient {
     pub async fn expect_prefix(&mut self, wanted: &str, timeout: Duration) {
         let mut received = Vec::new();
         while received.len() < wanted.len() {
-            match self.read(timeout).await {
+            match self.read(patience(timeout)).await {
                 Some(bytes) if !bytes.is_empty() => received.extend_from_slice(&bytes),
                 other => panic!("wanted {wanted:?}, got {received:?} and then {other:?}"),
             }
@@ -142,7 +143,7 @@ impl RawClient {
     pub async fn expect(&mut self, wanted: &str, timeout: Duration) {
         let mut received = Vec::new();
         while received.len() < wanted.len() {
-            match self.read(timeout).await {
+            match self.read(patience(timeout)).await {
                 Some(bytes) if !bytes.is_empty() => received.extend_from_slice(&bytes),
                 other => panic!(
                     "wanted {wanted:?}, got {:?} and then {other:?}",
@@ -170,7 +171,7 @@ impl RawClient {
         self.send_bytes(pipeline.as_bytes()).await;
         let mut received = Vec::new();
         while !received.ends_with(END) {
-            match self.read(timeout).await {
+            match self.read(patience(timeout)).await {
                 Some(bytes) if !bytes.is_empty() => received.extend_from_slice(&bytes),
                 other => panic!(
                     "{commands}: got {:.1000} and then {other:?}",

@@ -35,7 +35,7 @@ pub fn ensure<E>(condition: bool, error: E) -> Result<(), E> {
 /// When `timeout` has passed.
 #[track_caller]
 pub fn block_until(description: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + timeout;
+    let end = Instant::now() + redoubt_env::planted::patience(timeout);
     while !condition() {
         assert!(
             Instant::now() < end,

@@ -198,6 +198,8 @@ async fn s03_a_master_with_an_unknown_history_is_not_fed_until_it_is_saved() {
 
 /// Hands both shards over. The second has no slots. The first is at its memory limit, where a server queues no command.
 async fn check_demotion(options: CellOptions) {
+    // A lapse of the lease would give a shard back to its former master.
+    let options = options.flags("proxy", "--lease-ms 20000");
     let mut dataset = Sharded::start(1, 0, options.flags("server", "--repl-ping-replica-period 3600")).await;
     dataset.create_shard(2, Default::default()).await;
     dataset.add_cell(1).start().await;

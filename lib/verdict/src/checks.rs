@@ -15,8 +15,11 @@ impl Verdict {
             Some((leader, journal)) => {
                 problems.extend(nodes::member_problems(facts, leader));
                 problems.extend(regions::problems(facts, leader));
+                // A replay names why it can't feed a server. That server's cell sees only that the link is down.
+                let mut data = data::problems(facts, leader, &journal.writer);
+                problems.extend(data.extract_if(.., |problem| problem.kind == Kind::TaskFails));
                 problems.extend(cells::problems(facts, leader, &journal.writer));
-                problems.extend(data::problems(facts, leader, &journal.writer));
+                problems.extend(data);
                 problems.extend(shards::problems(
                     facts,
                     leader.vitals.region.as_ref(),

@@ -40,6 +40,7 @@ impl Replay {
         }
         let password = access
             .password_file
+            .clone()
             .map(|file| PortPassword::read(&env, file, &ports.reloads));
         let password = password.transpose().map_err(Error::Password)?;
         let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
@@ -73,7 +74,7 @@ impl Replay {
         shared.saver = config
             .aside_dir
             .clone()
-            .map(|dir| Saver::new(dir, config.replica_login.clone()));
+            .map(|dir| Saver::new(dir, config.replica_login.clone(), access.password_file));
         shared.login_file = config.replica_login.password_file;
         shared.checks_login = checks_login;
         shared.follows_leader = config.follow_leader;

@@ -7,7 +7,7 @@
 use super::budget::Share;
 use super::full_sync::{FullSync, check_loadable, continue_from_min};
 use super::registry::address;
-use super::save::{OTHER_DATA, Who};
+use super::save::{Data, OTHER_DATA, Who, knows};
 use super::shared::Shared;
 use super::{hold, login};
 use crate::config::{
@@ -280,8 +280,8 @@ async fn await_with_keepalive<T>(
 }
 
 /// Saves the replica's dataset if it may hold acknowledged writes that a recovery has dropped from the journal (H35). It also
-/// saves a former master that may hold a write which the stream does not reproduce (H36), and saves or refuses a server that has started
-/// with other data.
+/// saves a former master that may hold a write which the stream does not reproduce (H36), and saves or refuses a server with data from
+/// another history.
 ///
 /// # Errors
 /// Unless the replica may get a full sync on this link.
@@ -299,11 +299,19 @@ async fn save_lost_writes(
         return Ok(());
     };
     let (lineage, tail) = (&journal.lineage, journal.position.tail);
-    // An adopted server may have acknowledged writes of direct clients beyond the journal's bytes.
-    let is_known = matches!(request.ask, PsyncAsk::Partial { replid, held }
-        if lineage.end_of(&replid, tail).is_some_and(|end| held <= end || !lineage.is_adopted(replid)));
-    let asking = saver.has_data_from_its_start(&shared.env, address, handshake, tail > Offset::ZERO);
-    let has_other_data = !is_known && await_with_keepalive(shared, conn, input, asking).await?;
+    let data = match request.ask {
+        PsyncAsk::Partial { replid, held } if knows((lineage, tail), replid, held) => Data::Replaceable,
+        _ => {
+            let asking = saver.examine(&shared.env, address, handshake, (lineage, tail));
+            await_with_keepalive(shared, conn, input, asking).await?
+        }
+    };
+    // The journal records a login only once a cell has served. A replica of a journal without a login may have its own password.
+    let is_new = tail == Offset::ZERO || is_foreign(&request.ask, lineage);
+    if data == Data::Locked && shared.checks_login && is_new {
+        return refuse(conn, login::CAUSE, login::REMEDY).await;
+    }
+    let has_other_data = data == Data::Other;
     let position = match request.ask {
         PsyncAsk::Partial { replid, held } => (replid, held),
         PsyncAsk::Full if has_other_data => return refuse(conn, OTHER_DATA.0, OTHER_DATA.1).await,
@@ -343,7 +351,8 @@ async fn save_lost_writes(
     }
 }
 
-/// Whether the journal is a named one on recovered nodes. The recovery may have lost a former journal of that name.
+/// Whether the journal is a named one on recovered nodes. The recovery may have lost a former journal of that name. So even
+/// a replica that can't be examined must be saved.
 async fn may_be_created_again(client: &Client) -> bool {
     if client.journal().is_default() {
         return false;
@@ -457,7 +466,6 @@ async fn reply_to_psync<'a>(
             tracing::debug!(address, %replid, offset, bytes = full.bytes, "sending the journal's base to the server");
         }
         Some(full) => {
-            warn_of_foreign_data(replica, &request.ask, &lineage);
             tracing::info!(address, %replid, offset, bytes = full.bytes, tail, full_syncs, asked = ?request.ask, "full sync");
         }
         None => {
@@ -467,17 +475,6 @@ async fn reply_to_psync<'a>(
     conn.write_all(&out).await?;
     let limit = span.map(|span| span.end);
     Ok((LinkPlan::new(lineage, from, limit), full, share))
-}
-
-/// Warns when a full sync overwrites data that did not come from this journal. For example, the data may have come from a deleted journal
-/// that had the same name.
-fn warn_of_foreign_data(replica: &Replica, ask: &PsyncAsk, lineage: &Lineage) {
-    if let PsyncAsk::Partial { replid, .. } = ask
-        && is_foreign(ask, lineage)
-    {
-        let (address, journal) = (&replica.address, replica.shared.client.journal());
-        tracing::warn!(address, %replid, "the replica's data is not from journal {journal}: a full sync replaces it");
-    }
 }
 
 /// Refuses the replica without making it lose its position. After `-NOMASTERLINK`, a stock replica keeps its replid and offset and tries

@@ -10,7 +10,7 @@ use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::warning::{Topic, Warning};
 use std::sync::Arc;
 
-const CAUSE: &str =
+pub(super) const CAUSE: &str =
     "the servers demand a login, but the replay has no password, so it refuses every replica that connects";
 pub(super) const REMEDY: &str = "Run `CONFIG SET masterauth PASSWORD` on each server of this replay, and add that to its configuration. \
                                  Then set `listen-password-file` of redoubt-replay to a file with that password, and restart the replay. \

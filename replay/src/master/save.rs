@@ -8,8 +8,8 @@
 //!
 //! The file's name ends with the replica's position. So no position is saved twice, even after a restart of the replay.
 //!
-//! A server that has started from a file with other data is saved in the same way. If that file names no replication position, the server
-//! can't accept `+CONTINUE`, so the replay refuses it.
+//! A server with data from another history is saved in the same way. A server without a replication position can't accept `+CONTINUE`, so
+//! the replay refuses it.
 //!
 //! Other threads make the file calls. While they hang, only the replicas that may need a save wait.
 
@@ -25,7 +25,7 @@ use redoubt_resp::info::parse_info;
 use redoubt_resp::psync::{HandshakeOutcome, MasterHandshake, PsyncAnswer, ReplicaIdentity};
 use redoubt_resp::reply::Value;
 use redoubt_resp_client::{Connection, Server, ServerError};
-use redoubt_types::{BootTime, HostPort, Offset, ReplId};
+use redoubt_types::{BootTime, HostPort, Lineage, Offset, ReplId};
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -50,6 +50,16 @@ pub(super) const OTHER_DATA: (&str, &str) = (
      docs/guides/adoption.md shows. To discard it, stop that server, move the RDB and AOF files out of its `dir`, and \
      start it.",
 );
+
+/// What the replay has learned of a replica's data before a full sync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Data {
+    /// Nothing shows that the data is from another history.
+    Replaceable,
+    Other,
+    /// The server demands a login that the replay lacks.
+    Locked,
+}
 
 /// The servers that must be saved.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,17 +97,20 @@ type LastFailure = Option<(NotSaved, BootTime)>;
 pub(crate) struct Saver {
     dir: PathBuf,
     login: ReplicaLogin,
+    /// The file with the password of the replay's port. That is usually the servers' password too.
+    port_password_file: Option<PathBuf>,
     with_tls: TlsEnv,
     turn: Mutex<LastFailure>,
     saved: Notify,
 }
 
 impl Saver {
-    pub(crate) fn new(dir: PathBuf, login: ReplicaLogin) -> Self {
+    pub(crate) fn new(dir: PathBuf, login: ReplicaLogin, port_password_file: Option<PathBuf>) -> Self {
         Saver {
             // The log names the file for a command that runs in another directory.
             dir: std::path::absolute(&dir).unwrap_or(dir),
             login,
+            port_password_file,
             with_tls: TlsEnv::default(),
             turn: Mutex::new(None),
             saved: Notify::new(),
@@ -110,21 +123,20 @@ impl Saver {
         match env.warn_of_saved_files(&self.dir, counts, &self.saved).await {}
     }
 
-    /// Whether the replica at `address` still holds the dataset that it has loaded at its start. Returns `false` if it can't be asked,
-    /// because a replay need not reach its replicas. `was_written` says that the journal's stream is not empty.
-    pub(super) async fn has_data_from_its_start(
+    /// Asks the replica at `address` whether its data is from another history than the journal's. A replica that does not answer counts
+    /// as replaceable, because a replay need not reach its replicas.
+    pub(super) async fn examine(
         &self,
         env: &Env,
         address: &str,
         handshake: &MasterHandshake,
-        was_written: bool,
-    ) -> bool {
-        match env
-            .timeout(HANDSHAKE_DEADLINE, self.inspect(env, address, handshake))
-            .await
-        {
-            Ok(Ok((_, info))) => has_data_from_its_start(info.as_bytes().unwrap_or_default(), was_written),
-            _ => false,
+        journal: (&Lineage, Offset),
+    ) -> Data {
+        let inspecting = self.inspect(env, address, handshake);
+        match env.timeout(HANDSHAKE_DEADLINE, inspecting).await {
+            Ok(Ok((_, info))) if login_demand(&info).is_some() => Data::Locked,
+            Ok(Ok((_, info))) if has_other_data(info.as_bytes().unwrap_or_default(), journal) => Data::Other,
+            _ => Data::Replaceable,
         }
     }
 
@@ -165,6 +177,9 @@ impl Saver {
             Err(_) if who == Who::FormerMaster => return Ok(None),
             inspected => inspected?,
         };
+        if let Some(why) = login_demand(&info) {
+            return Err(not_saved(why, LOGIN));
+        }
         if is_empty(info.as_bytes().unwrap_or_default(), replid) {
             tracing::info!(
                 address,
@@ -195,7 +210,7 @@ impl Saver {
         }))
     }
 
-    /// Logs in to the replica, and returns its reply to `INFO`. That is an error reply if the replay's user lacks the right.
+    /// Logs in to the replica, and returns its reply to `INFO`. That is an error reply if the replay lacks the login or the right.
     async fn inspect(
         &self,
         env: &Env,
@@ -213,27 +228,45 @@ impl Saver {
         let server =
             server.map_err(|e| unreadable(format!("can't connect to {address}: {}", io::Error::from(e))))?;
         let mut server = server.with_reply_limit(SERVER_REPLY_BYTES_MAX);
-        let password = match &self.login.password_file {
-            Some(file) => env.read_password_again(file).await.ok(),
-            None => None,
-        };
-        // A replica announces its own address, and may lie. So it gets only a password that it has sent itself (H28).
-        if let Some(password) = password.filter(|password| handshake.has_shown(password)) {
-            let login = server.log_in(self.login.user.as_deref(), &password).await;
-            login.map_err(|error| match error {
-                ServerError::LoginRefused(why) => not_saved(why, LOGIN),
-                error => unreadable(error),
-            })?;
-        }
-        let info = server
-            .ask(&["INFO", "default", "commandstats"])
-            .await
-            .map_err(unreadable)?;
-        if let Some(why) = info.as_error().filter(|why| why.starts_with("NOAUTH")) {
-            return Err(not_saved(why, LOGIN));
+        self.log_in(env, &mut server, self.login.password_file.as_ref(), handshake)
+            .await?;
+        let command = ["INFO", "default", "commandstats"];
+        let mut info = server.ask(&command).await.map_err(unreadable)?;
+        // A server without a password refuses every login, so try the port's password only on demand.
+        if login_demand(&info).is_some()
+            && self
+                .log_in(env, &mut server, self.port_password_file.as_ref(), handshake)
+                .await?
+        {
+            info = server.ask(&command).await.map_err(unreadable)?;
         }
         Ok((server.connection, info))
     }
+
+    /// Logs in with the password in `file`, and returns whether it has done so. A replica announces its own address, and may lie. So it
+    /// gets only a password that it has sent itself (H28).
+    async fn log_in(
+        &self,
+        env: &Env,
+        server: &mut Server,
+        file: Option<&PathBuf>,
+        handshake: &MasterHandshake,
+    ) -> Result<bool, NotSaved> {
+        let Some(file) = file else { return Ok(false) };
+        let password = env.read_password_again(file).await.ok();
+        let Some(password) = password.filter(|password| handshake.has_shown(password)) else {
+            return Ok(false);
+        };
+        match server.log_in(self.login.user.as_deref(), &password).await {
+            Ok(()) => Ok(true),
+            Err(ServerError::LoginRefused(why)) => Err(not_saved(why, LOGIN)),
+            Err(error) => Err(unreadable(error)),
+        }
+    }
+}
+
+fn login_demand(reply: &Value) -> Option<&str> {
+    reply.as_error().filter(|why| why.starts_with("NOAUTH"))
 }
 
 /// Whether the reply to `INFO` shows that the server has changed its role. The proxy also tries these commands with invalid calls.
@@ -244,17 +277,33 @@ fn was_master(info: &[u8]) -> bool {
         .any(|it| count(it, "calls=") > count(it, "failed_calls="))
 }
 
-/// Whether the reply to `INFO` shows a replica that has data, although it has had no link and no other role since its start. A `REPLICAOF`
-/// command is a decision to replace the data, and the proxy sends it only after its own checks.
-fn has_data_from_its_start(text: &[u8], was_written: bool) -> bool {
+/// Whether the journal with this lineage and tail has the history of a server that holds the stream `replid` up to `held`. An adopted
+/// server may have acknowledged writes of direct clients beyond the journal's bytes.
+pub(super) fn knows((lineage, tail): (&Lineage, Offset), replid: ReplId, held: Offset) -> bool {
+    let end = lineage.end_of(&replid, tail);
+    end.is_some_and(|end| held <= end || !lineage.is_adopted(replid))
+}
+
+/// Whether the reply to `INFO` shows a replica with data, and nothing connects that data with the journal.
+fn has_other_data(text: &[u8], journal @ (_, tail): (&Lineage, Offset)) -> bool {
     let info = parse_info(text);
+    // Only a replica without a link has this field. It is -1 if the server has had no link since it became a replica.
+    let Some(down_since) = info.get("master_link_down_since_seconds") else {
+        return false;
+    };
+    let is_known = |field, held: Option<u64>| {
+        let replid = info.get(field).and_then(|id| ReplId::parse(id.as_bytes()).ok());
+        replid.is_some_and(|replid| knows(journal, replid, Offset::new(held.unwrap_or(0))))
+    };
     let has_data = info.keys() > 0 || info.number("number_of_libraries") > Some(0);
-    let is_unchanged = ["master_link_down_since_seconds", "second_repl_offset"]
-        .iter()
-        .all(|field| info.get(field) == Some("-1"));
-    // An AOF names no replication position, so a standby with an AOF would be refused after each restart.
-    let may_be_standby = was_written && info.number("aof_enabled") == Some(1);
-    has_data && is_unchanged && !was_master(text) && !may_be_standby
+    // A demotion is a decision to replace the data. The proxy makes it only after its own checks and its own save.
+    let is_demoted = was_master(text) || info.number("second_repl_offset").is_some();
+    // An AOF names no replid, so a standby's own AOF looks like any other. But an empty journal has filled no standby.
+    let may_have_own_aof = tail > Offset::ZERO && info.number("aof_enabled") == Some(1);
+    has_data
+        && !is_known("master_replid", info.number("master_repl_offset"))
+        && !is_known("master_replid2", None)
+        && !(down_since == "-1" && (is_demoted || may_have_own_aof))
 }
 
 /// Whether the reply to `INFO` is from the replica of the stream `replid`, and shows that it holds nothing.
@@ -359,23 +408,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn h35_only_data_from_a_servers_start_counts_as_other_data() {
-        let counts = |down: i64, lines: &str, was_written| {
-            let info =
-                format!("master_link_down_since_seconds:{down}\r\nsecond_repl_offset:-1\r\n{lines}\r\n");
-            has_data_from_its_start(info.as_bytes(), was_written)
-        };
-        assert!(counts(-1, "db0:keys=1", true));
-        assert!(counts(-1, "number_of_libraries:1", true));
-        assert!(!counts(-1, "number_of_libraries:0", true), "it is empty");
-        assert!(!counts(3, "db0:keys=1", true), "it has had a link");
-        assert!(!counts(
-            -1,
-            "db0:keys=1\r\ncmdstat_replicaof:calls=1,failed_calls=0",
-            true
-        ));
-        assert!(counts(-1, "db0:keys=1\r\naof_enabled:1", false));
-        assert!(!counts(-1, "db0:keys=1\r\naof_enabled:1", true));
+    fn h35_data_counts_as_other_data_unless_something_connects_it_with_the_journal() {
+        let own = ReplId::from_random([7; 20]);
+        let demoted = "db0:keys=1 cmdstat_replicaof:calls=1,failed_calls=0";
+        let at = |offset| format!("db0:keys=1 master_replid:{own} master_repl_offset:{offset}");
+        for (down_since, fields, tail, is_other) in [
+            (-1, "db0:keys=1", 9, true),
+            (-1, "number_of_libraries:1", 9, true),
+            (-1, "number_of_libraries:0", 9, false),
+            (-1, demoted, 9, false),
+            (-1, "db0:keys=1 second_repl_offset:5", 9, false),
+            (-1, "db0:keys=1 aof_enabled:1", 0, true),
+            (-1, "db0:keys=1 aof_enabled:1", 9, false),
+            // These servers have had a link, for example to a deleted journal or for a save that has failed.
+            (3, "db0:keys=1", 9, true),
+            (3, demoted, 9, true),
+            (3, "db0:keys=1 aof_enabled:1", 9, true),
+            (3, &at(9), 9, false),
+            (3, &at(10), 9, true),
+            (3, &format!("db0:keys=1 master_replid2:{own}"), 9, false),
+        ] {
+            let info = format!("master_link_down_since_seconds:{down_since} {fields} ").replace(' ', "\r\n");
+            let found = has_other_data(info.as_bytes(), (&Lineage::new(own), Offset::new(tail)));
+            assert_eq!(found, is_other, "{info}");
+        }
     }
 
     #[test]

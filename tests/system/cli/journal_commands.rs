@@ -248,9 +248,17 @@ async fn a_named_journal_is_read_archived_and_deleted_beside_its_neighbour() {
             .assert_prints(&format!("dev {verb} replay-2 --dir {dir}"), 0, "replay-2")
             .await;
     }
-    cluster
-        .wait_for_text(logs[1], "is not from journal shard-2")
-        .await;
+    // The replica's data is from the deleted journal, so the replay saves it before the full sync.
+    cluster.wait_for_text(logs[1], "restore --saved /").await;
+    let log = std::fs::read_to_string(format!("{dir}/{}", logs[1])).unwrap();
+    let file = log
+        .split(' ')
+        .skip_while(|word| *word != "--saved")
+        .nth(1)
+        .unwrap();
+    let (folder, name) = file.rsplit_once('/').unwrap();
+    let saved = Server::start(&["--dir", folder, "--dbfilename", name]).await;
+    assert_eq!(redis(saved.port, "GET owner").await, "second");
 }
 
 fn client(env: Env, shell: &Shell, journal: &str) -> Client {

@@ -92,7 +92,8 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
 
 /// Asks the replay at `port` for all data, and returns the answer to `PSYNC`.
 async fn ask_for_the_data(port: u16, first_commands: &str) -> String {
-    let mut conn = BufReader::new(TcpStream::connect(("127.0.0.1", port)).await.unwrap());
+    let mut conn =
+        BufReader::new(eventually("the replay", SOON, || TcpStream::connect(("127.0.0.1", port))).await);
     let request = format!("{first_commands}REPLCONF capa psync2\r\nPSYNC ? -1\r\n");
     conn.write_all(request.as_bytes()).await.unwrap();
     let mut lines = conn.lines();
@@ -109,9 +110,10 @@ async fn a_replay_without_a_password_gives_nobody_the_data_that_needs_a_login() 
     let nodes = NodeSet::start_single("").await;
     let mut cell = CellPlan::new("a", &nodes.endpoints()).in_temp_dir();
     let file = cell.require_password(PASSWORD);
-    cell.replay.env.clear();
     cell.start().await;
     cell.wait_until_serving().await;
+    cell.replay.env.clear();
+    cell.replay.restart().await;
     let answer = ask_for_the_data(cell.replay_port, "").await;
     assert_contains(&answer, &["-NOMASTERLINK the servers demand a login"]);
     eventually("the verdict", SOON, || async {
@@ -129,10 +131,6 @@ async fn a_replay_without_a_password_gives_nobody_the_data_that_needs_a_login() 
         cell.replay.args.clone_from(&args);
         cell.replay.add_flags(flags);
         cell.replay.restart().await;
-        eventually("the replay", SOON, || {
-            TcpStream::connect(("127.0.0.1", cell.replay_port))
-        })
-        .await;
         assert_contains(
             &ask_for_the_data(cell.replay_port, &login).await,
             &["+FULLRESYNC"],

@@ -345,8 +345,9 @@ impl Observer {
             let remedy = match state.replication.sync_in_progress {
                 true => "Wait until the server has finished its full sync.".to_owned(),
                 false => format!(
-                    "Start the `redoubt-replay` of this cell, with `--listen {}`, and let it reach its `--endpoints`. If the replay has a \
-                     password, send `CONFIG SET masterauth PASSWORD` to the server at {}.",
+                    "If `redoubt health` says why the replay refuses this server, follow that remedy. Otherwise start the \
+                     `redoubt-replay` of this cell, with `--listen {}`, and let it reach its `--endpoints`. If the replay has a password, \
+                     send `CONFIG SET masterauth PASSWORD` to the server at {}.",
                     self.context.config.replay,
                     self.context.upstream.address()
                 ),

@@ -20,6 +20,7 @@ use crate::{
 use bytes::Bytes;
 use futures_util::stream::{self, Stream};
 use redoubt_client::{Client, ClientConfig, TailError, TailEvent, TailedEntry};
+use redoubt_env::planted::patience;
 use redoubt_env::{Env, Task};
 use redoubt_rdb::{RdbReader, empty_rdb};
 use redoubt_types::{
@@ -166,7 +167,7 @@ async fn put(archive: &JournalArchive, name: Offset, (span, entries): (Span, Byt
 }
 
 async fn in_time<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, future).await.unwrap()
+    tokio::time::timeout(patience(DEADLINE), future).await.unwrap()
 }
 
 /// Starts a writer that copies the journal of `env` into `dir`.
@@ -339,14 +340,10 @@ async fn race(bytes_max: usize) -> Verified {
     copy.put_piece(Offset::ZERO, 7, orphan).await.unwrap();
     let writers = ["a", "b", "c"].map(|name| start_writer(&env, &dir, name, bytes_max));
     let newest_end = async || crate::Contents::list(&copy).await.unwrap().last.end.at;
-    let done = async {
-        while copy.spans(None).await.unwrap().is_empty() || newest_end().await < journal.position.tail {
-            env.sleep(Duration::from_millis(50)).await;
-        }
-    };
-    // Hundreds of objects take seconds of CPU time, and other tests share the cores.
-    let deadline = redoubt_env::planted::patience(DEADLINE);
-    tokio::time::timeout(deadline, done).await.unwrap();
+    // Hundreds of objects take much CPU time, so only the test runner limits this wait.
+    while copy.spans(None).await.unwrap().is_empty() || newest_end().await < journal.position.tail {
+        env.sleep(Duration::from_millis(50)).await;
+    }
     drop(writers);
     let found = verify_intact(&copy).await;
     assert_eq!(

@@ -226,7 +226,9 @@ async fn a_stalled_upload_times_out() {
         ..GOOD
     };
     let archive = store(behaviour, Duration::from_millis(500), 64 << 20);
-    let error = in_time(create(&archive, &large())).await.unwrap_err().to_string();
+    // The product's own limits are longer than `DEADLINE`.
+    let created = tokio::time::timeout(DEADLINE, create(&archive, &large())).await;
+    let error = created.unwrap().unwrap_err().to_string();
     assert!(
         error.contains("the store is slow") && error.contains("did not accept"),
         "{error}"

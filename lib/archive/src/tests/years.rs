@@ -1,5 +1,5 @@
 //! Tests the cost of an archive that has kept ten years: an object for each minute, a base for every tenth object, and 20,000 takeovers.
-//! The store makes up each object when it is asked for it.
+//! The store makes up each object when it is asked for it. The clock is paused, so no deadline passes while the store computes.
 
 use super::{DEADLINE, base_at, client, cluster, command, config, finish, in_time, read, replid};
 use crate::format::{self, Extras};
@@ -255,7 +255,9 @@ async fn costs(years: u64) -> [usize; 3] {
     assert_eq!(found[0].last.lineage, bucket.0.lineage);
     let contents = Contents::list_for(&archive, Focus::Newest).await.unwrap();
     assert_eq!(contents.base_after_end(&archive).await.unwrap(), None);
-    let env = serve_for(&Env::real(), archive, Focus::Newest).await.unwrap();
+    let env = serve_for(&Env::real().with_tokio_clock(), archive, Focus::Newest)
+        .await
+        .unwrap();
     let reader = client(&env);
     let base = reader.bases().await.unwrap().0.pop().unwrap();
     assert_eq!(base.at(), offset(bucket.minutes() - MINUTES_A_BASE));
@@ -281,6 +283,7 @@ async fn costs(years: u64) -> [usize; 3] {
     let _writer = env.spawn(write(env.clone(), reader, place, config));
     let mut start = 0;
     loop {
+        // A paused clock advances only while the writer has nothing to do.
         env.sleep(Duration::from_millis(500)).await;
         match bucket.take_requests() {
             0 if start > 0 => return [restore, start, bucket.span(7).len()],
@@ -289,7 +292,7 @@ async fn costs(years: u64) -> [usize; 3] {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_tenth_year_costs_about_as_much_as_the_first() {
     let (first, tenth) = (in_time(costs(1)).await, in_time(costs(10)).await);
     let names = [
@@ -305,16 +308,17 @@ async fn the_tenth_year_costs_about_as_much_as_the_first() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn any_moment_among_160_000_bases_gets_its_base_and_its_stream() {
     let (bucket, _, archive) = Bucket::with_years(3).await;
+    let env = Env::real().with_tokio_clock();
     for (focus, minute, requests_max) in [
         (Focus::Time(time(1_000_005)), 1_000_000, 500),
         (Focus::Transaction(15), 10, 500),
         (Focus::Offset(offset(777_777)), 777_770, 500),
         (Focus::Any, bucket.minutes() - 99_000, 21_000),
     ] {
-        let reader = client(&serve_for(&Env::real(), archive.clone(), focus).await.unwrap());
+        let reader = client(&serve_for(&env, archive.clone(), focus).await.unwrap());
         let (bases, _) = reader.bases().await.unwrap();
         for minute in [MINUTES_A_BASE, minute].into_iter().chain(REPAIRS) {
             assert!(bases.contains(&bucket.base(minute).0), "{focus:?}: {minute}");

@@ -6,8 +6,9 @@ use crate::common::journal::{FakeJournal, FakeNode};
 use crate::common::redis::{Redis, until};
 use crate::common::{RunningReplay, compacting_replay, replay, until_full_syncs_reported};
 use redoubt_env::ports::free_port;
-use redoubt_proto::v1::{self, FoldState};
+use redoubt_proto::v1::FoldState;
 use redoubt_replay::{CompactionConfig, ScratchConfig};
+use redoubt_test_server::eventually;
 use redoubt_types::{BaseChecksum, Offset};
 use std::path::Path;
 use std::time::Duration;
@@ -72,17 +73,13 @@ impl Fixture {
     async fn compact(&self) -> Result<(), String> {
         let before = self.outcomes().len();
         self.journal.bases.set_may_compact(true);
-        let progress = || self.journal.bases.offers().last().map(|o| o.message.clone());
-        let begun = std::time::Instant::now();
-        while self.outcomes().len() == before {
-            assert!(
-                begun.elapsed() < Duration::from_secs(100),
-                "it does not end: {:?}",
-                progress()
-            );
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        let (state, message) = self.outcomes()[before].clone();
+        let outcome = || async {
+            let progress = self.journal.bases.offers().pop().map(|offer| offer.message);
+            let outcome = self.outcomes().into_iter().nth(before);
+            outcome.ok_or(format!("the last offer is {progress:?}"))
+        };
+        let (state, message) =
+            eventually("the end of the compaction", Duration::from_secs(60), outcome).await;
         assert!(is_empty_dir(self.dir.path()), "something is left of the fold");
         match state {
             FoldState::Done => Ok(()),
@@ -288,8 +285,8 @@ async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
     assert_eq!(bases, [committed]);
 }
 
-/// Compacts while the replay's list of servers has only the former master, at the port `former`.
-async fn assert_finds_the_new_master(former: impl std::fmt::Display) {
+/// Fails over while a compaction waits for the RDB of the former master, which is empty. That server then gets the command `end_wait`.
+async fn assert_finds_the_new_master(end_wait: &[&str]) {
     let fixture = Fixture::new().await;
     let journal = &fixture.journal;
     let (written, node) = FakeJournal::promoted().await;
@@ -298,32 +295,38 @@ async fn assert_finds_the_new_master(former: impl std::fmt::Display) {
     let master = Redis::start(&[&["--replicaof", &feed][..], &NO_SYNC_DELAY].concat()).await;
     write_keys(journal, 0);
     master.wait_for_offset(write_keys(&written, 0)).await;
-    journal.set_master(format!("127.0.0.1:{former}"));
-    let reports = journal.differing().len();
-    until("a report", async || journal.differing().len() > reports).await;
-    journal.forget_cells();
-    let name_new_master = async {
-        let waits = |offer: &v1::OfferFoldRequest| offer.message.contains("a new list");
-        until("it waits", async || journal.bases.offers().iter().any(waits)).await;
-        journal.set_master(format!("127.0.0.1:{}", master.port));
+
+    let (_empty, node) = FakeJournal::promoted().await;
+    let feeding = replay("127.0.0.1:0", &[&node]).await;
+    let feed = format!("127.0.0.1 {}", feeding.port);
+    let former = Redis::start(&["--replicaof", &feed, "--repl-diskless-sync-delay", "3600"]).await;
+    former.wait_for_offset(0).await;
+    let next_report = async || {
+        let reports = journal.differing().len();
+        until("a report", async || journal.differing().len() > reports).await;
     };
-    assert_eq!(tokio::join!(fixture.compact(), name_new_master).0, Ok(()));
+    journal.set_master(format!("127.0.0.1:{}", former.port));
+    next_report().await;
+    let fail_over = async {
+        let is_asked = async || former.replication("connected_slaves").await == "1";
+        until("the compaction asks for the RDB", is_asked).await;
+        // The replay learns of the failover only from the response to its next report, so the compaction must wait for that response.
+        next_report().await;
+        journal.set_master(format!("127.0.0.1:{}", master.port));
+        assert!(is_asked().await, "the compaction has left the former master");
+        former.call(end_wait).await;
+    };
+    assert_eq!(tokio::join!(fixture.compact(), fail_over).0, Ok(()));
 }
 
 #[tokio::test]
 async fn a_compaction_right_after_a_failover_finds_the_new_master() {
-    assert_finds_the_new_master(free_port()).await;
+    assert_finds_the_new_master(&["SHUTDOWN", "NOSAVE", "NOW"]).await;
 }
 
 #[tokio::test]
 async fn a_compaction_looks_beyond_a_former_master_that_has_nothing_new() {
-    let (_empty, node) = FakeJournal::promoted().await;
-    let feeding = replay("127.0.0.1:0", &[&node]).await;
-    let feed = format!("127.0.0.1 {}", feeding.port);
-    let former = Redis::start(&[&["--replicaof", &feed][..], &NO_SYNC_DELAY].concat()).await;
-    let is_synced = async || former.replication("master_link_status").await == "up";
-    until("a full sync", is_synced).await;
-    assert_finds_the_new_master(former.port).await;
+    assert_finds_the_new_master(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).await;
 }
 
 #[tokio::test]

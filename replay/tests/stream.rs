@@ -3,6 +3,7 @@
 use crate::common::journal::{FakeJournal, replid};
 use crate::common::redis::until;
 use crate::common::{RunningReplay, replay};
+use redoubt_env::planted::patience;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -61,7 +62,8 @@ impl RawReplica {
     /// Asserts that the link closes without another byte.
     async fn expect_close(&mut self) {
         let mut rest = Vec::new();
-        let closed = tokio::time::timeout(Duration::from_secs(5), self.0.read_to_end(&mut rest)).await;
+        let closed =
+            tokio::time::timeout(patience(Duration::from_secs(5)), self.0.read_to_end(&mut rest)).await;
         closed.expect("the link was not closed").unwrap();
         assert_eq!(rest, b"");
     }
@@ -188,13 +190,14 @@ async fn idle_connections_are_bounded_in_number_and_time() {
         idle.push(connect().await);
     }
     assert!(
-        closed_within(&mut connect().await, Duration::from_secs(2)).await,
+        closed_within(&mut connect().await, patience(Duration::from_secs(2))).await,
         "one more is too many"
     );
+    // The oldest connection is still open, so the handshake's deadline has not closed the newest.
     assert!(!closed_within(&mut idle[0], Duration::from_millis(300)).await);
     // Idle connections time out, so the replay can accept new connections again.
     assert!(
-        closed_within(&mut idle[255], Duration::from_secs(12)).await,
+        closed_within(&mut idle[255], patience(Duration::from_secs(12))).await,
         "the handshake has a deadline"
     );
     let mut raw = RawReplica::connect(&replay, "? -1").await;

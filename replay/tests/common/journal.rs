@@ -215,11 +215,6 @@ impl FakeJournal {
         self.change(|s| s.upstreams = vec![master]);
     }
 
-    /// Makes the nodes list no cell. A replay keeps its last list for some seconds.
-    pub fn forget_cells(&self) {
-        self.change(|s| s.upstreams.clear());
-    }
-
     /// Returns the whole stream.
     pub fn bytes(&self) -> Vec<u8> {
         self.state.lock().unwrap().bytes.clone()

@@ -1,5 +1,6 @@
 //! Runs stock redis-servers on loopback, each in a temporary directory. Dropping a server kills its process.
 
+use redoubt_env::planted::patience;
 use redoubt_test_server::{REDIS_SERVER, ServerProcess, ensure, eventually};
 use std::process::Stdio;
 use std::time::Duration;
@@ -51,7 +52,7 @@ impl Redis {
             .args(args)
             .stderr(Stdio::null())
             .kill_on_drop(true);
-        let output = tokio::time::timeout(Duration::from_secs(10), cli.output()).await;
+        let output = tokio::time::timeout(patience(Duration::from_secs(10)), cli.output()).await;
         String::from_utf8_lossy(&output.expect("redis-cli hung").unwrap().stdout)
             .trim()
             .to_owned()
@@ -96,7 +97,7 @@ impl Redis {
 /// Waits until `f` returns true.
 ///
 /// # Panics
-/// After 20 s.
+/// When that takes too long.
 pub async fn until(description: &str, f: impl AsyncFn() -> bool) {
     let check = || async { ensure(f().await, "not yet") };
     eventually(description, Duration::from_secs(20), check).await;

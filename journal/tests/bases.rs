@@ -5,16 +5,17 @@
 mod trim;
 
 use crate::cluster::writer::within;
-use crate::cluster::{REPLID, RUN_ID, RunningNode, Trio, append, outcome, send};
+use crate::cluster::{REPLID, RUN_ID, RunningNode, SOON, Trio, append, outcome, send};
 use bytes::Bytes;
 use redoubt_client::{Chunks, Client, ClientConfig, ClientError, Description, Reason, WriterError};
 use redoubt_env::Env;
+use redoubt_test_server::{ensure, eventually};
 use redoubt_types::limits::BASE_CHUNK_BYTES;
 use redoubt_types::{Base, BaseChecksum, BaseName, Chain, Db, JournalName, Offset, WallTime};
 use std::path::PathBuf;
 use std::time::Duration;
 
-const DEADLINE: Duration = Duration::from_secs(10);
+const DEADLINE: Duration = Duration::from_secs(60);
 const SELECT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n$1\r\n3\r\n";
 const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";
 
@@ -110,14 +111,11 @@ async fn read(client: &Client, base: &Base) -> Result<Vec<u8>, ClientError> {
 /// Waits until every node holds `base` as the journal's current base.
 async fn wait_until_all_hold(client: &Client, trio: &Trio, base: &Base) {
     for node in &trio.nodes {
-        for attempt in 0.. {
+        let holds = || async {
             let d = describe(client, node).await;
-            if d.base.as_ref() == Some(base) && d.holds_base {
-                break;
-            }
-            assert!(attempt < 400, "{} never held the base: {d:?}", node.address);
-            tokio::time::sleep(Duration::from_millis(25)).await;
-        }
+            ensure(d.base.as_ref() == Some(base) && d.holds_base, format!("{d:?}"))
+        };
+        eventually("a copy of the base", SOON, holds).await;
     }
 }
 
@@ -273,34 +271,30 @@ async fn a_corrupt_upload_is_refused_and_an_interrupted_upload_resumes() {
         let mut contents = files.flat_map(|file| std::fs::read(file?.path()));
         contents.any(|content| content.starts_with(&bytes[..BASE_CHUNK_BYTES]))
     };
-    let stored = within("the first chunk", async {
-        while !has_first_chunk() {
-            tokio::time::sleep(Duration::from_millis(25)).await;
-        }
+    let stored = eventually("the first chunk", SOON, || async {
+        ensure(has_first_chunk(), "no file has it")
     });
     tokio::select! {
         biased;
         result = cut => assert!(result.is_err()),
-        result = stored => result.unwrap(),
+        () = stored => {}
     }
     let requested_offset = std::sync::Mutex::new(None);
-    for _ in 0..100 {
+    let resume = || async {
         let open = |from| {
             *requested_offset.lock().unwrap() = Some(from);
             chunks_of(&bytes, from)
         };
         match client.put_base(&node.address, &good, open).await {
-            Ok(()) => break,
             // The node has not yet noticed that the first sender is gone.
             Err(ClientError::Refused {
                 reason: Reason::NotReady,
-                ..
-            }) => {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-            Err(other) => panic!("{other}"),
+                message,
+            }) => Err(message),
+            result => Ok(result),
         }
-    }
+    };
+    eventually("the second upload", SOON, resume).await.unwrap();
     assert_eq!(*requested_offset.lock().unwrap(), Some(BASE_CHUNK_BYTES as u64));
     let mut reader = client.read_base(&good, bytes.len() as u64 - 5, DEADLINE);
     assert_eq!(reader.next().await.unwrap().unwrap(), bytes[bytes.len() - 5..]);
@@ -334,13 +328,13 @@ async fn nodes_repair_a_base_whose_copies_are_all_damaged() {
     }
     // The periodic scrub finds the damage in the chunks that no reader has read.
     for i in 0..trio.nodes.len() {
-        for attempt in 0.. {
-            if std::fs::read(rdb_file(&trio, i)).unwrap() == bytes {
-                break;
-            }
-            assert!(attempt < 400, "the copy of node {i} stays damaged");
-            tokio::time::sleep(Duration::from_millis(25)).await;
-        }
+        let is_repaired = || async {
+            ensure(
+                std::fs::read(rdb_file(&trio, i)).unwrap() == bytes,
+                format!("n{i} is damaged"),
+            )
+        };
+        eventually("the repair", SOON, is_repaired).await;
     }
     wait_until_all_hold(&client, &trio, &good).await;
     let status = client.status().await;

@@ -20,6 +20,7 @@ use redoubt_journal::storage::Options;
 use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_proto::v1::journal_client::JournalClient;
+use redoubt_test_server::eventually;
 use redoubt_types::{Chain, payload_crc};
 use std::path::Path;
 use std::time::Duration;
@@ -28,6 +29,8 @@ use tonic::transport::Channel;
 
 pub const REPLID: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 pub const RUN_ID: &str = "cccccccccccccccccccccccccccccccccccccccc";
+/// The longest time that an awaited event takes on an idle machine.
+pub const SOON: Duration = Duration::from_secs(20);
 
 /// Returns a node's entry for a list of members.
 pub async fn member(client: &mut ClusterClient<Channel>) -> v1::Member {
@@ -95,12 +98,8 @@ impl RunningNode {
     }
 
     async fn wait_listening(&self) {
-        let listens = async {
-            while tokio::net::TcpStream::connect(&self.address).await.is_err() {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        writer::within("a listening node", listens).await.unwrap();
+        let connect = || tokio::net::TcpStream::connect(&self.address);
+        eventually("a listening node", SOON, connect).await;
     }
 
     /// Stops the node gracefully.
@@ -204,8 +203,8 @@ impl Trio {
     /// Asks each node in turn until one grants an epoch. Returns that node's index and the grant.
     pub async fn acquire(&self, holder: u64) -> (usize, v1::Grant) {
         use v1::acquire_writer_response::Outcome;
-        let mut last = None;
-        for _ in 0..400 {
+        let ask_all = || async {
+            let mut last = String::new();
             for (i, node) in self.nodes.iter().enumerate() {
                 let request = v1::AcquireWriterRequest {
                     journal: "default".into(),
@@ -219,13 +218,13 @@ impl Trio {
                 };
                 let response = client.acquire_writer(request).await;
                 match response.map(|r| r.into_inner().outcome) {
-                    Ok(Some(Outcome::Grant(grant))) => return (i, grant),
-                    other => last = Some(format!("{other:?}")),
+                    Ok(Some(Outcome::Grant(grant))) => return Ok((i, grant)),
+                    other => last = format!("{other:?}"),
                 }
             }
-            tokio::time::sleep(Duration::from_millis(25)).await;
-        }
-        panic!("no writer was granted: {last:?}");
+            Err(last)
+        };
+        eventually("a grant", SOON, ask_all).await
     }
 }
 
@@ -279,7 +278,7 @@ pub fn outcome(response: &v1::AppendResponse) -> Result<(u64, bool), v1::Reason>
 /// Returns all events that a node serves from offset `from` to its confirmed tail. Retries while the node is not ready. After a start, a
 /// node is not ready until it knows a leader.
 pub async fn tail(node: &RunningNode, from: u64) -> Vec<v1::TailResponse> {
-    for _ in 0..200 {
+    let read = || async {
         let request = v1::TailRequest {
             start: None,
             journal: "default".into(),
@@ -293,12 +292,12 @@ pub async fn tail(node: &RunningNode, from: u64) -> Vec<v1::TailResponse> {
         }
         match all.first().and_then(|e| e.event.as_ref()) {
             Some(v1::tail_response::Event::Refused(r)) if r.reason() == v1::Reason::NotReady => {
-                tokio::time::sleep(Duration::from_millis(25)).await;
+                Err(format!("{}: {r:?}", node.address))
             }
-            _ => return all,
+            _ => Ok(all),
         }
-    }
-    panic!("{} never became ready", node.address);
+    };
+    eventually("a ready node", SOON, read).await
 }
 
 /// Returns the stream bytes in `events`.

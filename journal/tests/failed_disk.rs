@@ -44,7 +44,6 @@ async fn a_failed_write_or_sync_ends_the_node() {
         let mut written = Written::default();
         let syncs = files.calls(Call::Sync);
         let inject_fault = async {
-            // Wait for ten more syncs. By then, the node has acknowledged some appends.
             while files.calls(Call::Sync) < syncs + 10 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }

@@ -42,7 +42,8 @@ async fn run(disks: impl Fn(u64) -> SimFiles, seed: u64) -> Result<usize, String
         written.sent.truncate(tail);
         written.acked = tail;
         let moment = Duration::from_millis(100 + (seed * 37 + round * 61) % 150);
-        load(&leader, grant.epoch, &mut written, tokio::time::sleep(moment)).await;
+        let loading = load(&leader, grant.epoch, &mut written, tokio::time::sleep(moment));
+        within("an acknowledgement", loading).await?;
         for (i, node) in nodes.iter_mut().enumerate() {
             node.power_cut(seed * 1000 + round * 10 + i as u64);
         }

@@ -1,5 +1,6 @@
 //! Three nodes agree on a journal: they admit each append once and in order, and all serve the same bytes.
 
+use crate::cluster::writer::within;
 use crate::cluster::{
     REPLID, RUN_ID, Trio, append, bytes, message, node_config, outcome, send, send_one, tail,
 };
@@ -84,9 +85,7 @@ async fn a_stalled_reader_of_old_entries_stops_no_other_reader() {
             entries += 1;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), read_all)
-        .await
-        .unwrap();
+    within("the other reader", read_all).await.unwrap();
     assert!(entries > 16, "{entries} entries fit into the live index");
 }
 
@@ -358,7 +357,7 @@ async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
             }
             Err(why) => {
                 ended += 1;
-                let error = env.timeout(Duration::from_secs(5), node.failed()).await;
+                let error = within("the node's failure", node.failed()).await;
                 assert!(error.unwrap().to_string().contains(&why), "{abandon_point:?}");
                 node.shutdown().await;
                 drop(node);

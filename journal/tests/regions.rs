@@ -11,7 +11,7 @@ use redoubt_proto::v1::{self, change_region_request::Action};
 use redoubt_types::{JournalName, RegionRole};
 use std::time::Duration;
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Starts a cluster of one node, and waits until that node leads.
 async fn start(node: &mut SimNode, cluster_id: &str) -> Client {

@@ -1,8 +1,8 @@
 //! A node serves the standard gRPC health and reflection services.
 
+use crate::cluster::writer::within;
 use crate::cluster::{Trio, message};
 use futures_util::StreamExt;
-use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -29,9 +29,7 @@ async fn the_health_service_reports_whether_a_quorum_exists() {
     let mut journal = message(health.watch(request_for("redoubt.v1.Journal"))).await;
     let mut wait_for_status = async |wanted: ServingStatus| {
         let status_reached = async { while journal.next().await.unwrap().unwrap().status() != wanted {} };
-        tokio::time::timeout(Duration::from_secs(20), status_reached)
-            .await
-            .unwrap_or_else(|_| panic!("never {wanted:?}"));
+        within(wanted.as_str_name(), status_reached).await.unwrap();
     };
     wait_for_status(ServingStatus::Serving).await;
     for other in &mut trio.nodes[1..] {

@@ -29,7 +29,7 @@ async fn append_at_leader(trio: &Trio, leader: &mut usize, request: v1::AppendRe
             tokio::time::sleep(Duration::from_millis(25)).await;
         }
     };
-    tokio::time::timeout(DEADLINE, appending).await.expect("a leader");
+    within("an append", appending).await.unwrap();
 }
 
 /// Appends `count` large transactions after `stream`. Returns the leader.
@@ -69,14 +69,11 @@ async fn beginning(client: &Client, node: &RunningNode) -> u64 {
 
 /// Waits until the node has trimmed its log. Returns the new beginning.
 async fn wait_for_trim(client: &Client, node: &RunningNode) -> u64 {
-    for _ in 0..400 {
+    let trimmed = || async {
         let at = beginning(client, node).await;
-        if at > 0 {
-            return at;
-        }
-        tokio::time::sleep(Duration::from_millis(25)).await;
-    }
-    panic!("{} trimmed nothing", node.address);
+        ensure(at > 0, &node.address).map(|()| at)
+    };
+    eventually("a trim", SOON, trimmed).await
 }
 
 fn log_bytes(trio: &Trio, i: usize) -> u64 {
@@ -132,15 +129,15 @@ async fn nodes_trim_below_a_base_and_keep_the_rest_across_restarts() {
         );
     }
     assert_serves_after_base(&trio, &client, at, &stream).await;
-    for attempt in 0.. {
+    let are_removed = || async {
         // Before the trim, ten large entries took ten editlogs.
         let left: Vec<_> = (0..3).map(|i| log_bytes(&trio, i)).collect();
-        if left.iter().all(|bytes| *bytes <= 6 << 20) {
-            break;
-        }
-        assert!(attempt < 400, "{left:?} bytes of editlogs are left");
-        tokio::time::sleep(Duration::from_millis(25)).await;
-    }
+        ensure(
+            left.iter().all(|bytes| *bytes <= 6 << 20),
+            format!("{left:?} bytes are left"),
+        )
+    };
+    eventually("the removal of the editlogs", SOON, are_removed).await;
     trio.restart_each().await;
     assert_serves_after_base(&trio, &client, at, &stream).await;
     write_large(&mut trio, &mut stream, 3).await;
@@ -155,16 +152,14 @@ async fn nodes_trim_below_a_base_and_keep_the_rest_across_restarts() {
         .unwrap();
     wait_until_all_hold(&client, &trio, &second).await;
     for i in 0..3 {
-        for attempt in 0.. {
+        let is_trimmed = || async {
             let files: Vec<_> = std::fs::read_dir(trio.dirs[i].path().join("bases"))
                 .unwrap()
                 .collect();
-            if beginning(&client, &trio.nodes[i]).await > at && files.len() == 2 {
-                break;
-            }
-            assert!(attempt < 400, "n{i} keeps {files:?}");
-            tokio::time::sleep(Duration::from_millis(25)).await;
-        }
+            let begins = beginning(&client, &trio.nodes[i]).await;
+            ensure(begins > at && files.len() == 2, format!("n{i} keeps {files:?}"))
+        };
+        eventually("the second trim", SOON, is_trimmed).await;
     }
 }
 
@@ -340,14 +335,11 @@ async fn h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold() {
         trio.start_again(i).await;
     }
     trio.start_again(stopped_node).await;
-    for attempt in 0.. {
+    let knows_base = || async {
         let d = describe(&client, &trio.nodes[stopped_node]).await;
-        if d.base.is_some() {
-            break;
-        }
-        assert!(attempt < 400, "it never learnt of the base");
-        tokio::time::sleep(Duration::from_millis(25)).await;
-    }
+        d.base.ok_or("the node knows no base")
+    };
+    eventually("the news of the base", SOON, knows_base).await;
     // Wait long enough for the node to check its bases several times.
     for _ in 0..12 {
         tokio::time::sleep(Duration::from_millis(250)).await;

@@ -1,6 +1,6 @@
 //! Provides a writer and a reader that need only the nodes' addresses, so they work with real and simulated disks.
 
-use super::{REPLID, append, bytes, message, outcome};
+use super::{REPLID, SOON, append, bytes, message, outcome};
 use redoubt_env::planted::patience;
 use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_client::ClusterClient;
@@ -22,7 +22,7 @@ fn set_command(n: usize) -> Vec<u8> {
 
 /// Returns the output of `f`, or an error if it takes too long.
 pub async fn within<T>(description: &str, f: impl Future<Output = T>) -> Result<T, String> {
-    tokio::time::timeout(patience(Duration::from_secs(20)), f)
+    tokio::time::timeout(patience(SOON), f)
         .await
         .map_err(|_| format!("{description} took too long"))
 }
@@ -101,6 +101,7 @@ pub async fn read_journal(addresses: &[String]) -> Vec<u8> {
 }
 
 /// Pipelines appends until `stop` completes, the node refuses an append, or the node is gone. Records the progress in `written`.
+/// It ignores `stop` until the node has acknowledged an append.
 pub async fn load(address: &str, epoch: u64, written: &mut Written, stop: impl Future<Output = ()>) {
     let Ok(mut client) = JournalClient::connect(format!("http://{address}")).await else {
         return;
@@ -113,10 +114,11 @@ pub async fn load(address: &str, epoch: u64, written: &mut Written, stop: impl F
     let mut responses = responses.into_inner();
     let mut stop = std::pin::pin!(stop);
     let mut chain = Chain::EMPTY.extend(&written.sent);
+    let acked_before = written.acked;
     loop {
         tokio::select! {
             biased; // Stop at once, even if a response is ready.
-            () = &mut stop => return,
+            () = &mut stop, if written.acked > acked_before => return,
             response = responses.message() => match response {
                 Ok(Some(response)) => match outcome(&response) {
                     Ok((end, _)) => written.acked = end as usize,

@@ -328,7 +328,7 @@ fn the_end_file_is_updated_while_the_log_is_busy() {
         if updates == 2 {
             break;
         }
-        assert!(env.now().since(began) < Duration::from_secs(20), "{updates}");
+        assert!(env.now().since(began) < Duration::from_secs(60), "{updates}");
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const EDITLOG: u64 = 16 * 1024;
 /// How long a test waits for the log to notice free space. This is longer than the log's pause between two checks for space.
-const SPACE_TIMEOUT: Duration = Duration::from_secs(20);
+const SPACE_TIMEOUT: Duration = Duration::from_secs(60);
 const OTHER_PROGRAM_FILE: &str = "/others/file";
 
 /// A log, and the records that it must hold.

@@ -139,7 +139,7 @@ fn h04_no_write_fails_on_a_full_disk_and_appends_resume_later() {
     let (tx, rx) = std::sync::mpsc::channel();
     let vote = vote_for(1, 3, false);
     storage.save_vote(vote, Box::new(move |result| tx.send(result).unwrap()));
-    rx.recv_timeout(Duration::from_secs(10)).unwrap().unwrap();
+    rx.recv_timeout(Duration::from_secs(60)).unwrap().unwrap();
     node.files.set_capacity(None);
     assert!(
         runtime

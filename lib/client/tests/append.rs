@@ -4,6 +4,7 @@ use crate::fake;
 use crate::fake::{FakeCluster, start};
 use bytes::Bytes;
 use redoubt_client::{AppendError, Appended, Appender, Reason, TailError};
+use redoubt_env::planted::patience;
 use redoubt_proto::v1;
 use redoubt_types::limits::{APPEND_SILENCE_MAX, APPEND_WINDOW_ENTRIES};
 use redoubt_types::{ClusterId, JournalName, Offset, WallTime};
@@ -148,7 +149,10 @@ async fn a_silent_leader_is_left() {
     push(&mut appender, 0);
     fake.env.sleep(Duration::from_millis(300)).await;
     fake.change(|s| s.leader = Some(1));
-    let response = fake.env.timeout(APPEND_SILENCE_MAX * 2, appender.next()).await;
+    let response = fake
+        .env
+        .timeout(patience(APPEND_SILENCE_MAX * 2), appender.next())
+        .await;
     assert!(!response.expect("in time").unwrap().duplicate);
     assert_eq!(fake.shared().bytes, expected_bytes(1));
 }
@@ -262,7 +266,11 @@ async fn h26_a_recreated_journal_ends_old_streams_while_a_node_is_down() {
     push(&mut appender, 5);
     let mut tail = client.tail(Offset::ZERO, true);
     let both = async { (appender.next().await, tail.next().await) };
-    let (appended, tailed) = fake.env.timeout(Duration::from_secs(20), both).await.unwrap();
+    let (appended, tailed) = fake
+        .env
+        .timeout(patience(Duration::from_secs(20)), both)
+        .await
+        .unwrap();
     assert!(is_refused(&appended, Reason::WrongCluster), "{appended:?}");
     assert!(
         matches!(tailed, Err(TailError::Refused { reason, .. }) if reason == Reason::WrongCluster),

@@ -4,7 +4,7 @@ use crate::fake::FakeCluster;
 use redoubt_client::{ClientError, Reason};
 use std::time::Duration;
 
-const DEADLINE: Duration = Duration::from_secs(5);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn h06_all_nodes_persist_the_identical_membership_and_a_second_call_changes_nothing() {

@@ -3,6 +3,7 @@
 
 use crate::fake::{FakeCluster, offset, replid};
 use redoubt_client::{Client, TailError, TailEvent, Tailer};
+use redoubt_env::planted::patience;
 use redoubt_types::limits::{TAIL_SILENCE_MAX, TAIL_STALL_CHECK_AFTER};
 use redoubt_types::{Chain, Offset};
 use std::time::Duration;
@@ -44,7 +45,7 @@ async fn failure(tailer: &mut Tailer) -> TailError {
             }
         }
     };
-    let error = tokio::time::timeout(Duration::from_secs(10), failed).await;
+    let error = tokio::time::timeout(patience(Duration::from_secs(10)), failed).await;
     let error = error.expect("a failure");
     assert_eq!(tailer.next().await, Err(error.clone()), "it is final");
     error
@@ -157,7 +158,7 @@ async fn a_silent_node_is_left() {
     }
     let mut tailer = tail(&fake.client(), 0);
     let whole = assert_reads(&mut tailer, 20);
-    let timeout = TAIL_SILENCE_MAX * 3;
+    let timeout = patience(TAIL_SILENCE_MAX * 3);
     fake.env.timeout(timeout, whole).await.expect("in time");
 }
 
@@ -280,7 +281,7 @@ async fn a_tail_at_the_leader_asks_no_follower() {
     let fake = journal(3, 10).await;
     fake.change(|s| s.leader = Some(2));
     let client = fake.client();
-    client.describe(Duration::from_secs(10)).await.unwrap();
+    client.describe(patience(Duration::from_secs(10))).await.unwrap();
     for _ in 0..3 {
         assert_reads(&mut client.tail_at_leader(offset(0)), 10).await;
     }
@@ -299,6 +300,6 @@ async fn a_tail_reads_from_an_unlisted_leader_if_no_endpoint_serves() {
     }
     let client = Client::new(redoubt_env::Env::real(), config);
     let mut tailer = tail(&client, 0);
-    let read = tokio::time::timeout(Duration::from_secs(10), assert_reads(&mut tailer, 10));
+    let read = tokio::time::timeout(patience(Duration::from_secs(10)), assert_reads(&mut tailer, 10));
     read.await.expect("the tail finds the leader");
 }

@@ -1,6 +1,6 @@
 //! Tests the clients of a shared connection while a script keeps the server busy.
 
-use crate::fake_journal::{Client, Lab, QUIET_PERIOD, eval_command};
+use crate::fake_journal::{Client, Lab, SHORT_DEADLINE, eval_command};
 use crate::shared::{hello, return_to_shared, shared_connection_id};
 use redoubt_types::limits::SPARES_MAX;
 use std::time::Duration;
@@ -124,22 +124,22 @@ async fn a_disconnect_is_noticed_while_the_server_is_busy() {
     let idle = lab.pinged_client().await;
     let stalled = stall(&lab).await;
     drop(idle);
-    lab.env.sleep(Duration::from_millis(500)).await;
-    // The proxy is at its client limit, so this client gets in only if the proxy has noticed that the idle client left.
+    lab.wait_for_clients(2).await;
+    // The proxy was at its client limit, so this client gets in only if the proxy has noticed that the idle client left.
     let mut killer = lab.client().await;
     end_stall(&lab, &mut killer, stalled).await;
 }
 
 #[tokio::test]
 async fn an_endless_script_causes_refusals_but_closes_no_client() {
-    let lab = Lab::with(|o| o.release_deadline = 4 * QUIET_PERIOD).await;
+    let lab = Lab::with(|o| o.release_deadline = SHORT_DEADLINE).await;
     lab.commit_forever();
     let stalled = stall(&lab).await;
     let (mut waiting_client, mut killer) = (lab.client().await, lab.client().await);
     for _ in 0..6 {
         waiting_client.send("INCR n\r\n").await;
         waiting_client.expect_busy().await;
-        lab.env.sleep(QUIET_PERIOD).await;
+        lab.env.sleep(SHORT_DEADLINE / 4).await;
     }
     end_stall(&lab, &mut killer, stalled).await;
     killer.exchange("EXISTS n\r\n", ":0\r\n").await;

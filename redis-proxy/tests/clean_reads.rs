@@ -13,6 +13,14 @@ async fn start_with_committed_keys() -> (Lab, Client, Client) {
 async fn start_with(adjust: impl FnOnce(&mut LabOptions)) -> (Lab, Client, Client) {
     let mut lab = Lab::with(adjust).await;
     lab.begin_capture().await;
+    // These renewals release the following replies even if the lab has no lease. They leave no lease behind.
+    let (env, hold) = (lab.env.clone(), lab.session.hold.clone());
+    let _renewing = lab.env.spawn(async move {
+        loop {
+            hold.on_renewed(env.now(), Duration::ZERO, Duration::ZERO);
+            env.sleep(Duration::from_millis(20)).await;
+        }
+    });
     let (mut writer, mut reader) = (lab.client().await, lab.client().await);
     // After this PING the server's command table is loaded, and both clients use the shared connection.
     writer.exchange("PING\r\n", "+PONG\r\n").await;
@@ -167,8 +175,7 @@ async fn reads_behind_a_write_leave_with_it_although_more_was_written_since() {
 
 #[tokio::test]
 async fn h14_a_clean_read_needs_a_valid_lease() {
-    let (lab, mut writer, mut reader) = start_with(|o| o.lease = Duration::from_secs(2)).await;
-    lab.env.sleep(Duration::from_secs(2)).await;
+    let (lab, mut writer, mut reader) = start_with(|o| o.lease = Duration::ZERO).await;
     lab.write(&mut writer, "SET a 2\r\n").await;
     writer.expect_silence().await;
     reader.send_unanswered("GET b\r\n").await;

@@ -2,8 +2,8 @@
 
 use crate::fake_journal::{Lab, TIMEOUT, eval_command};
 use crate::mode::use_dedicated_connections;
+use redoubt_env::planted::patience;
 use redoubt_proxy::session::EndReason;
-use std::time::Duration;
 
 #[tokio::test]
 async fn h09_a_reply_whose_server_was_restarted_before_its_barrier_is_dropped() {
@@ -15,7 +15,11 @@ async fn h09_a_reply_whose_server_was_restarted_before_its_barrier_is_dropped() 
     lab.server.replace(&lab.env).await;
     lab.commit_forever();
     lab.start_barriers();
-    let reason = lab.env.timeout(TIMEOUT, lab.session.wait_end()).await.unwrap();
+    let reason = lab
+        .env
+        .timeout(patience(TIMEOUT), lab.session.wait_end())
+        .await
+        .unwrap();
     assert!(matches!(reason, EndReason::ServerChanged(_)), "{reason:?}");
     client.expect_end().await;
 }
@@ -28,7 +32,7 @@ async fn h11_a_busy_script_delays_no_refusal_and_ends_nothing() {
     let script = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+2000000; \
                   repeat t=redis.call('TIME') until t[1]*1000000+t[2]>e; return redis.call('INCR','n')";
     busy.send(eval_command(script)).await;
-    lab.env.sleep(Duration::from_millis(100)).await;
+    lab.wait_until_busy().await;
     other.send("GET n\r\n").await;
     other.expect_busy().await;
     busy.expect(":1\r\n").await;

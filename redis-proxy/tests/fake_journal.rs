@@ -13,6 +13,7 @@ pub(crate) use server::Server;
 use crate::mode::is_shared;
 use bytes::BytesMut;
 use redoubt_env::net::Conn;
+use redoubt_env::planted::patience;
 use redoubt_env::{Env, Task};
 use redoubt_proxy::accept::client_limit::ClientLimit;
 use redoubt_proxy::accept::{self, Options};
@@ -31,14 +32,17 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
-/// The timeout for an event that must happen.
+/// The longest time that an event takes on an idle machine. A test waits for `patience(TIMEOUT)`.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a test waits to check that an event does not happen. A barrier takes under 1 ms, so this period is long enough, and the tests
 /// stay fast.
 pub(crate) const QUIET_PERIOD: Duration = Duration::from_millis(150);
+/// The release deadline of a test that waits for it to pass. The test's other replies must leave within this time.
+pub(crate) const SHORT_DEADLINE: Duration = Duration::from_secs(2);
 /// The reply to a client's first `SUBSCRIBE c`.
 pub(crate) const SUBSCRIBED: &str = "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
-const LEASE: Duration = Duration::from_secs(3600);
+/// A time that outlasts every wait of a test.
+const NEVER: Duration = Duration::from_secs(3600);
 
 /// A server, a session, its barrier task and the proxy's client path.
 pub(crate) struct Lab {
@@ -73,12 +77,12 @@ pub(crate) struct LabOptions {
 impl Default for LabOptions {
     fn default() -> Self {
         LabOptions {
-            release_deadline: Duration::from_secs(60),
+            release_deadline: NEVER,
             clients_max: 100,
-            lease: LEASE,
+            lease: NEVER,
             serving: true,
             sends_barriers: true,
-            barrier_failing_max: Duration::from_secs(60),
+            barrier_failing_max: NEVER,
             clean_reads: true,
             dedicated_max: usize::MAX,
             reply_bytes_max: REPLY_BYTES_MAX,
@@ -173,7 +177,7 @@ impl Lab {
                 self.env.sleep(Duration::from_millis(1)).await;
             }
         };
-        let written = self.env.timeout(TIMEOUT, written).await;
+        let written = self.env.timeout(patience(TIMEOUT), written).await;
         written.expect("the server executed no write");
     }
 
@@ -195,7 +199,7 @@ impl Lab {
                 self.env.sleep(Duration::from_millis(1)).await;
             }
         };
-        let reached = self.env.timeout(TIMEOUT, reached).await;
+        let reached = self.env.timeout(patience(TIMEOUT), reached).await;
         reached.expect("the proxy still serves a client that has left");
     }
 
@@ -295,7 +299,7 @@ impl Lab {
     pub(crate) fn commit(&self, end: Offset) {
         self.session
             .hold
-            .on_appended(end, self.env.now(), true, LEASE, Duration::ZERO);
+            .on_appended(end, self.env.now(), true, NEVER, Duration::ZERO);
     }
 
     /// Commits everything that the server has written so far.
@@ -337,7 +341,7 @@ pub(crate) async fn session_on(env: &Env, server: &Server, lease: Duration) -> A
 /// Sends a command whose arguments are separated by spaces, and returns the reply.
 pub(crate) async fn call(control: &mut Control, command: &str) -> Value {
     let args: Vec<_> = command.split(' ').map(str::as_bytes).collect();
-    control.call(&args, TIMEOUT).await.unwrap()
+    control.call(&args, patience(TIMEOUT)).await.unwrap()
 }
 
 pub(crate) fn eval_command(script: &str) -> String {
@@ -370,12 +374,15 @@ impl Client {
 
     pub(crate) async fn send_raw(&mut self, bytes: impl AsRef<[u8]>) {
         let write = self.conn.write_all(bytes.as_ref());
-        self.env.timeout(TIMEOUT, write).await.unwrap().unwrap();
+        self.env.timeout(patience(TIMEOUT), write).await.unwrap().unwrap();
     }
 
     /// Sends bytes to a peer that may close before it has read them all.
     pub(crate) async fn send_ignoring_close(&mut self, bytes: &[u8]) {
-        let sent = self.env.timeout(TIMEOUT, self.conn.write_all(bytes)).await;
+        let sent = self
+            .env
+            .timeout(patience(TIMEOUT), self.conn.write_all(bytes))
+            .await;
         sent.expect("it takes them or closes").ok();
     }
 
@@ -383,7 +390,10 @@ impl Client {
     pub(crate) async fn expect(&mut self, want: impl AsRef<[u8]>) {
         let want = want.as_ref();
         let mut got = vec![0; want.len()];
-        let read = self.env.timeout(TIMEOUT, self.conn.read_exact(&mut got)).await;
+        let read = self
+            .env
+            .timeout(patience(TIMEOUT), self.conn.read_exact(&mut got))
+            .await;
         match read {
             Ok(Ok(_)) => assert_eq!(String::from_utf8_lossy(&got), String::from_utf8_lossy(want)),
             other => panic!("{other:?} instead of {:?}", String::from_utf8_lossy(want)),
@@ -419,7 +429,7 @@ impl Client {
     pub(crate) async fn read_line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
-            let byte = self.env.timeout(TIMEOUT, self.conn.read_u8()).await;
+            let byte = self.env.timeout(patience(TIMEOUT), self.conn.read_u8()).await;
             line.push(byte.unwrap().unwrap());
         }
         line.truncate(line.len() - 2);
@@ -431,7 +441,10 @@ impl Client {
         let len = self.read_line().await;
         let len: usize = len[1..].parse().unwrap_or_else(|_| panic!("{len}"));
         let mut text = vec![0; len + 2];
-        let read = self.env.timeout(TIMEOUT, self.conn.read_exact(&mut text)).await;
+        let read = self
+            .env
+            .timeout(patience(TIMEOUT), self.conn.read_exact(&mut text))
+            .await;
         read.unwrap().unwrap();
         text.truncate(len);
         String::from_utf8(text).unwrap()
@@ -459,7 +472,9 @@ impl Client {
     pub(crate) async fn read_to_end(&mut self) -> Vec<u8> {
         let mut all = Vec::new();
         // A reset also counts as the end.
-        let read = self.env.timeout(TIMEOUT, self.conn.read_to_end(&mut all));
+        let read = self
+            .env
+            .timeout(patience(TIMEOUT), self.conn.read_to_end(&mut all));
         let _ = read.await.expect("the connection must end");
         all
     }

@@ -4,7 +4,7 @@ use crate::fake_journal::{Client, Lab, TIMEOUT, call, eval_command};
 use crate::logins::{lab_with_users, listed, run};
 use crate::mode::use_dedicated_connections;
 use futures_util::future::join_all;
-use redoubt_env::planted::assert_catches;
+use redoubt_env::planted::{assert_catches, patience};
 use redoubt_resp::stream::encoded;
 use redoubt_types::limits::SPARES_MAX;
 use std::time::Duration;
@@ -62,7 +62,7 @@ async fn kept_clients_are_served_before_they_open_their_own_connections() {
             clients[0].exchange("GET a\r\n", "_\r\n").await;
         }
     };
-    lab.env.timeout(TIMEOUT, all_opened).await.unwrap();
+    lab.env.timeout(patience(TIMEOUT), all_opened).await.unwrap();
     for client in &mut clients {
         client.exchange("GET a\r\nGET b\r\n", "_\r\n").await;
         client.expect_line("-NOPERM").await;

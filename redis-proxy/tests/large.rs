@@ -4,6 +4,7 @@
 
 use crate::fake_journal::{Lab, TIMEOUT};
 use crate::mode::use_dedicated_connections;
+use redoubt_env::planted::patience;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const MB: usize = 1024 * 1024;
@@ -43,7 +44,7 @@ async fn a_large_value_is_never_held_as_a_whole() {
     client.expect(format!("${}\r\n", mb * MB)).await;
     for n in 0..mb {
         let read = client.conn.read_exact(&mut received);
-        lab.env.timeout(TIMEOUT, read).await.unwrap().unwrap();
+        lab.env.timeout(patience(TIMEOUT), read).await.unwrap().unwrap();
         assert!(received == chunk, "MB {n} differs");
     }
     client.expect("\r\n").await;

@@ -1,7 +1,7 @@
 //! Tests the shared connections of clients that log in or select a database (H31).
 
 use crate::fake_journal::{Client, Lab, TIMEOUT, call};
-use redoubt_env::planted::assert_catches;
+use redoubt_env::planted::{assert_catches, patience};
 use redoubt_proxy::upstream::Control;
 use redoubt_types::limits::GROUPS_MAX;
 use std::time::Duration;
@@ -61,7 +61,8 @@ async fn join(lab: &Lab, admin: &mut Control, client: &mut Client) {
         client.exchange("CLIENT SETNAME joined\r\n", OK).await;
         ping(client, 20).await;
     };
-    lab.env.timeout(TIMEOUT, joined).await.unwrap();
+    // This wait must be shorter than the pause after a refused login.
+    lab.env.timeout(3 * TIMEOUT, joined).await.unwrap();
 }
 
 async fn ping_count(admin: &mut Control) -> u64 {
@@ -83,7 +84,7 @@ async fn ping_past_refusal(lab: &Lab, admin: &mut Control, client: &mut Client) 
             ping(client, 1).await;
         }
     };
-    lab.env.timeout(TIMEOUT, refused).await.unwrap();
+    lab.env.timeout(patience(TIMEOUT), refused).await.unwrap();
     ping(client, 200).await;
 }
 

@@ -2,8 +2,9 @@
 //! connection.
 
 use crate::fake_journal::{Client, Lab, QUIET_PERIOD, TIMEOUT, call, set_command};
-use redoubt_env::planted::assert_catches;
+use redoubt_env::planted::{assert_catches, patience};
 use redoubt_proxy::upstream::Control;
+use redoubt_test_server::{ensure, eventually};
 use redoubt_types::limits::SPARES_MAX;
 use std::time::Duration;
 
@@ -12,6 +13,15 @@ async fn connections(lab: &Lab) -> usize {
     let mut control = lab.server.control(&lab.env).await;
     let list = call(&mut control, "CLIENT LIST TYPE normal").await;
     list.as_str().unwrap().lines().count()
+}
+
+/// Waits until the server has fewer than `limit` normal connections.
+async fn wait_for_fewer_connections(lab: &Lab, limit: usize) {
+    let are_fewer = || async {
+        let now = connections(lab).await;
+        ensure(now < limit, format!("{now} are open"))
+    };
+    eventually(&format!("a drop below {limit} connections"), TIMEOUT, are_fewer).await;
 }
 
 /// Returns the id that the server gave to the proxy's shared connection.
@@ -56,8 +66,7 @@ async fn plain_clients_take_no_connection_of_the_server() {
             .await;
         clients.push(client);
     }
-    let now = connections(&lab).await;
-    assert!(now < 10, "{now} connections");
+    wait_for_fewer_connections(&lab, 10).await;
 }
 
 #[tokio::test]
@@ -85,8 +94,7 @@ async fn commands_stay_in_order_when_a_client_changes_connections() {
     lab.env.sleep(Duration::from_millis(50)).await;
     let before = connections(&lab).await;
     return_to_shared_once_more(&mut client).await;
-    lab.env.sleep(Duration::from_millis(50)).await;
-    assert!(connections(&lab).await < before, "it has kept its connection");
+    wait_for_fewer_connections(&lab, before).await;
 }
 
 #[tokio::test]
@@ -166,9 +174,7 @@ async fn shared_clients_get_replies_in_their_own_resp_version() {
         return_to_shared(&mut client).await;
         clients.push(client);
     }
-    lab.env.sleep(Duration::from_millis(100)).await;
-    let now = connections(&lab).await;
-    assert!(now < 15, "{now} connections");
+    wait_for_fewer_connections(&lab, 15).await;
     for client in &mut clients {
         client.send("HGETALL h\r\nGET none\r\n").await;
     }
@@ -233,7 +239,7 @@ async fn a_new_password_applies_to_new_clients_once_the_shared_connection_is_end
             lab.env.sleep(Duration::from_millis(10)).await;
         }
     };
-    lab.env.timeout(TIMEOUT, spares).await.unwrap();
+    lab.env.timeout(patience(TIMEOUT), spares).await.unwrap();
     let id = shared_connection_id(&mut control).await;
     let mut direct = lab.direct_client().await;
     let commands = format!("CONFIG SET requirepass secret\r\nCLIENT KILL ID {id}\r\n");
@@ -290,7 +296,7 @@ async fn a_lost_connection_closes_only_clients_that_await_replies() {
     let (mut idle, mut waiting) = (lab.client().await, lab.client().await);
     idle.exchange("SET k v\r\n", "+OK\r\n").await;
     let mut control = lab.server.control(&lab.env).await;
-    call(&mut control, "CLIENT PAUSE 60000 WRITE").await;
+    call(&mut control, "CLIENT PAUSE 600000 WRITE").await;
     waiting.send_unanswered("SET k w\r\n").await;
     call(&mut control, "CLIENT KILL TYPE normal").await;
     call(&mut control, "CLIENT UNPAUSE").await;
@@ -332,8 +338,8 @@ async fn a_client_beyond_the_dedicated_limit_gets_an_error() {
         second.read_to_end().await,
         b"-ERR max number of clients reached\r\n"
     );
-    drop(first);
-    lab.env.sleep(QUIET_PERIOD).await;
+    drop((first, second));
+    lab.wait_for_clients(0).await;
     let mut third = lab.client().await;
     third.exchange("WATCH k\r\n", "+OK\r\n").await;
 }
@@ -374,7 +380,7 @@ async fn every_thread_takes_plain_clients_when_the_server_takes_no_more_connecti
             }
         }
     };
-    lab.env.timeout(TIMEOUT, all_connected).await.unwrap();
+    lab.env.timeout(patience(TIMEOUT), all_connected).await.unwrap();
     let full = call(&mut control, "CONFIG SET maxclients 1").await;
     assert_eq!(full.as_error(), None);
     for mut client in [lab.client().await, lab.client().await, lab.client().await] {

@@ -1,6 +1,7 @@
 //! Tests how much memory unread replies take on a shared connection.
 
 use crate::fake_journal::{Lab, TIMEOUT};
+use redoubt_env::planted::patience;
 use redoubt_types::limits::{SHARED_CLIENT_IN_FLIGHT_INITIAL, SHARED_CLIENT_IN_FLIGHT_MAX};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ async fn a_pipeline_of_large_replies_takes_little_memory() {
     let mut control = lab.server.control(&lab.env).await;
     let value = vec![b'x'; VALUE];
     let set: &[&[u8]] = &[b"SET", b"k", &value];
-    control.call(set, TIMEOUT).await.unwrap();
+    control.call(set, patience(TIMEOUT)).await.unwrap();
     let mut client = lab.pinged_client().await;
     let before = memory();
     // The replies add up to 600 MB.
@@ -51,7 +52,10 @@ async fn only_a_client_over_the_reply_budget_is_closed() {
     lab.commit_forever();
     let value = vec![b'x'; 2 * MIB];
     let mut control = lab.server.control(&lab.env).await;
-    control.call(&[b"SET", b"k", &value], TIMEOUT).await.unwrap();
+    control
+        .call(&[b"SET", b"k", &value], patience(TIMEOUT))
+        .await
+        .unwrap();
     let mut greedy = lab.client().await;
     // Begin with small replies, because the proxy then allows this client a longer pipeline.
     greedy.send("PING\r\n".repeat(SHARED_CLIENT_IN_FLIGHT_MAX)).await;

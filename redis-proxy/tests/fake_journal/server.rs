@@ -3,6 +3,7 @@
 use super::TIMEOUT;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
+use redoubt_env::planted::patience;
 use redoubt_proxy::upstream::{Control, Upstream};
 use redoubt_resp::info::{parse_info, parse_replication};
 use redoubt_test_server::{REDIS_SERVER, ServerProcess};
@@ -36,9 +37,9 @@ impl Server {
 
     async fn wait_until_ready(&self, env: &Env) {
         for _ in 0..6000 {
-            if let Ok(mut control) = Control::connect(env, &self.upstream(), TIMEOUT).await
+            if let Ok(mut control) = Control::connect(env, &self.upstream(), patience(TIMEOUT)).await
                 && control
-                    .call(&[b"PING"], TIMEOUT)
+                    .call(&[b"PING"], patience(TIMEOUT))
                     .await
                     .is_ok_and(|v| v.as_str() == Some("PONG"))
             {
@@ -58,7 +59,10 @@ impl Server {
     async fn start_counting_offsets(&self, env: &Env) {
         let mut timer = self.control(env).await;
         loop {
-            let info = timer.call(&[b"INFO", b"memory"], TIMEOUT).await.unwrap();
+            let info = timer
+                .call(&[b"INFO", b"memory"], patience(TIMEOUT))
+                .await
+                .unwrap();
             let info = parse_info(info.as_bytes().unwrap());
             if info.number("used_memory_rss").unwrap() > 0 {
                 break;
@@ -74,13 +78,18 @@ impl Server {
         ] {
             replica.write_all(command.as_bytes()).await.unwrap();
             while !received.windows(reply.len()).any(|w| w == reply.as_bytes()) {
-                let read = env.timeout(TIMEOUT, replica.read_buf(&mut received)).await;
+                let read = env
+                    .timeout(patience(TIMEOUT), replica.read_buf(&mut received))
+                    .await;
                 read.unwrap().unwrap();
             }
         }
         drop(replica);
         loop {
-            let info = control.call(&[b"INFO", b"replication"], TIMEOUT).await.unwrap();
+            let info = control
+                .call(&[b"INFO", b"replication"], patience(TIMEOUT))
+                .await
+                .unwrap();
             let info = parse_replication(info.as_bytes().unwrap()).unwrap();
             if info.connected_slaves == 0 {
                 return;
@@ -94,13 +103,18 @@ impl Server {
     }
 
     pub(crate) async fn control(&self, env: &Env) -> Control {
-        Control::connect(env, &self.upstream(), TIMEOUT).await.unwrap()
+        Control::connect(env, &self.upstream(), patience(TIMEOUT))
+            .await
+            .unwrap()
     }
 
     /// Returns the text of `INFO replication`.
     pub(crate) async fn replication_info(&self, env: &Env) -> Bytes {
         let mut control = self.control(env).await;
-        let info = control.call(&[b"INFO", b"replication"], TIMEOUT).await.unwrap();
+        let info = control
+            .call(&[b"INFO", b"replication"], patience(TIMEOUT))
+            .await
+            .unwrap();
         Bytes::copy_from_slice(info.as_bytes().unwrap())
     }
 

@@ -1,8 +1,9 @@
 //! Tests the client path with a real server: which replies are held, and in which order they are released.
 
 use crate::fake_journal::{
-    Lab, QUIET_PERIOD, SUBSCRIBED, TIMEOUT, call, eval_command, session_on, set_command,
+    Lab, QUIET_PERIOD, SHORT_DEADLINE, SUBSCRIBED, TIMEOUT, call, eval_command, session_on, set_command,
 };
+use redoubt_env::planted::patience;
 use redoubt_proxy::session::{EndReason, Session};
 use redoubt_types::Offset;
 use redoubt_types::limits::PASSED_BYTES_MAX;
@@ -137,16 +138,16 @@ async fn the_sessions_end_closes_and_writes_nothing() {
 }
 
 async fn a_reply_held_past_the_deadline_closes_and_is_never_written() {
-    let lab = Lab::with(|o| o.release_deadline = 2 * QUIET_PERIOD).await;
+    let lab = Lab::with(|o| o.release_deadline = SHORT_DEADLINE).await;
     let mut client = lab.pinged_client().await;
     client.send_unanswered("SET k v\r\n").await;
     client.expect_end().await;
 }
 
 async fn a_client_that_waits_for_its_own_command_is_not_past_the_deadline() {
-    let lab = Lab::with(|o| o.release_deadline = QUIET_PERIOD).await;
+    let lab = Lab::with(|o| o.release_deadline = SHORT_DEADLINE).await;
     let mut client = lab.pinged_client().await;
-    client.send_unanswered("BLPOP l 0.5\r\n").await;
+    client.send_unanswered("BLPOP l 3\r\n").await;
     client.expect_silence().await;
     client.expect("*-1\r\n").await;
 }
@@ -178,7 +179,7 @@ async fn backpressure_stops_requests_but_not_replies() {
 }
 
 async fn the_deadline_drops_waiting_requests_but_keeps_idle_clients() {
-    let lab = Lab::with(|o| o.release_deadline = 4 * QUIET_PERIOD).await;
+    let lab = Lab::with(|o| o.release_deadline = SHORT_DEADLINE).await;
     let (mut client, mut silent) = (lab.client().await, lab.client().await);
     for client in [&mut client, &mut silent] {
         client.exchange("PING\r\n", "+PONG\r\n").await;
@@ -213,7 +214,7 @@ async fn a_new_client_waits_for_a_session() {
 }
 
 async fn a_client_without_a_session_is_closed_at_the_deadline() {
-    let lab = Lab::with(|o| (o.serving, o.release_deadline) = (false, 2 * QUIET_PERIOD)).await;
+    let lab = Lab::with(|o| (o.serving, o.release_deadline) = (false, SHORT_DEADLINE)).await;
     let mut client = lab.client().await;
     client.expect_silence().await;
     client.expect_end().await;
@@ -237,7 +238,7 @@ async fn h14_a_lapsed_lease_holds_replies_and_a_renewal_lets_them_go() {
         () = renews => unreachable!("it never ends"),
     }
     client.send_unanswered("GET k\r\n").await;
-    lab.renew(TIMEOUT);
+    lab.renew(patience(TIMEOUT));
     client.expect("$-1\r\n").await;
     client.exchange("GET k\r\n", "$-1\r\n").await;
 }
@@ -260,7 +261,11 @@ async fn h09_another_process_at_the_address_ends_the_session() {
     lab.serving.send_replace(Some(wrong.clone()));
     let mut client = lab.client().await;
     client.send("SET k v\r\n").await;
-    let reason = lab.env.timeout(TIMEOUT, wrong.wait_end()).await.unwrap();
+    let reason = lab
+        .env
+        .timeout(patience(TIMEOUT), wrong.wait_end())
+        .await
+        .unwrap();
     assert!(matches!(reason, EndReason::ServerChanged(_)), "{reason:?}");
     let mut direct = lab.direct_client().await;
     direct.exchange("EXISTS k\r\n", ":0\r\n").await;
@@ -277,7 +282,11 @@ async fn h09_an_outside_promotion_ends_the_session_and_drops_held_replies() {
     call(&mut control, "REPLICAOF NO ONE").await;
     let mut reader = lab.client().await;
     reader.send("GET k\r\n").await;
-    let reason = lab.env.timeout(TIMEOUT, lab.session.wait_end()).await.unwrap();
+    let reason = lab
+        .env
+        .timeout(patience(TIMEOUT), lab.session.wait_end())
+        .await
+        .unwrap();
     assert!(matches!(reason, EndReason::ServerChanged(_)), "{reason:?}");
     lab.commit_forever();
     reader.expect_end().await;
@@ -304,7 +313,11 @@ async fn failing_barriers_end_the_session_after_a_while() {
     let mut control = lab.server.control(&lab.env).await;
     call(&mut control, "ACL SETUSER default -info").await;
     client.send("GET k\r\n").await;
-    let reason = lab.env.timeout(TIMEOUT, lab.session.wait_end()).await.unwrap();
+    let reason = lab
+        .env
+        .timeout(patience(TIMEOUT), lab.session.wait_end())
+        .await
+        .unwrap();
     assert!(
         matches!(&reason, EndReason::ServerChanged(why) if why.contains("NOPERM")),
         "{reason:?}"

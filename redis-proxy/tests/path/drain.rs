@@ -1,6 +1,7 @@
 //! Tests what clients see while the proxy shuts down, with a real server.
 
 use crate::fake_journal::{Lab, SUBSCRIBED, TIMEOUT, eval_command, set_command};
+use redoubt_env::planted::patience;
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
 
 async fn a_drain_answers_only_earlier_commands_and_closes() {
@@ -66,7 +67,7 @@ async fn a_drain_answers_received_commands_and_waits_for_slow_readers() {
         client.expect(format!("$20000\r\n{value}\r\n")).await;
     }
     client.expect_end().await;
-    lab.drained(TIMEOUT).await;
+    lab.drained(patience(TIMEOUT)).await;
 }
 
 crate::mode::in_both_modes! {

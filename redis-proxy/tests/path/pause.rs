@@ -1,6 +1,6 @@
 //! Tests which commands CLIENT PAUSE delays, and for how long. The proxy implements the pause, and the real server does not see it.
 
-use crate::fake_journal::{Client, Lab, QUIET_PERIOD};
+use crate::fake_journal::{Client, Lab, SHORT_DEADLINE};
 use redoubt_proxy::session::EndReason;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -38,7 +38,7 @@ async fn a_write_pause_holds_writing_commands_until_unpause() {
     watching
         .expect("+OK\r\n*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n")
         .await;
-    one.send("CLIENT PAUSE 60000 write\r\nGET k\r\nSET k w\r\nGET k\r\n")
+    one.send("CLIENT PAUSE 600000 write\r\nGET k\r\nSET k w\r\nGET k\r\n")
         .await;
     one.expect("+OK\r\n$1\r\nv\r\n").await;
     one.expect_silence().await;
@@ -86,7 +86,7 @@ async fn a_transaction_with_a_write_from_before_the_pause_waits_with_its_exec() 
     let lab = Lab::new().await;
     let (mut one, mut other) = two_clients(&lab).await;
     other.exchange("MULTI\r\nSET k v\r\n", "+OK\r\n+QUEUED\r\n").await;
-    one.send("CLIENT PAUSE 60000 WRITE\r\nPING\r\n").await;
+    one.send("CLIENT PAUSE 600000 WRITE\r\nPING\r\n").await;
     one.expect("+OK\r\n+PONG\r\n").await;
     other.send_unanswered("EXEC\r\n").await;
     one.exchange("CLIENT UNPAUSE\r\n", "+OK\r\n").await;
@@ -104,17 +104,17 @@ async fn the_latest_end_and_the_stronger_kind_win() {
 }
 
 async fn a_paused_client_outlasts_the_deadline_but_not_the_session() {
-    let lab = Lab::with(|o| o.release_deadline = 2 * QUIET_PERIOD).await;
+    let lab = Lab::with(|o| o.release_deadline = SHORT_DEADLINE).await;
     let (mut one, mut other) = two_clients(&lab).await;
     for kind in ["WRITE", "ALL"] {
-        let end = lab.env.now().plus(Duration::from_secs(1));
-        one.send(format!("CLIENT PAUSE 1000 {kind}\r\n")).await;
+        let end = lab.env.now().plus(Duration::from_secs(3));
+        one.send(format!("CLIENT PAUSE 3000 {kind}\r\n")).await;
         one.expect("+OK\r\n").await;
         other.send("INCR n\r\n").await;
         other.expect_after(end, ":").await;
         other.read_line().await;
     }
-    one.exchange("CLIENT PAUSE 60000\r\n", "+OK\r\n").await;
+    one.exchange("CLIENT PAUSE 600000\r\n", "+OK\r\n").await;
     other.send_unanswered("INCR n\r\n").await;
     lab.session.end(EndReason::Fenced("by the test".to_owned()));
     other.expect_end().await;
@@ -127,7 +127,7 @@ async fn replies_to_earlier_commands_leave_during_a_pause() {
     let (mut one, mut other) = (lab.client().await, lab.client().await);
     lab.write(&mut other, "SET k v\r\n").await;
     other.expect_silence().await;
-    one.send_unanswered("CLIENT PAUSE 60000\r\n").await;
+    one.send_unanswered("CLIENT PAUSE 600000\r\n").await;
     lab.commit_all().await;
     other.expect("+OK\r\n").await;
     one.expect("+OK\r\n").await;
@@ -166,10 +166,10 @@ async fn an_invalid_pause_gets_an_error_and_pauses_nothing() {
         one.send(format!("{wrong}\r\n")).await;
         assert_eq!(one.read_line().await, want);
     }
-    one.send("MULTI\r\nCLIENT PAUSE 60000\r\nEXEC\r\n").await;
+    one.send("MULTI\r\nCLIENT PAUSE 600000\r\nEXEC\r\n").await;
     one.expect_line("+OK\r\n-ERR CLIENT PAUSE in a transaction").await;
     one.expect_line("-EXECABORT").await;
-    one.send("CLIENT PAUSE 60000 ALL x\r\n").await;
+    one.send("CLIENT PAUSE 600000 ALL x\r\n").await;
     one.expect_line("-ERR CLIENT PAUSE in a transaction, or with more")
         .await;
     other.exchange("SET k v\r\n", "+OK\r\n").await;
@@ -188,14 +188,14 @@ async fn a_client_without_permission_cannot_pause() {
     direct
         .exchange("ACL SETUSER few on nopass ~* +@all -client|kill\r\n", "+OK\r\n")
         .await;
-    one.send("AUTH few x\r\nCLIENT PAUSE 60000\r\nPING\r\n").await;
+    one.send("AUTH few x\r\nCLIENT PAUSE 600000\r\nPING\r\n").await;
     one.expect_line("+OK\r\n-NOPERM ").await;
     one.expect("+PONG\r\n").await;
     other.exchange("SET k v\r\n", "+OK\r\n").await;
     // A client that has turned replies off can't start a pause either. Without the server's reply, the proxy can't learn whether the client
     // has the permission.
     other
-        .send("CLIENT REPLY OFF\r\nCLIENT PAUSE 60000\r\nINCR n\r\nCLIENT REPLY ON\r\nGET n\r\n")
+        .send("CLIENT REPLY OFF\r\nCLIENT PAUSE 600000\r\nINCR n\r\nCLIENT REPLY ON\r\nGET n\r\n")
         .await;
     other.expect("+OK\r\n$1\r\n1\r\n").await;
 }

@@ -1,6 +1,6 @@
 //! Tests which commands the client path refuses, and how. The server is real, and gives its usual replies.
 
-use crate::fake_journal::{Lab, QUIET_PERIOD};
+use crate::fake_journal::Lab;
 
 async fn refusals_come_in_their_place_in_a_pipeline() {
     let lab = Lab::committing().await;
@@ -197,7 +197,7 @@ async fn a_client_beyond_the_limit_gets_an_error() {
         b"-ERR max number of clients reached\r\n"
     );
     drop(client);
-    lab.env.sleep(QUIET_PERIOD).await;
+    lab.wait_for_clients(0).await;
     let _third = lab.pinged_client().await;
 }
 

@@ -213,9 +213,7 @@ async fn an_unsafe_setting_is_named_with_the_flags_that_end_it() {
         send(cell.server_port, "CONFIG SET protected-mode no").await;
         cell.proxy.restart().await;
     }
-    let local = deployment.wait_for("setting", "enable-debug-command local").await;
     let open = deployment.wait_for("setting", "has no password").await;
-    local.advises("`enable-debug-command no`");
     let file = dir.join("password");
     std::fs::write(&file, "secret").unwrap();
     let flag = |start: &str| {
@@ -230,7 +228,6 @@ async fn an_unsafe_setting_is_named_with_the_flags_that_end_it() {
     };
     for cell in &mut deployment.cells {
         cell.kill().await;
-        cell.server.set_flag("--enable-debug-command", "no");
         cell.server.set_flag(&flag("requirepass"), "secret");
         cell.server.set_flag(&flag("masterauth"), "secret");
         cell.replay

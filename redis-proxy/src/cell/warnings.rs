@@ -1,11 +1,12 @@
 //! Finds the settings of a cell that work, but are unsafe. The log, `redoubt status` and the metrics show these settings.
 //!
-//! The server sees every client's connection as a loopback connection from the proxy. So settings with the value `local` apply to all
-//! clients.
+//! The server sees every client's connection as a loopback connection from the proxy. So this module also reads the settings with the value
+//! `local`, which the proxy applies in place of the server.
 
-use crate::cell::access::{Access, needs_login};
+use crate::cell::access::{Access, is_remote, needs_login};
 use crate::cell::server::Server;
 use crate::session::config::Config;
+use crate::session::upstream::protected_connections::LocalOnly;
 use crate::session::upstream::{Upstream, unblock};
 use redoubt_env::Env;
 use redoubt_env::net::{UNIX, host_of, is_loopback};
@@ -25,6 +26,8 @@ const PASSWORD: &str = "requirepass";
 pub(crate) struct Warnings {
     /// Each unsafe setting of the server, with its warning.
     unsafe_settings: Vec<(&'static str, String)>,
+    /// The commands that are only for local clients. It is `None` before the first check.
+    local_only: Option<LocalOnly>,
     /// The warning that the server's own snapshots fail.
     failing_snapshots: Option<String>,
     /// The warning that the proxy's user may not run `CLIENT UNBLOCK`.
@@ -36,9 +39,19 @@ pub(crate) struct Warnings {
 impl Warnings {
     /// Returns every setting that is checked, and whether it is unsafe.
     pub(crate) fn settings(&self) -> impl Iterator<Item = (&'static str, bool)> {
-        let is_unsafe = |name| self.unsafe_settings.iter().any(|(found, _)| *found == name);
-        let all = std::iter::once(PASSWORD).chain(LOCAL_SETTINGS);
-        all.map(move |name| (name, is_unsafe(name)))
+        let is_unsafe = self.unsafe_settings.iter().any(|(found, _)| *found == PASSWORD);
+        std::iter::once((PASSWORD, is_unsafe))
+    }
+
+    /// Returns the commands that the server would refuse if it saw the client's address, `peer`.
+    pub(crate) fn denied_to(&self, peer: &str) -> LocalOnly {
+        match is_remote(peer) {
+            true => self.local_only.unwrap_or(LocalOnly {
+                configs: true,
+                debug: true,
+            }),
+            false => LocalOnly::default(),
+        }
     }
 
     pub(crate) fn messages(&self) -> Vec<String> {
@@ -133,17 +146,15 @@ impl Audit {
                           and `--listen-password-file FILE`. Or give the proxy a `--listen` on loopback.";
             found.push((PASSWORD, with_remedy(&why, remedy)));
         }
-        for name in LOCAL_SETTINGS {
-            if let Some(port) = &self.remote_port
-                && server.config_get(name).await.is_ok_and(|value| value == "local")
-            {
-                let why = format!(
-                    "the server's `{name} local` also admits remote clients of {port}, because the server sees only the local proxy"
-                );
-                let remedy = format!("Restart the server with `{name} no`.");
-                found.push((name, with_remedy(&why, &remedy)));
-            }
+        let mut are_local = [false; LOCAL_SETTINGS.len()];
+        for (is_local, name) in are_local.iter_mut().zip(LOCAL_SETTINGS) {
+            // An unknown value counts as `local`.
+            *is_local = self.remote_port.is_some()
+                && !server.config_get(name).await.is_ok_and(|value| value != "local");
         }
+        // The proxy lets no client load a module.
+        let [configs, debug, _modules] = are_local;
+        self.warnings.local_only = Some(LocalOnly { configs, debug });
         self.warnings.unsafe_settings = found;
         let snapshots_fail =
             server.has_failed_snapshot && server.config_get("save").await.is_ok_and(|save| !save.is_empty());

@@ -136,6 +136,10 @@ enum Check {
     Slots,
     /// A subcommand that no tested server has, and that may change something.
     Unknown,
+    /// `DEBUG` from another host, if the server allows it only to local clients.
+    RemoteDebug,
+    /// `CONFIG SET` of a protected parameter from another host, if the server allows it only to local clients.
+    RemoteConfigSet,
 }
 
 struct Rule {
@@ -324,6 +328,18 @@ static RULES: &[Rule] = &[
     ),
     rule("cluster", Check::Unknown, "CLUSTER with this subcommand", UNKNOWN),
     rule("module", Check::Unknown, "MODULE with this subcommand", UNKNOWN),
+    rule(
+        "debug",
+        Check::RemoteDebug,
+        "DEBUG from another host",
+        "the server allows it only to local clients; connect on the server's host, or restart it with `enable-debug-command yes`",
+    ),
+    rule(
+        "config",
+        Check::RemoteConfigSet,
+        "CONFIG SET of dir or dbfilename from another host",
+        "the server allows it only to local clients; connect on the server's host, or restart it with `enable-protected-configs yes`",
+    ),
 ];
 
 /// Decides what to do with a command, from its head. If the head is not enough, it inspects the `whole` command.
@@ -416,8 +432,12 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
         Check::Subcommands(words) => has_subcommand_in(words).into(),
         // If the command has no subcommand, the server itself refuses it.
         Check::SubcommandsExcept(words) => (head.arg_count > 1 && !has_subcommand_in(words)).into(),
-        Check::ConfigSet if !head.is(1, "set") => CheckOutcome::Passes,
-        Check::ConfigSet => check_parameters(head, peers),
+        Check::ConfigSet | Check::RemoteConfigSet if !head.is(1, "set") => CheckOutcome::Passes,
+        Check::ConfigSet => check_parameters(head, |name, value| is_relied_on(name, value, peers)),
+        Check::RemoteConfigSet => {
+            check_parameters(head, |name, _| peers.denied.configs && is_protected(name))
+        }
+        Check::RemoteDebug => peers.denied.debug.into(),
         Check::ClientPause => match pause::classify_pause_command(head) {
             Some(pause::PauseAction::Asks(request)) => CheckOutcome::Pauses(request),
             Some(pause::PauseAction::Odd) => CheckOutcome::Refused,
@@ -468,17 +488,22 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
 }
 
 /// Checks every parameter of a `CONFIG SET`.
-fn check_parameters(head: &RequestHead, peers: &Peers) -> CheckOutcome {
+fn check_parameters(head: &RequestHead, is_refused: impl Fn(&[u8], Option<&Bytes>) -> bool) -> CheckOutcome {
     let mut outcome = CheckOutcome::Passes;
     for at in (2..head.arg_count).step_by(2) {
         match head.args.get(at) {
-            Some(name) if is_relied_on(name, head.args.get(at + 1), peers) => return CheckOutcome::Refused,
+            Some(name) if is_refused(name, head.args.get(at + 1)) => return CheckOutcome::Refused,
             Some(name) if options::is_cut_by_nul(name) => return CheckOutcome::Refused,
             Some(_) => {}
             None => outcome = CheckOutcome::Unseen,
         }
     }
     outcome
+}
+
+/// Whether a server guards this parameter with `enable-protected-configs`.
+fn is_protected(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"dir") || name.eq_ignore_ascii_case(b"dbfilename")
 }
 
 /// Whether Redoubt relies on this parameter's value.

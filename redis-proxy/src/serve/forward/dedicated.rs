@@ -33,6 +33,7 @@ use crate::serve::accept::thread_state::{
 };
 use crate::serve::keep::ending::Ending;
 use crate::session::Session;
+use crate::session::upstream::protected_connections::Peers;
 use crate::session::upstream::{Control, Proven};
 use connection::{Connection, Drain, Outcome};
 use redoubt_env::net::Conn;
@@ -207,7 +208,7 @@ async fn serve_proven(
     }
     loop {
         let requests = Requests::new(
-            session.peers.for_port(arrival.port),
+            peers_for(common, &session, &arrival),
             Arc::clone(&common.marker_prefix),
         );
         let replies = Replies::new(session.hold.waiter(), &common.marker_prefix);
@@ -276,4 +277,13 @@ async fn query_protocol(common: &ThreadContext, upstream: Box<dyn Conn>) -> Opti
     let mut control = Control::over(&common.env, upstream);
     let reply = control.call(&[b"HELLO"], common.options.release_deadline).await;
     reply.ok().and_then(|reply| version_of(&reply))
+}
+
+/// Returns the session's registry, as it applies to this client.
+fn peers_for(common: &ThreadContext, session: &Session, arrival: &IncomingClient) -> Peers {
+    let mut peers = session.peers.for_port(arrival.port);
+    if let Some(server) = &common.server {
+        peers.denied = server.borrow().warnings.denied_to(&arrival.peer);
+    }
+    peers
 }

@@ -321,6 +321,27 @@ fn refusal_names_the_command_and_reason_in_a_single_line() {
 }
 
 #[test]
+fn another_host_is_refused_only_the_commands_that_the_server_keeps_for_local_clients() {
+    for (configs, debug) in [(false, false), (true, false), (false, true)] {
+        let mut peers = Peers::default();
+        (peers.denied.configs, peers.denied.debug) = (configs, debug);
+        for (line, is_denied) in [
+            ("DEBUG DIGEST", debug),
+            ("CONFIG SET dir /data", configs),
+            (
+                "config set hz 1 timeout 1 save 1 maxmemory 1 DBFILENAME x",
+                configs,
+            ),
+            ("CONFIG SET logfile dir", false),
+            ("CONFIG GET dir", false),
+        ] {
+            let action = inspect_bytes(format!("{line}\r\n").as_bytes(), &peers);
+            assert_eq!(action != Forward, is_denied, "{line}");
+        }
+    }
+}
+
+#[test]
 fn rule_names_are_lower_case() {
     for rule in RULES {
         assert_eq!(rule.command, rule.command.to_ascii_lowercase());

@@ -81,12 +81,23 @@ pub(crate) trait UserSpace: std::fmt::Debug + Send + Sync {
     }
 }
 
+/// The commands that a server allows only to local clients, because a setting has the value `local`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LocalOnly {
+    /// `CONFIG SET` of a protected parameter.
+    pub(crate) configs: bool,
+    /// `DEBUG`.
+    pub(crate) debug: bool,
+}
+
 /// The proxy's own connections to one server process; cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Peers {
     shared: Arc<Mutex<Shared>>,
     /// The kind of port whose addresses the dataset's view shows.
     port: PortKind,
+    /// The commands that this client may not send, because it is on another host.
+    pub(crate) denied: LocalOnly,
 }
 
 #[derive(Debug, Default)]
@@ -152,6 +163,7 @@ impl Peers {
         let peers = Peers {
             shared: Arc::default(),
             port: PortKind::default(),
+            denied: LocalOnly::default(),
         };
         peers.guard(own_user);
         peers

@@ -286,7 +286,9 @@ impl Connection<'_> {
         bytes: &[u8],
         class: Class,
     ) -> io::Result<Result<Bytes, String>> {
-        let peers = Peers::of(&self.queries.cell.context.upstream);
+        let mut peers = Peers::of(&self.queries.cell.context.upstream);
+        let server = &self.queries.cell.status.server;
+        peers.denied = server.borrow().warnings.denied_to(self.queries.links.peer);
         if let Some(known) = &*self.queries.cell.server_commands.borrow() {
             peers.set_commands(known.commands.table.clone());
         }

@@ -57,7 +57,7 @@ services:
   # The Redis image's entrypoint loads its modules. Compaction needs the same modules, so it starts its server with that script too.
   replay-a:
     <<: *redoubt
-    command: redoubt-replay --name replay-a --listen 0.0.0.0:7301 --redis-server docker-entrypoint.sh
+    command: redoubt-replay --name replay-a --listen 0.0.0.0:7301 --allow-no-login --redis-server docker-entrypoint.sh
     volumes: ["replay-a:/var/lib/redoubt", "cell-tls:/etc/redoubt/tls:ro"]
     depends_on: [journal-1, journal-2, journal-3]
   redis-a:
@@ -79,7 +79,7 @@ services:
 
   replay-b:
     <<: *redoubt
-    command: redoubt-replay --name replay-b --listen 0.0.0.0:7301 --redis-server docker-entrypoint.sh
+    command: redoubt-replay --name replay-b --listen 0.0.0.0:7301 --allow-no-login --redis-server docker-entrypoint.sh
     volumes: ["replay-b:/var/lib/redoubt", "cell-tls:/etc/redoubt/tls:ro"]
     depends_on: [journal-1, journal-2, journal-3]
   redis-b:

@@ -28,6 +28,7 @@ mod source;
 pub use config::{Access, CompactionConfig, Config, ReplicaLogin, ScratchConfig};
 pub use error::Error;
 pub use feed::{Progress, skipping_failed_commands};
+pub use master::refuse_open_port;
 pub use rebuild::{RebuildError, RebuildReport, Unfit, rebuild};
 pub use restore::point::MomentError;
 pub use restore::{RestoreError, RestoreReport, restore};

@@ -28,7 +28,8 @@ struct Flags {
     /// File with the password that replicas must send (`masterauth`), on the plain port and the TLS port.
     #[arg(long, value_name = "FILE")]
     listen_password_file: Option<PathBuf>,
-    /// Feed replicas without a password although the servers demand a login. Anyone who reaches the port can then read all data.
+    /// Feed replicas without a password, although the port is beyond loopback or the servers demand a login. Anyone who reaches the
+    /// port can then read all data.
     #[arg(long)]
     allow_no_login: bool,
     /// The journal's nodes, host:port each, separated by commas.
@@ -154,6 +155,9 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
         },
         compaction: flags.compaction.config(&env, client_files)?,
     };
+    if target.is_none() {
+        redoubt_replay::refuse_open_port(&config)?;
+    }
     let env = flags.archiving.source(&mut config, env).await?;
     let mut watch = None;
     // A target of client mode holds a position in one cluster, so it can't follow a recovery.

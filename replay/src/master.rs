@@ -22,6 +22,7 @@ pub(crate) use hold::Hold;
 pub(crate) use link::handshake;
 pub(crate) use login::report_missing_password;
 pub(crate) use password::PortPassword;
+pub use ports::refuse_open_port;
 pub(crate) use ports::{checks_login, exposures, listen_on, listen_with_tls};
 pub(crate) use registry::Follower;
 pub(crate) use report::{report, warnings};

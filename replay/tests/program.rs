@@ -66,3 +66,28 @@ async fn the_replay_serves_until_a_signal_and_then_stops_at_once() {
         assert_eq!(log.matches("full sync").count(), 1, "{log}");
     }
 }
+
+#[tokio::test]
+async fn a_port_beyond_loopback_needs_a_password_or_consent() {
+    // `127.1` is a loopback address, but the replay treats it as a host name.
+    let listen = format!("127.1:{}", free_port());
+    let node = FakeJournal::new('a').node("journal-1", None).await;
+    let child = Command::new(env!("CARGO_BIN_EXE_redoubt-replay"))
+        .args([
+            "--listen",
+            &listen,
+            "--endpoints",
+            &node.endpoint,
+            "--compact",
+            "off",
+        ])
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn();
+    let (output, log) = wait_for_exit(child.unwrap()).await;
+    assert_eq!(output.status.code(), Some(1), "{log}");
+    assert!(
+        log.contains("--listen-password-file") && log.contains("--allow-no-login"),
+        "{log}"
+    );
+}

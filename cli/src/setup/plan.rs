@@ -322,6 +322,10 @@ fn replay_table(choices: &Choices, host: &Host, cell: &Description) -> Vec<Strin
         keys(&cell.replay),
         key("metrics", &wildcard(host, REPLAY_METRICS_PORT)),
     ];
+    // The old master follows this replay from another host, and --no-password has given the consent.
+    if choices.user.is_none() && choices.adopt.is_some() && choices.hosts.first() == Some(host) {
+        table.push("allow-no-login = true\n".to_owned());
+    }
     if let Some(url) = &choices.archive {
         table.extend([key("archive", url), key("archive-every", "5s")]);
         table.extend(choices.archive_keep().map(|period| key("archive-keep", period)));

@@ -4,7 +4,7 @@ use crate::config::{CONNECTIONS_MAX, Config};
 use crate::error::Error;
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ServerFiles, TlsServer};
-use redoubt_env::net::{Listener, Prepare, Prepared, host_of, is_loopback};
+use redoubt_env::net::{Listener, Prepare, Prepared, UNIX, host_of, is_loopback};
 use redoubt_security::limits::{LOBBY_MAX, Limited, PortOptions, Protocol, UnauthenticatedConnections};
 use redoubt_security::{PacedLog, PortRoles, Role};
 use redoubt_types::JournalName;
@@ -69,6 +69,21 @@ fn open_ports(config: &Config) -> [(&'static str, Option<&String>); 2] {
 /// Whether a port needs no authentication, and the administrator has not allowed that for protected data.
 pub(crate) fn checks_login(config: &Config) -> bool {
     !config.access.allows_no_login && open_ports(config).iter().any(|(_, address)| address.is_some())
+}
+
+/// Refuses a port that other hosts can reach without authentication, unless the administrator has allowed that.
+///
+/// # Errors
+/// The cause and its remedies.
+pub fn refuse_open_port(config: &Config) -> Result<(), String> {
+    let mut open = open_ports(config).into_iter().filter_map(|(_, address)| address);
+    match open.find(|address| !address.starts_with(UNIX) && !is_loopback(host_of(address))) {
+        Some(address) if !config.access.allows_no_login => Err(format!(
+            "anyone who reaches {address} could read all data, because the replay has no password. Listen on loopback, or name a file \
+             with the replicas' `masterauth` in --listen-password-file. To feed every host without a password, pass --allow-no-login"
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Finds the ports that expose the data without authentication.

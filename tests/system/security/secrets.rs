@@ -223,11 +223,15 @@ async fn a_replay_warns_if_other_hosts_can_read_without_a_certificate() {
     let (cert, key) = authority.sign("replay");
     let tls = format!("--tls-listen 0.0.0.0:0 --tls-cert {cert} --tls-key {key}");
     let mutual = format!("{tls} --tls-client-ca {}", authority.ca());
-    for (flags, warns) in [("", false), (&*tls, true), (&*mutual, false)] {
+    let open = format!("{tls} --allow-no-login");
+    for (flags, warns) in [("", false), (&*open, true), (&*mutual, false)] {
         let replay = Service::start("redoubt-replay", flags).await;
         assert_eq!(replay.program.log().contains(WARNING), warns, "{flags}");
     }
-    let line = format!("--listen 0.0.0.0:0 --compact off --endpoints {}", free_address());
+    let line = format!(
+        "--listen 0.0.0.0:0 --allow-no-login --compact off --endpoints {}",
+        free_address()
+    );
     let replay = Program::start("redoubt-replay", &words(&line), &dir.path().join("log"));
     wait_for_program_log(&replay, WARNING).await;
 }

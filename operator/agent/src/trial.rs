@@ -55,7 +55,15 @@ impl Trials {
                 directory,
                 options,
             };
-            let result = match trial.missing_file(&rendering, &secrets_dir) {
+            // The server's trial names a file that can't be read.
+            let read = |path: &str| read_text(&data.join(path)).ok();
+            let open = || {
+                rendering
+                    .secret
+                    .as_ref()
+                    .and_then(|_| server::open_acl_file(&config, read))
+            };
+            let result = match trial.missing_file(&rendering, &secrets_dir).or_else(open) {
                 Some(why) => Ok(SettingsCheck::Refused(why)),
                 None => trial.try_all(&rendering, &config, &data),
             };

@@ -41,10 +41,7 @@ pub(super) fn isolate(config: &[String], data: &Path) -> Vec<String> {
 /// If the line names an input file by a relative path, returns the line with that path below `data`. Otherwise returns the line as it is.
 fn with_absolute_path(line: &str, data: &Path) -> String {
     let (directive, arguments) = split(line);
-    let (path, rest) = match arguments.chars().next() {
-        Some(mark @ ('"' | '\'')) => arguments[1..].split_once(mark).unwrap_or_default(),
-        _ => arguments.split_once(' ').unwrap_or((arguments, "")),
-    };
+    let (path, rest) = split_first(arguments);
     let is_input = match directive.as_str() {
         "aclfile" | "tls-ca-cert-dir" => true,
         // The system's loader searches its own directories for a name without a slash.
@@ -55,6 +52,20 @@ fn with_absolute_path(line: &str, data: &Path) -> String {
         return line.to_owned();
     }
     format!("{directive} {} {rest}", quote(&data.join(path).to_string_lossy()))
+}
+
+/// Returns why the `aclfile` of `config` would undo the instance's password. A server that loads such a file forgets its `requirepass`.
+pub(super) fn open_acl_file(config: &[String], read: impl Fn(&str) -> Option<String>) -> Option<String> {
+    let index = config.iter().rposition(|line| split(line).0 == "aclfile")?;
+    let users = read(split_first(split(&config[index]).1).0)?;
+    let defines_default = |line: &str| line.split_whitespace().take(2).eq(["user", "default"]);
+    (!users.lines().any(defines_default)).then(|| {
+        format!(
+            "config line {} (aclfile): the file lacks the user `default`, so every client would get in without a password. Add \
+             `user default on #SHA256 ~* &* +@all` with the hash of the secret, or replace `secret` with `allow-no-password = true`",
+            index + 1
+        )
+    })
 }
 
 pub(super) fn is_ready(output: &str) -> bool {
@@ -141,4 +152,12 @@ pub(super) fn explain(config: &[String], output: &str) -> Option<String> {
 fn split(line: &str) -> (String, &str) {
     let (directive, arguments) = line.trim().split_once(' ').unwrap_or((line.trim(), ""));
     (directive.to_ascii_lowercase(), arguments.trim_start())
+}
+
+/// Splits a line's arguments into the first one, without its quotes, and the others.
+fn split_first(arguments: &str) -> (&str, &str) {
+    match arguments.chars().next() {
+        Some(mark @ ('"' | '\'')) => arguments[1..].split_once(mark).unwrap_or_default(),
+        _ => arguments.split_once(' ').unwrap_or((arguments, "")),
+    }
 }

@@ -32,6 +32,20 @@ fn the_trial_listens_only_on_its_own_socket_and_finds_relative_files() {
 }
 
 #[test]
+fn an_acl_file_must_define_the_default_user() {
+    let config = lines(&["aclfile old", "ACLFILE 'my users'"]);
+    let check = |users: &str| open_acl_file(&config, |path| (path == "my users").then(|| users.to_owned()));
+    assert_eq!(check("user app on\n  user default on #9f86 +@all\n"), None);
+    for users in ["", "user app on\n", "user default-2 on", "user Default on"] {
+        assert!(
+            check(users).unwrap().starts_with("config line 2 (aclfile)"),
+            "{users}"
+        );
+    }
+    assert_eq!(open_acl_file(&lines(&["hz 5"]), |_| Some(String::new())), None);
+}
+
+#[test]
 fn a_refusal_names_the_directive_and_quotes_no_value() {
     let config = lines(&["hz 5", "requirpass hunter2", "user app hunter2"]);
     for (output, expected) in [

@@ -1,10 +1,13 @@
-//! Says how old the data is that a command reads from a mirror, or from a fenced region. The note goes to stderr.
+//! Says how old the data is that a command reads from a mirror, or from a fenced region. The note goes to stderr. A command that
+//! builds a dataset refuses old data.
 
+use crate::args::OldData;
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::{duration, output, timestamp};
 use redoubt_client::{Client, ClientError, Description, TailEvent};
 use redoubt_env::Env;
+use redoubt_replay::Moment;
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_ACCEPTED, RPC_DEADLINE};
 use redoubt_types::warning::rough_duration;
 use redoubt_types::{Offset, RegionRole, RegionStatus, WallTime};
@@ -62,6 +65,35 @@ pub(crate) async fn note(env: &Env, client: &Client) -> Result<(), Failure> {
         _ => {}
     }
     Ok(())
+}
+
+/// Refuses a journal whose data is old, if it may lack writes up to `moment`. The caller's own request reports any other problem.
+pub(crate) async fn refuse_old(
+    env: &Env,
+    client: &Client,
+    moment: Moment,
+    consent: OldData,
+) -> Result<(), Failure> {
+    if consent.accept_old_data || matches!(moment, Moment::Offset(_) | Moment::Txid(_)) {
+        return Ok(());
+    }
+    let Ok((journal, Some(status))) = client.describe_with_region(REQUEST_TIMEOUT).await else {
+        return Ok(());
+    };
+    if !Age::of(&status).is_old() {
+        return Ok(());
+    }
+    if let Moment::Time(wanted) = moment
+        && let Ok(Some(end)) = env.timeout(RPC_DEADLINE, last_entry_time(client, &journal)).await
+        && wanted <= end
+    {
+        return Ok(());
+    }
+    Err(Failure::failed(format!(
+        "journal {} may lack writes of the other region up to the wanted moment. Use the --endpoints of the region that takes the writes, or \
+         pass --accept-old-data",
+        client.journal()
+    )))
 }
 
 /// Repeats the [`note`] whenever the data of a paired journal becomes old, or recent again. A command runs this while it follows the journal.

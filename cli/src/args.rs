@@ -110,6 +110,8 @@ pub(crate) enum Command {
         into: String,
         #[command(flatten)]
         skipping: Skipping,
+        #[command(flatten)]
+        old_data: OldData,
     },
     /// Restore the dataset of a past moment to an RDB file, an empty server, or a cluster that is in use.
     ///

@@ -113,8 +113,15 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
         Command::Health { journals, output } => health::run(env, &journals, output).await,
         Command::Ui(args) => ui::run(env, args).await,
         Command::Tail(args) => tail::run(env, args).await,
-        Command::Rebuild { source, into, .. } => {
-            restore::rebuild::run(env, reader(env, source).await?, into, Moment::Tail, "").await
+        Command::Rebuild {
+            source,
+            into,
+            old_data,
+            ..
+        } => {
+            let client = reader(env, source).await?;
+            age::refuse_old(env, &client, Moment::Tail, old_data).await?;
+            restore::rebuild::run(env, client, into, Moment::Tail, "").await
         }
         Command::Restore(args) => restore::run(env, *args).await,
         Command::Export(args) => restore::export(env, args).await,

@@ -55,7 +55,7 @@ pub(crate) async fn run(env: &Env, args: Restore) -> Result<(), Failure> {
     };
     let scratch = config(args.scratch.clone(), directory_of(&file));
     let (wish, moment) = (Wish::of(args.to, Vec::new()), args.to.moment());
-    let opened = source::open(env, args.source, (&wish, Some(moment)), &scratch).await?;
+    let opened = source::open(env, (args.source, args.old_data), (&wish, Some(moment)), &scratch).await?;
     let hint = ". To restore into a server that is in use or has a password, pass --into redis://HOST:PORT";
     match server {
         Some(into) => rebuild::run(env, opened.client, into, moment, hint).await?,
@@ -87,7 +87,13 @@ pub(crate) async fn to_file(
 /// Exports the journal's current dataset.
 pub(crate) async fn export(env: &Env, args: Export) -> Result<(), Failure> {
     let scratch = config(args.scratch.clone(), directory_of(&args.path));
-    let opened = source::open(env, args.source, (&Wish::TheOnly, Some(Moment::Tail)), &scratch).await?;
+    let opened = source::open(
+        env,
+        (args.source, args.old_data),
+        (&Wish::TheOnly, Some(Moment::Tail)),
+        &scratch,
+    )
+    .await?;
     match args.to {
         ExportFormat::Rdb => to_file(env, &opened.client, Moment::Tail, &args.path, args.scratch).await?,
         ExportFormat::Aof => to_directory(env, &opened.client, args.path, args.scratch).await?,

@@ -51,6 +51,8 @@ pub(crate) struct Restore {
     pub(crate) scratch: Scratch,
     #[command(flatten)]
     pub(crate) skipping: Skipping,
+    #[command(flatten)]
+    pub(crate) old_data: OldData,
 }
 
 /// The flags of `redoubt export`.
@@ -68,6 +70,16 @@ pub(crate) struct Export {
     pub(crate) scratch: Scratch,
     #[command(flatten)]
     pub(crate) skipping: Skipping,
+    #[command(flatten)]
+    pub(crate) old_data: OldData,
+}
+
+/// The consent of a command that builds a dataset from a mirror, or from a fenced region.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct OldData {
+    /// Also read a mirror that lags, or a fenced region, although it may lack writes up to the wanted moment.
+    #[arg(long)]
+    pub(crate) accept_old_data: bool,
 }
 
 /// A moment of the past.

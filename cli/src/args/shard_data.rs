@@ -2,6 +2,7 @@
 
 use super::common::{Journal, Running, Scratch};
 use super::repair::Skipping;
+use super::restore::OldData;
 use crate::{duration, timestamp};
 use clap::Subcommand;
 use redoubt_client::parse_address;
@@ -68,6 +69,8 @@ pub(crate) struct DatasetSource {
     pub(crate) scratch: Scratch,
     #[command(flatten)]
     pub(crate) skipping: Skipping,
+    #[command(flatten)]
+    pub(crate) old_data: OldData,
 }
 
 /// Which of the shards' archives are accepted.

@@ -9,6 +9,7 @@ use redoubt_archive::{Archive, Focus, Overview};
 use redoubt_client::Client;
 use redoubt_dataset::{Dataset, Error};
 use redoubt_env::Env;
+use redoubt_replay::Moment;
 use redoubt_replay::restore::into_live::Past;
 use redoubt_replay::restore::sharded::{DatasetMoment, Origin, OwnerError, ShardedError};
 use redoubt_types::WallTime;
@@ -55,8 +56,10 @@ pub(crate) async fn find(
     } else {
         let map = Dataset::new(env, nodes, name).map().await?;
         shards.extend(map.shards.iter().map(|shard| nodes.of_journal(&shard.journal)));
+        let moment = source.to_time.map_or(Moment::Tail, Moment::Time);
         for shard in &shards {
             crate::age::note(env, shard).await?;
+            crate::age::refuse_old(env, shard, moment, source.old_data).await?;
         }
         (Origin::Nodes, "on these nodes")
     };

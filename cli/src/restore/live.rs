@@ -80,9 +80,14 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
     );
     let (progress, is_dry_run) = (output::progress_printer(env), args.merge.dry_run);
     if let Some(saved) = &args.saved {
-        let journal = source::open(env, args.source.clone(), (&Wish::Own(own), None), &scratch)
-            .await?
-            .client;
+        let journal = source::open(
+            env,
+            (args.source.clone(), args.old_data),
+            (&Wish::Own(own), None),
+            &scratch,
+        )
+        .await?
+        .client;
         let fork = Some(args.to.moment()).filter(|moment| *moment != Moment::Tail);
         let outcome = match saved.is_dir() {
             false => live.merge(saved, (&journal, fork), &scratch, &progress).await?,
@@ -191,7 +196,7 @@ async fn find_past(
 ) -> Result<(Past, Vec<Client>, Option<WallTime>), Failure> {
     let Some(name) = &args.dataset else {
         let wish = (&Wish::of(args.to, own.replids), Some(args.to.moment()));
-        let opened = source::open(env, args.source.clone(), wish, scratch).await?;
+        let opened = source::open(env, (args.source.clone(), args.old_data), wish, scratch).await?;
         let past = Past::of_journal(env, &opened.client, args.to.moment()).await?;
         return Ok((past, vec![opened.client], opened.end.filter(|_| args.to.latest)));
     };
@@ -202,6 +207,7 @@ async fn find_past(
         archives: args.archives.clone(),
         scratch: args.scratch.clone(),
         skipping: args.skipping,
+        old_data: args.old_data,
     };
     let nodes = dataset_client(env, current_source(env, args.source.clone()).await);
     let found = dataset::find(env, &nodes, &source, own, &scratch.dir).await?;

@@ -2,7 +2,7 @@
 
 use super::choose::{Choice, Wish};
 use super::{notes, replaced};
-use crate::args::Source;
+use crate::args::{OldData, Source};
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::{archive, output};
@@ -27,13 +27,16 @@ pub(super) struct Opened {
 /// Opens `source`. If the archive has several clusters and `source` names none, `wish` chooses. `moment` is the only one that the caller will restore, if it knows that.
 pub(super) async fn open(
     env: &Env,
-    source: Source,
+    (source, old_data): (Source, OldData),
     (wish, moment): (&Wish, Option<Moment>),
     scratch: &ScratchConfig,
 ) -> Result<Opened, Failure> {
     let Some(url) = source.archive.clone() else {
         let client = archive::reader(env, source).await?;
         refuse_dataset(env, &client).await?;
+        if let Some(moment) = moment {
+            crate::age::refuse_old(env, &client, moment, old_data).await?;
+        }
         return Ok(Opened { client, end: None });
     };
     let (store, journal) = (archive::at(env, &url)?, &source.journal);

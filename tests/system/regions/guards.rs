@@ -261,13 +261,22 @@ async fn each_command_that_reads_a_mirror_says_how_old_its_data_is() {
     b.kill("node").await;
     b.start_ended();
     let file = |name| b.dir.join(name).display().to_string();
+    let export = format!("export --to rdb {}", file("exported.rdb"));
+    let restore = format!("restore --rdb {}", file("restored.rdb"));
+    for refused in [
+        export.clone(),
+        format!("{restore} --latest"),
+        format!("{restore} --to-time 2099-01-01T00:00:00Z"),
+    ] {
+        assert_refused(&b, &refused, "--accept-old-data").await;
+    }
     for command in [
         "tail".to_owned(),
         "tail --key key".to_owned(),
         "settings list".to_owned(),
         "events".to_owned(),
-        format!("export --to rdb {}", file("exported.rdb")),
-        format!("restore --latest --rdb {}", file("restored.rdb")),
+        format!("{export} --accept-old-data"),
+        format!("{restore} --latest --accept-old-data"),
     ] {
         let (code, out, err) = b.run(&command).await;
         assert!(code == 0 && !out.contains("is a mirror"), "{command}: {out}{err}");

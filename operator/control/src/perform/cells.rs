@@ -139,7 +139,9 @@ pub(super) async fn export(job: &TaskContext) -> Result<TaskOutcome, Failure> {
     let path = job.base_path(&suffix).await?;
     let source = Vec::from(["--journal", &job.instance.name, "--cluster", &end.cluster].map(OsString::from));
     if !context.on_disk(path.clone(), |_, path| path.try_exists()).await? {
-        let args = [vec!["export".into(), path.clone().into()], source.clone()].concat();
+        // A removed mirror has old data, and its last base must keep that data.
+        let export = vec!["export".into(), path.clone().into(), "--accept-old-data".into()];
+        let args = [export, source.clone()].concat();
         job.build_rdb(command(job, Weight::Normal, "export a last base"), args)
             .await?;
     }

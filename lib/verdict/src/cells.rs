@@ -309,6 +309,12 @@ fn differing_settings(
                              users, compare `ACL LIST` at each server. The proxy's own user must be in every server's configuration. \
                              After a change of the administrator's password, run `redoubt setup --install FOLDER --replace` on each host."
                 .to_owned(),
+            // The lower limit could evict keys. 0 means no limit.
+            ("maxmemory", Some(wanted)) => {
+                let room = |limit: &&str| limit.parse().ok().filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
+                let higher = std::cmp::max_by_key(value, wanted, room);
+                format!("Send `CONFIG SET maxmemory {higher}` to a proxy.")
+            }
             // The serving cell's value may be the cause of its fault.
             _ if serving.details.warning(Topic::WritesFail).is_some() => {
                 format!("Send `CONFIG SET {name} {value}` to a proxy.")

@@ -549,6 +549,20 @@ fn journals_without_cells_need_no_standby() {
 }
 
 #[test]
+fn of_two_memory_limits_the_higher_one_is_advised() {
+    for (serving, standby, advised) in [(9, 10, 10), (10, 9, 10), (9, 0, 0), (0, 9, 0)] {
+        assert_finds(
+            &[Kind::Setting],
+            &format!("`CONFIG SET maxmemory {advised}`"),
+            |c| {
+                c.leader().cells[0].0.settings = vec![format!("maxmemory={serving}")];
+                c.standby().0.settings = vec![format!("maxmemory={standby}")];
+            },
+        );
+    }
+}
+
+#[test]
 fn unsafe_settings_and_failed_compactions_degrade() {
     assert_finds(&[Kind::Setting], "reaches n2", |c| {
         c.nodes[1].is_open_to_all = true

@@ -268,6 +268,12 @@ impl Server {
             let _ = self.unpause().await;
             return Err(error);
         }
+        if self.backlog.exceeds_limit() {
+            tracing::warn!(
+                "the new master's data exceeds its `maxmemory`, so it now evicts keys or refuses writes. Send a proxy `CONFIG SET maxmemory \
+                 SIZE` with a higher limit. `redoubt restore --keep`, with a --to-time before this line, brings evicted keys back"
+            );
+        }
         Ok(Ok(self.inspect().await?))
     }
 

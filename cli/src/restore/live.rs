@@ -105,6 +105,12 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
         let (changes, file) = (describe_changes(&outcome, is_dry_run), saved.display());
         let text = format!("{address}: {changes}, from the writes in {file} after offset {fork}");
         output::line_about(journal.journal(), &text);
+        if outcome.equal > 0 {
+            output::note(
+                "note: an equal key has the saved value, but may still lack a lost write. For example, a lost INCR and a later INCR give the \
+                 same value. --dry-run lists the equal keys",
+            );
+        }
         return Ok(outcome);
     }
     let (mut past, journals, time) = find_past(env, args, own, &scratch).await?;

@@ -113,6 +113,7 @@ async fn the_lost_writes_come_back_and_later_writes_stay() {
         &failed(forked.merge(&file, "").await),
         &["conflict: kept \"deleted\""],
     );
+    assert_contains(&forked.merge(&file, "").await.2, &["may still lack a lost write"]);
     let typo = failed(forked.merge(&file, "--replace --only-key btoh").await);
     assert_contains(&typo, &["no lost write of the key \"btoh\""]);
     succeeded(forked.merge(&file, "--replace").await);

@@ -48,7 +48,7 @@ pub(crate) enum JournalCommand {
     },
     /// Delete a journal and its data on all nodes. Offers a last export, and asks for the name again.
     ///
-    /// Stop the journal's proxies first, or the export lacks their last writes. Archives are kept. The journal `default` can't be deleted.
+    /// An export is refused while a proxy serves the journal. Archives are kept. The journal `default` can't be deleted.
     Delete {
         #[command(flatten)]
         asked: Deletion,

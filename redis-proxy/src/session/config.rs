@@ -128,8 +128,8 @@ pub struct Config {
     #[arg(long, default_value = "cell-1", value_parser = parse_name, env = "REDOUBT_NAME")]
     pub name: String,
 
-    /// Directory for an RDB copy of a former master that holds writes the journal lacks. Those writes were never acknowledged, and
-    /// the server loses them when it becomes a replica.
+    /// Directory for an RDB copy of a former master that holds writes the journal lacks. The server loses those writes when it
+    /// becomes a replica.
     #[arg(
         long,
         value_name = "DIRECTORY",

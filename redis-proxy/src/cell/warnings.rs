@@ -13,12 +13,6 @@ use redoubt_env::net::{UNIX, host_of, is_loopback};
 use redoubt_types::RunId;
 use redoubt_types::warning::with_remedy;
 
-/// Server settings that can allow a dangerous command to local clients only.
-const LOCAL_SETTINGS: [&str; 3] = [
-    "enable-protected-configs",
-    "enable-debug-command",
-    "enable-module-command",
-];
 const PASSWORD: &str = "requirepass";
 
 /// The warnings of one cell.
@@ -146,15 +140,15 @@ impl Audit {
                           and `--listen-password-file FILE`. Or give the proxy a `--listen` on loopback.";
             found.push((PASSWORD, with_remedy(&why, remedy)));
         }
-        let mut are_local = [false; LOCAL_SETTINGS.len()];
-        for (is_local, name) in are_local.iter_mut().zip(LOCAL_SETTINGS) {
-            // An unknown value counts as `local`.
-            *is_local = self.remote_port.is_some()
-                && !server.config_get(name).await.is_ok_and(|value| value != "local");
-        }
-        // The proxy lets no client load a module.
-        let [configs, debug, _modules] = are_local;
-        self.warnings.local_only = Some(LocalOnly { configs, debug });
+        let has_remote_port = self.remote_port.is_some();
+        // An unknown value counts as `local`.
+        let mut is_local = async |name| {
+            has_remote_port && !server.config_get(name).await.is_ok_and(|value| value != "local")
+        };
+        self.warnings.local_only = Some(LocalOnly {
+            configs: is_local("enable-protected-configs").await,
+            debug: is_local("enable-debug-command").await,
+        });
         self.warnings.unsafe_settings = found;
         let snapshots_fail =
             server.has_failed_snapshot && server.config_get("save").await.is_ok_and(|save| !save.is_empty());

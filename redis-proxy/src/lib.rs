@@ -79,6 +79,7 @@ async fn run_until(
     if config.front {
         return Box::pin(serve::front::run(config, env, stop, reloads)).await;
     }
+    config.check_forwarding().map_err(Error::Config)?;
     let keeper = Keeper::new(&config);
     let upstream = config.reloaded_upstream(&env, &reloads).map_err(Error::Config)?;
     let mut upstream = upstream.allowing(&config.allow_subcommand);

@@ -14,7 +14,7 @@ use redoubt_workload::{Kind, ParsedWorkload, Server, Settings, check_name};
 const OWNED_BY_ALL: &str =
     "name listen config check-config print-config print-completions write-man-pages help version";
 const OWNED_PROXY: &str = "endpoints journal advertise metrics peer-listen replay aside-dir \
-    upstream upstream-tls upstream-password-file shard-bus has-virtual-ip allow-no-login";
+    upstream upstream-tls upstream-password-file shard-bus has-virtual-ip allow-no-login allow-plaintext";
 const OWNED_REPLAY: &str = "endpoints journal tls-listen compact-dir redis-server replica-password-file \
     listen-password-file from-archive into let-go until-tail allow-no-login";
 const OWNED_NODE: &str = "dir allow-plaintext";

@@ -22,7 +22,7 @@ pub(crate) struct Runner {
     pub(crate) directory: Directory,
     pub(crate) systemd: Option<Systemd>,
     pub(crate) stop_timeout: Duration,
-    /// Whether the agent has `--allow-plaintext`, and so passes it to its journal nodes.
+    /// Whether the agent has `--allow-plaintext`, and so passes it to its journal nodes and proxies.
     pub(crate) allows_plaintext: bool,
 }
 
@@ -40,8 +40,8 @@ impl Runner {
             self.stop(name, role, Some(&leftover)).await?;
         }
         let Invocation { mut command, config } = rendering.processes[&role].clone();
-        // The flag is no part of the rendering, because a running node needs no restart for it.
-        if role == Role::Node && self.allows_plaintext {
+        // The flag is no part of the rendering, because a running process needs no restart for it.
+        if matches!(role, Role::Node | Role::Proxy) && self.allows_plaintext {
             command.push("--allow-plaintext".to_owned());
         }
         // Only the user's consent deploys an instance without a secret.

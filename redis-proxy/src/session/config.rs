@@ -124,6 +124,10 @@ pub struct Config {
     #[arg(long, value_name = "HOST:PORT", requires = "cluster_ca", value_parser = parse_address)]
     pub peer_listen: Option<String>,
 
+    /// Without --peer-listen, let the cells pass TLS clients on to each other in plain text.
+    #[arg(long)]
+    pub allow_plaintext: bool,
+
     /// The cell's name, shown by `redoubt status`.
     #[arg(long, default_value = "cell-1", value_parser = parse_name, env = "REDOUBT_NAME")]
     pub name: String,
@@ -427,6 +431,21 @@ impl Config {
         self.listen != "none"
     }
 
+    /// Refuses a cell whose TLS clients would cross the network in plain text, unless the administrator allows that.
+    pub(crate) fn check_forwarding(&self) -> Result<(), String> {
+        let has_tls_clients = self.tls_listen.is_some() || self.stale_reads_tls_listen.is_some();
+        let is_local = self.listen.starts_with(UNIX) || is_loopback(host_of(&self.listen));
+        let forwards_plainly = self.listens_plainly() && !is_local && self.peer_listen.is_none();
+        match has_tls_clients && forwards_plainly && !self.allow_plaintext {
+            true => Err(format!(
+                "the cells would pass TLS clients and their passwords on to {} in plain text: give every cell --peer-listen \
+                 (docs/setup/security.md#between-cells), or pass --allow-plaintext",
+                self.listen
+            )),
+            false => Ok(()),
+        }
+    }
+
     /// Whether the other cells can reach `address`. A loopback address counts as reachable only if all journal nodes are on this machine
     /// too.
     fn is_reachable(&self, address: &str) -> bool {
@@ -609,6 +628,24 @@ mod tests {
         );
         let bad = ["redoubt-proxy", "--endpoints", "a:1", "--lease-ms", "3"];
         assert!(Config::try_parse_from(bad).is_err());
+    }
+
+    #[test]
+    fn tls_clients_cross_the_network_in_plain_text_only_by_consent() {
+        let tls = "--tls-listen=10.0.0.1:2 --tls-cert=c --tls-key=k";
+        let peers = "--peer-listen=10.0.0.1:3 --cluster-ca=a --cluster-cert=c --cluster-key=k";
+        for (flags, is_refused) in [
+            (format!("--listen=10.0.0.1:1 {tls}"), true),
+            (format!("--listen=0.0.0.0:1 {tls}"), true),
+            (format!("--listen=10.0.0.1:1 {tls} --allow-plaintext"), false),
+            (format!("--listen=10.0.0.1:1 {tls} {peers}"), false),
+            (format!("--listen=127.0.0.1:1 {tls}"), false),
+            (format!("--listen=none {tls}"), false),
+            ("--listen=10.0.0.1:1".to_owned(), false),
+        ] {
+            let config = Config::parse_from(format!("redoubt-proxy --endpoints=a:1 {flags}").split(' '));
+            assert_eq!(config.check_forwarding().is_err(), is_refused, "{flags}");
+        }
     }
 
     #[test]

@@ -23,7 +23,7 @@ says user=redoubt redis-cli -p 7201 client list
 
 restart_proxy_with() {
     stop proxy-a
-    start_proxy a --config "$(block "$1")"
+    start_proxy a --config "$(block "$1")" "${@:2}"
 }
 restart_proxy_with upstream-tls
 eventually says laddr=10.0.0.1:6380 client client info
@@ -36,7 +36,7 @@ ask_with_header() (
     head -n 2 <&4
 )
 eventually says precious ask_with_header
-restart_proxy_with tls-listen
+restart_proxy_with tls-listen --allow-plaintext
 eventually is precious client -p 7443 --tls --cacert /etc/redoubt/ca.crt \
     --cert /etc/redoubt/proxy.crt --key /etc/redoubt/proxy.key get key
 

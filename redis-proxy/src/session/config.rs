@@ -438,8 +438,8 @@ impl Config {
         let forwards_plainly = self.listens_plainly() && !is_local && self.peer_listen.is_none();
         match has_tls_clients && forwards_plainly && !self.allow_plaintext {
             true => Err(format!(
-                "the cells would pass TLS clients and their passwords on to {} in plain text: give every cell --peer-listen \
-                 (docs/setup/security.md#between-cells), or pass --allow-plaintext",
+                "the cells would pass TLS clients and their passwords on to {} in plain text: give every cell the cluster's \
+                 certificates and --peer-listen (docs/setup/security.md#between-cells), or pass --allow-plaintext",
                 self.listen
             )),
             false => Ok(()),

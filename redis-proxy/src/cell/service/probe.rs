@@ -82,6 +82,7 @@ impl Probe {
             if !session.is_open() {
                 return;
             }
+            let lacks_login = result.as_ref().is_err_and(Fault::is_missing_login);
             let lasting = meter.record(result, began, env.now());
             let measured = match lasting.filter(|_| !planted::on("probe_is_not_reported")) {
                 Some(lasting) => {
@@ -94,7 +95,7 @@ impl Probe {
                     Service {
                         warning: Some(warning),
                         gives_way: lasting.gives_way.then(|| lasting.fault.clone()),
-                        lacks_login: lasting.fault.is_missing_login(),
+                        lacks_login,
                     }
                 }
                 None => Service {
@@ -102,7 +103,8 @@ impl Probe {
                         .refusals
                         .warning(server)
                         .filter(|_| !planted::on("probe_is_not_reported")),
-                    ..Service::default()
+                    gives_way: None,
+                    lacks_login,
                 },
             };
             service.send_if_modified(|published| publish(published, measured));

@@ -19,6 +19,7 @@ use crate::config::{
 };
 use crate::server::{TlsEnv, command_count};
 use bytes::BytesMut;
+use redoubt_env::blocking::lock;
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, PartialFile};
 use redoubt_resp::info::parse_info;
@@ -26,6 +27,7 @@ use redoubt_resp::psync::{HandshakeOutcome, MasterHandshake, PsyncAnswer, Replic
 use redoubt_resp::reply::Value;
 use redoubt_resp_client::{Connection, Server, ServerError};
 use redoubt_types::{BootTime, HostPort, Lineage, Offset, ReplId};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -100,6 +102,8 @@ pub(crate) struct Saver {
     /// The file with the password of the replay's port. That is usually the servers' password too.
     port_password_file: Option<PathBuf>,
     with_tls: TlsEnv,
+    /// The `run_id` of each address whose server had other data at its last examination.
+    other_data: std::sync::Mutex<BTreeMap<String, String>>,
     turn: Mutex<LastFailure>,
     saved: Notify,
 }
@@ -112,6 +116,7 @@ impl Saver {
             login,
             port_password_file,
             with_tls: TlsEnv::default(),
+            other_data: std::sync::Mutex::default(),
             turn: Mutex::new(None),
             saved: Notify::new(),
         }
@@ -133,11 +138,22 @@ impl Saver {
         journal: (&Lineage, Offset),
     ) -> Data {
         let inspecting = self.inspect(env, address, handshake);
-        match env.timeout(HANDSHAKE_DEADLINE, inspecting).await {
-            Ok(Ok((_, info))) if login_demand(&info).is_some() => Data::Locked,
-            Ok(Ok((_, info))) if has_other_data(info.as_bytes().unwrap_or_default(), journal) => Data::Other,
-            _ => Data::Replaceable,
+        let Ok(Ok((_, info))) = env.timeout(HANDSHAKE_DEADLINE, inspecting).await else {
+            return Data::Replaceable;
+        };
+        if login_demand(&info).is_some() {
+            return Data::Locked;
         }
+        let text = info.as_bytes().unwrap_or_default();
+        let run_id = parse_info(text).get("run_id").unwrap_or_default().to_owned();
+        let mut other_data = lock(&self.other_data);
+        // A later write to the journal does not make this process's AOF a standby's own.
+        let is_new_process = other_data.remove(address).as_ref() != Some(&run_id);
+        if !has_other_data(text, journal, is_new_process) {
+            return Data::Replaceable;
+        }
+        other_data.insert(address.to_owned(), run_id);
+        Data::Other
     }
 
     /// Prepares to save the replica at `address`, which has sent `handshake`. Returns `None` if the replica may be overwritten.
@@ -285,7 +301,7 @@ pub(super) fn knows((lineage, tail): (&Lineage, Offset), replid: ReplId, held: O
 }
 
 /// Whether the reply to `INFO` shows a replica with data, and nothing connects that data with the journal.
-fn has_other_data(text: &[u8], journal @ (_, tail): (&Lineage, Offset)) -> bool {
+fn has_other_data(text: &[u8], journal @ (_, tail): (&Lineage, Offset), is_new_process: bool) -> bool {
     let info = parse_info(text);
     // Only a replica without a link has this field. It is -1 if the server has had no link since it became a replica.
     let Some(down_since) = info.get("master_link_down_since_seconds") else {
@@ -299,7 +315,7 @@ fn has_other_data(text: &[u8], journal @ (_, tail): (&Lineage, Offset)) -> bool 
     // A demotion is a decision to replace the data. The proxy makes it only after its own checks and its own save.
     let is_demoted = was_master(text) || info.number("second_repl_offset").is_some();
     // An AOF names no replid, so a standby's own AOF looks like any other. But an empty journal has filled no standby.
-    let may_have_own_aof = tail > Offset::ZERO && info.number("aof_enabled") == Some(1);
+    let may_have_own_aof = is_new_process && tail > Offset::ZERO && info.number("aof_enabled") == Some(1);
     has_data
         && !is_known("master_replid", info.number("master_repl_offset"))
         && !is_known("master_replid2", None)
@@ -429,9 +445,15 @@ mod tests {
             (3, &format!("db0:keys=1 master_replid2:{own}"), 9, false),
         ] {
             let info = format!("master_link_down_since_seconds:{down_since} {fields} ").replace(' ', "\r\n");
-            let found = has_other_data(info.as_bytes(), (&Lineage::new(own), Offset::new(tail)));
+            let found = has_other_data(info.as_bytes(), (&Lineage::new(own), Offset::new(tail)), true);
             assert_eq!(found, is_other, "{info}");
         }
+        let refused = b"master_link_down_since_seconds:-1\r\ndb0:keys=1\r\naof_enabled:1\r\n";
+        assert!(has_other_data(
+            refused,
+            (&Lineage::new(own), Offset::new(9)),
+            false
+        ));
     }
 
     #[test]

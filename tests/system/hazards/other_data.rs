@@ -85,6 +85,29 @@ async fn h35_a_server_with_other_data_and_a_password_that_the_replay_lacks_keeps
 }
 
 #[tokio::test]
+async fn h35_a_server_with_a_refused_aof_keeps_its_data_after_the_journals_first_write() {
+    let nodes = NodeSet::start_single("").await;
+    let [mut refused, mut other] =
+        ["a", "b"].map(|name| CellPlan::new(name, &nodes.endpoints()).in_temp_dir());
+    let aof = "*3\r\n$3\r\nSET\r\n$8\r\nprecious\r\n$4\r\ndata\r\n";
+    std::fs::write(refused.dir().join("appendonly.aof"), aof).unwrap();
+    refused.server.set_flag("--appendonly", "yes");
+    refused.start().await;
+    wait_for_log("a full sync would erase that data", SOON, || refused.replay.log()).await;
+    other.start().await;
+    other.wait_until_serving().await;
+    exec(&mut connect(other.port).await, ("SET", "k", "v")).await;
+    let refusals = || refused.server.log().matches("would erase that data").count();
+    let before = refusals();
+    eventually("two more refusals", SOON, || async {
+        ensure(refusals() >= before + 2, refused.server.log())
+    })
+    .await;
+    let kept: String = query(&mut connect(refused.server_port).await, ("GET", "precious")).await;
+    assert_eq!(kept, "data");
+}
+
+#[tokio::test]
 async fn h35_a_cell_that_restarts_from_its_own_aof_gets_its_full_sync() {
     let nodes = NodeSet::start_single("").await;
     let mut cell = CellPlan::new("a", &nodes.endpoints()).in_temp_dir();

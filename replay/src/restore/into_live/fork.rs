@@ -51,7 +51,8 @@ pub(super) fn of_file(
         format!(
             "has the replication id {replid}, which the journal has never had, so it may be from another cluster or journal. If a \
              recovery has split this journal, pass --saved a file with `-after-` in its name, or the data directory of a node of the other cluster instead. Or pass --to-offset \
-             with the offset from the line `the journal ends at offset …` of that `redoubt recover`"
+             with the offset from the line `the journal ends at offset …` of that `redoubt recover`. If the file has no history in \
+             common with this journal, pass --to-offset 0"
         )
     };
     settle(lineage, at, proven, named)?.ok_or_else(unknown)

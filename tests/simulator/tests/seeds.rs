@@ -90,7 +90,7 @@ fn h19_standbys_make_bases_but_none_with_their_damage() {
         "two standbys have the same damage",
         "a witness differs from the journal",
     ];
-    assert_reaches(&["1", "--focus", focus], &paths);
+    assert_reaches(&["0", "--focus", focus], &paths);
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn a_cell_whose_aof_fails_gives_way() {
 /// The seed passes only if the verdict is `well` again once NTP has set the clock.
 #[test]
 fn a_standby_whose_clock_is_behind_is_reported() {
-    let trace = simulator(&["trace", "1", "--focus", "clock-jump@standby-proxy"]);
+    let trace = simulator(&["trace", "2", "--focus", "clock-jump@standby-proxy"]);
     assert!(trace.contains("behind the serving cell's"), "{trace}");
 }
 
@@ -226,7 +226,7 @@ fn a_move_that_waits_for_the_targets_clock_is_reported() {
 #[test]
 fn an_archiver_does_not_wait_for_former_members() {
     let trace = assert_reaches(
-        &["5", "--focus", "object-store,wipe-disk"],
+        &["9", "--focus", "object-store,wipe-disk"],
         &["an archive is compared"],
     );
     assert!(trace.contains("waiting for the other nodes"), "{trace}");

@@ -157,6 +157,13 @@ impl Observer {
                 }
                 Err(error) => self.observe_failure(&error, began),
             };
+            let own = writer.filter(|writer| writer.holder == Some(self.context.holder));
+            let lacks_login = self.status.service.borrow().lacks_login;
+            if let Some(epoch) = own.and_then(|writer| writer.epoch).filter(|_| lacks_login)
+                && let Err(error) = checks.lines.record_login(&self.context, epoch).await
+            {
+                tracing::debug!("can't record that the server demands a login: {error}");
+            }
             observation.warnings = self.audit.warnings().clone();
             observation.access = self.audit.access;
             observation.warnings.harmful_lines = checks.lines.warning().filter(|_| observation.is_master);
@@ -266,16 +273,15 @@ impl Observer {
         }
         let has_paused = std::mem::replace(&mut checks.has_changed, has_changed) && !has_changed;
         let at_takeover = is_writer.then(|| self.applier.take_lines_at_takeover()).flatten();
-        let lacks_login = self.status.service.borrow().lacks_login;
-        let may_differ = is_due || has_paused || at_takeover.is_some() || lacks_login;
+        let may_differ = is_due || has_paused || at_takeover.is_some();
         // A loading server refuses some of the audit's commands.
         if !state.server.loading
             && (may_differ || self.audit.is_new(run_id) || self.audit.stops_remote_clients())
         {
             self.audit.run(&mut self.server, run_id).await;
         }
-        // The audit's own connection is older than that password.
-        if lacks_login {
+        // The audit's own connection may be older than the server's password.
+        if self.status.service.borrow().lacks_login {
             self.audit.access = Some(Access::Login);
         }
         if is_new_process || may_differ {

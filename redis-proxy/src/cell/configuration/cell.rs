@@ -25,9 +25,43 @@ struct Process {
 #[derive(Default)]
 pub(crate) struct CellLines {
     process: Option<Process>,
-    recorded: Lines,
-    /// The revision of the journal's settings that has `recorded`.
+    journal: Recorded,
+}
+
+/// The lines in the journal.
+#[derive(Default)]
+struct Recorded {
+    lines: Lines,
+    /// The revision of the journal's settings that has `lines`.
     revision: u64,
+}
+
+impl Recorded {
+    /// Reads the changes, and returns whether the journal keeps settings.
+    async fn refresh(&mut self, context: &CellContext) -> io::Result<bool> {
+        let update = context.client.settings_since(self.revision, RPC_DEADLINE).await;
+        let update = update.map_err(io::Error::other)?;
+        let mut entries = update.edit.entries.iter();
+        let entry = entries.find(|entry| entry.name == Lines::setting_name());
+        if entry.is_some() || update.is_whole {
+            self.lines = Lines::from_setting(entry);
+        }
+        self.revision = update.revision;
+        Ok(update.is_on)
+    }
+
+    /// Gives the journal `lines`, unless it has them.
+    async fn replace(&self, context: &CellContext, epoch: Epoch, lines: &Lines) -> io::Result<()> {
+        if *lines != self.lines {
+            let mut edit = SettingsEdit::default();
+            edit.entries.push(lines.to_setting());
+            let stored = context
+                .client
+                .edit_settings(epoch, self.revision, &edit, RPC_DEADLINE);
+            stored.await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
 }
 
 impl CellLines {
@@ -37,9 +71,9 @@ impl CellLines {
     }
 
     /// Takes the journal's lines at `revision` of its settings, unless later ones are known.
-    pub(crate) fn note_recorded(&mut self, revision: u64, recorded: Lines) {
-        if revision >= self.revision {
-            (self.revision, self.recorded) = (revision, recorded);
+    pub(crate) fn note_recorded(&mut self, revision: u64, lines: Lines) {
+        if revision >= self.journal.revision {
+            self.journal = Recorded { lines, revision };
         }
     }
 
@@ -87,30 +121,29 @@ impl CellLines {
         };
         lines.needs_login = access == Some(Access::Login);
         let lacks_names = !lines.renames.unknown().is_empty();
-        let epoch = epoch.filter(|_| access.is_some() && (!lines.is_empty() || !self.recorded.is_empty()));
+        let epoch =
+            epoch.filter(|_| access.is_some() && (!lines.is_empty() || !self.journal.lines.is_empty()));
         if !lacks_names && epoch.is_none() {
             return Ok(());
         }
-        let update = context.client.settings_since(self.revision, RPC_DEADLINE).await;
-        let update = update.map_err(io::Error::other)?;
-        let mut entries = update.edit.entries.iter();
-        let entry = entries.find(|entry| entry.name == Lines::setting_name());
-        if entry.is_some() || update.is_whole {
-            self.recorded = Lines::from_setting(entry);
-        }
-        self.revision = update.revision;
+        let is_on = self.journal.refresh(context).await?;
         if lacks_names {
-            try_names(&mut connect().await?, lines, &self.recorded).await?;
+            try_names(&mut connect().await?, lines, &self.journal.lines).await?;
         }
-        if let Some(epoch) = epoch.filter(|_| update.is_on && *lines != self.recorded) {
-            let mut edit = SettingsEdit::default();
-            edit.entries.push(lines.to_setting());
-            let stored = context
-                .client
-                .edit_settings(epoch, self.revision, &edit, RPC_DEADLINE);
-            stored.await.map_err(io::Error::other)?;
+        match epoch.filter(|_| is_on) {
+            Some(epoch) => self.journal.replace(context, epoch, lines).await,
+            None => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Records that the server of the writer of `epoch` demands a login. That needs no connection to the server.
+    pub(crate) async fn record_login(&mut self, context: &CellContext, epoch: Epoch) -> io::Result<()> {
+        if self.journal.lines.needs_login || !self.journal.refresh(context).await? {
+            return Ok(());
+        }
+        let mut lines = self.journal.lines.clone();
+        lines.needs_login = true;
+        self.journal.replace(context, epoch, &lines).await
     }
 
     /// Returns the entry for the cell's report.

@@ -115,6 +115,12 @@ async fn h22_a_server_that_is_not_empty_is_left_unchanged() {
         other => panic!("not refused: {other:?}"),
     };
     assert_eq!(unfit().await, Unfit::HasKeys(1));
+    // The server may be a proxy of the serving cluster.
+    let advice = Unfit::HasKeys(1).to_string();
+    assert!(
+        advice.contains("--into redis://") && !advice.contains("FLUSH"),
+        "{advice}"
+    );
     assert_eq!(redis.call(&["-n", "9", "GET", "mine"]).await, "1");
     redis.call(&["FLUSHALL"]).await;
     let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";

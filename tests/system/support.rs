@@ -9,3 +9,6 @@ pub(crate) mod raw_journal;
 pub(crate) mod read_ports;
 pub(crate) mod scripts;
 pub(crate) mod second_proxy;
+
+/// A flag for the proxies of a test with caching or blocked clients. A stall would let the default lease lapse, which closes those clients.
+pub(crate) const LONG_LEASE: &str = "--lease-ms=20000";

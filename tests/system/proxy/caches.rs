@@ -1,5 +1,6 @@
 //! Tests client-side caching: once a write is acknowledged, no cache shows the old value.
 
+use crate::support::LONG_LEASE;
 use redoubt_tests::{DevCluster, Options, PausePoint, RawClient, assert_catches};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,6 +28,7 @@ async fn a_write_is_acknowledged_only_after_its_invalidations_are_sent() {
     let pause = PausePoint::new("pause_caching_clients");
     for shared in ["true", "false"] {
         let options = Options::default()
+            .flags("proxy", LONG_LEASE)
             .bugs(pause.planted())
             .arg("proxy", format!("--shared-upstream={shared}"));
         let mut cluster = DevCluster::start(options).await;
@@ -63,7 +65,7 @@ fn catches_a_write_that_is_acknowledged_before_its_invalidations() {
 #[tokio::test]
 async fn no_cache_is_stale_after_an_acknowledged_write() {
     const WRITES: u64 = 400;
-    let mut cluster = DevCluster::start(Options::default()).await;
+    let mut cluster = DevCluster::start(Options::default().flags("proxy", LONG_LEASE)).await;
     let port = cluster.port("proxy-1");
     let (stop, stale) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let mut load = Vec::new();

@@ -2,6 +2,7 @@
 //!
 //! The test replays the commands that `make record-greetings` has recorded.
 
+use crate::support::LONG_LEASE;
 use redis::aio::MultiplexedConnection;
 use redoubt_resp::reply::{Value, parse_frame};
 use redoubt_resp::stream::encoded;
@@ -171,7 +172,7 @@ impl Observer {
 
 #[tokio::test]
 async fn libraries_share_a_connection_and_the_metrics_say_why_other_clients_do_not() {
-    let mut cluster = DevCluster::start(Options::default().replicas(0)).await;
+    let mut cluster = DevCluster::start(Options::default().replicas(0).flags("proxy", LONG_LEASE)).await;
     let mut admin = cluster.connect("master-1").await;
     for (user, rights) in [
         ("app", "+@all"),

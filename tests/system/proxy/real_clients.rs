@@ -2,6 +2,7 @@
 //! is killed. The programs in `tests/clients/` check their own replies. These tests then rebuild a server from the journal alone, and check
 //! the programs' data in that server.
 
+use crate::support::LONG_LEASE;
 use redoubt_tests::{ClientProgram, DevCluster, Options, exec, query, wait_equal};
 use std::time::Duration;
 
@@ -47,8 +48,7 @@ async fn redis_py_is_served_as_by_redis() {
         "tasks",
         "through_a_kill",
     ];
-    // A lapse of the lease would close the caching clients.
-    let mut cluster = DevCluster::start(Options::default().flags("proxy", "--lease-ms=20000")).await;
+    let mut cluster = DevCluster::start(Options::default().flags("proxy", LONG_LEASE)).await;
     for protocol in ["2", "3"] {
         exercise_library(&cluster, "redis_py.py", &[protocol], &PARTS).await;
         let mut master = cluster.connect("proxy-1").await;

@@ -8,6 +8,7 @@ use crate::proxy::compare::generate::{Generator, SentCommand, Step};
 use crate::proxy::compare::table::Coverage;
 use crate::proxy::compare::values::{LIBRARIES, SCRIPTS};
 use crate::proxy::compare::{busy, grammar, rules};
+use crate::support::LONG_LEASE;
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     DevCluster, Options, Server, assert_catches, differences_ignoring_times, env_number, env_seed, exec,
@@ -73,7 +74,8 @@ async fn compare_random_program(server_flags: &str) {
     let wanted = env_number("COMPARE_COMMANDS").unwrap_or(COMMANDS);
     println!("COMPARE_COMMANDS={wanted}");
     let plain = Server::start(&words_of(server_flags)).await;
-    let mut cluster = DevCluster::start(Options::default().replicas(0).flags("master", server_flags)).await;
+    let options = Options::default().replicas(0).flags("proxy", LONG_LEASE);
+    let mut cluster = DevCluster::start(options.flags("master", server_flags)).await;
     let mut plain_conn = plain.connect().await;
     let docs: redis::Value = query(&mut plain_conn, ("COMMAND", "DOCS")).await;
     let info: redis::Value = query(&mut plain_conn, ("COMMAND", "INFO")).await;
@@ -202,7 +204,7 @@ async fn clients_with_users_and_databases_are_answered_as_by_a_plain_server() {
     let seed = env_seed("COMPARE_SEED");
     let wanted = env_number("COMPARE_COMMANDS").unwrap_or(COMMANDS) / 8;
     let plain = Server::start(&[]).await;
-    let mut cluster = DevCluster::start(Options::default().replicas(0)).await;
+    let mut cluster = DevCluster::start(Options::default().replicas(0).flags("proxy", LONG_LEASE)).await;
     let mut servers = [plain.connect().await, cluster.connect("master-1").await];
     for server in &mut servers {
         exec(server, ("DEBUG", "SET-ACTIVE-EXPIRE", 0)).await;

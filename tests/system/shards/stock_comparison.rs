@@ -117,7 +117,7 @@ async fn compare(server: &Path) {
     assert!(problems.is_empty(), "\n{}", problems.join("\n"));
 }
 
-/// Takes about 25 s. Each system needs about 3 s to start, and as long to notice each of the two kills.
+/// Takes about 40 s, because each of the two kills takes a whole lease.
 #[tokio::test]
 async fn only_the_listed_differences_occur() {
     compare(&on_path(REDIS_SERVER)).await;

@@ -2,6 +2,7 @@
 
 use crate::proxy::compare::generate::SentCommand;
 use crate::proxy::compare::values::LIBRARIES;
+use crate::support::LONG_LEASE;
 use crate::support::read_ports::{Mode, ReadPorts, wait_for_replica};
 use redoubt_tests::{Options, Server, connect, exec, words_of};
 use std::path::Path;
@@ -38,7 +39,8 @@ impl Systems {
         let master = Server::start_debuggable(server, &["--repl-diskless-sync-delay", "0"]).await;
         let replicaof = ["--replicaof", "127.0.0.1", &master.port.to_string()];
         let replica = Server::start_debuggable(server, &replicaof).await;
-        let cells = ReadPorts::start(mode, Options::default().server(server)).await;
+        let options = Options::default().server(server).flags("proxy", LONG_LEASE);
+        let cells = ReadPorts::start(mode, options).await;
         wait_for_replica(master.port, replica.port).await;
         // A stock master does not replicate its users.
         for user in USERS {

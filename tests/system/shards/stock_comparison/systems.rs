@@ -72,6 +72,8 @@ impl Systems {
         let options = CellOptions::default().server(server);
         let options = options.flags("server", "--notify-keyspace-events Kg$");
         let stock_options = options.clone().flags("server", STOCK_FLAGS);
+        // A stall would let the default lease lapse, which closes the caching clients. But each kill takes a whole lease.
+        let options = options.flags("proxy", "--lease-ms=8000");
         let (mut dataset, stock) = tokio::join!(
             Sharded::start(3, 2, options),
             StockCluster::start(3, 1, &stock_options)

@@ -53,7 +53,7 @@ pub(super) const OTHER_DATA: (&str, &str) = (
      start it.",
 );
 
-/// What the replay has learned of a replica's data before a full sync.
+/// The result of examining a replica's data before a full sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Data {
     /// Nothing shows that the data is from another history.

@@ -251,15 +251,15 @@ impl Handover<'_> {
                             "{name} has not taken over: {SILENT_PROXY}"
                         )));
                     }
+                    let has_expired = is_waiting && env.now().since(asked_at) >= CATCH_UP_WAIT;
                     // The cell's data may exceed its limit only once it has caught up. The leader's refusal explains that.
-                    if is_waiting
+                    if has_expired
                         && !self.consent.accept_eviction
                         && report.is_some_and(|it| it.details.exceeds_memory_limit)
                         && let Err(WriterError::Refused { message, .. }) = self.ask_for(Some(name)).await
                     {
                         return Err(Failure::failed(message));
                     }
-                    let has_expired = is_waiting && env.now().since(asked_at) >= CATCH_UP_WAIT;
                     if let Some(unfit) = report.filter(|it| has_expired && !it.unfit.is_empty()) {
                         return Err(Failure::failed(format!(
                             "{name} can't take over{}",

@@ -171,15 +171,14 @@ impl CellReports {
     /// Begins the planned handover, if `cell` is a new report of the successor, and shows that it has caught up in time. A report from
     /// before the request proves nothing, because the successor may have stopped since.
     fn begin_hand_over(&mut self, cell: &v1::Cell, now: BootTime) {
+        // The plan goes on waiting, because the master's report of an equal limit may come later.
         let would_evict = self.would_evict(cell);
-        self.catching_up.take_if(|(planned, _)| {
-            planned.to.get() == cell.holder && would_evict && !planned.accepts_eviction
-        });
         let caught_up = |(planned, tail): &mut (HandOver, Offset)| {
             planned.to.get() == cell.holder
                 && now < planned.until
                 && cell.unfit.is_empty()
                 && cell.offset >= tail.get()
+                && (planned.accepts_eviction || !would_evict)
         };
         if let Some((planned, _)) = self.catching_up.take_if(caught_up) {
             let until = now.plus(HAND_OVER_MAX);

@@ -497,3 +497,28 @@ fn a_handover_needs_consent_if_its_successor_exceeds_a_lower_limit_once_it_has_c
         assert_eq!(cells.plan(from, None, accepts_eviction, at(10)).is_ok(), begins);
     }
 }
+
+#[test]
+fn a_handover_waits_for_the_masters_report_of_a_new_memory_limit() {
+    let (cells, from) = (Cells::default(), (Epoch::FIRST, id(1), Offset::new(50)));
+    let report = |holder, limit: u64, ms| {
+        let cell = v1::Cell {
+            settings: vec![format!("maxmemory={limit}")],
+            upstream: Some(v1::Upstream {
+                is_master: holder == 1,
+                ..Default::default()
+            }),
+            ..cell(holder, 50, "")
+        };
+        let details = CellDetails {
+            exceeds_memory_limit: limit == 1,
+            ..Default::default()
+        };
+        cells.record_report(id(holder), cell, details, at(ms));
+        cells.must_hand_over(Epoch::FIRST, at(ms))
+    };
+    assert!(!report(1, 0, 0) && !report(2, 0, 0));
+    cells.plan(from, None, false, at(0)).unwrap();
+    assert!(!report(2, 1, 10) && !report(1, 1, 20));
+    assert!(report(2, 1, 30));
+}

@@ -54,7 +54,7 @@ pub(crate) fn target_flags(journal: &JournalName) -> String {
 /// When a check fails, and then nothing has changed. Also when a file can't be written, or the deployment does not become well in time.
 pub(crate) async fn run(env: &Env, args: Setup) -> Result<(), Failure> {
     match (&args.install, &args.dir) {
-        (Some(folder), _) => install::run(env, folder, args.replace, args.timeout).await,
+        (Some(folder), _) => install::run(env, folder, &args).await,
         (None, Some(dir)) => write(env, dir, &args).map(|steps| crate::output::line(&steps)),
         (None, None) => Err(Failure::failed("name a directory, or a folder with --install")),
     }

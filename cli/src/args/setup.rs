@@ -85,6 +85,9 @@ pub(crate) struct Setup {
     /// With --install: replace the installed settings and certificates, and restart the services whose settings change.
     #[arg(long, conflicts_with = "dir")]
     pub(crate) replace: bool,
+    /// With --install: accept an archive's directory on this host's own disk, although the backup would be lost with the host.
+    #[arg(long, conflicts_with = "dir")]
+    pub(crate) allow_local_archive: bool,
     /// With --install: how long to wait until the deployment is well.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse, conflicts_with = "dir")]
     pub(crate) timeout: Duration,

@@ -6,10 +6,11 @@ use super::folder::{BOOTSTRAP, CERTIFICATES, Folder, Manifest};
 use super::host::listed;
 use super::machine::{self, Machine, systemctl};
 use super::membership::Membership;
-use super::plan::{self, CA, NODE_PORT, SERVER_CONFIG, TARGET, Texts, Unit};
+use super::plan::{self, CA, CONFIG, NODE_PORT, SERVER_CONFIG, TARGET, Texts, Unit};
 use super::rotation::Rotation;
 use super::steps;
 use super::wait::Watch;
+use crate::args::Setup;
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
 use crate::{bootstrap, duration, output};
@@ -24,7 +25,8 @@ use std::time::Duration;
 
 const STORE_DEADLINE: Duration = Duration::from_secs(30);
 
-pub(super) async fn run(env: &Env, path: &Path, may_replace: bool, timeout: Duration) -> Result<(), Failure> {
+pub(super) async fn run(env: &Env, path: &Path, args: &Setup) -> Result<(), Failure> {
+    let (may_replace, timeout) = (args.replace, args.timeout);
     let mut folder = Folder::read(env, path)?;
     for (name, role) in CERTIFICATES {
         folder.check_certificate(env, name, role).await?;
@@ -54,6 +56,12 @@ pub(super) async fn run(env: &Env, path: &Path, may_replace: bool, timeout: Dura
             check_store(env, store).await?;
         }
         if let Some(directory) = folder.manifest.choices.archive_directory() {
+            let is_in_use = installed
+                .get(CONFIG)
+                .is_some_and(|text| text.contains(&format!("{directory}\"")));
+            if !is_in_use && !args.allow_local_archive {
+                machine::refuse_own_disk(directory)?;
+            }
             machine.prepare_archive(directory).await?;
         }
     }

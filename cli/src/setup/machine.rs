@@ -7,7 +7,7 @@ use super::plan::{
     ARCHIVE_ENV, CONFIG, ETC, FORMER_PASSWORDS, OWN_LINES, PASSWORD, SERVER_CONFIG, TARGET, Texts, Unit,
 };
 use crate::failure::Failure;
-use crate::{output, small_files};
+use crate::small_files;
 use redoubt_env::Env;
 use redoubt_env::files::{RealFiles, if_found, write_private};
 use redoubt_resp::configuration::Lines;
@@ -52,6 +52,22 @@ pub(super) async fn own_addresses(env: &Env, host: &Host) -> Result<Vec<IpAddr>,
         )));
     }
     Ok(own)
+}
+
+/// Refuses an archive's directory that is on the root file system, or would be made there.
+pub(super) fn refuse_own_disk(directory: &str) -> Result<(), Failure> {
+    let device = |path: &str| {
+        Path::new(path)
+            .ancestors()
+            .find_map(|dir| Some(dir.metadata().ok()?.dev()))
+    };
+    match device(directory) == device("/") {
+        true => Err(Failure::failed(format!(
+            "the archive {directory} is on this host's own disk, so the backup would be lost with the host. Mount a directory that all \
+             hosts share, or pass --allow-local-archive"
+        ))),
+        false => Ok(()),
+    }
 }
 
 /// Prepares a program with the services' environment.
@@ -307,12 +323,6 @@ impl<'a> Machine<'a> {
                  -R {USER}: {directory}`",
                 self.uid
             )));
-        }
-        let device = |path: &str| Path::new(path).metadata().map(|found| found.dev()).ok();
-        if device(directory) == device("/") {
-            output::note(&format!(
-                "warning: {directory} is on this host's own disk, so the backup would be lost with it. Mount a directory that all hosts share"
-            ));
         }
         Ok(())
     }

@@ -229,7 +229,24 @@ async fn two_cells_without_an_archive_survive_the_loss_of_one() {
 #[ignore = "takes minutes: `make three-hosts` runs it"]
 async fn the_archive_can_be_a_directory() {
     let site = Site::boot(Naming::Names).await;
-    // A real deployment mounts one volume on all hosts. Here each has its own directory.
+    let hosts = site.localize(&HOSTS.join(" "));
+    site.admin().run(&format!(
+        "redoubt setup early {hosts} --archive /mnt/backups/redis"
+    ));
+    let host = site.host(HOSTS[0]);
+    host.run(&site.localize(
+        "apt install -y ./redoubt_*.deb redis-server && scp -r admin.example:early/a.example early",
+    ));
+    let (is_installed, refusal) = host.try_run("redoubt setup --install early");
+    assert!(
+        !is_installed && refusal.contains("--allow-local-archive"),
+        "{refusal}"
+    );
+    // A real deployment mounts one volume on all hosts. Here each has its own.
+    for name in HOSTS {
+        site.host(name)
+            .run("mkdir -p /mnt/backups && mount -t tmpfs tmpfs /mnt/backups");
+    }
     let deployment = Deployment::install(site, "--archive /mnt/backups/redis", &HOSTS).await;
     deployment.wait_until_archived().await;
     let verify = |name: &&str| {

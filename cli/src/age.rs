@@ -1,5 +1,5 @@
 //! Says how old the data is that a command reads from a mirror, or from a fenced region. The note goes to stderr. A command that
-//! builds a dataset refuses old data.
+//! builds a dataset refuses a source that may end before the wanted moment.
 
 use crate::args::OldData;
 use crate::connect::REQUEST_TIMEOUT;
@@ -8,7 +8,7 @@ use crate::{duration, output, timestamp};
 use redoubt_client::{Client, ClientError, Description, TailEvent};
 use redoubt_env::Env;
 use redoubt_replay::Moment;
-use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_ACCEPTED, RPC_DEADLINE};
+use redoubt_types::limits::{CLOCK_DIFFERENCE_MAX, ENTRY_PAYLOAD_BYTES_ACCEPTED, RPC_DEADLINE};
 use redoubt_types::warning::rough_duration;
 use redoubt_types::{Offset, RegionRole, RegionStatus, WallTime};
 use std::convert::Infallible;
@@ -67,7 +67,8 @@ pub(crate) async fn note(env: &Env, client: &Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses a journal whose data is old, if it may lack writes up to `moment`. The caller's own request reports any other problem.
+/// Refuses a journal that may lack writes up to `moment`, because its data is old or that moment has not come. The caller's own request
+/// reports any other problem.
 pub(crate) async fn refuse_old(
     env: &Env,
     client: &Client,
@@ -77,23 +78,48 @@ pub(crate) async fn refuse_old(
     if consent.accept_old_data || matches!(moment, Moment::Offset(_) | Moment::Txid(_)) {
         return Ok(());
     }
-    let Ok((journal, Some(status))) = client.describe_with_region(REQUEST_TIMEOUT).await else {
+    let Ok((journal, status)) = client.describe_with_region(REQUEST_TIMEOUT).await else {
         return Ok(());
     };
-    if !Age::of(&status).is_old() {
-        return Ok(());
-    }
+    let why = match moment {
+        _ if status.is_some_and(|status| Age::of(&status).is_old()) => format!(
+            "journal {} may lack writes of the other region up to the wanted moment. Use the --endpoints of the region that takes the \
+             writes, or pass --accept-old-data",
+            client.journal()
+        ),
+        Moment::Time(wanted) if wanted.since(env.wall()) > CLOCK_DIFFERENCE_MAX => format!(
+            "--to-time is in the future: it is now {}. Give an earlier time in UTC, or pass --accept-old-data for the newest state",
+            timestamp::format(env.wall())
+        ),
+        _ => return Ok(()),
+    };
     if let Moment::Time(wanted) = moment
         && let Ok(Some(end)) = env.timeout(RPC_DEADLINE, last_entry_time(client, &journal)).await
         && wanted <= end
     {
         return Ok(());
     }
+    Err(Failure::failed(why))
+}
+
+/// Refuses an archive whose `end` is before the `wanted` time.
+pub(crate) fn refuse_early_end(end: WallTime, wanted: WallTime, consent: OldData) -> Result<(), Failure> {
+    if wanted <= end || consent.accept_old_data {
+        return Ok(());
+    }
     Err(Failure::failed(format!(
-        "journal {} may lack writes of the other region up to the wanted moment. Use the --endpoints of the region that takes the writes, or \
-         pass --accept-old-data",
-        client.journal()
+        "the archive ends at {}, {} before --to-time, so it may lack writes up to that time. Give an earlier time, or pass \
+         --accept-old-data for the archive's newest state",
+        timestamp::format(end),
+        time_between(end, wanted)
     )))
+}
+
+pub(crate) fn time_between(earlier: WallTime, later: WallTime) -> String {
+    match later.ms().saturating_sub(earlier.ms()) {
+        ms @ ..1000 => format!("{ms} ms"),
+        ms => rough_duration(Duration::from_millis(ms)),
+    }
 }
 
 /// Repeats the [`note`] whenever the data of a paired journal becomes old, or recent again. A command runs this while it follows the journal.

@@ -12,7 +12,7 @@ mod source;
 
 use crate::args::{Destination, Export, ExportFormat, Merge, Restore, Scratch};
 use crate::failure::Failure;
-use crate::{output, timestamp};
+use crate::output;
 use choose::Wish;
 use notes::{describe_dataset, warn_if_shard};
 use redoubt_client::Client;
@@ -31,12 +31,6 @@ pub(crate) async fn run(env: &Env, args: Restore) -> Result<(), Failure> {
     if args.dataset.is_some() && args.source.archive.is_some() && args.source.cluster.is_some() {
         return Err(Failure::failed(
             "in an archive, --cluster names one shard, so it can't choose a dataset. Leave out the unwanted archives with --skip",
-        ));
-    }
-    if args.source.archive.is_none() && args.to.to_time.is_some_and(|time| time > env.wall()) {
-        let now = timestamp::format(env.wall());
-        output::note(&format!(
-            "warning: --to-time is in the future, so it selects the newest state. It is now {now}"
         ));
     }
     let file = args.rdb.clone().unwrap_or_default();

@@ -74,10 +74,11 @@ pub(crate) struct Export {
     pub(crate) old_data: OldData,
 }
 
-/// The consent of a command that builds a dataset from a mirror, or from a fenced region.
+/// The consent of a command that builds a dataset from a source that may end too early.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct OldData {
-    /// Also read a mirror that lags, or a fenced region, although it may lack writes up to the wanted moment.
+    /// Also read a source that may lack writes up to the wanted moment: a mirror that lags, a fenced region, or a source that ends before
+    /// --to-time.
     #[arg(long)]
     pub(crate) accept_old_data: bool,
 }

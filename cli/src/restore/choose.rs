@@ -79,8 +79,8 @@ pub(super) fn among(all: &[Overview], wish: &Wish) -> Choice {
     }
 }
 
-/// Whether the journal of an archive has rejoined another region since.
-pub(super) fn is_abandoned(found: &Overview, all: &[Overview]) -> bool {
+/// Whether the journal of an archive has rejoined another region since. Such an archive may have writes that the promotion has lost.
+fn is_abandoned(found: &Overview, all: &[Overview]) -> bool {
     all.iter()
         .any(|later| later.last.cluster.is_rejoin_of(found.last.cluster))
 }
@@ -111,7 +111,7 @@ struct Period {
 
 /// Returns the indexes of the periods that fit `wish`. Several with one name mean that the user must choose.
 fn choose(periods: &[Period], wish: &Wish) -> Vec<usize> {
-    let counts = |period: &Period| !period.is_abandoned || matches!(wish, Wish::At(_) | Wish::TheOnly);
+    let counts = |period: &Period| !period.is_abandoned || matches!(wish, Wish::TheOnly);
     let has_others = periods.iter().any(|period| !period.is_own && counts(period));
     let indexes = (0..periods.len()).filter(|index| match wish {
         _ if !counts(&periods[*index]) => false,
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_is_never_a_stream_that_a_rejoin_has_abandoned() {
+    fn a_stream_that_a_rejoin_has_abandoned_is_never_chosen() {
         for is_target in [false, true] {
             let periods = [true, false].map(|is_abandoned| Period {
                 journal: JournalName::default(),
@@ -221,6 +221,7 @@ mod tests {
                 is_abandoned,
             });
             assert_eq!(choose(&periods, &Wish::Latest(Own::default())), [1]);
+            assert_eq!(choose(&periods, &at(15)), [1]);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Finds one moment of a sharded dataset, on the nodes or in an archive.
 
 use super::choose::{Choice, Own, Wish};
-use super::{notes, replaced, scratch, source};
+use super::{replaced, scratch, source};
 use crate::args::DatasetSource;
 use crate::failure::Failure;
 use crate::{archive, duration, output, timestamp};
@@ -135,8 +135,8 @@ fn review_parts(
         times.extend(captured.filter(|time| *time > WallTime::default()));
         ends.extend(last.map(|last| last.captured));
     }
-    if let Some(end) = ends.into_iter().min() {
-        notes::warn_if_older(end, source.to_time);
+    if let Some((end, wanted)) = ends.into_iter().min().zip(source.to_time) {
+        crate::age::refuse_early_end(end, wanted, source.old_data)?;
     }
     Ok(times.into_iter().min())
 }

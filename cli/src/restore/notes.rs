@@ -1,5 +1,6 @@
 //! Tells the user what a restore has given, how old that is, and what it lacks.
 
+use crate::age::time_between;
 use crate::{output, timestamp};
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -7,7 +8,6 @@ use redoubt_replay::RestoreReport;
 use redoubt_resp::configuration::Lines;
 use redoubt_shards::split_shard_name;
 use redoubt_types::WallTime;
-use redoubt_types::warning::rough_duration;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -36,24 +36,6 @@ pub(crate) fn say_age(env: &Env, state: Option<WallTime>, is_result: bool) {
         let (time, age) = (timestamp::format(state), time_between(state, env.wall()));
         let say = if is_result { output::line } else { output::note };
         say(&format!("the state is from {time}, {age} ago"));
-    }
-}
-
-/// Warns if the user asks for a time after the `end` of an archive.
-pub(super) fn warn_if_older(end: WallTime, asked: Option<WallTime>) {
-    if let Some(asked) = asked.filter(|asked| *asked > end) {
-        output::note(&format!(
-            "warning: the archive ends at {}, so the data is {} older than --to-time",
-            timestamp::format(end),
-            time_between(end, asked)
-        ));
-    }
-}
-
-fn time_between(earlier: WallTime, later: WallTime) -> String {
-    match later.ms().saturating_sub(earlier.ms()) {
-        ms @ ..1000 => format!("{ms} ms"),
-        ms => rough_duration(Duration::from_millis(ms)),
     }
 }
 

@@ -50,13 +50,6 @@ pub(super) async fn choose(
             describe_all(&choice.ignored)
         ));
     }
-    for Overview { last, .. } in choice.chosen.iter().filter(|it| choose::is_abandoned(it, &all)) {
-        output::note(&format!(
-            "warning: the other region was promoted over cluster {}. This archive may end with writes that the promotion has lost. For a \
-             moment after the promotion, use the other region's archive",
-            last.cluster
-        ));
-    }
     Ok(choice)
 }
 

@@ -1,7 +1,7 @@
 //! Opens the journal that a restore or an export reads, on the nodes or in an archive.
 
 use super::choose::{Choice, Wish};
-use super::{notes, replaced};
+use super::replaced;
 use crate::args::{OldData, Source};
 use crate::connect::REQUEST_TIMEOUT;
 use crate::failure::Failure;
@@ -57,7 +57,7 @@ pub(super) async fn open(
     let (client, last) = open_archived(env, &store, cluster, journal, focus).await?;
     let mut moment = Moment::Tail;
     if let Wish::At(time) = wish {
-        notes::warn_if_older(last.captured, Some(*time));
+        crate::age::refuse_early_end(last.captured, *time, old_data)?;
         moment = Moment::Time(*time);
     }
     if let Some(choice) = choice.filter(|choice| choice.follows_another) {

@@ -137,7 +137,7 @@ async fn a_restore_of_trimmed_history_names_the_oldest_point() {
 }
 
 #[tokio::test]
-async fn a_restore_to_before_the_first_write_is_refused() {
+async fn a_restore_to_before_the_first_write_or_to_the_future_is_refused() {
     let mut cluster = DevCluster::start(Options::default().no_sync_delay()).await;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("x.rdb");
@@ -147,8 +147,14 @@ async fn a_restore_to_before_the_first_write_is_refused() {
         assert!(code == 1 && err.contains(why), "{to} {value}: {out}{err}");
         assert!(!file.exists());
     };
-    refused("--to-time", soon, "nothing has been written to the journal yet").await;
+    refused(
+        "--to-time",
+        long_ago,
+        "nothing has been written to the journal yet",
+    )
+    .await;
     write_some(&mut cluster.connect("proxy-1").await, 0).await;
+    refused("--to-time", soon, "--to-time is in the future").await;
     refused("--to-time", long_ago, "nothing had been written at that moment").await;
     refused("--to-offset", "1", "nothing had been written at that moment").await;
     let target = Server::start(&[]).await;

@@ -92,21 +92,18 @@ async fn one_command_refills_a_new_deployment_that_archives_to_the_same_place() 
         &["user user-99 on", "user user-0 (deleted)", "maxmemory 1073741824"],
     );
 
-    // A time after the end warns, and so does a file without the users.
+    // A time after the end needs consent. A file without the users warns.
     let file = dir.path().join("late.rdb");
     let line = format!("restore --archive {url} --rdb {}", file.display());
     let several = failed(redoubt(&words_of(&format!("{line} --to-txid 1"))).await);
     assert_contains(&several, &["--cluster", &old_id, &new_id]);
     let late = format!("{line} --to-time 2099-01-01T00:00:00Z --cluster {old_id}");
-    let (code, _, err) = redoubt(&words_of(&late)).await;
+    let refusal = failed(redoubt(&words_of(&late)).await);
+    assert_contains(&refusal, &["days before --to-time", "--accept-old-data"]);
+    assert!(!file.exists());
+    let (code, _, err) = redoubt(&words_of(&format!("{late} --accept-old-data"))).await;
     assert_eq!((code, summary(&file).keys), (0, 2), "{err}");
-    assert_contains(
-        &err,
-        &[
-            "days older than --to-time",
-            "left out (users: 100, parameters: 1)",
-        ],
-    );
+    assert_contains(&err, &["left out (users: 100, parameters: 1)"]);
 }
 
 #[tokio::test]

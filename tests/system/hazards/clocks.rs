@@ -148,10 +148,14 @@ async fn a_stored_jump_is_named_and_the_moments_after_it_are_restored() {
     assert!(newest.captured <= env.wall(), "a base carries the wrong time on");
     crate::bases::archive::wait_for_archive(&cluster, url, newest.at().get(), 2).await;
     let endpoints = cluster.endpoints().join(",");
-    for source in [["--endpoints", &endpoints], ["--archive", url]] {
-        assert_eq!(keys_at(&cluster, &source, times[0]).await, Ok(2));
-        assert_eq!(keys_at(&cluster, &source, times[1]).await, Ok(3));
-        let refusal = keys_at(&cluster, &source, during).await.unwrap_err();
+    // The last time is after the last write, where the archive may end.
+    for source in [
+        &["--endpoints", &endpoints][..],
+        &["--archive", url, "--accept-old-data"],
+    ] {
+        assert_eq!(keys_at(&cluster, source, times[0]).await, Ok(2));
+        assert_eq!(keys_at(&cluster, source, times[1]).await, Ok(3));
+        let refusal = keys_at(&cluster, source, during).await.unwrap_err();
         assert_contains(&refusal, &["clock jumped back by 364 days", "--to-offset"]);
     }
     cluster.down().await;

@@ -40,6 +40,11 @@ pub fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
+/// Whether only this host reaches `address`: a Unix socket, or a port on loopback.
+pub fn is_local(address: &str) -> bool {
+    address.starts_with(UNIX) || is_loopback(host_of(address))
+}
+
 /// Returns the code of a failed connection, if the cause is TLS or a limit of this host.
 pub fn failure_code(error: &io::Error) -> Option<Unavailable> {
     match Errno::from_io_error(error) {

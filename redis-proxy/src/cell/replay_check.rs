@@ -5,7 +5,7 @@
 
 use super::observe::ServerObservation;
 use crate::session::context::CellContext;
-use redoubt_env::net::{UNIX, host_of, is_loopback};
+use redoubt_env::net::is_local;
 use redoubt_env::{Env, planted};
 use redoubt_types::warning::{Topic, Warning};
 use std::io;
@@ -23,7 +23,7 @@ const DEADLINE: Duration = Duration::from_millis(1500);
 /// if a check has passed before, or if the server is on this host and has no link either.
 pub(crate) async fn run(context: Arc<CellContext>, server: watch::Receiver<ServerObservation>) {
     let (env, replay, upstream) = (&context.env, &context.config.replay, &context.config.upstream);
-    let mut may_reach = upstream.starts_with(UNIX) || is_loopback(host_of(upstream));
+    let mut may_reach = is_local(upstream);
     let (mut has_passed, mut retry) = (false, env.retry());
     let remedy = format!(
         "Start the `redoubt-replay` of this cell, with `--listen {replay}`. If it runs but hangs, kill it first."

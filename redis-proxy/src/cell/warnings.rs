@@ -9,18 +9,16 @@ use crate::session::config::Config;
 use crate::session::upstream::protected_connections::LocalOnly;
 use crate::session::upstream::{Upstream, unblock};
 use redoubt_env::Env;
-use redoubt_env::net::{UNIX, host_of, is_loopback};
+use redoubt_env::net::is_local;
 use redoubt_types::RunId;
 use redoubt_types::warning::with_remedy;
-
-const PASSWORD: &str = "requirepass";
 
 /// The warnings of one cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Warnings {
-    /// Each unsafe setting of the server, with its warning.
-    unsafe_settings: Vec<(&'static str, String)>,
-    /// The commands that are only for local clients. It is `None` before the first check.
+    /// The warning that other hosts need no password.
+    no_password: Option<String>,
+    /// The commands that are only for local clients. It is `None` until the server has answered.
     local_only: Option<LocalOnly>,
     /// The warning that the server's own snapshots fail.
     failing_snapshots: Option<String>,
@@ -33,8 +31,7 @@ pub(crate) struct Warnings {
 impl Warnings {
     /// Returns every setting that is checked, and whether it is unsafe.
     pub(crate) fn settings(&self) -> impl Iterator<Item = (&'static str, bool)> {
-        let is_unsafe = self.unsafe_settings.iter().any(|(found, _)| *found == PASSWORD);
-        std::iter::once((PASSWORD, is_unsafe))
+        std::iter::once(("requirepass", self.no_password.is_some()))
     }
 
     /// Returns the commands that the server would refuse if it saw the client's address, `peer`.
@@ -49,8 +46,8 @@ impl Warnings {
     }
 
     pub(crate) fn messages(&self) -> Vec<String> {
-        let setting_warnings = self.unsafe_settings.iter().map(|(_, why)| why);
-        setting_warnings
+        self.no_password
+            .iter()
             .chain(&self.failing_snapshots)
             .chain(&self.cannot_unblock)
             .chain(&self.harmful_lines)
@@ -76,7 +73,7 @@ pub(crate) struct Audit {
 
 /// Returns a port that other hosts can reach, and such a port that requires no client certificate.
 pub(crate) fn remote_ports(config: &Config) -> (Option<String>, Option<String>) {
-    let is_remote = |at: &&String| !at.starts_with(UNIX) && !is_loopback(host_of(at));
+    let is_remote = |at: &&String| !is_local(at);
     let plain = config.listens_plainly().then_some(&config.listen);
     let plain = plain.into_iter().chain(&config.stale_reads).find(is_remote);
     let tls = config
@@ -127,10 +124,11 @@ impl Audit {
         }
         self.checked = Some(run_id);
         self.access = self.read_access(server).await.or(self.access);
-        let mut found = Vec::new();
-        if let Some(port) = &self.open_port
-            && self.access == Some(Access::Open)
-        {
+        let open_port = self
+            .open_port
+            .as_ref()
+            .filter(|_| self.access == Some(Access::Open));
+        self.warnings.no_password = open_port.map(|port| {
             let why = format!(
                 "anybody who reaches {port} may use the server: it has no password, and its protected mode is off \
                  (docs/setup/security.md)"
@@ -138,18 +136,15 @@ impl Audit {
             let remedy = "Write a password to a file. Restart the server with `requirepass PASSWORD` and `masterauth PASSWORD`, \
                           `redoubt-proxy` with `--upstream-password-file FILE`, and `redoubt-replay` with `--replica-password-file FILE` \
                           and `--listen-password-file FILE`. Or give the proxy a `--listen` on loopback.";
-            found.push((PASSWORD, with_remedy(&why, remedy)));
-        }
-        let has_remote_port = self.remote_port.is_some();
-        // An unknown value counts as `local`.
-        let mut is_local = async |name| {
-            has_remote_port && !server.config_get(name).await.is_ok_and(|value| value != "local")
-        };
-        self.warnings.local_only = Some(LocalOnly {
-            configs: is_local("enable-protected-configs").await,
-            debug: is_local("enable-debug-command").await,
+            with_remedy(&why, remedy)
         });
-        self.warnings.unsafe_settings = found;
+        let has_remote_port = self.remote_port.is_some();
+        let mut is_for_local =
+            async |name| Some(has_remote_port && server.config_get(name).await.ok()? == "local");
+        let configs = is_for_local("enable-protected-configs").await;
+        if let Some((configs, debug)) = configs.zip(is_for_local("enable-debug-command").await) {
+            self.warnings.local_only = Some(LocalOnly { configs, debug });
+        }
         let snapshots_fail =
             server.has_failed_snapshot && server.config_get("save").await.is_ok_and(|save| !save.is_empty());
         self.warnings.failing_snapshots = snapshots_fail.then(|| {

@@ -10,7 +10,7 @@ use redoubt_client::{parse_address, parse_listed_address, refuse_url};
 use redoubt_config::{Program, Source, bytes, milliseconds};
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles, TlsNet, TlsServer};
-use redoubt_env::net::{Net, UNIX, host_of, is_loopback};
+use redoubt_env::net::{Net, UNIX, is_local};
 use redoubt_security::Reloads;
 use redoubt_security::limits::CLIENT_CONNECTION_RATE_MAX;
 use redoubt_security::{ClientRole, ClusterTls};
@@ -434,8 +434,8 @@ impl Config {
     /// Refuses a cell whose TLS clients would cross the network in plain text, unless the administrator allows that.
     pub(crate) fn check_forwarding(&self) -> Result<(), String> {
         let has_tls_clients = self.tls_listen.is_some() || self.stale_reads_tls_listen.is_some();
-        let is_local = self.listen.starts_with(UNIX) || is_loopback(host_of(&self.listen));
-        let forwards_plainly = self.listens_plainly() && !is_local && self.peer_listen.is_none();
+        let forwards_plainly =
+            self.listens_plainly() && !is_local(&self.listen) && self.peer_listen.is_none();
         match has_tls_clients && forwards_plainly && !self.allow_plaintext {
             true => Err(format!(
                 "the cells would pass TLS clients and their passwords on to {} in plain text: give every cell the cluster's \
@@ -449,7 +449,6 @@ impl Config {
     /// Whether the other cells can reach `address`. A loopback address counts as reachable only if all journal nodes are on this machine
     /// too.
     fn is_reachable(&self, address: &str) -> bool {
-        let is_local = |address: &str| is_loopback(host_of(address));
         !is_local(address) || self.endpoints.iter().all(|node| is_local(node))
     }
 

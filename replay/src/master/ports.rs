@@ -4,7 +4,7 @@ use crate::config::{CONNECTIONS_MAX, Config};
 use crate::error::Error;
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ServerFiles, TlsServer};
-use redoubt_env::net::{Listener, Prepare, Prepared, UNIX, host_of, is_loopback};
+use redoubt_env::net::{Listener, Prepare, Prepared, is_local};
 use redoubt_security::limits::{LOBBY_MAX, Limited, PortOptions, Protocol, UnauthenticatedConnections};
 use redoubt_security::{PacedLog, PortRoles, Role};
 use redoubt_types::JournalName;
@@ -77,7 +77,7 @@ pub(crate) fn checks_login(config: &Config) -> bool {
 /// The cause and its remedies.
 pub fn refuse_open_port(config: &Config) -> Result<(), String> {
     let mut open = open_ports(config).into_iter().filter_map(|(_, address)| address);
-    match open.find(|address| !address.starts_with(UNIX) && !is_loopback(host_of(address))) {
+    match open.find(|address| !is_local(address)) {
         Some(address) if !config.access.allows_no_login => Err(format!(
             "anyone who reaches {address} could read all data, because the replay has no password. Listen on loopback, or name a file \
              with the replicas' `masterauth` in --listen-password-file. To feed every host without a password, pass --allow-no-login"
@@ -90,7 +90,7 @@ pub fn refuse_open_port(config: &Config) -> Result<(), String> {
 pub(crate) fn exposures(config: &Config) -> Vec<Exposure> {
     let bypasses_login = config.access.allows_no_login && config.replica_login.password_file.is_some();
     let warning = |address: &String| {
-        let audience = match is_loopback(host_of(address)) {
+        let audience = match is_local(address) {
             false => "anyone who can reach this address",
             true if bypasses_login => "every user of this host",
             true => return None,

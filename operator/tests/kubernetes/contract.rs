@@ -57,6 +57,7 @@ async fn kubernetes_keeps_the_contract_of_a_site() {
     test.site = site(&test.cluster, "east", "2Gi");
     let controller = control(&test.site);
     test.only_a_lower_count_deletes_data().await;
+    test.a_resource_that_a_user_deletes_keeps_its_data().await;
     test.a_foreign_object_is_left_alone().await;
     controller.abort();
     test.a_delayed_apply_does_not_undo_a_removal().await;
@@ -251,6 +252,16 @@ impl Test {
             .await;
         let is_new = |pod: &Value| pod["metadata"]["ownerReferences"][0]["uid"] == set["metadata"]["uid"];
         admin.wait_until("its Pod", "pods/cache-0", is_new).await;
+        let new = self.wait_running(&old.incarnation).await;
+        assert_eq!(run_command(&new, "EXISTS kept").await, Ok(redis::Value::Int(1)));
+    }
+
+    async fn a_resource_that_a_user_deletes_keeps_its_data(&self) {
+        let admin = &self.cluster.admin;
+        let old = self.wait_running("").await;
+        admin.delete("redoubtworkloads/cache", json!({})).await.unwrap();
+        admin.wait_until_gone("redoubtworkloads/cache").await;
+        self.perform(35, apply("cache", 1, 6380)).await.unwrap();
         let new = self.wait_running(&old.incarnation).await;
         assert_eq!(run_command(&new, "EXISTS kept").await, Ok(redis::Value::Int(1)));
     }

@@ -9,7 +9,7 @@
 //!
 //! ```text
 //! Apply:   read the resource, or create a placeholder ─▶ check the ConfigMap ─▶ write the spec
-//! Remove:  write the ConfigMap ─▶ read the resource ─▶ delete it
+//! Remove:  write the ConfigMap ─▶ read the resource ─▶ mark it as removed ─▶ delete it
 //! ```
 //!
 //! So when an outdated Apply races with a Remove, at least one of them notices the other. Either the Apply sees the removal's token and is
@@ -99,11 +99,14 @@ async fn remove(site: &Cluster, api: &Api, token: Token, name: &str) -> Result<(
     removals.record(name, token)?;
     map["data"][REMOVALS_KEY] = json!(removals).to_string().into();
     api.replace(ObjectKind::ConfigMap, &map).await?;
-    let Some(resource) = api.get(ObjectKind::Workload, name).await? else {
+    let Some(mut resource) = api.get(ObjectKind::Workload, name).await? else {
         return Ok(());
     };
     if let Some(spec) = WorkloadSpec::from_resource(&resource, &site.name)? {
         check_token(token, spec.token)?;
+        // The mark comes first, because the controller would keep the volumes of a deleted resource without it.
+        spec.mark_removed(&mut resource);
+        resource = api.replace(ObjectKind::Workload, &resource).await?;
     }
     api.delete(ObjectKind::Workload, &resource).await
 }

@@ -128,15 +128,15 @@ impl Api {
         Ok(self.0.request(request).await?)
     }
 
-    /// Writes an object back, unless it has changed since it was read.
-    pub(crate) async fn replace(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
+    /// Writes an object back, unless it has changed since it was read. Returns the stored object.
+    pub(crate) async fn replace(&self, kind: ObjectKind, object: &Value) -> Result<Value, Error> {
         let body = object.to_string().into();
         let request = self.path(kind).replace(name_of(object), &post_params(), body)?;
         check_replaced(object, self.0.request(request).await)
     }
 
     /// Like [`Api::replace`], but writes the object's status.
-    pub(crate) async fn replace_status(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
+    pub(crate) async fn replace_status(&self, kind: ObjectKind, object: &Value) -> Result<Value, Error> {
         let (path, body) = (self.path(kind), object.to_string().into());
         let request = path.replace_subresource("status", name_of(object), &post_params(), body)?;
         check_replaced(object, self.0.request(request).await)
@@ -222,8 +222,8 @@ fn none_if_missing(response: kube::Result<Value>) -> Result<Option<Value>, Error
     }
 }
 
-fn check_replaced(object: &Value, response: kube::Result<Value>) -> Result<(), Error> {
-    none_if_missing(response)?.map(drop).ok_or_else(|| {
+fn check_replaced(object: &Value, response: kube::Result<Value>) -> Result<Value, Error> {
+    none_if_missing(response)?.ok_or_else(|| {
         Error::Conflict(format!(
             "{} was deleted while the operator was changing it",
             name_of(object)

@@ -22,7 +22,7 @@ pub(crate) async fn reconcile(site: &Cluster, api: Api, name: &str) -> Result<()
         return Ok(());
     };
     let outcome = if is_deleted(&resource) {
-        let remaining = live.next_to_delete(&resource);
+        let remaining = live.next_to_delete(&resource, &spec);
         if remaining.is_empty() {
             set_finalizer(&mut resource, false);
             api.replace(ObjectKind::Workload, &resource).await?;
@@ -74,14 +74,16 @@ impl LiveObjects {
     }
 
     /// Returns the objects to delete next while the workload is being removed. Pods and volume claims are deleted only after the
-    /// StatefulSet is gone, because the StatefulSet would create them again.
-    fn next_to_delete(&self, resource: &Value) -> Vec<(ObjectKind, &Value)> {
+    /// StatefulSet is gone, because the StatefulSet would create them again. The claims stay if somebody else has deleted the resource.
+    fn next_to_delete(&self, resource: &Value, spec: &WorkloadSpec) -> Vec<(ObjectKind, &Value)> {
         let parts = self.parts.iter();
         let parts = parts.filter_map(|(_, part, live)| Some((part.kind(), live.as_ref()?)));
         let mut remaining: Vec<_> = parts.filter(|(_, live)| belongs_to(live, resource)).collect();
         if remaining.is_empty() {
             remaining.extend(self.pods.iter().map(|pod| (ObjectKind::Pod, pod)));
-            remaining.extend(self.claims.iter().map(|claim| (ObjectKind::VolumeClaim, claim)));
+            if spec.is_marked_removed(resource) {
+                remaining.extend(self.claims.iter().map(|claim| (ObjectKind::VolumeClaim, claim)));
+            }
         }
         remaining
     }
@@ -114,4 +116,38 @@ async fn delete_all(api: &Api, objects: Vec<(ObjectKind, &Value)>) -> Result<(),
         api.delete(kind, object).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn only_the_operators_own_removal_deletes_volumes() {
+        let workload = json!({ "name": "orders", "containers": 1, "plain": { "port": 1, "endpoints": [] } });
+        let spec = json!({ "site": "east", "token": { "epoch": 1, "task": 1 }, "workload": workload });
+        let (mut spec, mut resource): (WorkloadSpec, _) = (from_value(spec).unwrap(), json!({}));
+        let live = LiveObjects {
+            parts: Vec::new(),
+            pods: vec![json!({})],
+            claims: vec![json!({})],
+        };
+        let deleted = |resource: &Value, spec: &WorkloadSpec| {
+            Vec::from_iter(
+                live.next_to_delete(resource, spec)
+                    .into_iter()
+                    .map(|(kind, _)| kind),
+            )
+        };
+        assert_eq!(deleted(&resource, &spec), [ObjectKind::Pod]);
+        spec.mark_removed(&mut resource);
+        assert_eq!(
+            deleted(&resource, &spec),
+            [ObjectKind::Pod, ObjectKind::VolumeClaim]
+        );
+        // The removal failed after its mark, and a later action has cancelled it.
+        spec.token.task += 2;
+        assert_eq!(deleted(&resource, &spec), [ObjectKind::Pod]);
+    }
 }

@@ -14,6 +14,8 @@ use std::mem::discriminant;
 
 /// Keeps a deleted resource until the controller has removed its objects.
 pub(crate) const FINALIZER: &str = "redoubt.io/cleanup";
+/// The annotation that proves the operator's own removal. It holds the spec's token, so any later action makes it invalid.
+const REMOVED_AFTER: &str = "redoubt.io/removed-after";
 
 /// A cell's typed keys, each with the flag of the replay that it stands for.
 const REPLAY_KEYS: [(&str, &str); 2] = [("archive", "archive"), ("archiveKeep", "archive-keep")];
@@ -174,6 +176,19 @@ impl WorkloadSpec {
             Action::Revive { .. } | Action::Restart { .. } | Action::Remove { .. } => {}
         }
         Ok(spec)
+    }
+
+    /// Records in this spec's `resource` that the operator removes the workload with its data.
+    pub(crate) fn mark_removed(&self, resource: &mut Value) {
+        resource["metadata"]["annotations"][REMOVED_AFTER] = self.removal_mark().into();
+    }
+
+    pub(crate) fn is_marked_removed(&self, resource: &Value) -> bool {
+        resource["metadata"]["annotations"][REMOVED_AFTER] == self.removal_mark()
+    }
+
+    fn removal_mark(&self) -> String {
+        format!("{}.{}", self.token.epoch, self.token.task)
     }
 
     pub(crate) fn server(&self) -> Result<(&Server, &Options), Error> {

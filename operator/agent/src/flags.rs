@@ -34,7 +34,8 @@ pub(crate) struct Flags {
     /// The host's zone. The agent passes it to the proxies and journal nodes that it starts.
     #[arg(long, value_name = "NAME", value_parser = Zone::parse)]
     pub(crate) zone: Option<Zone>,
-    /// Listen beyond loopback without TLS. Anyone who reaches the port can then run code as the agent's user.
+    /// Without TLS, obey the operator and listen beyond loopback. Anyone who reaches the port can then run code as the agent's user. The
+    /// agent's journal nodes and proxies get this flag too.
     #[arg(long)]
     pub(crate) allow_plaintext: bool,
     /// Directory for the agent's state, and for the data and logs of all workloads.

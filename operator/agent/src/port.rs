@@ -2,6 +2,7 @@
 
 mod api;
 
+use crate::flags::Flags;
 use crate::proto::agent_server::AgentServer;
 use crate::workloads::Workloads;
 use api::Api;
@@ -27,6 +28,10 @@ const REQUEST_BYTES_MAX: usize = 64 * 1024;
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The pause after a failure to accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Why an agent without TLS only reports its workloads.
+pub(crate) const NEEDS_TLS: &str = "the agent has no TLS, so it obeys no operator, because any local user could run code through it: \
+    give the agent --cluster-ca, --cluster-cert and --cluster-key, or --allow-plaintext";
 
 /// The other side of a connection.
 #[derive(Clone)]
@@ -89,7 +94,7 @@ pub(crate) async fn listen(
 pub(crate) async fn serve(
     env: &Env,
     listener: Prepared<Admitted>,
-    name: &str,
+    flags: &Flags,
     workloads: &Arc<Workloads>,
     addresses: redoubt_vip::Metrics,
     ports: &PortOptions,
@@ -109,7 +114,8 @@ pub(crate) async fn serve(
     let api = Api {
         env: env.clone(),
         reloads: ports.reloads.clone(),
-        name: name.to_owned(),
+        name: flags.name.clone(),
+        allows_plaintext: flags.allow_plaintext,
         workloads: Arc::clone(workloads),
         addresses,
         log: log.clone(),

@@ -115,6 +115,10 @@ async fn run(flags: Flags, host: Host, service: Service) -> Result<(), Box<dyn E
         tracing::warn!("the agent's port has no TLS: anyone who reaches it can run code on this host");
     }
     let count = workloads.watch_current().borrow().len();
+    // An agent without workloads may only hold virtual IPs, and then needs no operator.
+    if count > 0 && !flags.tls.is_set() && !flags.allow_plaintext {
+        tracing::warn!("{}", port::NEEDS_TLS);
+    }
     tracing::info!(name = flags.name, address = %flags.listen, workloads = count, "listening");
     let _watchdog = watchdog::start(&env)?;
     env.notify_service_manager(ServiceState::Ready);
@@ -122,7 +126,7 @@ async fn run(flags: Flags, host: Host, service: Service) -> Result<(), Box<dyn E
         biased;
         signal = signals.wait() => tracing::info!("the agent stops on {signal}; its workloads keep running"),
         () = addresses.follow(workloads.watch_current()) => {}
-        served = port::serve(&env, listener, &flags.name, &workloads, addresses.keeper.metrics(), &ports) => served?,
+        served = port::serve(&env, listener, &flags, &workloads, addresses.keeper.metrics(), &ports) => served?,
     }
     env.notify_service_manager(ServiceState::Stopping);
     addresses.keeper.stop().await;

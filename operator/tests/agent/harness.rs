@@ -48,8 +48,9 @@ impl Host {
         Program::start_with_env(variables, "redoubt-agent", &flags, &log)
     }
 
+    /// Starts an agent that obeys a client without TLS.
     pub(super) async fn start(&self, flags: &[&str]) -> Program {
-        let agent = self.spawn(&[], flags);
+        let agent = self.spawn(&[], &[&["--allow-plaintext"], flags].concat());
         self.wait_for_agent().await;
         agent
     }

@@ -67,6 +67,27 @@ async fn actions_need_an_admin_and_the_client_checks_the_agent() {
 }
 
 #[tokio::test]
+async fn an_agent_without_tls_or_consent_keeps_its_workloads_and_obeys_nobody() {
+    let Some(scratch) = isolated() else { return };
+    let host = Host::new(&scratch, 1);
+    let agent = host.start(&[]).await;
+    host.perform(plain("cache", &[])).await;
+    wait_for_redis_output(1, &["ping"], "PONG").await;
+    let before = host.wait_running("cache").await;
+    agent.kill().await;
+
+    let agent = host.spawn(&[], &[]);
+    wait_for_log(&agent, "obeys no operator").await;
+    host.wait_for_agent().await;
+    assert_refused(host.try_perform(&remove("cache")).await, "--allow-plaintext");
+    let Action::Apply(changed) = plain("cache", &["hz 5"]) else {
+        unreachable!()
+    };
+    assert_refused(host.site.check(&changed).await.map(drop), "--allow-plaintext");
+    assert_eq!(host.wait_running("cache").await, before);
+}
+
+#[tokio::test]
 async fn bad_flags_bad_requests_and_excess_connections_are_refused() {
     let Some(scratch) = isolated() else { return };
     let (config, log) = (scratch.join("redoubt.toml"), scratch.join("refused.log"));

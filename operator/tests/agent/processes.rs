@@ -134,6 +134,7 @@ async fn a_process_inherits_no_privilege_has_a_bounded_log_and_leaves_no_child()
         .args([
             "--name=a1",
             "--listen=127.0.1.1:7500",
+            "--allow-plaintext",
             "--log-level=error",
             &fake_etcd(&scratch, script),
         ])

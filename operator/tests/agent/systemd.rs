@@ -46,7 +46,7 @@ async fn test_runner_as_user(machine: &Machine, number: u8, user: &str, systemct
     // `systemd-run` returns once the agent has reported that it is ready.
     machine.run(&format!(
         "systemd-run --unit={agent} --uid={user} -E XDG_RUNTIME_DIR=/run/user/1500 -p Type=notify -p WatchdogSec=20 \
-         redoubt-agent --config=/etc/agent.toml --runner=systemd"
+         redoubt-agent --config=/etc/agent.toml --runner=systemd --allow-plaintext"
     ));
     let unit = |process: &str| format!("redoubt.a{number}.orders-{process}.service");
     let pids = || {

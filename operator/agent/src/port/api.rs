@@ -1,6 +1,6 @@
 //! Authorizes and decodes requests.
 
-use super::Peer;
+use super::{NEEDS_TLS, Peer};
 use crate::proto::agent_server::Agent;
 use crate::proto::{
     CheckRequest, CheckResponse, ObserveRequest, ObserveResponse, PerformRequest, PerformResponse,
@@ -17,6 +17,8 @@ pub(super) struct Api {
     pub(super) env: redoubt_env::Env,
     pub(super) reloads: redoubt_security::Reloads,
     pub(super) name: String,
+    /// Whether a caller without a certificate is an admin. Otherwise it is a reader.
+    pub(super) allows_plaintext: bool,
     pub(super) workloads: Arc<Workloads>,
     pub(super) addresses: redoubt_vip::Metrics,
     pub(super) log: PacedLog,
@@ -109,6 +111,9 @@ impl Api {
             }) if !caller.may(needed) => Err(Status::permission_denied(format!(
                 "{caller}; the request needs the role {needed} for all journals"
             ))),
+            Some(Peer { caller: None, .. }) if needed != Role::Reader && !self.allows_plaintext => {
+                Err(Status::permission_denied(NEEDS_TLS))
+            }
             Some(_) if agent != self.name => Err(Status::failed_precondition(format!(
                 "this agent is {:?}, but the request is for agent {agent:?}: check the declared address",
                 self.name

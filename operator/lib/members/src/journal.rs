@@ -62,10 +62,14 @@ impl JournalAdapter {
     ) -> Result<ServiceReport, Failure> {
         let addresses = targets.iter().map(|(address, _)| address.clone()).collect();
         let nodes = self.nodes.get(&self.env, addresses, None);
-        let attempt = || async { Ok(nodes.status().await) };
+        let attempt = || async { Ok(nodes.survey(&JournalName::default()).await) };
         let (mut report, mut leaders) = (ServiceReport::default(), Vec::new());
         let command = command(Weight::Low, "ask the nodes for their status");
-        for (address, status) in self.executor.run(command, attempt).await? {
+        let survey = self.executor.run(command, attempt).await?;
+        let failures = survey.unavailable.into_iter();
+        let reverted = failures.filter(|(_, code)| *code == Unavailable::CopyReverted);
+        report.reverted = reverted.map(|(address, _)| address).collect();
+        for (address, status) in survey.responses {
             match status {
                 Ok(status) => {
                     report.responses.insert(address, to_response(&status));

@@ -42,6 +42,8 @@ pub(crate) struct ServiceReport {
     pub(crate) responses: BTreeMap<String, MemberResponse>,
     /// The error for each process that did not respond, by peer address.
     pub(crate) errors: BTreeMap<String, String>,
+    /// The peer addresses of the journal nodes whose disks were reverted. Such a node keeps running, but never works again.
+    pub(crate) reverted: BTreeSet<String>,
     /// The clusters for which at least one journal node has confirmed a quorum. `roster` may be `None` even for such a cluster, because
     /// only the leader returns the roster (the confirmed membership).
     pub(crate) quorums: BTreeSet<String>,
@@ -206,6 +208,18 @@ impl Observation {
                 .process_of(member)
                 .is_some_and(|process| !process.container.has_data && flags::is_sealed(&process.workload)),
         }
+    }
+
+    /// Whether a member that is down may only be slow. A start, a repair or a first copy looks like a hang until it is done. So only an
+    /// ended process, or the member's own answer, proves that more time won't help.
+    pub(crate) fn may_be_slow(&self, member: &Member) -> bool {
+        let address = &member.peer.address;
+        self.process_of(member)
+            .is_some_and(|process| !process.has_ended())
+            && !self.report.reverted.contains(address)
+            && self
+                .response_from(address)
+                .is_none_or(|response| response.cluster.is_some())
     }
 
     /// Returns the best available explanation of why the process at `address` does not work.

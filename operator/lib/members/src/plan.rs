@@ -15,6 +15,7 @@
 //!
 //! - After a change of members, a majority of the voters is healthy.
 //! - A working voter is removed or restarted only while all other voters are healthy.
+//! - A listed member that may only be slow is never replaced.
 //! - A cluster is created only if every host answers and no host has data.
 //! - Data is discarded only if a quorum confirms that no member owns it.
 

@@ -68,7 +68,9 @@ impl Planner<'_> {
                 _ if self.observed.has_lost_its_data(member) => "it has lost its data".to_owned(),
                 None if is_down || !member.is_voter => unlisted_reason(member),
                 Some(listed)
-                    if self.observed.reachable_host(listed).is_some() && self.is_overdue(&listed.address) =>
+                    if self.observed.reachable_host(listed).is_some()
+                        && self.is_overdue(&listed.address)
+                        && !self.observed.may_be_slow(member) =>
                 {
                     format!("it has been down for {}", duration_shown(self.file.replace_after))
                 }
@@ -234,7 +236,11 @@ impl Planner<'_> {
         let host_wait = listed.and_then(|listed| self.wait_for_host(listed));
         host_wait.unwrap_or_else(|| {
             let why = self.observed.failure_reason(&peer.address);
-            Plan::Wait(format!("{peer} is not healthy: {why}"))
+            let remedy = match self.is_overdue(&peer.address) && self.observed.may_be_slow(member) {
+                true => ". Its process runs and may only be slow: to replace it, give it another port or host in the members file",
+                false => "",
+            };
+            Plan::Wait(format!("{peer} is not healthy: {why}{remedy}"))
         })
     }
 

@@ -195,6 +195,42 @@ fn a_failed_copy_is_left_to_the_acting_operator_at_first() {
     assert_eq!(Vec::from_iter(needs_lease), expected);
 }
 
+/// Returns a cluster whose member `c` runs, but has not worked for ten times `replace-after`. Also returns the last plan.
+fn with_slow_member(service: Service) -> (Simulation, Plan) {
+    let mut simulation = Simulation::new(service, "a1 b2 c3");
+    let (_, mut plan) = simulation.run(99);
+    for _ in 0..200 {
+        Hang.inject(&mut simulation, 3);
+        let steps;
+        (steps, plan) = simulation.run(1);
+        for step in steps {
+            assert_eq!(abbreviate(&step.to_string()), "restart c3");
+        }
+    }
+    (simulation, plan)
+}
+
+#[test]
+fn a_slow_member_is_replaced_only_after_an_edit() {
+    for &service in BOTH {
+        let (mut simulation, plan) = with_slow_member(service);
+        assert!(format!("{plan:?}").contains("another port or host"), "{plan:?}");
+        arrange(&mut simulation, &File("a1 b2 c3'"));
+        assert_eq!(simulation.run(99).1, Plan::Settled);
+    }
+}
+
+#[test]
+fn a_reverted_node_is_replaced_although_it_runs() {
+    let (mut simulation, _) = with_slow_member(Journal);
+    let mut observed = simulation.observe_hosts();
+    observed.report.reverted.insert("h3:1".to_owned());
+    match simulation.plan(observed) {
+        Plan::Take { step, .. } => assert_eq!(abbreviate(&step.to_string()), "remove c"),
+        plan => panic!("{plan:?}"),
+    }
+}
+
 fn arrange(simulation: &mut Simulation, precondition: &Precondition) {
     let service = simulation.service;
     match *precondition {

@@ -109,12 +109,17 @@ pub(crate) fn template(group: Group, config: &SiteConfig, spec: &WorkloadSpec) -
     metadata["annotations"][REVISION] = format!("{:08x}", crc32fast::hash(summed.as_bytes())).into();
     // A Pod that lacks the following parts is not worth a restart. The checksum therefore omits them.
     config.pods.spread_over_zones(&mut body, &pod.selector());
+    // A server without a secret is open by the user's choice. Any other refuses other hosts if an `aclfile` removes its password.
+    let mode = if server.secret.is_some() { "yes" } else { "no" };
+    let container = match spec.is_plain() {
+        true => &mut body["containers"][0],
+        false => &mut body["initContainers"][1],
+    };
+    if let Some(lines) = container["command"].as_array_mut() {
+        lines.push(json!(format!("protected-mode {mode}")));
+    }
     if !spec.is_plain() {
         pod.add_later_parts(&mut body["containers"][0]);
-        // The proxy enforces its server's protected mode. A cell without a secret is open by the user's choice.
-        if let Some(lines) = body["initContainers"][1]["command"].as_array_mut() {
-            lines.extend(server.secret.is_none().then(|| json!("protected-mode no")));
-        }
         if let Some(variables) = body["initContainers"][0]["env"].as_array_mut() {
             let consent = json!({ "name": "REDOUBT_REPLAY_ALLOW_NO_LOGIN", "value": "true" });
             variables.extend(server.secret.is_none().then_some(consent));

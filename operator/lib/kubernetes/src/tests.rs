@@ -130,15 +130,21 @@ fn the_released_templates_keep_their_checksums() {
 }
 
 #[test]
-fn only_a_cell_without_a_secret_leaves_the_protected_mode() {
-    for (secret, expected) in [(json!(null), true), (json!("orders"), false)] {
+fn only_a_server_without_a_secret_leaves_the_protected_mode() {
+    for (secret, line) in [
+        (json!(null), "protected-mode no"),
+        (json!("orders"), "protected-mode yes"),
+    ] {
         let mut server = server();
         server["secret"] = secret;
-        let template = pod::template(Group::Main, &config(), &cell(server)).unwrap();
-        let lines = template["spec"]["initContainers"][1]["command"]
-            .as_array()
-            .unwrap();
-        assert_eq!(lines.contains(&json!("protected-mode no")), expected);
+        for (spec, container) in [
+            (cell(server.clone()), "/spec/initContainers/1"),
+            (spec("plain", server), "/spec/containers/0"),
+        ] {
+            let template = pod::template(Group::Main, &config(), &spec).unwrap();
+            let lines = template.pointer(container).unwrap()["command"].as_array();
+            assert_eq!(lines.unwrap().last().unwrap(), line);
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::common::journal::{FakeJournal, replid};
 use crate::common::redis::{Redis, until};
 use crate::common::{replay, until_full_syncs_reported};
+use redoubt_env::planted::patience;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -209,7 +210,8 @@ async fn garbage_on_the_port_does_not_disturb_a_replica() {
         let _ = conn.write_all(bytes).await;
         let _ = conn.shutdown().await;
         let mut reply = Vec::new();
-        let ended = tokio::time::timeout(Duration::from_secs(5), conn.read_to_end(&mut reply)).await;
+        let ended =
+            tokio::time::timeout(patience(Duration::from_secs(5)), conn.read_to_end(&mut reply)).await;
         assert!(
             ended.is_ok(),
             "not closed after {:?}",

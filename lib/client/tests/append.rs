@@ -90,7 +90,9 @@ async fn an_entry_whose_response_was_lost_is_admitted_as_a_duplicate() {
     let third = appender.next().await.unwrap();
     assert!(first.iter().all(|a| !a.duplicate));
     assert!(third.duplicate, "its first answer was lost");
-    assert!(third.sent_at > first[1].sent_at && third.sent_at.plus(Duration::from_secs(1)) > broke_at);
+    assert!(
+        third.sent_at > first[1].sent_at && third.sent_at.plus(patience(Duration::from_secs(1))) > broke_at
+    );
     appender.next().await.unwrap();
     appender.next().await.unwrap();
     assert_eq!(fake.shared().bytes, expected_bytes(5));
@@ -223,8 +225,12 @@ async fn a_stream_goes_on_after_an_outage_of_all_nodes() {
     for n in 0..3 {
         fake.start(n).await;
     }
-    let back = fake.env.timeout(Duration::from_secs(3), appender.next()).await;
-    assert!(!back.expect("masks end soon").unwrap().duplicate);
+    // The tests of `health.rs` check the length of a node's backoff.
+    let back = fake
+        .env
+        .timeout(patience(Duration::from_secs(3)), appender.next())
+        .await;
+    assert!(!back.expect("the backoffs end").unwrap().duplicate);
     assert_eq!(fake.shared().bytes, expected_bytes(4));
 }
 

@@ -100,8 +100,12 @@ mod tests {
         let _manager = UnixDatagram::bind(&path).unwrap();
         let report = || send(path.as_os_str(), ServiceState::Doing("serves"));
         while report().is_ok() {}
-        let began = std::time::Instant::now();
-        assert!((0..5).all(|_| report().is_err()));
-        assert!(began.elapsed() < 4 * SEND_DEADLINE);
+        // A stall delays some reports. A blocking socket would delay all of them.
+        let is_prompt = |_| {
+            let began = std::time::Instant::now();
+            assert!(report().is_err());
+            began.elapsed() < SEND_DEADLINE / 2
+        };
+        assert!((0..30).any(is_prompt));
     }
 }

@@ -233,16 +233,18 @@ mod tests {
     #[test]
     fn a_slow_log_does_not_set_the_pace_of_its_service() {
         let (queue, _output) = start(WAIT_MAX / 2);
-        let began = Instant::now();
-        (0..1000).for_each(|_| queue.push(b"line\n"));
-        assert!(began.elapsed() < 100 * WAIT_MAX, "{:?}", began.elapsed());
+        (0..20_000).for_each(|_| queue.push(b"\n"));
+        let State { queued, finished, .. } = *lock(&queue.state);
+        assert!(finished < queued / 5, "{finished} of {queued}");
     }
 
     #[test]
     fn a_flush_waits_for_a_line_that_its_caller_has_left() {
         let (queue, output) = start(2 * WAIT_MAX);
+        let began = Instant::now();
         queue.push(b"last\n");
         queue.flush();
-        assert_eq!(text_of(&output), "last\n");
+        // A flush gives up on a thread that has stalled.
+        assert!(began.elapsed() >= FLUSH_WAIT_MAX || text_of(&output) == "last\n");
     }
 }

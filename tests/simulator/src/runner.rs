@@ -15,7 +15,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 use tracing_subscriber::filter::Targets;
 
-/// The real time after which a seed counts as stuck. A seed takes about a second.
+/// A seed is stuck once it has used this much CPU time, or has used none for this long. A seed takes about a second.
 const SEED_TIMEOUT: Duration = Duration::from_secs(120);
 /// The kind of that failure.
 const STUCK: &str = "the simulation is stuck";
@@ -122,7 +122,7 @@ fn report_of(mut command: process::Command) -> Report {
         drop(stdout.read_to_string(&mut text));
         drop(sender.send(text));
     });
-    let output = output.recv_timeout(SEED_TIMEOUT);
+    let output = wait_unless_stuck(&output, child.id());
     drop(child.kill());
     let status = child.wait().expect("the child is ours");
     let failed = |message: String| Report {
@@ -130,11 +130,38 @@ fn report_of(mut command: process::Command) -> Report {
         ..Report::default()
     };
     match output {
-        Ok(text) => {
+        Some(text) => {
             serde_json::from_str(&text).unwrap_or_else(|_| failed(format!("the simulation dies: {status}")))
         }
-        Err(_) => failed(format!("{STUCK}: it takes more than {SEED_TIMEOUT:?}")),
+        None => failed(format!(
+            "{STUCK}: it computes or waits for more than {SEED_TIMEOUT:?}"
+        )),
     }
+}
+
+/// Waits for the output of the process `pid`. The load of other processes does not make it count as stuck.
+fn wait_unless_stuck(output: &mpsc::Receiver<String>, pid: u32) -> Option<String> {
+    const CHECK_EVERY: Duration = Duration::from_secs(5);
+    let (mut used, mut idle) = (Duration::ZERO, Duration::ZERO);
+    while used.max(idle) < SEED_TIMEOUT {
+        if let Ok(text) = output.recv_timeout(CHECK_EVERY) {
+            return Some(text);
+        }
+        match cpu_time(pid).filter(|now| *now > used) {
+            Some(now) => (used, idle) = (now, Duration::ZERO),
+            None => idle += CHECK_EVERY,
+        }
+    }
+    None
+}
+
+/// Returns the CPU time of all threads of a process.
+fn cpu_time(pid: u32) -> Option<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The 12th and 13th fields after the program's name count hundredths of a second.
+    let fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    let ticks: Option<u64> = fields.map(|field| field.parse::<u64>().ok()).sum();
+    Some(Duration::from_millis(10 * ticks?))
 }
 
 /// Returns the kind of a failure.

@@ -10,5 +10,4 @@ pub(crate) mod read_ports;
 pub(crate) mod scripts;
 pub(crate) mod second_proxy;
 
-/// A flag for the proxies of a test with caching or blocked clients. A stall would let the default lease lapse, which closes those clients.
-pub(crate) const LONG_LEASE: &str = "--lease-ms=20000";
+pub(crate) use redoubt_tests::LONG_LEASE;

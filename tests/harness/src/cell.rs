@@ -10,6 +10,9 @@ use tokio::net::TcpStream;
 const SOON: Duration = Duration::from_secs(60);
 /// The flag with which a server accepts `DEBUG` from loopback. A comparison of two servers needs it.
 pub const DEBUGGABLE: &str = "--enable-debug-command local";
+/// A flag for the proxies of a test that is not about the lease. A stall of the machine would let the default lease lapse. The proxy then
+/// closes caching, subscribed and blocked clients, and a standby takes over. After a proxy's crash, a standby waits for this whole lease.
+pub const LONG_LEASE: &str = "--lease-ms=20000";
 
 /// The processes of a cell, as [`crate::Launcher::cell`] prepares them. Its ports and files survive restarts. Dropping the handle kills its
 /// processes.

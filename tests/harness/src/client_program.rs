@@ -3,6 +3,7 @@
 //! Such a program prints one line for each check that passed. It also prints a line when the test must act, and then waits for a line on
 //! its standard input. It shares the test's standard error.
 
+use redoubt_env::planted::patience;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -120,7 +121,7 @@ impl ClientProgram {
     /// # Panics
     /// When no line arrives in time.
     pub async fn next_line(&mut self, timeout: Duration) -> Option<String> {
-        let line = tokio::time::timeout(timeout, self.output_lines.next_line()).await;
+        let line = tokio::time::timeout(patience(timeout), self.output_lines.next_line()).await;
         let line = line.unwrap_or_else(|_| panic!("{} says nothing for {timeout:?}", self.name));
         let line = line.expect("what it says is text");
         if let Some(line) = &line {
@@ -163,7 +164,7 @@ impl ClientProgram {
         while let Some(line) = self.next_line(timeout).await {
             lines.push(line);
         }
-        let status = tokio::time::timeout(timeout, self.child.wait()).await;
+        let status = tokio::time::timeout(patience(timeout), self.child.wait()).await;
         let status = status
             .unwrap_or_else(|_| panic!("{} does not end", self.name))
             .expect("its exit status");

@@ -45,7 +45,7 @@ mod writers;
 
 pub use authority::{Authority, sign_with_cluster_ca};
 pub use bad_input::LoadedCluster;
-pub use cell::{Cell, CellProcesses, DEBUGGABLE};
+pub use cell::{Cell, CellProcesses, DEBUGGABLE, LONG_LEASE};
 pub use client_program::ClientProgram;
 pub use cluster::{Component, DevCluster, Options, certificate};
 pub use commands::{exec, query, try_exec, try_query};
@@ -80,8 +80,8 @@ pub use signal::send_signal;
 pub use usage::Usage;
 pub use versions::{bloom_module, next_server, stock_server};
 pub use waits::{
-    redoubt_until_success, wait_for_key, wait_for_link, wait_for_log, wait_for_log_with_all, wait_for_value,
-    wait_until_confirmed,
+    redoubt_until_success, wait_for_key, wait_for_link, wait_for_log, wait_for_log_with_all,
+    wait_for_successor, wait_for_value, wait_until_confirmed,
 };
 pub use writers::{Outcome, TokenWriters};
 

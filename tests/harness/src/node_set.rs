@@ -1,6 +1,9 @@
 //! Three journal nodes that carry many journals. They have no supervisor, so the test restarts them itself.
 
-use crate::{Launcher, Process, Program, eventually, free_address, free_base, journal_client, redoubt};
+use crate::{
+    Launcher, Process, Program, eventually, free_address, free_base, journal_client, redoubt,
+    wait_for_successor,
+};
 use redoubt_client::Client;
 use redoubt_proto::v1::{self, catalog_client::CatalogClient};
 use redoubt_types::{JournalName, Quota};
@@ -215,6 +218,14 @@ impl NodeSet {
     pub async fn run(&self, args: &[&str]) {
         let (code, out, err) = redoubt(&[args, &["--endpoints", &self.endpoints()]].concat()).await;
         assert_eq!(code, 0, "redoubt {args:?}: {out}{err}");
+    }
+
+    /// Waits until the cell `to` is fit, or else any standby, and then runs `redoubt failover`. The command must succeed.
+    pub async fn hand_over(&self, journal: &str, to: Option<&str>) {
+        wait_for_successor(&self.client(journal), to, SOON).await;
+        let mut args = vec!["failover", "--journal", journal];
+        args.extend(to.into_iter().flat_map(|name| ["--to", name]));
+        self.run(&args).await;
     }
 
     /// Returns a new client of a journal.

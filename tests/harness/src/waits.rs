@@ -60,6 +60,22 @@ pub async fn wait_until_confirmed(journal: &Client, address: &str, within: Durat
     eventually(&format!("a confirmed node at {address}"), within, check).await;
 }
 
+/// Waits until the leader has a fresh report that the cell `name` is fit. Without a name, any cell except the writer is enough.
+/// `redoubt failover` waits only 2 s for such a report.
+pub async fn wait_for_successor(journal: &Client, name: Option<&str>, within: Duration) {
+    let check = || async {
+        let writer = journal.describe(within).await.map_err(|e| e.to_string())?.writer;
+        let statuses = journal.status().await.into_iter().flat_map(|(_, status)| status);
+        let cells = Vec::from_iter(statuses.flat_map(|status| status.cells));
+        let is_fit = cells.iter().any(|(cell, age)| {
+            let is_wanted = name.map_or(Some(cell.holder) != writer.holder, |name| cell.name == name);
+            is_wanted && cell.unfit.is_empty() && *age < Duration::from_secs(1)
+        });
+        ensure(is_fit, format!("{cells:?}"))
+    };
+    eventually("a cell that can take over", within, check).await;
+}
+
 /// Repeats `redoubt` with `args` until it succeeds. Returns its stdout.
 pub async fn redoubt_until_success(args: &[&str], within: Duration) -> String {
     let check = || async {

@@ -81,24 +81,21 @@ async fn suspend_quorum(cluster: &DevCluster, tokens: &TokenWriters, duration: D
     if duration.is_zero() {
         return Vec::new();
     }
+    let mut writer = cluster.client_with_key(SOON).await;
     let followers = cluster.other_nodes(&cluster.leader().await);
     for node in &followers {
         cluster.signal(node, Signal::STOP);
     }
-    // Replies to writes that were committed earlier may still be in flight.
-    let acked = eventually("no acknowledgement without a quorum", SOON, || async {
+    // The followers may have stored the load's last writes, which the leader can commit much later. They can't have this write.
+    writer.send(&[b"SET", b"k", b"without a quorum"]).await;
+    eventually("no acknowledgement without a quorum", SOON, || async {
         let before = tokens.acked();
         tokio::time::sleep(Duration::from_millis(200)).await;
         let acked = tokens.acked();
-        if acked == before {
-            Ok(acked)
-        } else {
-            Err(format!("{acked} after {before}"))
-        }
+        ensure(acked == before, format!("{acked} after {before}"))
     })
     .await;
-    tokio::time::sleep(duration).await;
-    assert_eq!(tokens.acked(), acked, "a write was acknowledged without a quorum");
+    writer.assert_silent(duration, "a write without a quorum").await;
     followers
 }
 

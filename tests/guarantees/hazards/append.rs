@@ -45,6 +45,12 @@ async fn assert_unfinished(cluster: &DevCluster) {
     assert_eq!(bytes.len() as u64, position.tail.get());
 }
 
+/// Starts a killed process. The supervisor must not do that earlier, because the next proxy ends the unfinished transaction.
+async fn start_again(cluster: &DevCluster, name: &str) {
+    cluster.dev("stop", name).await;
+    cluster.dev("start", name).await;
+}
+
 /// Asserts that the master, the replica and a server rebuilt from the journal alone are equal and hold all acknowledged tokens. Every h03
 /// test ends with this check.
 async fn assert_all_kept(cluster: &DevCluster, tokens: TokenWriters) {
@@ -62,7 +68,7 @@ async fn assert_all_kept(cluster: &DevCluster, tokens: TokenWriters) {
 #[tokio::test]
 async fn h03_a_value_of_100_mb_survives_its_proxy_killed_between_fragments() {
     const BYTES: usize = 100 << 20;
-    let mut cluster = DevCluster::start(Options::default()).await;
+    let mut cluster = DevCluster::start(Options::default().restart("never")).await;
     let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "h03");
     tokens.wait_for_progress(20, Duration::from_secs(20)).await;
     let before = position(&cluster).await.tail.get();
@@ -74,7 +80,7 @@ async fn h03_a_value_of_100_mb_survives_its_proxy_killed_between_fragments() {
         (writer, sent)
     });
     until_midway(&cluster, before).await;
-    let killed = cluster.kill("proxy-1");
+    cluster.kill("proxy-1");
     assert_unfinished(&cluster).await;
     let (mut writer, _) = sending.await.expect("no panic");
     let description = "the value, before it was journalled";
@@ -83,7 +89,7 @@ async fn h03_a_value_of_100_mb_survives_its_proxy_killed_between_fragments() {
         .await;
 
     // The server still runs and has the value, so the new proxy captures it from there.
-    cluster.wait_for_restart("proxy-1", killed).await;
+    start_again(&cluster, "proxy-1").await;
     tokens.wait_for_progress(20, Duration::from_secs(90)).await;
     let mut master = cluster.connect("master-1").await;
     let held: usize = query(&mut master, ("STRLEN", "big")).await;
@@ -96,7 +102,7 @@ async fn h03_a_value_of_100_mb_survives_its_proxy_killed_between_fragments() {
 #[tokio::test]
 async fn h03_a_huge_transaction_stays_atomic_when_its_writer_dies_midway() {
     const COMMANDS: usize = 6000;
-    let mut cluster = DevCluster::start(Options::default()).await;
+    let mut cluster = DevCluster::start(Options::default().restart("never")).await;
     let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "h03");
     tokens.wait_for_progress(20, Duration::from_secs(20)).await;
     let before = position(&cluster).await.tail.get();
@@ -114,14 +120,14 @@ async fn h03_a_huge_transaction_stays_atomic_when_its_writer_dies_midway() {
         writer
     });
     until_midway(&cluster, before).await;
-    let proxy = cluster.kill("proxy-1");
-    let master = cluster.kill("master-1");
+    cluster.kill("proxy-1");
+    cluster.kill("master-1");
     assert_unfinished(&cluster).await;
     drop(sending.await.expect("no panic"));
 
     // The server has lost the transaction, and the journal never had all of it.
-    cluster.wait_for_restart("proxy-1", proxy).await;
-    cluster.wait_for_restart("master-1", master).await;
+    start_again(&cluster, "master-1").await;
+    start_again(&cluster, "proxy-1").await;
     tokens.wait_for_progress(20, Duration::from_secs(90)).await;
     let mut master = cluster.connect("master-1").await;
     let held: usize = query(&mut master, ("LLEN", "huge")).await;

@@ -2,8 +2,8 @@
 
 use redoubt_tests::{
     ClientProgram, DevCluster, Options, Program, REDIS_SERVER, Random, RecordedStream, Server, TokenWriters,
-    assert_restored, connect, env_seed, eventually, exec, flip_bit, format_time, free_address, run_commands,
-    succeeded, summary, tail_of, wait_equal, words_of, write_all_types,
+    assert_restored, connect, ensure, env_seed, eventually, exec, flip_bit, format_time, free_address,
+    run_commands, succeeded, summary, tail_of, wait_equal, wait_for_log, words_of, write_all_types,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -175,9 +175,12 @@ async fn a_store_without_conditional_writes_has_a_single_writer() {
     let _third = start_replay("third", empty_url, "1h");
     let tail = async || tail_of(&cluster.journal(), SOON).await.get();
     wait_for_archive(&cluster, url, tail().await, 0).await;
-    let (_, out, err) = cluster.redoubt(&["status", "--endpoints", &endpoints]).await;
-    assert!(out.contains("standby"), "{out}{err}");
-    assert!(second.log().contains("If-None-Match"), "{}", second.log());
+    eventually("a replay that stands by", SOON, || async {
+        let (_, out, err) = cluster.redoubt(&["status", "--endpoints", &endpoints]).await;
+        ensure(out.contains("standby"), out + &err)
+    })
+    .await;
+    wait_for_log("If-None-Match", SOON, || second.log()).await;
 
     // A writer reports itself before its first upload, or a standby would become a second writer.
     eventually(

@@ -3,7 +3,7 @@
 
 use crate::support::client_mode::{Feed, POSITION_KEY, expire_short_ttls, field_expiry_times};
 use redoubt_tests::{
-    DevCluster, Options, Server, assert_contains, eventually, query, run_commands, stock_server,
+    DevCluster, Options, Server, assert_contains, ensure, eventually, query, run_commands, stock_server,
     write_all_types,
 };
 use redoubt_types::Offset;
@@ -132,7 +132,11 @@ async fn a_target_behind_the_trim_is_refused_and_a_half_loaded_target_is_never_d
     let feed = Feed::new(&cluster, Server::start(&[]).await);
     let slowly = ["--max-commands-per-second", "20"];
     let replay = feed.start(&slowly);
-    tokio::time::sleep(Duration::from_millis(1500)).await;
+    eventually("a part of the base", SOON, || async {
+        let keys = dbsize(&feed.server).await;
+        ensure(keys > 20, format!("{keys} keys"))
+    })
+    .await;
     replay.kill().await;
     let mut target = feed.server.connect().await;
     let position: String = query(&mut target, ("GET", POSITION_KEY)).await;

@@ -116,21 +116,16 @@ async fn h13_an_expiry_burst_during_a_capture_cut_needs_no_full_sync() {
     let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "burst");
     tokens.wait_for_progress(50, SOON).await;
     let mut master = cluster.connect("master-1").await;
-    // All keys expire at the same moment, and none is removed before the test allows it.
+    // The keys are overdue at once, but none is removed before the test allows it.
     exec(&mut master, ("DEBUG", "SET-ACTIVE-EXPIRE", 0)).await;
     let mut proxy = cluster.connect("proxy-1").await;
-    let script =
-        "for n = 1, 10000 do redis.call('SET', 'due:' .. ARGV[1] .. ':' .. n, 'x', 'PXAT', ARGV[2]) end";
-    let due = std::time::SystemTime::now() + Duration::from_secs(12);
-    let due_ms = due.duration_since(std::time::UNIX_EPOCH).unwrap().as_millis() as u64;
+    let script = "for n = 1, 10000 do redis.call('SET', 'due:' .. ARGV[1] .. ':' .. n, 'x', 'PX', 1) end";
+
     for n in 0..KEYS / 10_000 {
-        exec(&mut proxy, ("EVAL", script, 0, n, due_ms)).await;
+        exec(&mut proxy, ("EVAL", script, 0, n)).await;
     }
     let key_count: usize = query(&mut master, "DBSIZE").await;
-    assert!(
-        key_count >= KEYS,
-        "this machine is too slow for this test: {key_count}"
-    );
+    assert!(key_count >= KEYS, "keys were removed early: {key_count}");
     let mut replica = cluster.connect("replica-1").await;
     eventually("all of them on the replica", SOON, || async {
         let mut replica = replica.clone();
@@ -142,10 +137,7 @@ async fn h13_an_expiry_burst_during_a_capture_cut_needs_no_full_sync() {
     let offset: u64 = master_offset(&mut master).await;
 
     cut_capture(&cluster, &mut master).await;
-    let left = due
-        .duration_since(std::time::SystemTime::now())
-        .unwrap_or_default();
-    tokio::time::sleep(left).await;
+
     config_set(&mut master, "hz", "500").await;
     exec(&mut master, ("DEBUG", "SET-ACTIVE-EXPIRE", 1)).await;
     eventually("the burst is over", Duration::from_secs(60), || async {

@@ -2,6 +2,7 @@
 
 use redoubt_tests::{
     DevCluster, Options, TokenWriters, ensure, eventually, query, read_journal_bytes, succeeded, try_exec,
+    wait_for_log,
 };
 use std::time::Duration;
 
@@ -89,7 +90,7 @@ async fn editlogs_are_merged_while_nodes_are_written_to_read_and_killed() {
             Err(format!("{merged} are merged, {files:?}"))
         })
         .await;
-        assert!(cluster.log(node).contains("merged editlogs into one"));
+        wait_for_log("merged editlogs into one", SOON, || cluster.log(node)).await;
         assert!(
             !cluster.log(node).contains("stored data is damaged"),
             "{}",

@@ -74,11 +74,12 @@ async fn writes_wait_for_a_quorum_and_are_acknowledged_when_it_returns() {
     cluster.kill("journal-1");
     cluster.kill("journal-2");
     // Writes that were already on their way to a majority may still be acknowledged. A later write must not be acknowledged.
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    let acked = tokens.acked();
-    tokio::time::sleep(Duration::from_secs(3)).await;
-    assert_eq!(tokens.acked(), acked, "acknowledged without a quorum");
+    let mut later = start_write(cluster.port("proxy-1"), "later").await;
+    later
+        .assert_silent(Duration::from_secs(3), "a write without a quorum")
+        .await;
     cluster.dev("start", "journal-1").await;
+    later.expect("+OK\r\n", SOON).await;
     tokens.wait_for_progress(500, SOON).await;
     assert_eq!(
         tokens.broken(),
@@ -125,8 +126,6 @@ async fn an_outage_of_more_than_a_minute_under_load_loses_nothing_and_ends_by_it
     let outage = Instant::now();
     cluster.kill("journal-1");
     cluster.kill("journal-2");
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    let acked = tokens.acked();
     let mut early = start_write(port, "early").await;
     let sent_at = Instant::now();
     early
@@ -140,6 +139,7 @@ async fn an_outage_of_more_than_a_minute_under_load_loses_nothing_and_ends_by_it
         "closed after {:?}",
         sent_at.elapsed()
     );
+    let acked = tokens.acked();
     let flood = impatient_clients(port, 20, Duration::from_secs(2));
     tokio::time::sleep(Duration::from_secs(60).saturating_sub(outage.elapsed())).await;
     flood.iter().for_each(tokio::task::JoinHandle::abort);

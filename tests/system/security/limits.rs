@@ -84,6 +84,7 @@ async fn metrics_ports_limit_connections_sizes_and_rates() {
                 "{refusal}"
             );
         }
+        wait_for_program_log(&service.program, "to the metrics port was closed").await;
         assert_eq!(
             service
                 .program

@@ -154,9 +154,13 @@ async fn cells_whose_servers_have_passwords_serve_and_fail_over() {
 
     let second = Cell::start(&cluster, plain, PROXY_PASSWORD, &["--shared-upstream", "true"]).await;
     let in_step = || async {
-        let (mut a, mut b) = (first.direct().await, second.direct().await);
-        let (a, b) = (value(&mut a, "n").await, value(&mut b, "n").await);
-        ensure((a, b) == (230, 230), format!("{a} and {b}"))
+        let first = value(&mut first.direct().await, "n").await;
+        // The second server has no such key before its first sync.
+        let second = try_query::<usize>(&mut second.direct().await, ("GET", "n")).await;
+        ensure(
+            first == 230 && second == Ok(230),
+            format!("{first} and {second:?}"),
+        )
     };
     eventually("the second server is fed", SOON, in_step).await;
     drop(first.server);

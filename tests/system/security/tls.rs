@@ -5,8 +5,8 @@ use redoubt_env::Env;
 use redoubt_env::net::Net;
 use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles, TlsNet, TlsServer};
 use redoubt_tests::{
-    Authority, DevCluster, Options, Server, eventually, exec, free_base, query, try_connect, wait_equal,
-    words_of,
+    Authority, DevCluster, Options, Server, ensure, eventually, exec, free_base, query, try_connect,
+    wait_equal, words_of,
 };
 use rustix::process::Signal;
 use std::path::Path;
@@ -177,23 +177,27 @@ async fn a_cell_speaks_tls_to_its_clients_and_to_its_server() {
 #[tokio::test]
 async fn a_slow_handshake_does_not_delay_other_clients() {
     let cell = Cell::start(&[]).await;
-    let mut slow = Vec::new();
-    for n in 0..100 {
-        let mut conn = TcpStream::connect(("127.0.0.1", cell.port))
-            .await
-            .expect("it is accepted");
-        if n % 2 == 0 {
-            conn.write_all(b"\x16\x03\x01").await.expect("it is sent");
+    // A stall can spoil one attempt. A proxy that waits for the end of a slow handshake is late in every attempt.
+    let slow = eventually("a reply before the slow handshakes end", SOON, || async {
+        let (began, mut slow) = (Instant::now(), Vec::new());
+        for n in 0..100 {
+            let mut conn = TcpStream::connect(("127.0.0.1", cell.port))
+                .await
+                .expect("it is accepted");
+            if n % 2 == 0 {
+                conn.write_all(b"\x16\x03\x01").await.expect("it is sent");
+            }
+            slow.push(conn);
         }
-        slow.push(conn);
-    }
-    let began = Instant::now();
-    assert_eq!(cell.cli(&["SET", "k", "v"]).await, "OK");
-    assert!(
-        began.elapsed() < redoubt_types::limits::HANDSHAKE_DEADLINE,
-        "{:?}",
-        began.elapsed()
-    );
+        assert_eq!(cell.cli(&["SET", "k", "v"]).await, "OK");
+        let took = began.elapsed();
+        ensure(
+            took < redoubt_types::limits::HANDSHAKE_DEADLINE,
+            format!("{took:?}"),
+        )
+        .map(|()| slow)
+    })
+    .await;
     for mut conn in slow {
         let mut rest = Vec::new();
         let ended = tokio::time::timeout(SOON, conn.read_to_end(&mut rest)).await;

@@ -5,7 +5,7 @@ use super::managed::Managed;
 use super::{SOON, connect_when_serving};
 use redoubt_tests::{
     TokenWriters, assert_contains, connect, ensure, eventually, query, run_commands, try_connect, try_exec,
-    try_query, wait_for_log,
+    try_query, wait_for_log, wait_for_successor,
 };
 
 /// Adopts the master, and starts to write through the standby's proxy.
@@ -26,6 +26,10 @@ async fn write_foreign_key(port: u16) {
 
 async fn assert_serves_all(managed: &Managed, cell: &str, writers: TokenWriters) {
     managed.wait_until_serving(cell).await;
+    assert_keeps_all(managed, writers).await;
+}
+
+async fn assert_keeps_all(managed: &Managed, writers: TokenWriters) {
     writers.wait_for_progress(20, SOON).await;
     let outcome = writers.stop().await;
     for (_, port) in &managed.proxies {
@@ -94,6 +98,7 @@ async fn adopt_names_the_sentinels_and_its_check_leads_to_the_handover() {
 
     managed.sentinels[2].tell("ACL SETUSER default >secret").await;
     wait_for_check(&managed, 2, "sends no password").await;
+    wait_for_successor(&managed.journal.client(), Some("b"), SOON).await;
     assert_eq!(managed.redoubt("failover").await.0, 0);
     wait_for_check(&managed, 1, "nothing to hand over").await;
 }
@@ -116,6 +121,7 @@ async fn a_demoted_master_that_is_promoted_again_loses_its_own_writes() {
     for sentinel in &managed.sentinels {
         sentinel.tell("SENTINEL SET orders quorum 99").await;
     }
+    wait_for_successor(&managed.journal.client(), Some("b"), SOON).await;
     assert_eq!(managed.redoubt("failover").await.0, 0);
     let (old, log) = (managed.master.port, || managed.proxies[0].0.log());
     wait_for_log("\"b\" holds the lease", SOON, log).await;
@@ -161,6 +167,8 @@ async fn restart_the_old_master(flags: &str, command: &str) {
     let old = managed.master.port;
     run_commands(&mut connect(old).await, command).await;
     writers.wait_for_progress(20, SOON).await;
+    let journal = managed.journal.client();
+    let epoch = journal.describe(SOON).await.unwrap().writer.epoch;
     managed.master.respawn(&Vec::from_iter(flags.split_whitespace()));
     eventually("the old master gets a write, or is a replica", SOON, || async {
         match try_exec(&mut try_connect(old).await?, ("SET", "foreign", 1)).await {
@@ -169,7 +177,13 @@ async fn restart_the_old_master(flags: &str, command: &str) {
         }
     })
     .await;
-    assert_serves_all(&managed, "b", writers).await;
+    // The standby first waits for the adopted server's cell. That cell serves again if its server gets the journal's data in that time.
+    eventually("the next session", SOON, || async {
+        let writer = journal.describe(SOON).await.unwrap().writer;
+        ensure(writer.epoch > epoch && writer.serves(), writer.holder_name)
+    })
+    .await;
+    assert_keeps_all(&managed, writers).await;
 }
 
 #[tokio::test]

@@ -4,8 +4,8 @@ use crate::acts::{SmallDisk, large_write, save_by_default, send, start_with, try
 use crate::deployment::{Deployment, Mode, SOON};
 use redoubt_tests::sharded::{CellOptions, ClusterClient};
 use redoubt_tests::{
-    RawClient, Scrape, connect, ensure, eventually, exec, free_port, info_field, isolated, master_offset,
-    query,
+    LONG_LEASE, RawClient, Scrape, connect, ensure, eventually, exec, free_port, info_field, isolated,
+    master_offset, query,
 };
 use std::collections::BTreeMap;
 
@@ -42,10 +42,14 @@ async fn wait_for_append_only_files(deployment: &Deployment) {
 #[tokio::test]
 async fn a_failed_snapshot_refuses_no_write_and_crashes_no_standby() {
     let Some(_) = isolated() else { return };
-    let deployment = start_with(Mode::Plain, CellOptions::default(), |cell| {
-        save_by_default(cell);
-        SmallDisk::mount(cell);
-    })
+    let deployment = start_with(
+        Mode::Plain,
+        CellOptions::default().flags("proxy", LONG_LEASE),
+        |cell| {
+            save_by_default(cell);
+            SmallDisk::mount(cell);
+        },
+    )
     .await;
     let (port, first_epoch) = (deployment.cells[0].port, epoch(&deployment).await);
     for cell in &deployment.cells {
@@ -70,7 +74,9 @@ async fn a_failed_snapshot_refuses_no_write_and_crashes_no_standby() {
 }
 
 async fn a_cell_with_a_failing_append_only_file_gives_way(mode: Mode) {
-    let options = CellOptions::default().flags("server", "--appendonly yes");
+    let options = CellOptions::default()
+        .flags("proxy", LONG_LEASE)
+        .flags("server", "--appendonly yes");
     let deployment = start_with(mode, options, SmallDisk::mount).await;
     wait_for_append_only_files(&deployment).await;
     let (first, second) = (deployment.serving().await, deployment.standby().await);
@@ -105,7 +111,9 @@ async fn a_shards_cell_whose_disk_is_full_gives_way() {
 async fn an_outage_that_no_standby_would_end_shows_everywhere() {
     let Some(_) = isolated() else { return };
     let (options, mut sentinels) = (
-        CellOptions::default().flags("server", "--appendonly yes"),
+        CellOptions::default()
+            .flags("proxy", LONG_LEASE)
+            .flags("server", "--appendonly yes"),
         Vec::new(),
     );
     let deployment = start_with(Mode::Plain, options, |cell| {
@@ -151,7 +159,7 @@ async fn an_outage_that_no_standby_would_end_shows_everywhere() {
 
 #[tokio::test]
 async fn a_full_memory_is_down_causes_no_handover_and_counts_the_clients_refusals() {
-    let deployment = Deployment::start(Mode::Plain, CellOptions::default()).await;
+    let deployment = Deployment::start(Mode::Plain, CellOptions::default().flags("proxy", LONG_LEASE)).await;
     let (cell, first_epoch) = (
         &deployment.cells[deployment.serving().await],
         epoch(&deployment).await,
@@ -176,7 +184,9 @@ async fn a_full_memory_is_down_causes_no_handover_and_counts_the_clients_refusal
 
 #[tokio::test]
 async fn the_probe_changes_no_key_and_adds_nothing_to_the_stream() {
-    let options = CellOptions::default().flags("server", "--repl-ping-replica-period 3600");
+    let options = CellOptions::default()
+        .flags("proxy", LONG_LEASE)
+        .flags("server", "--repl-ping-replica-period 3600");
     let deployment = Deployment::start(Mode::Plain, options).await;
     let mut server = connect(deployment.cells[deployment.serving().await].server_port).await;
     for value in [None, Some("mine")] {
@@ -206,7 +216,7 @@ async fn the_probe_changes_no_key_and_adds_nothing_to_the_stream() {
 #[tokio::test]
 async fn a_small_output_limit_survives_a_handover() {
     let check = async |mode| {
-        let deployment = Deployment::start(mode, CellOptions::default()).await;
+        let deployment = Deployment::start(mode, CellOptions::default().flags("proxy", LONG_LEASE)).await;
         let port = deployment.cells[0].port;
         send(port, "CONFIG SET client-output-buffer-limit normal_64kb_0_0").await;
         deployment.run("redoubt failover --journal data-1").await;

@@ -7,8 +7,8 @@ mod size;
 use redis::aio::MultiplexedConnection;
 use redoubt_client::{Client, ClientConfig, Reason, WriterError};
 use redoubt_tests::{
-    DevCluster, Options, RawClient, assert_catches, assert_contains, connect, ensure, eventually, exec,
-    query, succeeded, try_connect, try_connect_as, try_exec, try_query, words_of,
+    DevCluster, LONG_LEASE, Options, RawClient, assert_catches, assert_contains, connect, ensure, eventually,
+    exec, query, succeeded, try_connect, try_connect_as, try_exec, try_query, words_of,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -17,7 +17,8 @@ const SOON: Duration = Duration::from_secs(60);
 const CREATE_ANN: &str = "ACL SETUSER ann on >open-sesame ~a* +@all -flushall (~b* +get)";
 
 fn two_cells() -> Options {
-    Options::default().cells(2).replicas(0).restart("100ms")
+    let options = Options::default().cells(2).replicas(0).restart("100ms");
+    options.flags("proxy", LONG_LEASE)
 }
 
 /// Returns a connection on which a cell has answered.
@@ -168,7 +169,7 @@ fn catches_a_server_that_serves_without_its_settings() {
 #[tokio::test]
 async fn h32_no_reply_shows_a_change_before_its_commit() {
     // The lease outlasts the outage, so only the change holds the replies.
-    let cluster = DevCluster::start(Options::default().replicas(0).flags("proxy", "--lease-ms=20000")).await;
+    let cluster = DevCluster::start(Options::default().replicas(0).flags("proxy", LONG_LEASE)).await;
     let (mut admin, mut reader) = (
         cluster.client_with_key(SOON).await,
         cluster.client_with_key(SOON).await,

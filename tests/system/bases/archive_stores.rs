@@ -3,6 +3,7 @@
 
 use super::archive::wait_for_archive;
 use super::archive_checks::{wait_for_problem, wait_until_no_archive_problem};
+use crate::support::LONG_LEASE;
 use redoubt_tests::{
     ClientProgram, DevCluster, Options, Server, assert_contains, eventually, exec, free_address, on_path,
     query, redoubt_with_env, succeeded, tail_of, words_of, write_all_types,
@@ -83,7 +84,8 @@ async fn archive_and_restore(store: &mut Store, url: &str, env: Variables, wrong
         ..Options::default()
     }
     .cells(2)
-    .replicas(0);
+    .replicas(0)
+    .flags("proxy", LONG_LEASE);
     let mut cluster = DevCluster::start(
         options
             .flags("replay", "--archive-every 500ms --archive")

@@ -2,6 +2,7 @@
 //!
 //! A new leader collects offers for 3 s, and each test compacts several times. So some tests take more than ten seconds.
 
+use crate::support::LONG_LEASE;
 use crate::support::cells::{Cells, Maker};
 use redoubt_tests::{
     CellProcesses, DEBUGGABLE, REDIS_SERVER, TokenWriters, bloom_module, connect, ensure, eventually, exec,
@@ -15,7 +16,8 @@ const SOON: Duration = Duration::from_secs(60);
 
 async fn start(count: usize, program: &Path, flags: &str) -> Cells {
     let cells = Cells::start(count, program, |cell| {
-        cell.server.add_flags(&format!("{DEBUGGABLE} {flags}"))
+        cell.server.add_flags(&format!("{DEBUGGABLE} {flags}"));
+        cell.proxy.add_flags(LONG_LEASE);
     })
     .await;
     write_all_types(&mut cells.client().await).await;
@@ -40,7 +42,7 @@ async fn makes_bases_after_handovers_and_under_load(program: &Path) {
     // After the second handover, only the former master can be qualified.
     for next in cells.roles().await.1 {
         cells.wait_for_offers(2, Some(2)).await;
-        cells.nodes.run(&["failover", "--to", &next.name]).await;
+        cells.nodes.hand_over("default", Some(&next.name)).await;
         cells.wait_for_offers(2, Some(1)).await;
         assert_eq!(cells.compact().await, Maker::Standby, "{}", next.name);
     }
@@ -117,7 +119,7 @@ async fn h19_a_master_that_differs_is_named_and_gets_a_full_sync_after_a_failove
         ensure(named == [format!("127.0.0.1:{port}")], format!("{named:?}"))
     })
     .await;
-    cells.nodes.run(&["failover"]).await;
+    cells.nodes.hand_over("default", None).await;
     eventually("the full sync", SOON, || async {
         let count: Result<u64, _> = try_query(&mut connect(port).await, ("EXISTS", "ghost")).await;
         ensure(matches!(count, Ok(0)), format!("{count:?}"))
@@ -213,7 +215,7 @@ async fn h24_a_module_that_only_the_standbys_have_makes_no_base() {
     let (code, _, err) = redoubt(&["compact", "--endpoints", &cells.nodes.endpoints()]).await;
     assert!(code == 1 && err.contains("has the module bf"), "{err}");
     assert_eq!(cells.journal.describe(SOON).await.unwrap().base, None);
-    cells.nodes.run(&["failover"]).await;
+    cells.nodes.hand_over("default", None).await;
     exec(&mut cells.client().await, ("SET", "k", 1)).await;
     redoubt_until_success(&["compact", "--endpoints", &cells.nodes.endpoints()], SOON).await;
 }

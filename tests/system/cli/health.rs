@@ -1,5 +1,6 @@
 //! `redoubt health` and `redoubt status` name a fault, and stop naming it when it ends.
 
+use crate::support::LONG_LEASE;
 use redoubt_tests::{Cell, DevCluster, NodeSet, Options, assert_contains, ensure, eventually, redoubt};
 use rustix::process::Signal;
 use std::time::Duration;
@@ -46,7 +47,7 @@ async fn a_dead_standby_and_a_dead_node_are_named_until_they_return() {
 
 #[tokio::test]
 async fn a_failover_accepts_both_names_of_a_cell_of_dev_up() {
-    let cluster = DevCluster::start(Options::default().cells(2).replicas(0)).await;
+    let cluster = DevCluster::start(Options::default().cells(2).replicas(0).flags("proxy", LONG_LEASE)).await;
     let endpoints = cluster.endpoints().join(",");
     for (to, serving) in [("cell-2", "proxy-2"), ("proxy-1", "proxy-1")] {
         wait_for_health(&endpoints, &[], 0, &["well", "proxy-1", "proxy-2"]).await;

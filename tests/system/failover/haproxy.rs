@@ -1,6 +1,8 @@
 //! Tests HAProxy in front of two cells, with the configuration from docs/setup/high-availability.md.
 
-use super::planned::cells::{SOON, hand_over, restart, two_cells, wait_for_blocked, wait_for_roles};
+use super::planned::cells::{
+    SOON, hand_over, restart, steady_cells, two_cells, wait_for_blocked, wait_for_roles,
+};
 use crate::support::queue_load::QueueLoad;
 use redoubt_tests::{DevCluster, Program, RawClient, Scrape, ensure, eventually, free_port, on_path};
 use rustix::process::Signal;
@@ -86,7 +88,7 @@ impl Haproxy {
 
 #[tokio::test]
 async fn haproxy_follows_the_cell_that_serves() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let haproxy = Haproxy::start(&cluster).await;
     for _ in 0..2 {
         hand_over(&cluster).await;
@@ -98,7 +100,7 @@ async fn haproxy_follows_the_cell_that_serves() {
 
 #[tokio::test]
 async fn haproxy_cuts_no_command_in_a_handover_or_when_a_proxy_stops() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let haproxy = Haproxy::start(&cluster).await;
     let load = haproxy.start_load();
     load.wait_for_progress().await;

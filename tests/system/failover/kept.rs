@@ -8,7 +8,7 @@ mod subscribers;
 mod table;
 
 use super::planned::cells::{
-    SOON, client_of, hand_over, restart, two_cells, wait_for_blocked, wait_for_roles,
+    SOON, client_of, hand_over, restart, steady_cells, wait_for_blocked, wait_for_roles,
 };
 use super::read_replica::wait_for_route;
 pub(crate) use front::Front;
@@ -19,8 +19,13 @@ const PROXIES: [&str; 3] = ["front-1", "proxy-1", "proxy-2"];
 const SCRIPT: &[u8] = b"return redis.call('INCR', KEYS[1])";
 
 /// The cells of `dev up` have Sentinel ports, so by default they don't keep their own clients.
+fn keeping(cells: Options) -> Options {
+    cells.front().arg("proxy", "--keep-clients=all")
+}
+
+/// Returns [`steady_cells`] with a front. All their proxies keep clients.
 pub(crate) fn keeping_cells() -> Options {
-    two_cells().front().arg("proxy", "--keep-clients=all")
+    keeping(steady_cells())
 }
 
 async fn user_of(cluster: &DevCluster, proxy: &str, user: &str) -> RawClient {
@@ -108,7 +113,7 @@ async fn a_handover_keeps_each_clients_state_at_a_cell_a_standby_and_a_front() {
 
 #[tokio::test]
 async fn a_cell_with_a_sentinel_port_keeps_only_the_clients_that_found_a_standby() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let [serving, standby] = wait_for_roles(&cluster).await;
     let (mut own, mut forwarded) = (
         client_of(&cluster, serving.proxy).await,

@@ -7,14 +7,14 @@ mod slow_clients;
 
 use crate::support::queue_load::{QueueLoad, Role};
 use cells::{
-    SOON, client_of, hand_over, restart, start_slow_read, two_cells, wait_for_blocked, wait_for_roles,
+    SOON, client_of, hand_over, restart, start_slow_read, steady_cells, wait_for_blocked, wait_for_roles,
 };
 use redoubt_tests::{DevCluster, RawClient, assert_catches, exec, query, wait_for_key};
 
 /// Writers and workers reach the master through the standby. Producers push at the master, so jobs arrive while the standby stops.
 #[tokio::test]
 async fn a_stopping_standby_answers_its_forwarded_clients() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let [serving, standby] = wait_for_roles(&cluster).await;
     let [direct, forwarded] = [&serving, &standby].map(|cell| cluster.component(cell.proxy).address);
     let mut load = QueueLoad::default();
@@ -33,7 +33,7 @@ async fn a_stopping_standby_answers_its_forwarded_clients() {
 
 #[tokio::test]
 async fn a_stopping_serving_proxy_answers_the_clients_of_both_cells() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let [serving, standby] = wait_for_roles(&cluster).await;
     let mut load = QueueLoad::default();
     for proxy in cluster.components_of_kind("proxy") {
@@ -51,7 +51,7 @@ async fn a_stopping_serving_proxy_answers_the_clients_of_both_cells() {
 
 #[tokio::test]
 async fn a_handover_during_a_slow_read_loses_no_job() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     for is_forwarded in [false, true] {
         let [serving, standby] = wait_for_roles(&cluster).await;
         let proxy = if is_forwarded {
@@ -89,7 +89,7 @@ async fn a_handover_during_a_slow_read_loses_no_job() {
 /// The read lasts longer than the handover's other steps wait for the server.
 #[tokio::test]
 async fn a_handover_waits_for_a_read_of_four_seconds() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let [serving, _] = wait_for_roles(&cluster).await;
     let mut reader = start_slow_read(&cluster, &serving, "4").await;
     hand_over(&cluster).await;
@@ -107,7 +107,7 @@ fn catches_a_handover_that_does_not_wait() {
 
 #[tokio::test]
 async fn a_handover_waits_for_no_subscriber_paused_client_or_client_that_reads_nothing() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let [serving, standby] = wait_for_roles(&cluster).await;
     let mut admin = cluster.connect(serving.proxy).await;
     // The replies must not fit into the sockets' buffers.

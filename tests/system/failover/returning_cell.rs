@@ -1,6 +1,7 @@
 //! Tests that a former master becomes a replica again. Before that, the proxy must save the master's writes that never reached the journal.
 
-use super::planned::cells::{two_cells, wait_for_roles};
+use super::planned::cells::{steady_cells, wait_for_roles};
+use crate::support::LONG_LEASE;
 use redoubt_tests::{
     DevCluster, Options, RawClient, Server, connect, ensure, eventually, query, stock_server, wait_equal,
     words_of,
@@ -58,7 +59,7 @@ async fn a_former_masters_unjournaled_writes_are_saved_despite_failed_demotions(
 
 #[tokio::test]
 async fn compaction_finds_no_fault_in_the_consumer_groups_of_a_former_master() {
-    let cluster = DevCluster::start(Options::default().cells(2).replicas(0)).await;
+    let cluster = DevCluster::start(Options::default().cells(2).replicas(0).flags("proxy", LONG_LEASE)).await;
     for line in [
         "XADD jobs 1-1 a 1",
         "XGROUP CREATE jobs g 0",
@@ -148,7 +149,7 @@ async fn a_master_that_hangs_is_replaced_and_returns_as_a_replica() {
 
 #[tokio::test]
 async fn a_clean_stop_saves_nothing_although_keys_expire() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let [serving, standby] = wait_for_roles(&cluster).await;
     let fill = "for i = 1, 5000 do redis.call('SET', 'session:' .. i, '', 'PX', i) end";
     query::<()>(&mut cluster.connect(serving.proxy).await, ("EVAL", fill, 0)).await;
@@ -165,7 +166,7 @@ async fn a_clean_stop_saves_nothing_although_keys_expire() {
 
 #[tokio::test]
 async fn a_few_saved_files_are_kept_and_the_verdict_names_those_that_may_hold_acknowledged_writes() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let [serving, standby] = wait_for_roles(&cluster).await;
     cluster.dev("stop", serving.proxy).await;
     let dir = cluster.dir.join(serving.proxy);

@@ -1,6 +1,7 @@
 //! Reads from a standby cell may be stale. But their data is never older than --stale-reads-max-ms, and they never show data that could
 //! still be lost.
 
+use crate::support::LONG_LEASE;
 use crate::support::read_ports::{Mode, ReadPorts};
 use redoubt_tests::{
     DevCluster, Options, RawClient, connect, ensure, eventually, exec, query, try_connect, try_query,
@@ -163,7 +164,7 @@ async fn a_subscriber_of_a_replica_gets_no_old_messages_and_may_go_on_reading() 
 
 #[tokio::test]
 async fn a_new_client_can_kill_a_script_that_keeps_the_standby_busy() {
-    let options = Options::default().cells(2).replicas(0);
+    let options = Options::default().cells(2).replicas(0).flags("proxy", LONG_LEASE);
     let cluster = DevCluster::start(options.flags("master", "--busy-reply-threshold 50")).await;
     let [_, standby] = cells(&cluster).await;
     let mut server = cluster.connect(&format!("master-{standby}")).await;
@@ -179,7 +180,7 @@ async fn a_new_client_can_kill_a_script_that_keeps_the_standby_busy() {
 
 #[tokio::test]
 async fn a_scan_that_continues_at_another_server_misses_no_key() {
-    let mut cells = ReadPorts::start(Mode::MayBeOld, Options::default()).await;
+    let mut cells = ReadPorts::start(Mode::MayBeOld, Options::default().flags("proxy", LONG_LEASE)).await;
     let fill = "for n = 1, 2000 do redis.call('SET', n, n) end";
     exec(&mut connect(cells.serving.clients).await, ("EVAL", fill, 0)).await;
     cells.wait_for_standby().await;

@@ -1,8 +1,9 @@
 //! Tests H11 and H25 with real processes. The proxy releases replies after the server has answered a barrier (`INFO replication`). A server
 //! that is busy with a script can't answer the barrier. That delays the replies, but does not end the proxy's session.
 
+use crate::support::LONG_LEASE;
 use redoubt_tests::{
-    DevCluster, Options, RawClient, TokenWriters, assert_catches, config_set, contains, eventually,
+    DevCluster, Options, RawClient, TokenWriters, assert_catches, config_set, contains, ensure, eventually,
     info_field, query, read_journal_bytes, try_connect, try_query,
 };
 use std::time::Duration;
@@ -96,7 +97,7 @@ async fn h11_a_busy_script_delays_no_busy_error_and_ends_no_session() {
 
 #[tokio::test]
 async fn h25_a_busy_scripts_message_waits_for_the_scripts_effects() {
-    let mut cluster = start_cluster().await;
+    let mut cluster = start_cluster_with(Options::default().flags("proxy", LONG_LEASE)).await;
     let mut subscriber = RawClient::connect(cluster.port("proxy-1")).await;
     subscriber.subscribe("news", SOON).await;
     // This direct subscriber shows the hazard: the server sends the message long before the script ends.
@@ -212,11 +213,14 @@ async fn h11_a_capture_link_killed_from_outside_goes_on_at_the_next_byte() {
         assert_eq!(killed, 1, "capture is the master's only replica");
         tokens.wait_for_progress(50, Duration::from_secs(20)).await;
     }
-    let cuts = cluster
-        .log("proxy-1")
-        .matches("link to the server is back")
-        .count();
-    assert!(cuts >= 5, "{cuts}");
+    eventually("a line for each cut", SOON, || async {
+        let cuts = cluster
+            .log("proxy-1")
+            .matches("link to the server is back")
+            .count();
+        ensure(cuts >= 5, cuts)
+    })
+    .await;
     assert_eq!(tokens.broken(), 0, "a client's connection was closed");
     assert_eq!(cluster.epoch().await, before, "the session ended");
     assert_eq!(cluster.full_syncs(), full_syncs);

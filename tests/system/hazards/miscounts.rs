@@ -1,8 +1,8 @@
 //! Tests H37 with real processes: no guarantee depends on the server sending one reply for each command.
 
-use crate::failover::planned::cells::{SOON, client_of, hand_over, two_cells, wait_for_roles};
+use crate::failover::planned::cells::{SOON, client_of, hand_over, steady_cells, wait_for_roles};
 use redoubt_tests::{
-    DevCluster, Options, RawClient, ensure, eventually, exec, info_field, query, stock_server,
+    DevCluster, Options, RawClient, ensure, eventually, exec, info_field, query, stock_server, wait_for_log,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -76,13 +76,12 @@ async fn h37_a_client_with_too_few_or_too_many_replies_is_closed() {
     ] {
         client.read_until_closed(SOON, name).await;
     }
-    let log = cluster.log("proxy-1");
-    assert!(log.contains("too few or too many replies"), "{log}");
+    wait_for_log("too few or too many replies", SOON, || cluster.log("proxy-1")).await;
 }
 
 #[tokio::test]
 async fn h37_a_missing_reply_does_not_stall_a_handover() {
-    let options = two_cells().arg("proxy", "--keep-clients=all");
+    let options = steady_cells().arg("proxy", "--keep-clients=all");
     let cluster = start(options, "redis-8.8.0").await;
     let [serving, _] = wait_for_roles(&cluster).await;
     // A subscriber gets no receipts, so the fault stays unnoticed until the handover.
@@ -99,7 +98,7 @@ async fn h37_a_missing_reply_does_not_stall_a_handover() {
 
 #[tokio::test]
 async fn h37_a_pop_that_the_server_has_postponed_gets_no_error_in_a_handover() {
-    let cluster = DevCluster::start(two_cells().arg("proxy", "--keep-clients=all")).await;
+    let cluster = DevCluster::start(steady_cells().arg("proxy", "--keep-clients=all")).await;
     let [serving, _] = wait_for_roles(&cluster).await;
     let mut server = cluster.connect(serving.server).await;
     let mut client = client_of(&cluster, serving.proxy).await;
@@ -169,7 +168,7 @@ async fn h37_a_scripts_error_closes_only_its_own_client() {
 
 #[tokio::test]
 async fn h37_a_line_break_in_a_scripts_option_closes_only_its_own_client_at_the_master_and_at_a_standby() {
-    let cluster = DevCluster::start(two_cells().arg("proxy", "--stale-reads-max-ms=60000")).await;
+    let cluster = DevCluster::start(steady_cells().arg("proxy", "--stale-reads-max-ms=60000")).await;
     let [serving, standby] = wait_for_roles(&cluster).await;
     let write: (&[&[u8]], _) = (&[b"SET", b"k", b"v"], "+OK\r\n");
     let script: &[&[u8]] = &[b"EVAL_RO", BROKEN_OPTION, b"0"];

@@ -1,5 +1,6 @@
 //! Tests H10: no code that names `set_repl` reaches a server through a proxy. Its writes would be acknowledged, and gone after a handover.
 
+use crate::support::LONG_LEASE;
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::sharded::{CellOptions, Sharded};
 use redoubt_tests::{
@@ -96,14 +97,14 @@ async fn assert_no_way_passes(ports: [u16; 2], server_ports: [u16; 2]) {
 
 #[tokio::test]
 async fn h10_no_command_passes_set_repl_to_a_server() {
-    let cluster = DevCluster::start(Options::default().cells(2).replicas(0)).await;
+    let cluster = DevCluster::start(Options::default().cells(2).replicas(0).flags("proxy", LONG_LEASE)).await;
     let ports = |kind: &str| [1, 2].map(|n| cluster.port(&format!("{kind}-{n}")));
     assert_no_way_passes(ports("proxy"), ports("master")).await;
 }
 
 #[tokio::test]
 async fn h10_no_command_passes_set_repl_to_a_shards_server() {
-    let mut dataset = Sharded::start(1, 2, CellOptions::default()).await;
+    let mut dataset = Sharded::start(1, 2, CellOptions::default().flags("proxy", LONG_LEASE)).await;
     let serving = dataset.serving(1).await;
     let (port, server_port) = (serving.port, serving.server_port);
     let standby = dataset.standby(1).await;
@@ -113,7 +114,7 @@ async fn h10_no_command_passes_set_repl_to_a_shards_server() {
 
 #[tokio::test]
 async fn h10_a_promotion_removes_the_scripts_that_a_standby_got_directly() {
-    let cluster = DevCluster::start(Options::default().cells(2).replicas(0)).await;
+    let cluster = DevCluster::start(Options::default().cells(2).replicas(0).flags("proxy", LONG_LEASE)).await;
     let mut sha = String::new();
     for name in ["master-1", "master-2"] {
         let mut server = cluster.connect(name).await;

@@ -1,6 +1,7 @@
 //! Tests H27 with real processes. A client that is connected directly to a standby server must not stay connected when that server becomes
 //! the master. Such a client would bypass the proxy, so it could get replies before the writes behind them are committed.
 
+use crate::support::LONG_LEASE;
 use redoubt_tests::{DevCluster, Options, RawClient, connect, eventually, try_query};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +10,7 @@ const SOON: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn h27_sentinel_names_only_stale_reads_ports_and_promotion_closes_direct_clients() {
-    let cluster = DevCluster::start(Options::default().cells(2)).await;
+    let cluster = DevCluster::start(Options::default().cells(2).flags("proxy", LONG_LEASE)).await;
     let journal = cluster.journal();
     let serving = journal.describe(SOON).await.unwrap().writer.holder_name;
     let standby = if serving == "proxy-1" {
@@ -42,7 +43,7 @@ async fn h27_sentinel_names_only_stale_reads_ports_and_promotion_closes_direct_c
     let (mut reader, mut subscriber) = (RawClient::connect(server).await, RawClient::connect(server).await);
     reader.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
     subscriber.subscribe("c", SOON).await;
-    journal.hand_over(Some(standby), SOON).await.unwrap();
+    eventually("a handover", SOON, || journal.hand_over(Some(standby), SOON)).await;
     reader
         .assert_closed_without_data(SOON, "a client of the promoted server")
         .await;

@@ -2,6 +2,7 @@
 //!
 //! A new leader collects offers for 3 s, and a replay looks for a fault every few seconds. So most tests take about ten seconds.
 
+use crate::support::LONG_LEASE;
 use crate::support::cells::Cells;
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -173,6 +174,7 @@ fn catches_a_promotion_before_the_replay_knows_of_a_repair() {
 async fn h36_the_master_of_three_cells_is_compared_and_keeps_its_values() {
     let mut cells = Cells::start(3, &stock_server("redis-8.8.0"), |cell| {
         cell.server.add_flags(DEBUGGABLE);
+        cell.proxy.add_flags(LONG_LEASE);
         cell.replay.set_flag("--compare-master-every", "2s");
     })
     .await;
@@ -233,7 +235,7 @@ async fn h36_the_master_of_three_cells_is_compared_and_keeps_its_values() {
         ],
     );
     wait_until_well(&cells).await;
-    cells.nodes.run(&["failover"]).await;
+    cells.nodes.hand_over("default", None).await;
     let mut next = cells.client().await;
     run_commands(&mut next, "SELECT 2").await;
     assert_eq!(
@@ -258,6 +260,7 @@ async fn h36_no_failover_discards_the_values_of_a_master_without_a_saved_file() 
     for is_noticed in [false, true] {
         let mut cells = Cells::start(2, &on_path(REDIS_SERVER), |cell| {
             cell.server.add_flags(DEBUGGABLE);
+            cell.proxy.add_flags(LONG_LEASE);
             let dir = cell.dir().display().to_string();
             cell.proxy.set_flag("--aside-dir", dir);
         })
@@ -288,7 +291,7 @@ async fn h36_no_failover_discards_the_values_of_a_master_without_a_saved_file() 
             wait_for_problem(&cells, "master_differs", "not in the journal").await;
         }
         let former = &cells.all[former];
-        cells.nodes.run(&["failover"]).await;
+        cells.nodes.hand_over("default", None).await;
         if !is_noticed {
             cells.wait_for_offers(1, None).await;
             let (code, _, err) = run(&cells, &["compact"]).await;

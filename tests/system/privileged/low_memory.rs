@@ -41,7 +41,7 @@ async fn the_first_compaction_after_a_full_sync_or_a_handover_goes_to_the_standb
     write_all_types(&mut cells.client().await).await;
     for hands_over in [false, false, true, false] {
         if hands_over {
-            cells.nodes.run(&["failover"]).await;
+            cells.nodes.hand_over("default", None).await;
         }
         assert_eq!(cells.compact().await, Maker::Standby);
     }

@@ -1,5 +1,6 @@
 //! Compares `CLIENT LIST`, `CLIENT INFO` and `CLIENT KILL` with those of a plain server, for clients on every kind of connection.
 
+use crate::support::LONG_LEASE;
 use redoubt_tests::{DevCluster, Options, RawClient, Server, on_path, stock_server};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -217,7 +218,13 @@ async fn assert_no_connection_from_the_proxy_is_named(cluster: &DevCluster) {
 }
 
 async fn compare(program: &Path) {
-    let mut cluster = DevCluster::start(Options::default().replicas(0).server(program)).await;
+    let mut cluster = DevCluster::start(
+        Options::default()
+            .replicas(0)
+            .flags("proxy", LONG_LEASE)
+            .server(program),
+    )
+    .await;
     let plain = Server::start_program(program, &[]).await;
     let (expected, found) = (
         transcript(plain.port).await,

@@ -3,6 +3,7 @@
 
 use crate::proxy::compare::drive::{Connection, encode_array};
 use crate::proxy::compare::frame::Frame;
+use crate::support::LONG_LEASE;
 use redoubt_tests::{
     DevCluster, Options, Random, RawClient, Server, assert_catches, differences_ignoring_times, env_number,
     env_seed, exec, stock_server, wait_for_value, words_of,
@@ -107,7 +108,7 @@ async fn compare_pool(server: Option<&str>) {
         ),
         None => (Server::start(&[]).await, Options::default()),
     };
-    let mut cluster = DevCluster::start(options.replicas(0)).await;
+    let mut cluster = DevCluster::start(options.replicas(0).flags("proxy", LONG_LEASE)).await;
     let mut servers = [plain.connect().await, cluster.connect("master-1").await];
     let mut pairs = Vec::from_iter((0..USERS.len() * 2 + 2).map(|_| Pair {
         plain: Connection::open(plain.port, false),

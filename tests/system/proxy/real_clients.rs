@@ -71,7 +71,7 @@ async fn ioredis_is_served_as_by_redis() {
         "scans",
         "through_a_kill",
     ];
-    let mut cluster = DevCluster::start(Options::default()).await;
+    let mut cluster = DevCluster::start(Options::default().flags("proxy", LONG_LEASE)).await;
     exercise_library(&cluster, "ioredis.cjs", &[], &PARTS).await;
     cluster.down().await;
 }
@@ -86,7 +86,7 @@ async fn node_redis_is_served_as_by_redis() {
         "client_side_cache",
         "through_a_kill",
     ];
-    let mut cluster = DevCluster::start(Options::default()).await;
+    let mut cluster = DevCluster::start(Options::default().flags("proxy", LONG_LEASE)).await;
     exercise_library(&cluster, "node_redis.cjs", &[], &PARTS).await;
     cluster.down().await;
 }

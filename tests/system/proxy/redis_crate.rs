@@ -1,6 +1,7 @@
 //! The `redis` crate works through the proxy as it does with Redis. This covers connections that many tasks share, transactions,
 //! subscriptions, RESP3 pushes, and a connection manager that outlives the proxy.
 
+use crate::support::LONG_LEASE;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use redis::aio::{ConnectionManager, ConnectionManagerConfig, MultiplexedConnection};
@@ -234,7 +235,7 @@ async fn check_manager_survives_kill(cluster: &DevCluster) {
 
 #[tokio::test]
 async fn the_redis_crate_is_served_as_by_redis() {
-    let mut cluster = DevCluster::start(Options::default()).await;
+    let mut cluster = DevCluster::start(Options::default().flags("proxy", LONG_LEASE)).await;
     let port = cluster.port("proxy-1");
     let mut conn = connect(port).await;
     check_shared_connection(&conn).await;

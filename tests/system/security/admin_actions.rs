@@ -1,11 +1,12 @@
 //! Tests that the node's log and `redoubt events` name the caller of each admin action.
 
+use crate::support::LONG_LEASE;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_security::ClusterTls;
 use redoubt_tests::{
     DevCluster, NodeSet, Options, Program, assert_contains, client_config, eventually, redoubt_with_env,
-    run_commands, sign_with_cluster_ca, wait_for_log,
+    run_commands, sign_with_cluster_ca, wait_for_log, wait_for_successor,
 };
 use redoubt_types::{HolderId, JournalName, Offset};
 use serde_json::Value;
@@ -33,7 +34,8 @@ fn parse_json_lines(lines: &str) -> Vec<Value> {
 /// Takes over 10 s: it runs each admin command on a whole cluster.
 #[tokio::test]
 async fn each_action_is_recorded_once_with_its_certificate_and_address() {
-    let cluster = DevCluster::start(Options::default().tls(true).cells(2).replicas(0)).await;
+    let options = Options::default().tls(true).cells(2).replicas(0);
+    let cluster = DevCluster::start(options.flags("proxy", LONG_LEASE)).await;
     let (dir, endpoints) = (cluster.dir.join("tls"), cluster.endpoints().join(","));
     let admin = sign_with_cluster_ca(&dir, Some(NAME), "redoubt:admin");
     let reader = sign_with_cluster_ca(&dir, Some("reports"), "redoubt:reader");
@@ -49,6 +51,9 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
         ("failover --to nobody", 1),
         ("failover", 0),
     ] {
+        if command == "failover" {
+            wait_for_successor(&cluster.journal(), None, SOON).await;
+        }
         run_command(&admin, &endpoints, command, code).await;
     }
     run_command(&reader, &endpoints, &export("reader.rdb"), 0).await;

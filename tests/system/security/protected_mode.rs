@@ -1,6 +1,7 @@
 //! Every port applies the server's protected mode, and no cell without a login serves after a master that demanded one.
 
 use crate::failover::kept::front::Front;
+use crate::support::LONG_LEASE;
 use redoubt_tests::{
     CellPlan, CellProcesses, NodeSet, assert_contains, config_set, connect, ensure, eventually, exec,
     free_port, isolated, query, redoubt, succeeded, try_connect_as, wait_for_link, words_of,
@@ -84,6 +85,7 @@ async fn every_port_denies_other_hosts_while_the_server_is_protected() {
     for cell in &mut cells {
         let stale = free_port();
         open_to_other_hosts(cell);
+        cell.proxy.add_flags(LONG_LEASE);
         cell.proxy.set_flag("--stale-reads", format!("0.0.0.0:{stale}"));
         cell.start().await;
         cell.wait_until_serving().await;
@@ -163,7 +165,7 @@ async fn a_cell_without_a_login_serves_after_a_master_with_one_only_by_consent()
 async fn a_password_that_only_the_masters_server_gets_moves_no_client_to_an_open_standby() {
     let nodes = NodeSet::start_single("").await;
     let [mut master, mut standby] = ["a", "b"].map(|name| cell(name, &nodes));
-    master.proxy.add_flags("--lease-ms 20000");
+    master.proxy.add_flags(LONG_LEASE);
     master.start().await;
     master.wait_until_serving().await;
     standby.start().await;

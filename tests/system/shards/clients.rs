@@ -5,6 +5,7 @@ mod rolling;
 mod shapes;
 mod tools;
 
+use crate::support::LONG_LEASE;
 use redoubt_tests::sharded::{CellOptions, Sharded, StockCluster, key_in_slot};
 use redoubt_tests::{REDIS_SERVER, RawClient, exec, on_path, query, stock_server};
 use std::cell::Cell;
@@ -19,7 +20,13 @@ async fn check_clients(server: PathBuf, cli: &Path) {
     let gossip = "--cluster-node-timeout 3000 --repl-ping-replica-period 1";
     let stock_options = options.clone().flags("server", gossip);
     let ours = async {
-        let mut dataset = Sharded::start(3, 2, options).await;
+        let mut dataset = Sharded::start(3, 0, options.clone().flags("proxy", LONG_LEASE)).await;
+        for shard in [1, 1, 2, 2] {
+            dataset.add_cell(shard).start().await;
+        }
+        // The master of the third shard crashes later.
+        dataset.options = options;
+        dataset.start_cells([3], 2).await;
         let shapes = shapes::settled_shapes_at(dataset.port(1).await).await;
         tools::check(&mut dataset, cli).await;
         libraries::check(&mut dataset).await;
@@ -48,7 +55,7 @@ async fn cluster_clients_work_on_the_newest_valkey() {
 /// A library may hide an error by repeating the command. These clients only follow `MOVED`.
 #[tokio::test]
 async fn a_move_shows_clients_nothing_but_moved() {
-    let dataset = &Sharded::start(2, 1, CellOptions::default()).await;
+    let dataset = &Sharded::start(2, 1, CellOptions::default().flags("proxy", LONG_LEASE)).await;
     let (channel, is_done) = (key_in_slot(0, "channel"), &Cell::new(false));
     let event = |kind: &str, count: u8| {
         let (kind_bytes, channel_bytes) = (kind.len(), channel.len());
@@ -87,7 +94,12 @@ async fn a_move_shows_clients_nothing_but_moved() {
 
 #[tokio::test]
 async fn the_other_shards_do_not_notice_a_failover() {
-    let mut dataset = Sharded::start(2, 2, CellOptions::default()).await;
+    let mut dataset = Sharded::start(2, 0, CellOptions::default().flags("proxy", LONG_LEASE)).await;
+    for _ in 0..2 {
+        dataset.add_cell(1).start().await;
+    }
+    dataset.options = CellOptions::default();
+    dataset.start_cells([2], 2).await;
     let (mut conn, master) = (dataset.connect(1).await, dataset.record(1).await.master);
     let mut subscriber = RawClient::connect(dataset.port(1).await).await;
     subscriber.subscribe("news", TIMEOUT).await;

@@ -1,6 +1,6 @@
 //! Tests commands that a shard gets more than once: the pages of a scan, and a change that a client sends to every node.
 
-use super::{run, wait_until_fed};
+use crate::support::LONG_LEASE;
 use futures_util::future::join_all;
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::sharded::{CellOptions, Sharded};
@@ -38,8 +38,8 @@ impl Scan {
 }
 
 /// Starts a shard with two cells, and reads half of its keys and half of a set's members.
-async fn begin_scans() -> (Sharded, Vec<Scan>) {
-    let dataset = Sharded::start(1, 2, CellOptions::default()).await;
+async fn begin_scans(options: CellOptions) -> (Sharded, Vec<Scan>) {
+    let dataset = Sharded::start(1, 2, options).await;
     let mut conn = dataset.connect(1).await;
     let names = Vec::from_iter((0..NAMES).map(|n| format!("{{a}}{n}")));
     let pairs = Vec::from_iter(names.iter().map(|name| (name, 1)));
@@ -79,24 +79,23 @@ async fn assert_nothing_is_missed(dataset: &Sharded, scans: Vec<Scan>) {
 
 #[tokio::test]
 async fn a_scan_across_a_handover_misses_nothing() {
-    let (mut dataset, scans) = begin_scans().await;
-    wait_until_fed(dataset.standby(1).await.server_port).await;
+    let (mut dataset, scans) = begin_scans(CellOptions::default().flags("proxy", LONG_LEASE)).await;
     let standby = dataset.standby(1).await.name.clone();
-    run(&dataset, &format!("failover --journal data-1 --to {standby}")).await;
+    dataset.nodes.hand_over("data-1", Some(&standby)).await;
     assert_eq!(dataset.serving(1).await.name, standby);
     assert_nothing_is_missed(&dataset, scans).await;
 }
 
 #[tokio::test]
 async fn a_scan_across_a_kill_misses_nothing() {
-    let (mut dataset, scans) = begin_scans().await;
+    let (mut dataset, scans) = begin_scans(CellOptions::default()).await;
     dataset.serving(1).await.kill().await;
     assert_nothing_is_missed(&dataset, scans).await;
 }
 
 #[tokio::test]
 async fn every_node_accepts_a_change_of_password_but_no_wrong_removal() {
-    let mut dataset = Sharded::start(1, 2, CellOptions::default()).await;
+    let mut dataset = Sharded::start(1, 2, CellOptions::default().flags("proxy", LONG_LEASE)).await;
     let master = dataset.port(1).await;
     let standby = dataset.standby(1).await.port;
     let send = async |port: u16, line: &str| try_exec(&mut connect(port).await, words_of(line)).await;

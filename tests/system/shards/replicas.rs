@@ -1,6 +1,7 @@
 //! Tests that a shard's standby answers as a stock replica does. The key `b` is in slot 3300.
 
-use super::{run, wait_until_fed};
+use super::run;
+use crate::support::LONG_LEASE;
 use futures_util::future::join_all;
 use redis::Value;
 use redis::aio::MultiplexedConnection;
@@ -85,7 +86,7 @@ async fn assert_writes_are_refused(master: &ShardCell, standby: &ShardCell) {
 
 #[tokio::test]
 async fn a_standby_and_a_former_master_refuse_writes_but_keep_changed_settings() {
-    let dataset = Sharded::start(1, 2, CellOptions::default()).await;
+    let dataset = Sharded::start(1, 2, CellOptions::default().flags("proxy", LONG_LEASE)).await;
     let [first, second] = master_and_standby(&dataset, 1).await;
     assert_eq!(replies(first.port, "INCR b").await, ":1|");
     assert_writes_are_refused(first, second).await;
@@ -115,11 +116,7 @@ async fn a_standby_and_a_former_master_refuse_writes_but_keep_changed_settings()
     };
     assert_settings().await;
 
-    run(
-        &dataset,
-        &format!("failover --journal data-1 --to {}", second.name),
-    )
-    .await;
+    dataset.nodes.hand_over("data-1", Some(&second.name)).await;
     assert_writes_are_refused(second, first).await;
     first.wait_until_reading(first.port).await;
     assert_roles(second, first).await;
@@ -142,7 +139,7 @@ async fn first_reply(port: u16, command: &[&[u8]], within: Duration) -> String {
 
 #[tokio::test]
 async fn all_nodes_agree_on_subscribers_and_moved_slots_and_a_removed_shard_answers_at_once() {
-    let mut dataset = Sharded::start(0, 0, CellOptions::default()).await;
+    let mut dataset = Sharded::start(0, 0, CellOptions::default().flags("proxy", LONG_LEASE)).await;
     dataset.create_shard(1, "0-16382".parse().unwrap()).await;
     dataset.create_shard(2, "16383".parse().unwrap()).await;
     dataset.start_cells(1..=2, 2).await;
@@ -221,7 +218,7 @@ async fn all_nodes_agree_on_subscribers_and_moved_slots_and_a_removed_shard_answ
 
 #[tokio::test]
 async fn plain_and_tls_clients_are_told_their_own_kind_of_port() {
-    let mut dataset = Sharded::start(1, 0, CellOptions::default()).await;
+    let mut dataset = Sharded::start(1, 0, CellOptions::default().flags("proxy", LONG_LEASE)).await;
     let authority = Authority::new(dataset.nodes.dir(), "clients");
     let ((cert, key), tls_ports) = (authority.sign("proxy"), [free_port(), free_port()]);
     for port in tls_ports {
@@ -265,18 +262,15 @@ async fn plain_and_tls_clients_are_told_their_own_kind_of_port() {
 
 #[tokio::test]
 async fn a_setting_makes_standbys_forward_every_command() {
-    let options = CellOptions::default().flags("proxy", "--shard-standby forward");
+    let options = CellOptions::default()
+        .flags("proxy", LONG_LEASE)
+        .flags("proxy", "--shard-standby forward");
     let dataset = Sharded::start(1, 2, options).await;
     let first = dataset.serving_index(1).await;
     let (first, second) = (&dataset.cells[first], &dataset.cells[1 - first]);
     assert_eq!(replies(second.port, "INCR b|GET b").await, ":1|$1|1|");
     assert_contains(&replies(second.port, "ROLE").await, &["*3|$6|master|"]);
-    wait_until_fed(second.server_port).await;
-    run(
-        &dataset,
-        &format!("failover --journal data-1 --to {}", second.name),
-    )
-    .await;
+    dataset.nodes.hand_over("data-1", Some(&second.name)).await;
     assert_eq!(replies(first.port, "INCR b|FLUSHALL").await, ":2|+OK|");
     assert_eq!(replies(second.port, "DBSIZE").await, ":0|");
 }
@@ -328,7 +322,7 @@ async fn readonly_reads_continue_without_the_standbys_server_or_without_the_mast
 
 #[tokio::test]
 async fn clients_that_wait_at_the_master_keep_their_order_their_connection_and_their_invalidations() {
-    let dataset = Sharded::start(1, 2, CellOptions::default()).await;
+    let dataset = Sharded::start(1, 2, CellOptions::default().flags("proxy", LONG_LEASE)).await;
     let [master, standby] = master_and_standby(&dataset, 1).await;
     let blocked_clients =
         async || info_field(&mut connect(master.port).await, "clients", "blocked_clients").await;

@@ -1,6 +1,7 @@
 //! Runs shards on each kind of server, with each `cluster-*` parameter. The key `b` is in slot 3300 of shard 1, and `a` is in shard 2.
 
 use crate::shards::wait_until_fed;
+use crate::support::LONG_LEASE;
 use redoubt_tests::sharded::{CellOptions, Sharded};
 use redoubt_tests::{
     REDIS_SERVER, RawClient, Server, assert_contains, exec, on_path, query, stock_server, succeeded,
@@ -68,7 +69,7 @@ async fn rows(table: &'static str, plain: &Server) -> Vec<(String, Vec<&'static 
 }
 
 fn options(server: &Path, rows: &[(String, Vec<&str>)], column: usize) -> CellOptions {
-    let options = CellOptions::default().server(server);
+    let options = CellOptions::default().server(server).flags("proxy", LONG_LEASE);
     rows.iter().fold(options, |options, (name, values)| {
         options.flags("server", &format!("--{name} {}", values[column]))
     })
@@ -77,12 +78,7 @@ fn options(server: &Path, rows: &[(String, Vec<&str>)], column: usize) -> CellOp
 /// Hands over to the cell with this index.
 async fn hand_over(dataset: &Sharded, index: usize) {
     let cell = &dataset.cells[index];
-    wait_until_fed(cell.server_port).await;
-    succeeded(
-        dataset
-            .admin(&["failover", "--journal", &cell.journal, "--to", &cell.name])
-            .await,
-    );
+    dataset.nodes.hand_over(&cell.journal, Some(&cell.name)).await;
 }
 
 async fn check_parameters(server: &Path) {

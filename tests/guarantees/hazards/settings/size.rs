@@ -4,12 +4,9 @@ use super::{SOON, client, hand_over, run, servers, two_cells, wait_until_well};
 use redoubt_tests::{DevCluster, assert_contains, ensure, eventually, exec, query, try_connect_as, try_exec};
 use std::fs::DirEntry;
 
-/// A slow election must cause no takeover, which would close the clients of these tests.
-const LONG_LEASE: &str = "--lease-ms=20000";
-
 #[tokio::test]
 async fn h32_a_pipeline_of_a_thousand_users_is_kept_and_handed_over() {
-    let cluster = DevCluster::start(two_cells().flags("proxy", LONG_LEASE)).await;
+    let cluster = DevCluster::start(two_cells()).await;
     let mut bystander = client(&cluster).await;
     // A standby gives up a connection on which the serving cell takes no bytes for 10 s.
     let mut admin = cluster
@@ -65,7 +62,7 @@ async fn h32_a_pipeline_of_a_thousand_users_is_kept_and_handed_over() {
 /// This test is slow, because every node and server handles 8 MiB of users several times.
 #[tokio::test]
 async fn h32_a_full_journal_refuses_new_users_but_no_revocation() {
-    let options = two_cells().no_sync_delay().flags("proxy", LONG_LEASE);
+    let options = two_cells().no_sync_delay();
     let cluster =
         DevCluster::start(options.flags("journal", "--editlog-bytes=1MiB --retain-seconds=0")).await;
     let (mut admin, mut bystander) = (client(&cluster).await, client(&cluster).await);

@@ -7,7 +7,7 @@ use redoubt_shards::Change;
 use redoubt_tests::sharded::checks::{assert_fails, run};
 use redoubt_tests::sharded::{CellOptions, Sharded, key_in_slot};
 use redoubt_tests::{
-    PausePoint, RawClient, assert_contains, connect, ensure, eventually, exec, info_field, query,
+    LONG_LEASE, PausePoint, RawClient, assert_contains, connect, ensure, eventually, exec, info_field, query,
     stock_server, summary, try_exec, wait_for_log, words_of,
 };
 
@@ -105,7 +105,7 @@ async fn s19_a_server_that_forgets_its_stand_in_does_not_pass_for_an_adopted_ser
 #[tokio::test]
 async fn s19_blocked_clients_take_no_copy_when_their_slot_comes_straight_back() {
     const CLIENTS: usize = 40;
-    let dataset = Sharded::start(2, 1, CellOptions::default()).await;
+    let dataset = Sharded::start(2, 1, CellOptions::default().flags("proxy", LONG_LEASE)).await;
     let (port, server, before) = (
         dataset.port(1).await,
         dataset.cells[0].server_port,

@@ -4,7 +4,7 @@ use super::{PATIENCE, SOON, ask, refusal};
 use redoubt_client::Freshness;
 use redoubt_shards::{Change, DropCause};
 use redoubt_tests::sharded::{CellOptions, Move, Sharded};
-use redoubt_tests::{PausePoint, RawClient, config_set, connect, exec, query, wait_for_log};
+use redoubt_tests::{LONG_LEASE, PausePoint, RawClient, config_set, connect, exec, query, wait_for_log};
 use redoubt_types::WallTime;
 use rustix::process::Signal;
 use std::time::Duration;
@@ -33,8 +33,17 @@ pub(super) struct HeldMove {
 
 impl HeldMove {
     pub(super) async fn at(step: &str) -> HeldMove {
+        HeldMove::with(step, CellOptions::default()).await
+    }
+
+    /// Like [`HeldMove::at`], but only the move can close a caching client.
+    async fn with_long_lease(step: &str) -> HeldMove {
+        HeldMove::with(step, CellOptions::default().flags("proxy", LONG_LEASE)).await
+    }
+
+    async fn with(step: &str, options: CellOptions) -> HeldMove {
         let pause = PausePoint::new(step);
-        let dataset = Sharded::start(2, 1, CellOptions::default().bugs(pause.planted())).await;
+        let dataset = Sharded::start(2, 1, options.bugs(pause.planted())).await;
         let (source, target) = (dataset.port(1).await, dataset.port(2).await);
         ask::<()>(source, "MSET b old {b}2 old").await;
         pause.hold();
@@ -226,7 +235,7 @@ async fn s12_a_late_copy_changes_nothing() {
 
 #[tokio::test]
 async fn s13_a_caching_client_is_closed_before_the_target_serves() {
-    let held = HeldMove::at("pause_before_freeze").await;
+    let held = HeldMove::with_long_lease("pause_before_freeze").await;
     let mut cache = RawClient::connect(held.source).await;
     cache
         .exchange(&[b"CLIENT", b"TRACKING", b"ON"], "+OK\r\n", PATIENCE)
@@ -238,7 +247,7 @@ async fn s13_a_caching_client_is_closed_before_the_target_serves() {
 
 #[tokio::test]
 async fn s13_no_invalidation_waits_behind_a_delayed_reply() {
-    let held = HeldMove::at("pause_before_give").await;
+    let held = HeldMove::with_long_lease("pause_before_give").await;
     let mut cache = RawClient::connect(held.source).await;
     cache
         .exchange(&[b"CLIENT", b"TRACKING", b"ON"], "+OK\r\n", PATIENCE)

@@ -3,15 +3,15 @@
 use super::{SOON, call, client_of, keeping_cells, wait_for_roles, wait_for_route};
 use redoubt_tests::{
     CellPlan, DevCluster, NodeSet, Options, Program, RawClient, assert_contains, ensure, eventually,
-    free_port, isolated, on_path, redoubt, succeeded, words_of,
+    free_port, isolated, on_path, redoubt, succeeded, wait_for_successor, words_of,
 };
 use rustix::process::Signal;
 use std::process::Command;
 use std::time::Duration;
 
 const SHORT_DEADLINE: &str = "--release-deadline-ms 3200";
-/// That deadline, and some time for a loaded machine.
-const IN_TIME: Duration = Duration::from_secs(5);
+/// Only the default deadline would take longer. The simulator checks how exactly a front keeps its deadline.
+const IN_TIME: Duration = Duration::from_secs(9);
 
 /// A front that no supervisor runs.
 pub(crate) struct Front {
@@ -186,12 +186,13 @@ async fn the_first_handover_needs_no_name_server() {
         cell.wait_until_serving().await;
         cells.push(cell);
     }
+    wait_for_successor(&nodes.client("default"), None, SOON).await;
     let front = Front::start(&endpoints, "").await;
     let mut client = front.client().await;
     // The front asks for the cells within its first seconds.
     tokio::time::sleep(Duration::from_secs(2)).await;
     std::fs::write(&hosts, "127.0.0.1 localhost\n").unwrap();
-    nodes.run(&["failover"]).await;
+    nodes.hand_over("default", None).await;
     call(&mut client, "INCR n", ":1\r\n").await;
 }
 

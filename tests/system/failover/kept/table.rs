@@ -1,7 +1,10 @@
 //! Tests the table "Which connections stay open" of docs/setup/clients.md, and the list below it. The parent module has the rows of a
 //! handover and of a server's crash, and `regions::planned` has the row of a switch.
 
-use super::{PROXIES, SOON, call, client_of, hand_over, keeping_cells, wait_for_blocked, wait_for_roles};
+use super::{
+    PROXIES, SOON, call, client_of, hand_over, keeping, keeping_cells, wait_for_blocked, wait_for_roles,
+};
+use crate::failover::planned::cells::two_cells;
 use redoubt_tests::{DevCluster, RawClient, ensure, eventually};
 use rustix::process::Signal;
 use std::time::Duration;
@@ -47,7 +50,7 @@ async fn the_serving_proxy_stops() {
 
 #[tokio::test]
 async fn the_serving_proxy_crashes() {
-    let mut cluster = DevCluster::start(keeping_cells()).await;
+    let mut cluster = DevCluster::start(keeping(two_cells())).await;
     let [serving, standby] = wait_for_roles(&cluster).await;
     let clients = Clients::of(&cluster).await;
     let mut writers = [
@@ -88,7 +91,7 @@ async fn the_serving_server_crashes() {
 
 #[tokio::test]
 async fn a_journal_node_dies() {
-    let mut cluster = DevCluster::start(keeping_cells()).await;
+    let mut cluster = DevCluster::start(keeping(two_cells())).await;
     wait_for_roles(&cluster).await;
     let clients = Clients::of(&cluster).await;
     cluster.kill(&cluster.leader().await);
@@ -98,7 +101,7 @@ async fn a_journal_node_dies() {
 
 #[tokio::test]
 async fn the_journal_has_no_majority() {
-    let mut cluster = DevCluster::start(keeping_cells()).await;
+    let mut cluster = DevCluster::start(keeping(two_cells())).await;
     wait_for_roles(&cluster).await;
     let clients = Clients::of(&cluster).await;
     cluster.signal_nodes(Signal::STOP);

@@ -1,6 +1,6 @@
 //! Tests blocked clients, and the commands that they have sent behind the blocking command.
 
-use super::cells::{SOON, client_of, hand_over, restart, two_cells, wait_for_blocked, wait_for_roles};
+use super::cells::{SOON, client_of, hand_over, restart, steady_cells, wait_for_blocked, wait_for_roles};
 use redoubt_tests::{DevCluster, RawClient, ensure, eventually, exec, query, wait_for_log};
 
 const RIGHT: &str = "+client|unblock";
@@ -26,7 +26,7 @@ async fn assert_no_write_ran(cluster: &DevCluster, context: &str) {
 
 #[tokio::test]
 async fn a_planned_event_runs_no_command_behind_a_blocked_command() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     // Each event has the cell that the clients connect to, and the cell that stops. 0 is the serving cell.
     for (event, used, stopped) in [
         ("a handover", 0, None),
@@ -58,7 +58,7 @@ async fn a_planned_event_runs_no_command_behind_a_blocked_command() {
 
 #[tokio::test]
 async fn commands_behind_a_blocked_command_run_in_order() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let [serving, standby] = wait_for_roles(&cluster).await;
     let mut producer = cluster.connect(serving.proxy).await;
     for proxy in [serving.proxy, standby.proxy] {
@@ -79,7 +79,7 @@ async fn commands_behind_a_blocked_command_run_in_order() {
 
 #[tokio::test]
 async fn a_client_that_leaves_while_it_is_blocked_takes_no_element() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let [serving, standby] = wait_for_roles(&cluster).await;
     let mut producer = cluster.connect(serving.proxy).await;
     for proxy in [serving.proxy, standby.proxy] {
@@ -95,7 +95,7 @@ async fn a_client_that_leaves_while_it_is_blocked_takes_no_element() {
 
 #[tokio::test]
 async fn a_proxy_that_may_not_unblock_clients_warns_and_hands_over() {
-    let options = two_cells().flags("master", "--user default on nopass ~* &* +@all -client|unblock");
+    let options = steady_cells().flags("master", "--user default on nopass ~* &* +@all -client|unblock");
     let mut cluster = DevCluster::start(options).await;
     let [serving, standby] = wait_for_roles(&cluster).await;
     wait_for_log(RIGHT, SOON, || cluster.log(serving.proxy)).await;

@@ -1,5 +1,6 @@
 //! Observes the roles of two cells, and causes planned events.
 
+use crate::support::LONG_LEASE;
 use crate::support::scripts::slow_script;
 use redoubt_tests::{DevCluster, Options, RawClient, ensure, eventually, info_field};
 use std::time::Duration;
@@ -30,6 +31,11 @@ const CELLS: [Cell; 2] = [
 
 pub(crate) fn two_cells() -> Options {
     Options::default().cells(2).replicas(0)
+}
+
+/// Like [`two_cells`], for a test in which no proxy crashes and the nodes keep their quorum. Only the test then changes the master.
+pub(crate) fn steady_cells() -> Options {
+    two_cells().flags("proxy", LONG_LEASE)
 }
 
 /// Checks that a proxy answers `route` with 200.

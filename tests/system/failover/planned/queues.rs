@@ -4,7 +4,7 @@
 //! ports of the two cells, of HAProxy and of the two Sentinels. At the line `progress`, it waits until each queue has finished further
 //! jobs, and prints `ok`. At `finish`, it prints its counts, and fails if a job was lost or a write ran twice.
 
-use super::cells::{SOON, hand_over, restart, start_slow_read, two_cells, wait_for_roles};
+use super::cells::{SOON, hand_over, restart, start_slow_read, steady_cells, wait_for_roles};
 use crate::failover::haproxy::Haproxy;
 use redoubt_tests::{ClientProgram, DevCluster, env_number};
 
@@ -36,7 +36,7 @@ pub(crate) async fn wait_for_progress(programs: &mut [ClientProgram]) {
 
 #[tokio::test]
 async fn queues_with_default_settings_lose_no_job_and_repeat_no_write() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let haproxy = Haproxy::start(&cluster).await;
     let [first, second] = ["proxy-1", "proxy-2"].map(|proxy| cluster.port(proxy));
     let ports = [first, second, haproxy.port, first + 3, second + 3].map(|port| port.to_string());

@@ -1,13 +1,13 @@
 //! A planned event also answers the clients that read late, and those whose commands wait in the proxy.
 
-use super::cells::{SOON, client_of, hand_over, restart, two_cells, wait_for_roles};
+use super::cells::{SOON, client_of, hand_over, restart, steady_cells, wait_for_roles};
 use futures_util::future::join_all;
 use redoubt_tests::{DevCluster, RawClient, exec, query, wait_for_key, wait_for_log};
 use std::time::Duration;
 
 #[tokio::test]
 async fn a_client_that_reads_late_and_sends_first_gets_all_replies_after_a_handover() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let [serving, standby] = wait_for_roles(&cluster).await;
     let mut admin = cluster.connect(serving.proxy).await;
     let mut clients = Vec::new();
@@ -42,7 +42,7 @@ async fn a_client_that_reads_late_and_sends_first_gets_all_replies_after_a_hando
 
 #[tokio::test]
 async fn a_stopping_standby_leaves_no_command_waiting_at_the_master() {
-    let mut cluster = DevCluster::start(two_cells()).await;
+    let mut cluster = DevCluster::start(steady_cells()).await;
     let [serving, standby] = wait_for_roles(&cluster).await;
     let mut admin = cluster.connect(serving.proxy).await;
     let mut waiter = client_of(&cluster, standby.proxy).await;

@@ -1,7 +1,7 @@
 //! Adopts a stock Redis Cluster.
 
 use super::{SLOTS, SOON, assert_refused, run};
-use crate::shards::wait_until_fed;
+use redoubt_env::planted::patience;
 use redoubt_tests::sharded::{CellOptions, ClusterClient, Sharded, StockCluster, key_in_slot};
 use redoubt_tests::{
     Server, assert_catches, assert_contains, config_set, connect, ensure, eventually, exec, on_path, query,
@@ -81,12 +81,9 @@ async fn s17_a_cluster_is_adopted_under_load_and_its_servers_lose_their_slots() 
         0
     );
     let hand_over = async {
-        for cell in &dataset.cells[2..] {
-            wait_until_fed(cell.server_port).await;
-        }
         tokio::join!(
-            run(&dataset, "failover --journal data-1"),
-            run(&dataset, "failover --journal data-2")
+            dataset.nodes.hand_over("data-1", None),
+            dataset.nodes.hand_over("data-2", None)
         )
     };
     // A handover closes the clients' connections, so some writes fail.
@@ -166,7 +163,10 @@ async fn adopt(stock: &StockCluster, dataset: &mut Sharded, step: impl Future) -
     let (port, dir) = (stock.ports[0], dataset.nodes.dir().display());
     let line = format!("shards adopt data 127.0.0.1:{port} --dir {dir}");
     let args = words_of(&line);
-    let (result, ()) = tokio::join!(tokio::time::timeout(SOON, dataset.admin(&args)), start_proxies);
+    let (result, ()) = tokio::join!(
+        tokio::time::timeout(patience(SOON), dataset.admin(&args)),
+        start_proxies
+    );
     dataset.cells = cells;
     result.expect("the adoption ends")
 }

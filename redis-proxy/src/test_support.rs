@@ -19,7 +19,7 @@ pub(crate) fn offset(n: u64) -> Offset {
 pub(crate) fn head(line: &str) -> RequestHead {
     let args: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
     let arg_count = args.len();
-    RequestHead { args, arg_count }
+    RequestHead::new(args, arg_count)
 }
 
 /// Encodes the command whose arguments are the words of `line`.

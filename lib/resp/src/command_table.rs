@@ -3,7 +3,7 @@
 //! Only this module knows the layout of that reply. Decisions that depend on a command's properties belong in the callers. [`Facts`]
 //! has the properties that the reply lacks.
 
-mod facts;
+pub(crate) mod facts;
 mod keys;
 
 pub use facts::{Fact, Facts, has_subcommands, is_known};

@@ -6,12 +6,14 @@
 //! request differently.
 //!
 //! Heads and bodies do not depend on how the input is split into reads. The scanner buffers at most [`REQUEST_HOLD_BYTES_MAX`] plus one
-//! line, and streams larger commands. It treats all commands alike, whatever their names are.
+//! line, and streams larger commands. It looks up each command's name once, but scans all commands alike.
 
 mod inline;
 
+pub use crate::command_table::facts::Name;
 pub(crate) use inline::split_args as split_line;
 
+use crate::command_table::facts::{Facts, look_up};
 use crate::number::{parse_complete_header, parse_signed, parse_unsigned};
 use bytes::{Buf, Bytes, BytesMut};
 use redoubt_types::limits::{
@@ -74,9 +76,24 @@ pub struct RequestHead {
     pub args: Vec<Bytes>,
     /// The number of arguments including the name, so at least 1.
     pub arg_count: usize,
+    /// The command that the first of `args` names, in any letter case.
+    pub command: Name,
+    facts: Facts,
 }
 
 impl RequestHead {
+    /// Looks up the command whose `arg_count` arguments begin with `args`.
+    pub fn new(args: Vec<Bytes>, arg_count: usize) -> Self {
+        let arg = |i| args.get(i).map_or(&[][..], |arg: &Bytes| arg);
+        let (command, facts) = look_up(arg(0), arg(1));
+        RequestHead {
+            args,
+            arg_count,
+            command,
+            facts,
+        }
+    }
+
     /// Parses all arguments of a command that arrived in one piece, without truncating any. Returns `None` if `bytes` is not a whole
     /// command.
     pub fn whole(bytes: &Bytes) -> Option<Self> {
@@ -101,7 +118,7 @@ impl RequestHead {
             let args = inline::split_args(line.strip_suffix(b"\r").unwrap_or(line))?;
             (args.len(), args.into_iter().map(Bytes::from).collect())
         };
-        (arg_count > 0).then_some(RequestHead { args, arg_count })
+        (arg_count > 0).then(|| RequestHead::new(args, arg_count))
     }
 
     /// Whether the head lacks arguments because they lie too far into a large command. A caller that needs them for a decision should
@@ -126,6 +143,16 @@ impl RequestHead {
     pub fn is(&self, i: usize, word: &str) -> bool {
         let arg = self.args.get(i);
         arg.is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+    }
+
+    /// Whether this is the `command` with the subcommand `word`.
+    pub fn is_subcommand(&self, command: Name, word: &str) -> bool {
+        self.command == command && self.is(1, word)
+    }
+
+    /// Returns the command's facts.
+    pub fn facts(&self) -> Facts {
+        self.facts
     }
 }
 
@@ -259,8 +286,7 @@ impl RequestScanner {
         self.record_consumed(piece);
         self.phase = if complete { Phase::Start } else { Phase::Streaming };
         self.pending = Some((bytes, complete));
-        let arg_count = self.arg_count;
-        Ok(Some(RequestEvent::Head(RequestHead { args, arg_count })))
+        Ok(Some(RequestEvent::Head(RequestHead::new(args, self.arg_count))))
     }
 
     /// Returns the next bytes of a command whose head was returned. Bytes that precede an error are returned before the error.
@@ -439,7 +465,7 @@ impl RequestScanner {
             })
             .collect();
         self.pending = Some((input.split_to(lf + 1).freeze(), true));
-        Ok(InlineOutcome::Head(RequestHead { args, arg_count }))
+        Ok(InlineOutcome::Head(RequestHead::new(args, arg_count)))
     }
 }
 

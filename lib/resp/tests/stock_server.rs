@@ -14,7 +14,7 @@ use redoubt_resp::psync::{
     ReplicaIdentity,
 };
 use redoubt_resp::reply::{ReplyRewriter, Value, parse_frame};
-use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
+use redoubt_resp::request::{RequestEvent, RequestScanner};
 use redoubt_resp::stream::encode_command;
 use redoubt_test_server::commands::{replies, sample_commands, tested_servers};
 use redoubt_test_server::{REDIS_SERVER, ServerProcess};
@@ -297,11 +297,8 @@ fn compare_keys(table: &CommandTable, words: &[String], reply: &Value, program: 
             Some(*first),
             "{program}: {words:?}"
         );
-        let head = RequestHead {
-            args: words.iter().cloned().map(Bytes::from).collect(),
-            arg_count: words.len(),
-        };
-        let leading = positions.leading(&head);
+        let args = Vec::from_iter(words.iter().cloned().map(Bytes::from));
+        let leading = positions.leading(&args, args.len());
         assert!(
             !leading.is_empty() && leading == expected[..leading.len()],
             "{program}: {words:?}: {leading:?}"

@@ -1,6 +1,6 @@
 //! Remembers the names that a client has set, so that the proxy can set them on another connection.
 
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 
 /// The commands that set a client's name, its library's name and that library's version.
 const COMMANDS: [&[&str]; 3] = [
@@ -11,18 +11,18 @@ const COMMANDS: [&[&str]; 3] = [
 
 /// The value of one of [`COMMANDS`].
 #[derive(Debug)]
-pub(super) struct Name(usize, Box<[u8]>);
+pub(super) struct ClientName(usize, Box<[u8]>);
 
-impl Name {
+impl ClientName {
     /// Returns the name that a `CLIENT SETNAME` or `SETINFO` sets.
     pub(super) fn set_by(head: &RequestHead) -> Option<Self> {
-        let matches = |words: &&[&str]| words.iter().enumerate().all(|(at, word)| head.is(at, word));
-        let kind = COMMANDS.iter().position(matches)?;
-        Some(Name(kind, head.arg(COMMANDS[kind].len()).into()))
+        let matches = |words: &&[&str]| (1..words.len()).all(|at| head.is(at, words[at]));
+        let kind = (head.command == Name::Client).then(|| COMMANDS.iter().position(matches))??;
+        Some(ClientName(kind, head.arg(COMMANDS[kind].len()).into()))
     }
 
     pub(super) fn of_client(value: &[u8]) -> Self {
-        Name(0, value.into())
+        ClientName(0, value.into())
     }
 }
 
@@ -31,18 +31,20 @@ impl Name {
 pub(crate) struct ClientNames([Option<Box<[u8]>>; COMMANDS.len()]);
 
 impl ClientNames {
-    pub(super) fn set(&mut self, Name(kind, value): Name) {
+    pub(super) fn set(&mut self, ClientName(kind, value): ClientName) {
         self.0[kind] = Some(value);
     }
 
     /// Remembers a `CLIENT SETNAME` or `SETINFO`. `head` must contain all arguments of the command.
     pub(crate) fn remember(&mut self, head: &RequestHead) {
-        Name::set_by(head).into_iter().for_each(|name| self.set(name));
+        if let Some(name) = ClientName::set_by(head) {
+            self.set(name);
+        }
     }
 
     /// Remembers a client name that was set by a command other than `CLIENT SETNAME`.
     pub(crate) fn remember_name(&mut self, name: &[u8]) {
-        self.set(Name::of_client(name));
+        self.set(ClientName::of_client(name));
     }
 
     /// Returns the client's name, its library's name and that library's version. A value that is not set is empty.

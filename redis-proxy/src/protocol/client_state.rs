@@ -3,7 +3,7 @@
 //! The server alone judges a command. So a command changes the record only when the server's reply accepts it (H31). The record has the
 //! [`Identity`], the [`ClientNames`], the open transaction, and whether the client watches keys. This module does no I/O.
 
-use super::client_names::{ClientNames, Name};
+use super::client_names::{ClientName, ClientNames};
 use super::identity::{Credentials, Identity};
 use super::login::{Step, steps};
 use super::resp_version::Protocol;
@@ -11,7 +11,7 @@ use super::subscriptions::Subscriptions;
 use super::transaction::{Boundary, Phase, TransactionState};
 use bytes::Bytes;
 use redoubt_env::planted;
-use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
+use redoubt_resp::request::{Name, RequestEvent, RequestHead, RequestScanner};
 use redoubt_resp::stream::encoded;
 use redoubt_types::Epoch;
 use redoubt_types::limits::IDENTITY_CHANGES_MAX;
@@ -122,8 +122,8 @@ impl FormerLogin {
 enum Change {
     Auth(Credentials),
     Select(u32),
-    Hello(Protocol, Option<Credentials>, Option<Name>),
-    Name(Name),
+    Hello(Protocol, Option<Credentials>, Option<ClientName>),
+    Name(ClientName),
     ReadOnly(bool),
     /// The position of one of [`MODES`], and whether it is on.
     Mode(usize, bool),
@@ -136,17 +136,19 @@ enum Change {
 
 impl Change {
     fn of(head: &RequestHead, is_exact: bool) -> Option<Self> {
-        let is = |word| head.is(0, word);
+        let is = |name| head.command == name;
         Some(match steps(head)[..] {
-            [] if is("watch") => Change::Watch,
-            [] if is("unwatch") => Change::Unwatch,
-            [] if is("reset") => Change::Reset,
-            [] if is("readonly") || is("readwrite") => Change::ReadOnly(is("readonly")),
-            [] if let Some(mode) = MODES.iter().position(|mode| is("client") && head.is(1, mode)) => {
+            [] if is(Name::Watch) => Change::Watch,
+            [] if is(Name::Unwatch) => Change::Unwatch,
+            [] if is(Name::Reset) => Change::Reset,
+            [] if is(Name::Readonly) || is(Name::Readwrite) => Change::ReadOnly(is(Name::Readonly)),
+            [] if is(Name::Client)
+                && let Some(mode) = MODES.iter().position(|mode| head.is(1, mode)) =>
+            {
                 Change::Mode(mode, head.is(2, "on"))
             }
-            [] if is_exact => Change::Name(Name::set_by(head)?),
-            [] => Name::set_by(head).map(|_| Change::Unclear(false))?,
+            [] if is_exact => Change::Name(ClientName::set_by(head)?),
+            [] => ClientName::set_by(head).map(|_| Change::Unclear(false))?,
             [Step::Login(user, password)] if is_exact => Change::Auth(Credentials::new(user, password)),
             [Step::Select(db)] => Change::Select(db),
             [Step::Version(protocol)] => {
@@ -165,7 +167,7 @@ impl Change {
                 Step::Login(user, password) if login.is_none() => {
                     login = Some(Credentials::new(user, password));
                 }
-                Step::Name(value) => name = Some(Name::of_client(value)),
+                Step::Name(value) => name = Some(ClientName::of_client(value)),
                 _ => return Change::Unclear(true),
             }
         }
@@ -241,9 +243,8 @@ impl ClientState {
             return;
         }
         // Only some servers abort a transaction because of these two commands. So the next server decides.
-        let is_nested =
-            || RequestHead::first(&bytes, 1).is_some_and(|it| it.is(0, "multi") || it.is(0, "watch"));
-        let bytes = if is_error && !is_nested() {
+        let name = || RequestHead::first(&bytes, 1).map(|head| head.command);
+        let bytes = if is_error && !matches!(name(), Some(Name::Multi | Name::Watch)) {
             ABORT.into()
         } else {
             bytes

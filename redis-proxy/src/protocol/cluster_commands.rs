@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use redoubt_env::planted;
 use redoubt_resp::command_table::Fact;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 
 /// Precedes the node id in a master's `CLUSTER COUNT-FAILURE-REPORTS`. The server repeats the unknown id in its error, which would otherwise
 /// equal its error for `CLUSTER REPLICAS`.
@@ -13,7 +13,7 @@ pub(crate) const ASKING_REPLACEMENT: &[&[u8]] = &[b"READWRITE"];
 
 /// Returns the command that a master's server must get in place of `head`, so that the reply can be recognized by its content.
 pub(crate) fn marked(head: &RequestHead) -> Option<Vec<Bytes>> {
-    (head.is(0, "cluster") && head.is(1, "count-failure-reports") && head.arg_count == 3).then(|| {
+    (head.is_subcommand(Name::Cluster, "count-failure-reports") && head.arg_count == 3).then(|| {
         let id = [FAILURE_REPORTS_MARK.as_bytes(), head.arg(2)].concat();
         vec![
             Bytes::copy_from_slice(head.arg(0)),
@@ -25,16 +25,13 @@ pub(crate) fn marked(head: &RequestHead) -> Option<Vec<Bytes>> {
 
 /// Whether the command would let the client's next command use a moving slot (S6).
 pub(crate) fn is_asking(head: &RequestHead) -> bool {
-    head.is(0, "asking") && head.arg_count == 1 && !planted::on("s06_asking_is_forwarded")
+    head.command == Name::Asking && head.arg_count == 1 && !planted::on("s06_asking_is_forwarded")
 }
 
 /// Whether a `CLUSTER` command leaves the topology as it is (S6).
 pub(crate) fn is_harmless(head: &RequestHead) -> bool {
-    head.is(0, "cluster")
-        && (head.arg_count == 1
-            || head
-                .facts()
-                .has_any(&[Fact::DescribesCluster, Fact::ReadsCluster]))
+    let harmless = [Fact::DescribesCluster, Fact::ReadsCluster];
+    head.command == Name::Cluster && (head.arg_count == 1 || head.facts().has_any(&harmless))
 }
 
 /// Whether a shard relies on this parameter's value (S1, S2).

@@ -2,7 +2,7 @@
 
 use super::login::{Step, steps};
 use super::resp_version::Protocol;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use std::fmt;
 use std::sync::Arc;
 
@@ -54,8 +54,8 @@ impl Identity {
                 Step::Name(_) | Step::Unknown(_) => {}
             }
         }
-        if head.is(0, "readonly") || head.is(0, "readwrite") {
-            self.is_readonly = head.is(0, "readonly");
+        if matches!(head.command, Name::Readonly | Name::Readwrite) {
+            self.is_readonly = head.command == Name::Readonly;
         }
     }
 }

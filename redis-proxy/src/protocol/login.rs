@@ -5,7 +5,7 @@
 //! `Version`, `Login` and `Name`. Only the server judges whether the steps take effect.
 
 use super::resp_version::{Protocol, is_plain_name};
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 
 /// One part of a command. Its bytes are those of the command's head, which may hold only the start of an argument. This type has no
 /// `Debug`, because it holds a password.
@@ -24,15 +24,15 @@ pub(crate) enum Step<'a> {
 /// Returns the steps of a command. Other commands have none, and neither has a `HELLO` without arguments.
 pub(crate) fn steps(head: &RequestHead) -> Vec<Step<'_>> {
     let malformed = Step::Unknown(head.name());
-    let step = match head.arg_count {
-        2.. if head.is(0, "hello") => return hello_steps(head),
-        2 if head.is(0, "auth") => Step::Login(b"default", head.arg(1)),
-        3 if head.is(0, "auth") => Step::Login(head.arg(1), head.arg(2)),
-        2 if head.is(0, "select") => {
+    let step = match (head.command, head.arg_count) {
+        (Name::Hello, 2..) => return hello_steps(head),
+        (Name::Auth, 2) => Step::Login(b"default", head.arg(1)),
+        (Name::Auth, 3) => Step::Login(head.arg(1), head.arg(2)),
+        (Name::Select, 2) => {
             let db = str::from_utf8(head.arg(1)).ok().and_then(|db| db.parse().ok());
             db.map_or(malformed, Step::Select)
         }
-        _ if head.is(0, "auth") || head.is(0, "select") => malformed,
+        (Name::Auth | Name::Select, _) => malformed,
         _ => return Vec::new(),
     };
     vec![step]

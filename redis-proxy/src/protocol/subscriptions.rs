@@ -11,7 +11,7 @@
 use super::client_state::Repeated;
 use super::command_kind::SUBSCRIPTIONS;
 use bytes::Bytes;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use std::collections::BTreeSet;
 
 /// The memory for one connection's names, including those of unanswered commands. It also limits the result of [`Subscriptions::commands`].
@@ -49,8 +49,8 @@ fn charge(name: &Bytes) -> usize {
 /// Returns the position of a command in [`SUBSCRIPTIONS`], and whether the command subscribes.
 fn position(head: &RequestHead) -> Option<(usize, bool)> {
     let mut kinds = SUBSCRIPTIONS.iter().enumerate();
-    let (kind, [begin, _]) = kinds.find(|(_, names)| names.iter().any(|name| head.is(0, name)))?;
-    Some((kind, head.is(0, begin)))
+    let (kind, [begin, _]) = kinds.find(|(_, names)| names.contains(&head.command))?;
+    Some((kind, head.command == *begin))
 }
 
 /// Whether a command begins or ends subscriptions.
@@ -97,9 +97,9 @@ impl Subscriptions {
                     false => Change::End(kind, names),
                 }
             }
-            None if is_in_use && head.is(0, "reset") => Change::Reset,
+            None if is_in_use && head.command == Name::Reset => Change::Reset,
             // `HELLO` may change the form of messages. Some servers put a message into the reply to `EXEC`.
-            None => return !(is_in_use && (head.is(0, "hello") || head.is(0, "multi"))),
+            None => return !(is_in_use && matches!(head.command, Name::Hello | Name::Multi)),
         };
         self.pending_bytes += change.bytes();
         expect(change);
@@ -197,7 +197,7 @@ impl Subscriptions {
     pub(crate) fn commands(&self) -> Vec<Repeated> {
         let kinds = SUBSCRIPTIONS.iter().zip(&self.names);
         let all = kinds.flat_map(|([begin, _], names)| names.iter().map(move |name| (begin, name)));
-        Vec::from_iter(all.map(|(begin, name)| Repeated::new(&[begin.as_bytes(), name], true)))
+        Vec::from_iter(all.map(|(begin, name)| Repeated::new(&[begin.text().as_bytes(), name], true)))
     }
 }
 

@@ -9,7 +9,7 @@
 //! phase:     Requested           Open        Closed
 //! ```
 
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 
 /// The number of a command whose reply can't be recognized.
 pub(crate) const UNCOUNTED: u64 = u64::MAX;
@@ -25,11 +25,11 @@ pub(crate) enum Boundary {
 
 impl Boundary {
     pub(crate) fn of(head: &RequestHead) -> Option<Self> {
-        match () {
-            () if head.is(0, "multi") && head.arg_count == 1 => Some(Boundary::Multi),
-            () if head.is(0, "exec") => Some(Boundary::Exec),
-            () if head.is(0, "discard") || head.is(0, "reset") => Some(Boundary::Discard),
-            () => None,
+        match head.command {
+            Name::Multi if head.arg_count == 1 => Some(Boundary::Multi),
+            Name::Exec => Some(Boundary::Exec),
+            Name::Discard | Name::Reset => Some(Boundary::Discard),
+            _ => None,
         }
     }
 }

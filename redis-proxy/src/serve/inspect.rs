@@ -27,8 +27,9 @@ use crate::session::upstream::protected_connections::{Peers, UserLimit};
 use bytes::Bytes;
 use pause::PauseRequest;
 use redoubt_env::planted;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use redoubt_types::limits::REQUEST_HEAD_ARG_BYTES_MAX;
+use std::sync::LazyLock;
 use wait::Wait;
 
 /// The proxy's action on a command.
@@ -143,19 +144,23 @@ enum Check {
 }
 
 struct Rule {
-    command: &'static str,
+    command: Name,
     check: Check,
     label: &'static str,
     why: &'static str,
 }
 
-const fn rule(command: &'static str, check: Check, label: &'static str, why: &'static str) -> Rule {
+const fn rule(command: Name, check: Check, label: &'static str, why: &'static str) -> Rule {
     Rule {
         command,
         check,
         label,
         why,
     }
+}
+
+const fn unknown(command: Name, label: &'static str) -> Rule {
+    rule(command, Check::Unknown, label, UNKNOWN)
 }
 
 const ROLE: &str = "the journal decides which server is the master, use `redoubt failover`";
@@ -194,153 +199,159 @@ const DEBUG_ALLOWED: &[&str] = &[
 
 /// The first rule that matches decides. There must be fewer than 100 rules, because a `RefusalCode` has two digits.
 static RULES: &[Rule] = &[
-    rule("replicaof", Check::Always, "REPLICAOF", ROLE),
-    rule("slaveof", Check::Always, "SLAVEOF", ROLE),
-    rule("failover", Check::Always, "FAILOVER", ROLE),
-    rule("psync", Check::Always, "PSYNC", LINK),
-    rule("sync", Check::Always, "SYNC", LINK),
-    rule("replconf", Check::Always, "REPLCONF", LINK),
-    rule("shutdown", Check::Always, "SHUTDOWN", STOP),
+    rule(Name::Replicaof, Check::Always, "REPLICAOF", ROLE),
+    rule(Name::Slaveof, Check::Always, "SLAVEOF", ROLE),
+    rule(Name::Failover, Check::Always, "FAILOVER", ROLE),
+    rule(Name::Psync, Check::Always, "PSYNC", LINK),
+    rule(Name::Sync, Check::Always, "SYNC", LINK),
+    rule(Name::Replconf, Check::Always, "REPLCONF", LINK),
+    rule(Name::Shutdown, Check::Always, "SHUTDOWN", STOP),
     rule(
-        "config",
+        Name::Config,
         Check::Subcommands(&["rewrite"]),
         "CONFIG REWRITE",
         "it would save the server's current role as master; edit the configuration file of every server instead",
     ),
     rule(
-        "config",
+        Name::Config,
         Check::ConfigSet,
         "CONFIG SET of this parameter",
         "Redoubt relies on its value; change it in the server's configuration file",
     ),
     rule(
-        "debug",
+        Name::Debug,
         Check::SubcommandsExcept(DEBUG_ALLOWED),
         "DEBUG with this subcommand",
         "it can change data or replication without the journal",
     ),
     rule(
-        "client",
+        Name::Client,
         Check::ClientPause,
         "CLIENT PAUSE in a transaction, or with more than a timeout and a mode",
         "the server would pause the proxy's own connections too",
     ),
     rule(
-        "client",
+        Name::Client,
         Check::ClientUnblock,
         "CLIENT UNBLOCK of the proxy's own connection",
         "other clients depend on that connection",
     ),
     rule(
-        "client",
+        Name::Client,
         Check::ClientKill,
         "CLIENT KILL of the proxy's own connections",
         "other clients depend on those connections; name one client by its ID or ADDR",
     ),
     rule(
-        "client",
+        Name::Client,
         Check::ClientTracking,
         "CLIENT TRACKING with a REDIRECT to the proxy's own connection",
         "other clients depend on that connection",
     ),
     rule(
-        "module",
+        Name::Module,
         Check::Subcommands(&["load", "loadex", "unload"]),
         "MODULE LOAD",
         "every server of the cluster must have the same modules; load them in each server's configuration",
     ),
     rule(
-        "acl",
+        Name::Acl,
         Check::Acl,
         "ACL LOAD, or a change of a user that the proxy's connections use,",
         "it could lock the proxy out of the server; make this change in the server's configuration",
     ),
     rule(
-        "migrate",
+        Name::Migrate,
         Check::Always,
         "MIGRATE",
         "it would send another server data that is not committed yet",
     ),
-    rule("hpersist", Check::Hpersist, "HPERSIST", LATE),
-    rule("hgetex", Check::HgetexPersist, "HGETEX with PERSIST", LATE),
-    rule("xadd", Check::XaddIdempotent, "XADD with IDMP or IDMPAUTO", LATE),
-    rule("eval", Check::Script, "EVAL of this script", SET_REPL),
+    rule(Name::Hpersist, Check::Hpersist, "HPERSIST", LATE),
+    rule(Name::Hgetex, Check::HgetexPersist, "HGETEX with PERSIST", LATE),
     rule(
-        "script",
+        Name::Xadd,
+        Check::XaddIdempotent,
+        "XADD with IDMP or IDMPAUTO",
+        LATE,
+    ),
+    rule(Name::Eval, Check::Script, "EVAL of this script", SET_REPL),
+    rule(
+        Name::Script,
         Check::CodeOf("load"),
         "SCRIPT LOAD of this script",
         SET_REPL,
     ),
     rule(
-        "function",
+        Name::Function,
         Check::CodeOf("load"),
         "FUNCTION LOAD of this library",
         SET_REPL,
     ),
     rule(
-        "script",
+        Name::Script,
         Check::ScriptDebugSync,
         "SCRIPT DEBUG SYNC",
         "the server would block all other clients until the debugger ends; use SCRIPT DEBUG YES (redis-cli --ldb)",
     ),
     rule(
-        "acl",
+        Name::Acl,
         Check::LimitedUsers(UserLimit::NoRights),
         "changing an ACL user",
         "a failover would lose it; give the proxy's user +acl|list +acl|setuser +acl|deluser +acl|getuser +acl|users on every server",
     ),
     rule(
-        "acl",
+        Name::Acl,
         Check::LimitedUsers(UserLimit::Full),
         "ACL SETUSER of a new user",
         "the journal has no space for more users, delete some first",
     ),
     rule(
-        "acl",
+        Name::Acl,
         Check::LimitedUsers(UserLimit::NoGrowth),
         "ACL SETUSER that adds rules",
         "the journal has no space for more rules, delete some users first",
     ),
     rule(
-        "acl",
+        Name::Acl,
         Check::UnlistableRule,
         "ACL SETUSER with the rule %, or with a space or a quote in a command's rule",
         "ACL LIST could not show that user correctly, so the journal could not keep the user",
     ),
-    rule("cluster", Check::Slots, "CLUSTER with this subcommand", SLOTS),
-    rule("restore-asking", Check::Slots, "RESTORE-ASKING", SLOTS),
-    rule("trimslots", Check::Slots, "TRIMSLOTS", SLOTS),
-    rule("sflush", Check::Slots, "SFLUSH", SLOTS),
-    rule("eval_ro", Check::Script, "EVAL_RO of this script", SET_REPL),
+    rule(Name::Cluster, Check::Slots, "CLUSTER with this subcommand", SLOTS),
+    rule(Name::RestoreAsking, Check::Slots, "RESTORE-ASKING", SLOTS),
+    rule(Name::Trimslots, Check::Slots, "TRIMSLOTS", SLOTS),
+    rule(Name::Sflush, Check::Slots, "SFLUSH", SLOTS),
+    rule(Name::EvalRo, Check::Script, "EVAL_RO of this script", SET_REPL),
     rule(
-        "function",
+        Name::Function,
         Check::CodeOf("restore"),
         "FUNCTION RESTORE of this payload",
         "it can't be read, or it names redis.set_repl, whose writes could be lost; send FUNCTION LOAD for each library instead",
     ),
-    rule("acl", Check::Unknown, "ACL with this subcommand", UNKNOWN),
-    rule("config", Check::Unknown, "CONFIG with this subcommand", UNKNOWN),
+    unknown(Name::Acl, "ACL with this subcommand"),
+    unknown(Name::Config, "CONFIG with this subcommand"),
+    unknown(Name::Function, "FUNCTION with this subcommand"),
+    unknown(Name::Cluster, "CLUSTER with this subcommand"),
+    unknown(Name::Module, "MODULE with this subcommand"),
     rule(
-        "function",
-        Check::Unknown,
-        "FUNCTION with this subcommand",
-        UNKNOWN,
-    ),
-    rule("cluster", Check::Unknown, "CLUSTER with this subcommand", UNKNOWN),
-    rule("module", Check::Unknown, "MODULE with this subcommand", UNKNOWN),
-    rule(
-        "debug",
+        Name::Debug,
         Check::RemoteDebug,
         "DEBUG from another host",
         "the server allows it only to local clients; connect on the server's host, or restart it with `enable-debug-command yes`",
     ),
     rule(
-        "config",
+        Name::Config,
         Check::RemoteConfigSet,
         "CONFIG SET of dir or dbfilename from another host",
         "the server allows it only to local clients; connect on the server's host, or restart it with `enable-protected-configs yes`",
     ),
 ];
+
+/// The positions in [`RULES`] of the rules for each [`Name`].
+static CODES: LazyLock<[Vec<u8>; Name::Other as usize + 1]> = LazyLock::new(|| {
+    let is_for = |name, code: &u8| RULES[usize::from(*code)].command as usize == name;
+    std::array::from_fn(|name| Vec::from_iter((0..RULES.len() as u8).filter(|code| is_for(name, code))))
+});
 
 /// Decides what to do with a command, from its head. If the head is not enough, it inspects the `whole` command.
 pub(crate) fn inspect(
@@ -348,45 +359,41 @@ pub(crate) fn inspect(
     whole: impl Fn() -> Option<RequestHead>,
     peers: &Peers,
 ) -> CommandAction {
-    let name = head.name();
     if options::has_nul_in_keyword(head) {
         return CommandAction::Refuse(RefusalCode::NUL);
     }
-    for (code, rule) in RULES.iter().enumerate() {
-        // Compare the lengths first. This loop runs for every command, and most names differ from the rule's name in length.
-        if name.len() == rule.command.len() && name.eq_ignore_ascii_case(rule.command.as_bytes()) {
-            let code = RefusalCode(code as u8);
-            if planted::on("h11_nothing_is_refused") {
-                continue;
-            }
-            let mut outcome = apply_check(&rule.check, head, REQUEST_HEAD_ARG_BYTES_MAX, peers);
-            if let CheckOutcome::Unseen = outcome
-                && let Some(whole) = whole()
+    for &code in &CODES[head.command as usize] {
+        let (rule, code) = (&RULES[usize::from(code)], RefusalCode(code));
+        if planted::on("h11_nothing_is_refused") {
+            continue;
+        }
+        let mut outcome = apply_check(&rule.check, head, REQUEST_HEAD_ARG_BYTES_MAX, peers);
+        if let CheckOutcome::Unseen = outcome
+            && let Some(whole) = whole()
+        {
+            outcome = apply_check(&rule.check, &whole, usize::MAX, peers);
+        }
+        match outcome {
+            CheckOutcome::Passes => {}
+            // Forward a command that has the wrong number of arguments. The server rejects it and sends its own error.
+            CheckOutcome::Refused if peers.has_wrong_arity(head) => {}
+            CheckOutcome::Refused => return CommandAction::Refuse(code),
+            CheckOutcome::Unseen
+                if matches!(rule.check, Check::Script)
+                    || matches!(rule.check, Check::CodeOf(word) if head.is(1, word)) =>
             {
-                outcome = apply_check(&rule.check, &whole, usize::MAX, peers);
+                return CommandAction::ForwardUnlessSetRepl(code);
             }
-            match outcome {
-                CheckOutcome::Passes => {}
-                // Forward a command that has the wrong number of arguments. The server rejects it and sends its own error.
-                CheckOutcome::Refused if peers.has_wrong_arity(head) => {}
-                CheckOutcome::Refused => return CommandAction::Refuse(code),
-                CheckOutcome::Unseen
-                    if matches!(rule.check, Check::Script)
-                        || matches!(rule.check, Check::CodeOf(word) if head.is(1, word)) =>
-                {
-                    return CommandAction::ForwardUnlessSetRepl(code);
-                }
-                CheckOutcome::Unseen if matches!(rule.check, Check::UnlistableRule) => {}
-                CheckOutcome::Unseen => return CommandAction::Refuse(RefusalCode::UNSEEN),
-                CheckOutcome::Pauses(request) => return CommandAction::Pause(request, code),
-            }
+            CheckOutcome::Unseen if matches!(rule.check, Check::UnlistableRule) => {}
+            CheckOutcome::Unseen => return CommandAction::Refuse(RefusalCode::UNSEEN),
+            CheckOutcome::Pauses(request) => return CommandAction::Pause(request, code),
         }
     }
     if let Some(wait) = wait::replacement_for(head)
         && !planted::on("h12_wait_is_the_servers")
     {
         CommandAction::Answer(wait)
-    } else if head.is(0, "monitor") {
+    } else if head.command == Name::Monitor {
         CommandAction::ForwardMonitor
     } else {
         CommandAction::Forward
@@ -426,7 +433,7 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
     }
     match check {
         Check::Always => CheckOutcome::Refused,
-        Check::Slots if head.is(0, "cluster") && unknown::is_new(head, peers) => CheckOutcome::Passes,
+        Check::Slots if head.command == Name::Cluster && unknown::is_new(head, peers) => CheckOutcome::Passes,
         Check::Slots => (peers.shard().is_some() && !cluster_commands::is_harmless(head)).into(),
         Check::Unknown => unknown::is_refused(head, peers).into(),
         Check::Subcommands(words) => has_subcommand_in(words).into(),

@@ -20,7 +20,7 @@ use crate::session::upstream::conditions::Conditions;
 use crate::session::upstream::protected_connections::Peers;
 use bytes::Bytes;
 use modes::Limits;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use scripts::Script;
 
 /// The proxy buffers a command up to this size in order to mend it. That is enough for every vector that a script can pass on.
@@ -44,28 +44,28 @@ pub(crate) enum Form {
 
 /// The commands, each with the smallest number of arguments that can show its fault. The server accepts that number, so it checks the
 /// arity of no command inside a script.
-const FORMS: &[(&str, usize, Form)] = &[
-    ("set", 6, Form::SetWithDigest),
-    ("bitfield", 8, Form::Bitfield),
-    ("vadd", 5, Form::Vadd),
-    ("sort", 4, Form::SortStore),
-    ("zremrangebylex", 4, Form::RemoveByName),
-    ("zrangestore", 6, Form::StoreByName),
-    ("xdelex", 6, Form::DeleteEntries),
-    ("copy", 3, Form::Copy),
-    ("hincrbyfloat", 4, Form::AddFloat),
-    ("hdel", 4, Form::Fields),
-    ("hgetdel", 6, Form::Fields),
-    ("hpersist", 6, Form::Fields),
-    ("hexpire", 7, Form::Fields),
-    ("hexpireat", 7, Form::Fields),
-    ("hpexpire", 7, Form::Fields),
-    ("hpexpireat", 7, Form::Fields),
+const FORMS: &[(Name, usize, Form)] = &[
+    (Name::Set, 6, Form::SetWithDigest),
+    (Name::Bitfield, 8, Form::Bitfield),
+    (Name::Vadd, 5, Form::Vadd),
+    (Name::Sort, 4, Form::SortStore),
+    (Name::Zremrangebylex, 4, Form::RemoveByName),
+    (Name::Zrangestore, 6, Form::StoreByName),
+    (Name::Xdelex, 6, Form::DeleteEntries),
+    (Name::Copy, 3, Form::Copy),
+    (Name::Hincrbyfloat, 4, Form::AddFloat),
+    (Name::Hdel, 4, Form::Fields),
+    (Name::Hgetdel, 6, Form::Fields),
+    (Name::Hpersist, 6, Form::Fields),
+    (Name::Hexpire, 7, Form::Fields),
+    (Name::Hexpireat, 7, Form::Fields),
+    (Name::Hpexpire, 7, Form::Fields),
+    (Name::Hpexpireat, 7, Form::Fields),
 ];
 
 /// Returns the names of the commands that [`Conditions`] must describe.
 pub(crate) fn command_names() -> impl Iterator<Item = &'static str> {
-    FORMS.iter().map(|(name, ..)| *name)
+    FORMS.iter().map(|(name, ..)| name.text())
 }
 
 /// The command that the server gets in place of the client's.
@@ -93,13 +93,9 @@ impl Form {
         whole: impl FnOnce() -> Option<RequestHead>,
         peers: &Peers,
     ) -> Option<Self> {
-        // Nearly every `GET` and `SET` ends here.
-        if head.arg_count < 4 && !head.is(0, "copy") {
-            return None;
-        }
         let (_, _, form) = FORMS
             .iter()
-            .find(|(name, count_min, _)| head.arg_count >= *count_min && head.is(0, name))?;
+            .find(|(name, count_min, _)| *name == head.command && head.arg_count >= *count_min)?;
         let has_fault = match form {
             Form::SetWithDigest => arguments::may_name_digest(head) && peers.mended_faults().double_reply,
             Form::Fields | Form::Copy => peers.mended_faults().overdue_fields,

@@ -1,9 +1,45 @@
 //! Reads `known.txt`, which has the facts about commands that no server reports. A program without a server can use them too.
 
 use super::{NAME_BYTES_MAX, in_lower_case};
-use crate::request::RequestHead;
 use fnv::FnvHashMap;
 use std::sync::LazyLock;
+
+macro_rules! names {
+    ($($name:ident $text:literal,)*) => {
+        /// The stock name of a command that the proxy treats specially. A name from `rename-command` does not count.
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+        pub enum Name {
+            $(#[doc = $text] $name,)*
+            /// Any other command. This variant has the highest number.
+            #[default]
+            Other,
+        }
+
+        const TEXTS: &[(&str, Name)] = &[$(($text, Name::$name)),*];
+    };
+}
+
+// Each name needs a line in `known.txt`.
+names! {
+    Acl "acl", Asking "asking", Auth "auth", Bitfield "bitfield", Client "client", Cluster "cluster", Commandlog "commandlog",
+    Config "config", Copy "copy", Debug "debug", Discard "discard", Eval "eval", EvalRo "eval_ro", Evalsha "evalsha",
+    EvalshaRo "evalsha_ro", Exec "exec", Failover "failover", Function "function", Hdel "hdel", Hello "hello", Hexpire "hexpire",
+    Hexpireat "hexpireat", Hgetdel "hgetdel", Hgetex "hgetex", Hincrbyfloat "hincrbyfloat", Hpersist "hpersist", Hpexpire "hpexpire",
+    Hpexpireat "hpexpireat", Info "info", Mget "mget", Migrate "migrate", Module "module", Monitor "monitor", Multi "multi", Ping "ping",
+    Psubscribe "psubscribe", Psync "psync", Pubsub "pubsub", Punsubscribe "punsubscribe", Quit "quit", Readonly "readonly",
+    Readwrite "readwrite", Replconf "replconf", Replicaof "replicaof", Reset "reset", RestoreAsking "restore-asking", Role "role",
+    Script "script", Select "select", Set "set", Sflush "sflush", Shutdown "shutdown", Slaveof "slaveof", Slowlog "slowlog", Sort "sort",
+    Ssubscribe "ssubscribe", Subscribe "subscribe", Sunsubscribe "sunsubscribe", Sync "sync", Trimslots "trimslots",
+    Unsubscribe "unsubscribe", Unwatch "unwatch", Vadd "vadd", Wait "wait", Waitaof "waitaof", Watch "watch", Xadd "xadd", Xdelex "xdelex",
+    Xread "xread", Zrangestore "zrangestore", Zremrangebylex "zremrangebylex",
+}
+
+impl Name {
+    /// Returns the name in lower case. The text of [`Name::Other`] is empty.
+    pub fn text(self) -> &'static str {
+        TEXTS.get(self as usize).map_or("", |(text, _)| text)
+    }
+}
 
 macro_rules! facts {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -123,8 +159,8 @@ pub struct Facts(u64);
 /// The bits of [`Fact::Stateless`], [`Fact::Recorded`] and [`Fact::Stateful`].
 const STATES: u64 = 0b111;
 
-/// A command's own facts, and those of its subcommands.
-type Entry = (Facts, Vec<(&'static [u8], Facts)>);
+/// A command's name, its own facts, and those of its subcommands.
+type Entry = (Name, Facts, Vec<(&'static [u8], Facts)>);
 
 /// Returns the name and the own facts of each line.
 fn lines() -> impl Iterator<Item = (&'static str, Facts)> {
@@ -142,7 +178,9 @@ fn entry(name: &[u8]) -> Option<&'static Entry> {
         let mut entries = FnvHashMap::<_, Entry>::default();
         for (name, own) in lines() {
             let (command, subcommand) = name.split_once('|').unwrap_or((name, ""));
-            let (facts, subcommands) = entries.entry(command.as_bytes()).or_default();
+            let (name, facts, subcommands) = entries.entry(command.as_bytes()).or_default();
+            let named = TEXTS.iter().find(|(text, _)| *text == command);
+            *name = named.map_or(Name::Other, |(_, name)| *name);
             match subcommand {
                 "" => *facts = own,
                 _ => subcommands.push((subcommand.as_bytes(), Facts(own.0 | (facts.0 & !STATES)))),
@@ -153,11 +191,23 @@ fn entry(name: &[u8]) -> Option<&'static Entry> {
     ENTRIES.get(in_lower_case(name, &mut [0; NAME_BYTES_MAX])?)
 }
 
-fn subcommand((_, subcommands): &Entry, word: &[u8]) -> Option<Facts> {
+fn subcommand((.., subcommands): &Entry, word: &[u8]) -> Option<Facts> {
     let found = subcommands
         .iter()
         .find(|(name, _)| name.eq_ignore_ascii_case(word));
     found.map(|(_, facts)| *facts)
+}
+
+/// Works like [`Facts::of`], and also returns the command's name.
+pub(crate) fn look_up(name: &[u8], second: &[u8]) -> (Name, Facts) {
+    let of_module = || {
+        let dot = name.iter().take(NAME_BYTES_MAX).position(|byte| *byte == b'.')?;
+        let mut pattern = [b'*'; NAME_BYTES_MAX + 1];
+        pattern[..=dot].copy_from_slice(&name[..=dot]);
+        entry(&pattern[..dot + 2])
+    };
+    let found = |entry: &Entry| (entry.0, subcommand(entry, second).unwrap_or(entry.1));
+    entry(name).or_else(of_module).map(found).unwrap_or_default()
 }
 
 /// Whether a tested server has the command `name`, in any letter case. A subcommand's name has the form `client|list`.
@@ -169,7 +219,7 @@ pub fn is_known(name: &[u8]) -> bool {
 
 /// Whether the second word of the command `name` is a part of its name.
 pub fn has_subcommands(name: &[u8]) -> bool {
-    entry(name).is_some_and(|(_, subcommands)| !subcommands.is_empty())
+    entry(name).is_some_and(|(.., subcommands)| !subcommands.is_empty())
 }
 
 impl Fact {
@@ -183,12 +233,7 @@ impl Facts {
     /// Looks up the command that begins with the words `name` and `second`, in any letter case. An unknown subcommand has the facts of
     /// its command.
     pub fn of(name: &[u8], second: &[u8]) -> Self {
-        let of_module = || {
-            let dot = name.iter().take(NAME_BYTES_MAX).position(|byte| *byte == b'.')?;
-            entry(&[&name[..=dot], b"*"].concat())
-        };
-        let entry = entry(name).or_else(of_module);
-        entry.map_or(Facts(0), |entry| subcommand(entry, second).unwrap_or(entry.0))
+        look_up(name, second).1
     }
 
     /// Looks up a command by its name alone.
@@ -204,13 +249,6 @@ impl Facts {
     /// Whether the command has one of these facts.
     pub fn has_any(self, facts: &[Fact]) -> bool {
         facts.iter().any(|fact| self.has(*fact))
-    }
-}
-
-impl RequestHead {
-    /// Looks up the command's facts.
-    pub fn facts(&self) -> Facts {
-        Facts::of(self.name(), self.arg(1))
     }
 }
 
@@ -232,6 +270,20 @@ mod tests {
             assert!(command.is_none_or(|it| names.contains(&it)), "{line}");
             assert!(!names.contains(&name) && name == name.to_lowercase(), "{line}");
             names.push(name);
+        }
+    }
+
+    #[test]
+    fn a_name_is_found_only_by_its_whole_text_in_any_letter_case() {
+        let name_of = |text: &str| look_up(text.as_bytes(), b"list").0;
+        for (text, name) in TEXTS {
+            assert_eq!((name.text(), name_of(text)), (*text, *name));
+            assert_eq!(name_of(&text.to_uppercase()), *name);
+            assert_eq!(name_of(&format!("{text}\0")), Name::Other);
+        }
+        let long = "x".repeat(NAME_BYTES_MAX - 1) + ".get";
+        for text in ["", "get", "client|list", "json.set", "set.x", &long] {
+            assert_eq!(name_of(text), Name::Other, "{text}");
         }
     }
 

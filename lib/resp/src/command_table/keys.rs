@@ -6,7 +6,6 @@
 use super::has_flag;
 use crate::number::parse_unsigned;
 use crate::reply::Value;
-use crate::request::RequestHead;
 use bytes::Bytes;
 use std::ops::Range;
 
@@ -97,11 +96,11 @@ impl KeyPositions {
         matches!(self.all.as_deref(), Some([(spec, _)]) if matches!(spec.find, FindKeys::Counted { .. }))
     }
 
-    /// Returns the leading keys that `head` has. A malformed command may have none.
-    pub fn leading(&self, head: &RequestHead) -> Vec<Bytes> {
+    /// Returns the leading keys among `args`, which are the first of `arg_count` arguments. A malformed command may have none.
+    pub fn leading(&self, args: &[Bytes], arg_count: usize) -> Vec<Bytes> {
         let find = |spec: &KeySpec| {
-            let Range { start, end } = spec.locate(&head.args, head.arg_count)?;
-            let keys = head.args.iter().take(end).skip(start);
+            let Range { start, end } = spec.locate(args, arg_count)?;
+            let keys = args.iter().take(end).skip(start);
             Some(keys.step_by(spec.step).cloned().collect())
         };
         self.leading.as_ref().and_then(find).unwrap_or_default()

@@ -4,7 +4,7 @@ use super::passwords::is_rule;
 use crate::session::upstream::DEFAULT_USER;
 use bytes::Bytes;
 use redoubt_resp::configuration::{Class, class_of};
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use redoubt_types::SettingName;
 
 /// The only parameter whose listing lacks a part of its value.
@@ -37,8 +37,8 @@ pub(super) fn unlisted_events(value: &[u8]) -> Vec<u8> {
 
 /// Returns the effects of the command. `whole` returns all of its arguments.
 pub(crate) fn changed_by(head: &RequestHead, whole: impl FnOnce() -> Option<RequestHead>) -> Vec<Change> {
-    let is_kill = head.is(0, "client") && head.is(1, "kill");
-    if !head.is(0, "acl") && !head.is(0, "config") && !is_kill {
+    let is_kill = head.is_subcommand(Name::Client, "kill");
+    if !matches!(head.command, Name::Acl | Name::Config) && !is_kill {
         return Vec::new();
     }
     // The inspection has refused a command whose names are in neither head.
@@ -123,10 +123,7 @@ mod tests {
 
     fn changed(command: &str) -> String {
         let args = Vec::from_iter(command.split(' ').map(|arg| arg.to_owned().into()));
-        let head = RequestHead {
-            arg_count: args.len(),
-            args,
-        };
+        let head = RequestHead::new(args.clone(), args.len());
         let describe = |change: &Change| match change {
             Change::Value(name) => name.to_string(),
             Change::Closes(user) => format!("closes {}", user.escape_ascii()),

@@ -11,7 +11,7 @@ use crate::protocol::reply::{Reply, bulk};
 use crate::protocol::resp_version::Protocol;
 use crate::session::watched::wait_until;
 use bytes::BytesMut;
-use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
+use redoubt_resp::request::{Name, RequestEvent, RequestHead, RequestScanner};
 use redoubt_security::limits::close_with;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -21,9 +21,7 @@ const NAMED_FOR: Duration = Duration::from_secs(3);
 
 /// Confirms each channel of a `SUBSCRIBE` or `PSUBSCRIBE`.
 fn confirmations(head: &RequestHead) -> Option<Vec<Reply>> {
-    let name = ["subscribe", "psubscribe"]
-        .into_iter()
-        .find(|name| head.is(0, name))?;
+    let name = matches!(head.command, Name::Subscribe | Name::Psubscribe).then(|| head.command.text())?;
     let confirm = |(count, channel)| Reply::Push(vec![bulk(name), Reply::Bulk(channel), Reply::Int(count)]);
     Some(
         (0..)
@@ -39,21 +37,15 @@ fn handshake_reply(head: &RequestHead, protocol: &mut Protocol) -> Option<&'stat
     if let [Step::Version(Some(version)), ..] = steps(head)[..] {
         *protocol = version;
     }
-    Some(match &head.name().to_ascii_uppercase()[..] {
-        b"AUTH" | b"SELECT" => "+OK\r\n",
-        b"CLIENT"
-            if ["SETNAME", "SETINFO", "TRACKING"]
-                .iter()
-                .any(|word| head.is(1, word)) =>
-        {
-            "+OK\r\n"
-        }
-        b"CLIENT" => "-ERR unknown subcommand at a mirror\r\n",
-        b"HELLO" if *protocol == Protocol::Resp3 => {
+    Some(match head.command {
+        Name::Auth | Name::Select => "+OK\r\n",
+        Name::Client if head.is(1, "setname") || head.is(1, "setinfo") || head.is(1, "tracking") => "+OK\r\n",
+        Name::Client => "-ERR unknown subcommand at a mirror\r\n",
+        Name::Hello if *protocol == Protocol::Resp3 => {
             "%3\r\n+proto\r\n:3\r\n+mode\r\n+standalone\r\n+role\r\n+replica\r\n"
         }
-        b"HELLO" => "*6\r\n+proto\r\n:2\r\n+mode\r\n+standalone\r\n+role\r\n+replica\r\n",
-        b"INFO" => "$27\r\n# Replication\r\nrole:slave\r\n\r\n",
+        Name::Hello => "*6\r\n+proto\r\n:2\r\n+mode\r\n+standalone\r\n+role\r\n+replica\r\n",
+        Name::Info => "$27\r\n# Replication\r\nrole:slave\r\n\r\n",
         _ => return None,
     })
 }

@@ -9,7 +9,7 @@
 use super::CheckOutcome;
 use crate::protocol::set_repl::NAME;
 use redoubt_rdb::FunctionDump;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use std::ops::Range;
 
 /// Searches the code that `head` shows. The outcome is `Unseen` if nothing is found but the head lacks a part of the code.
@@ -65,11 +65,11 @@ enum Place {
 impl CodeSearch {
     /// Begins the search of a command that passes code.
     pub(crate) fn of(head: &RequestHead) -> Self {
-        let is_dump = head.is(0, "function") && head.is(1, "restore");
-        let positions = match () {
-            () if is_dump => 2..head.arg_count.min(3),
-            () if head.is(0, "function") || head.is(0, "script") => 2..head.arg_count,
-            () => 1..head.arg_count.min(2),
+        let is_dump = head.is_subcommand(Name::Function, "restore");
+        let positions = match head.command {
+            _ if is_dump => 2..head.arg_count.min(3),
+            Name::Function | Name::Script => 2..head.arg_count,
+            _ => 1..head.arg_count.min(2),
         };
         CodeSearch {
             positions,

@@ -19,7 +19,7 @@ pub(crate) use watcher::propagate_pause;
 
 use super::options::is_option;
 use crate::protocol::number::parse_number;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 
 /// The proxy's action on a `CLIENT PAUSE` or `UNPAUSE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(crate) enum PauseAction {
 
 /// Classifies a `CLIENT PAUSE` or `UNPAUSE`. Returns `None` for any other command.
 pub(crate) fn classify_pause_command(head: &RequestHead) -> Option<PauseAction> {
-    if !head.is(0, "client") {
+    if head.command != Name::Client {
         return None;
     }
     let args_are_cut_off = head.is_partial() && head.args.len() < head.arg_count.min(4);

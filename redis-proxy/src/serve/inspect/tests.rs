@@ -342,10 +342,8 @@ fn another_host_is_refused_only_the_commands_that_the_server_keeps_for_local_cli
 }
 
 #[test]
-fn rule_names_are_lower_case() {
-    for rule in RULES {
-        assert_eq!(rule.command, rule.command.to_ascii_lowercase());
-    }
+fn no_rule_applies_to_the_commands_without_a_name() {
+    assert!(RULES.iter().all(|rule| rule.command != Name::Other));
 }
 
 #[test]
@@ -399,10 +397,7 @@ fn proxy_handles_a_valid_pause_and_forwards_a_malformed_pause() {
 fn a_nul_does_not_hide_a_word_from_the_rules() {
     let is_refused = |line: &'static str| {
         let args = Vec::from_iter(line.split(' ').map(Bytes::from));
-        let head = RequestHead {
-            arg_count: args.len(),
-            args,
-        };
+        let head = RequestHead::new(args.clone(), args.len());
         matches!(inspect(&head, || None, &Peers::default()), CommandAction::Refuse(code) if RefusalCode::new(code.get()).is_some())
     };
     for line in [

@@ -80,7 +80,7 @@ mod tests {
     fn refusal(command: &str, peers: &Peers) -> Option<String> {
         let args = Vec::from_iter(command.split(' ').map(|arg| arg.to_owned().into()));
         let arg_count = args.len();
-        match inspect(&RequestHead { arg_count, args }, || None, peers) {
+        match inspect(&RequestHead::new(args, arg_count), || None, peers) {
             CommandAction::Refuse(code) => Some(code.text()),
             _ => None,
         }

@@ -98,10 +98,7 @@ mod tests {
             Vec::from_iter(command.split(' ').map(|arg| arg.to_owned().into())),
         );
         peers.limit_users(Arc::new(WithAnn(current)));
-        let head = RequestHead {
-            arg_count: args.len(),
-            args,
-        };
+        let head = RequestHead::new(args.clone(), args.len());
         [UserLimit::NoRights, UserLimit::Full, UserLimit::NoGrowth]
             .into_iter()
             .any(|limit| matches!(check_limit(limit, &head, true, &peers), CheckOutcome::Refused))

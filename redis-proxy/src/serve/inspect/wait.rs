@@ -7,7 +7,7 @@
 
 use crate::protocol::number::parse_number;
 use bytes::{Bytes, BytesMut};
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use redoubt_resp::stream::encode_command;
 use std::time::Duration;
 
@@ -47,9 +47,9 @@ impl Wait {
 /// Returns the replacement for a `WAIT` or `WAITAOF`. Returns `None` for any other command, and for invalid arguments, which the server
 /// refuses.
 pub(crate) fn replacement_for(head: &RequestHead) -> Option<Wait> {
-    let (script, replicas_at) = match head.name().len() {
-        4 if head.is(0, "wait") => (WAIT, 1),
-        7 if head.is(0, "waitaof") => (WAITAOF, 2),
+    let (script, replicas_at) = match head.command {
+        Name::Wait => (WAIT, 1),
+        Name::Waitaof => (WAITAOF, 2),
         _ => return None,
     };
     if head.arg_count != replicas_at + 2 {

@@ -6,7 +6,7 @@ use crate::protocol::subscriptions::changes_subscriptions;
 use crate::protocol::transaction::Boundary;
 use bytes::Bytes;
 use redoubt_resp::command_table::Fact;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use redoubt_resp::stream::encoded;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl Kind {
         let facts = head.facts();
         match () {
             () if facts.has(Fact::UncountedReplies) && changes_subscriptions(head) => Kind::Ordinary,
-            () if facts.has(Fact::UncountedReplies) || head.is(0, "quit") => Kind::Last,
+            () if facts.has(Fact::UncountedReplies) || head.command == Name::Quit => Kind::Last,
             () if facts.has(Fact::UsesScriptCache) => Kind::Script,
             () if facts.has_any(&[Fact::Stateless, Fact::Recorded]) => Kind::Ordinary,
             () => Kind::Stateful,

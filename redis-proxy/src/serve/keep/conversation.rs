@@ -30,7 +30,7 @@ use own_commands::OwnCommands;
 use redoubt_env::planted;
 use redoubt_resp::command_table::Fact;
 use redoubt_resp::reply::ReplyScanner;
-use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
+use redoubt_resp::request::{Name, RequestEvent, RequestHead, RequestScanner};
 use redoubt_types::limits::REQUEST_HEAD_ARG_BYTES_MAX;
 use redoubt_types::{BootTime, Epoch};
 use std::sync::Arc;
@@ -171,7 +171,9 @@ impl Conversation {
     pub(super) fn stop_waiting(&mut self) -> bool {
         match &mut self.held {
             // Without the ends of its streams, only a handover during the read closes the client.
-            Some(read) if read.head.is(0, "xread") && !read.has_stream_ends => read.has_stream_ends = true,
+            Some(read) if read.head.command == Name::Xread && !read.has_stream_ends => {
+                read.has_stream_ends = true
+            }
             _ => self.give_up("the client reads no reply before it has sent all its commands"),
         }
         self.obstacle.is_none()
@@ -318,7 +320,7 @@ impl Conversation {
 
     /// Returns the bytes that the master gets for the start of a command, unless the command must wait.
     fn begin_command(&mut self, first: FirstPiece, now: &impl Fn() -> BootTime) -> Option<Bytes> {
-        if self.has_lost_watch && first.head.is(0, "exec") {
+        if self.has_lost_watch && first.head.command == Name::Exec {
             // Only the earlier replies show whether the client still watches keys, and has a transaction.
             if !self.unanswered.is_empty() && self.obstacle.is_none() {
                 self.held = Some(Box::new(first));
@@ -362,7 +364,7 @@ impl Conversation {
     /// Records the state that the latest command may leave. `whole` returns all its arguments, if they have arrived.
     fn record_command(&mut self, head: &RequestHead, whole: impl Fn() -> Option<RequestHead>) {
         let (number, may_be_queued) = (self.commands, self.state.phase() != Phase::Closed);
-        let is_login = head.is(0, "auth") || head.is(0, "hello");
+        let is_login = matches!(head.command, Name::Auth | Name::Hello);
         let is_exact = !is_login && head.args.iter().all(|arg| arg.len() < REQUEST_HEAD_ARG_BYTES_MAX);
         let needs_whole = !is_exact && head.facts().has(Fact::Recorded);
         let effect = match needs_whole.then(&whole).flatten() {
@@ -393,8 +395,9 @@ impl Conversation {
 
     /// Returns the commands that the master must answer before it gets the command `first`.
     fn questions_before(&self, first: &FirstPiece, kind: Kind) -> Option<OwnCommands> {
-        let needs_scripts = self.are_scripts_due && (kind == Kind::Script || first.head.is(0, "multi"));
-        let is_new_read = first.head.is(0, "xread") && first.is_last && !first.has_stream_ends;
+        let needs_scripts =
+            self.are_scripts_due && (kind == Kind::Script || first.head.command == Name::Multi);
+        let is_new_read = first.head.command == Name::Xread && first.is_last && !first.has_stream_ends;
         let questions = match () {
             () if needs_scripts => OwnCommands::new([Vec::new()].into(), self.scripts.question()),
             () if is_new_read && self.asks_for_stream_ends => {
@@ -424,7 +427,7 @@ impl Conversation {
     /// Records the commands whose bytes exceed the budget, as if the server had accepted them. Their first arguments name their scripts.
     fn on_dropped(&mut self, dropped: Vec<(Kind, Bytes)>) {
         for (kind, start) in dropped {
-            let is_script = RequestHead::first(&start, 1).is_some_and(|it| it.is(0, "script"));
+            let is_script = RequestHead::first(&start, 1).is_some_and(|it| it.command == Name::Script);
             match RequestHead::first(&start, 2 + usize::from(is_script)) {
                 Some(head) if kind == Kind::Script => self.scripts.record(&head, b"", false),
                 _ => self.give_up(OVER_BUDGET),

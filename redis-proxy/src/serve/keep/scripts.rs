@@ -9,10 +9,9 @@
 //! | only named the script | a call may get `NOSCRIPT`. A transaction with a call closes the client, and does not run |
 
 use crate::protocol::client_state::Repeated;
-use crate::protocol::command_kind::is_any;
 use redoubt_env::blocking::lock;
 use redoubt_env::planted;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -116,11 +115,11 @@ impl ClientScripts {
     /// Records a command about scripts. `reply` has the first bytes of its reply, or is empty if that reply is unknown.
     pub(super) fn record(&mut self, head: &RequestHead, reply: &[u8], in_transaction: bool) {
         let is_accepted = !reply.starts_with(b"-");
-        if is_any(head, 0, &["eval", "eval_ro"]) {
+        if matches!(head.command, Name::Eval | Name::EvalRo) {
             if !NOT_STORED.iter().any(|error| reply.starts_with(error.as_bytes())) {
                 self.add_sent(head.arg(1));
             }
-        } else if !head.is(0, "script") {
+        } else if head.command != Name::Script {
             if let Some(used) = named(head.arg(1)).and_then(|sha| self.add(sha)) {
                 used.is_queued |= in_transaction && is_accepted;
                 used.is_missing &= in_transaction || !is_accepted;
@@ -171,7 +170,7 @@ impl ClientScripts {
 
     /// Whether a command calls a script that the master may lack.
     pub(super) fn calls_missing(&self, head: &RequestHead) -> bool {
-        let sha = named(head.arg(1)).filter(|_| is_any(head, 0, &["evalsha", "evalsha_ro"]));
+        let sha = named(head.arg(1)).filter(|_| matches!(head.command, Name::Evalsha | Name::EvalshaRo));
         sha.is_some_and(|sha| self.used.iter().any(|it| it.is_missing && it.sha == sha))
     }
 

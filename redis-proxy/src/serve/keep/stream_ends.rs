@@ -6,12 +6,12 @@
 use super::commands::timeout_position;
 use crate::protocol::client_state::Repeated;
 use bytes::Bytes;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use redoubt_resp::stream::encoded;
 
 /// Returns the positions of each key and its id, if a command is an `XREAD` that may wait.
 fn streams(head: &RequestHead) -> impl Iterator<Item = (usize, usize)> {
-    let may_wait = head.is(0, "xread") && timeout_position(head).is_some();
+    let may_wait = head.command == Name::Xread && timeout_position(head).is_some();
     let keyword = (1..head.args.len())
         .step_by(2)
         .find(|at| may_wait && head.is(*at, "streams"));

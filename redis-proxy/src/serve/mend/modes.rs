@@ -1,8 +1,8 @@
 //! Follows the modes of a connection in which its client could tell a replacement from its own command.
 
-use crate::protocol::command_kind::{SUBSCRIPTIONS, debugs_scripts, is_any};
+use crate::protocol::command_kind::{SUBSCRIPTIONS, debugs_scripts};
 use crate::protocol::resp_version::Protocol;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 
 /// The limits on the replacement of one command.
 #[derive(Clone, Copy, Debug)]
@@ -32,15 +32,17 @@ pub(crate) struct Modes {
 impl Modes {
     /// Records a command. `is_reply_seen` says whether the proxy learns if the server has run it.
     pub(crate) fn on_command(&mut self, head: &RequestHead, is_reply_seen: bool, in_transaction: bool) {
-        let (is_client, is_reset) = (head.is(0, "client"), head.is(0, "reset") && head.arg_count == 1);
+        let (name, is_alone) = (head.command, head.arg_count == 1);
+        let (is_client, is_reset) = (name == Name::Client, name == Name::Reset && is_alone);
         self.debugs_scripts |= debugs_scripts(head);
-        self.has_unknown_protocol |= !is_reply_seen && (is_reset || head.is(0, "hello"));
+        self.has_unknown_protocol |= !is_reply_seen && (is_reset || name == Name::Hello);
         for (may_subscribe, [begin, end]) in self.may_subscribe.iter_mut().zip(SUBSCRIPTIONS) {
-            let ends_all = is_reset || (head.arg_count == 1 && head.is(0, end));
-            *may_subscribe = (*may_subscribe || head.is(0, begin)) && !ends_all;
+            let ends_all = is_reset || (is_alone && name == end);
+            *may_subscribe = (*may_subscribe || name == begin) && !ends_all;
         }
         if is_client && head.is(1, "tracking") && head.is(2, "on") {
-            self.tracks_all_reads |= !(3..head.args.len()).any(|at| is_any(head, at, &["bcast", "optin"]));
+            self.tracks_all_reads |=
+                !(3..head.args.len()).any(|at| head.is(at, "bcast") || head.is(at, "optin"));
         }
         self.tracks_all_reads &= !is_reset;
         self.caches_last = self.caches_next;

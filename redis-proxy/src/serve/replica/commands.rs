@@ -11,7 +11,7 @@ use crate::session::upstream::protected_connections::Peers;
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::command_table::{CommandInfo, CommandTable, Fact};
 use redoubt_resp::reply::Value;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use redoubt_shards::slot_of;
 
 /// A probe needs a command for each key. A read of this many keys goes to the master.
@@ -169,7 +169,7 @@ fn class_of(command: &CommandInfo, is_shard: bool) -> Class {
         | ("client", "setname" | "setinfo" | "getname" | "id" | "info" | "capa" | "no-evict" | "no-touch") => {
             Class::AnyServer
         }
-        _ if SUBSCRIPTIONS.as_flattened().contains(&name) => Class::Subscription,
+        _ if SUBSCRIPTIONS.as_flattened().iter().any(|it| it.text() == name) => Class::Subscription,
         _ if has(Fact::Publishes) => Class::Change,
         ("script", _) | ("function", "kill") => Class::Change,
         _ if has(Fact::RunsScript) && has(Fact::MayReplicate) => Class::Script,
@@ -314,7 +314,7 @@ impl Commands {
             Err(line) => return Route::Reply(line),
         };
         let keys = match class {
-            Class::Write | Class::Read | Class::Script => command.keys.leading(head),
+            Class::Write | Class::Read | Class::Script => command.keys.leading(&head.args, head.arg_count),
             _ => Vec::new(),
         };
         let mut slots = keys.iter().filter(|_| self.is_shard).map(|key| slot_of(key));
@@ -343,7 +343,7 @@ impl Commands {
                 bytes = encode(&[&[name], &head.args[1..]].concat());
                 QueryKind::MasterRead
             }
-            Class::Change if head.is(0, "script") && head.is(1, "debug") => {
+            Class::Change if head.is_subcommand(Name::Script, "debug") => {
                 return Route::Reply(
                     "-ERR a replica runs no debugger: send SCRIPT DEBUG to the master".to_owned(),
                 );
@@ -352,9 +352,10 @@ impl Commands {
             Class::Change if !self.is_shard && !head.is(1, "kill") => QueryKind::MasterRead,
             Class::Change => QueryKind::Change,
             // This command must reach the server that keeps the clients' subscriptions.
-            Class::OwnServer if !self.is_shard && head.is(0, "pubsub") => QueryKind::MasterRead,
+            Class::OwnServer if !self.is_shard && head.command == Name::Pubsub => QueryKind::MasterRead,
             Class::OwnServer if !changed_by(head, || None).is_empty() => {
-                if head.is(0, "config") && head.args[2..].chunks(2).any(|pair| parameter(&pair[0]).is_none())
+                if head.command == Name::Config
+                    && head.args[2..].chunks(2).any(|pair| parameter(&pair[0]).is_none())
                 {
                     return Route::Reply(MIXED_PARAMETERS.to_owned());
                 }
@@ -369,7 +370,7 @@ impl Commands {
             slot,
             kind,
             has_scan: cursor_position(head.facts()).is_some(),
-            script_use: match head.is(0, "script") {
+            script_use: match head.command == Name::Script {
                 true if head.is(1, "load") => ScriptUse::Loads,
                 true if head.is(1, "exists") => ScriptUse::Asks,
                 _ if head.facts().has(Fact::RunsScript) => ScriptUse::Runs,
@@ -387,9 +388,9 @@ impl Commands {
         match class {
             _ if self.is_shard => None,
             // With the capability `redirect`, Valkey would send readers to the replay.
-            Class::AnyServer if head.is(0, "client") && head.is(1, "capa") => Some("+OK".to_owned()),
+            Class::AnyServer if head.is_subcommand(Name::Client, "capa") => Some("+OK".to_owned()),
             // The server keeps the script, and could run it after a promotion.
-            _ if matches!(class, Class::Script | Class::Change) || head.is(0, "eval_ro") => {
+            _ if matches!(class, Class::Script | Class::Change) || head.command == Name::EvalRo => {
                 match inspect(head, || Some(head.clone()), &Peers::default()) {
                     CommandAction::Refuse(code) | CommandAction::ForwardUnlessSetRepl(code) => {
                         Some(format!("-{}", code.text()))
@@ -411,11 +412,13 @@ impl Commands {
         let lacks_arguments = head.args.len() < head.arg_count;
         let may_block = || lacks_arguments || (1..head.arg_count).any(|at| head.is(at, "block"));
         match key_count {
-            _ if command.is_blocking && (!head.is(0, "xread") || may_block()) => QueryKind::BlockingRead,
+            _ if command.is_blocking && (head.command != Name::Xread || may_block()) => {
+                QueryKind::BlockingRead
+            }
             _ if has_cursor || is_unreplicated || !names_all_keys || lacks_arguments => QueryKind::MasterRead,
             0 | PROBED_KEYS_END.. => QueryKind::MasterRead,
             1 => QueryKind::Read(Evidence::AnyData),
-            _ if head.is(0, "mget") => QueryKind::Read(Evidence::NoNil),
+            _ if head.command == Name::Mget => QueryKind::Read(Evidence::NoNil),
             _ => QueryKind::Read(Evidence::Probe),
         }
     }

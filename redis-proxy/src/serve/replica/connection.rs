@@ -19,7 +19,7 @@ use crate::protocol::resp_version::Protocol;
 use crate::serve::lettuce;
 use crate::serve::rewrite::monitor::Monitor;
 use redoubt_resp::reply::FrameEnd;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
@@ -208,26 +208,28 @@ impl<'a> Connection<'a> {
 
     async fn run_command(&mut self, request: Request, known: &ServerCommands) -> io::Result<()> {
         let (head, cell) = (&request.head, self.queries.cell);
-        if head.is(0, "client") && head.is(1, "setinfo") {
+        if head.is_subcommand(Name::Client, "setinfo") {
             self.is_lettuce |= lettuce::is_named_by(head.arg(2), head.arg(3));
-        } else if self.is_lettuce && head.is(0, "ping") && cell.is_master() {
+        } else if self.is_lettuce && head.command == Name::Ping && cell.is_master() {
             Box::pin(cell.context.env.sleep(lettuce::PING_DELAY)).await;
         }
         let (links, is_removed) = (&self.queries.links, self.is_removed);
         let route = known
             .commands
             .route(&request, links.identity.is_readonly && !is_removed);
-        let is = |names: &[&str]| names.iter().any(|name| request.head.is(0, name));
+        let is = |names: &[Name]| names.contains(&request.head.command);
         let is_subscriber = links.identity.protocol == Protocol::Resp2 && !links.subscriptions.is_empty();
         let route = match route {
             Route::Redirect(slot) if is_removed => Route::Redirect(slot),
             _ if is_removed => Route::Reply(format!("-{REMOVED}")),
-            _ if links.needs_login && !is(&["auth", "hello", "quit", "reset"]) => {
+            _ if links.needs_login && !is(&[Name::Auth, Name::Hello, Name::Quit, Name::Reset]) => {
                 Route::Reply("-NOAUTH Authentication required.".to_owned())
             }
-            Route::Other(_) if is_subscriber && is(&["ping"]) => Route::Other(Class::Subscription),
+            Route::Other(_) if is_subscriber && is(&[Name::Ping]) => Route::Other(Class::Subscription),
             route
-                if is_subscriber && route != Route::Other(Class::Subscription) && !is(&["quit", "reset"]) =>
+                if is_subscriber
+                    && route != Route::Other(Class::Subscription)
+                    && !is(&[Name::Quit, Name::Reset]) =>
             {
                 Route::Reply(known.commands.refusal_for_subscriber(&request.head))
             }
@@ -246,7 +248,7 @@ impl<'a> Connection<'a> {
         };
         let route = match route {
             // A server ends the transaction when it refuses an `EXEC`.
-            Route::Reply(line) if is(&["exec"]) && !is_removed => {
+            Route::Reply(line) if is(&[Name::Exec]) && !is_removed => {
                 self.transaction = None;
                 let reason = line.trim_start_matches("-ERR ").trim_start_matches('-');
                 Route::Reply(format!("-EXECABORT Transaction discarded because of: {reason}"))
@@ -255,12 +257,13 @@ impl<'a> Connection<'a> {
         };
         let route = match &mut self.transaction {
             Some(transaction)
-                if route != Route::Other(Class::State) || is(&["unwatch", "asking", "client"]) =>
+                if route != Route::Other(Class::State)
+                    || is(&[Name::Unwatch, Name::Asking, Name::Client]) =>
             {
                 transaction.queue(request.clone(), route)
             }
             None if matches!(route, Route::Query(_))
-                && is(&["acl", "config"])
+                && is(&[Name::Acl, Name::Config])
                 && Box::pin(self.queries.cell.has_settings_off()).await =>
             {
                 Route::Other(Class::OwnServer)
@@ -292,7 +295,7 @@ impl<'a> Connection<'a> {
         }
         self.queries.answer_all().await?;
         if self.transaction.is_none()
-            && !request.head.is(0, "client")
+            && request.head.command != Name::Client
             && std::mem::take(&mut self.has_caching_choice)
         {
             self.use_up_caching_choice().await?;
@@ -303,7 +306,7 @@ impl<'a> Connection<'a> {
 
     /// Runs a command of [`Class::State`].
     async fn change_state(&mut self, head: &RequestHead) -> io::Result<()> {
-        if head.is(0, "multi")
+        if head.command == Name::Multi
             && self.transaction.is_none()
             && let Some(refusal) = self.refusal_of_multi().await?
         {
@@ -311,9 +314,8 @@ impl<'a> Connection<'a> {
             return Ok(());
         }
         let client = &mut self.queries.client;
-        let name = head.name().to_ascii_lowercase();
-        let line = match (&name[..], self.transaction.take()) {
-            (b"multi", open) => {
+        let line = match (head.command, self.transaction.take()) {
+            (Name::Multi, open) => {
                 let line = if open.is_some() {
                     "-ERR MULTI calls can not be nested"
                 } else {
@@ -322,9 +324,9 @@ impl<'a> Connection<'a> {
                 self.transaction = Some(open.unwrap_or_default());
                 line
             }
-            (b"exec", None) => "-ERR EXEC without MULTI",
-            (b"discard", None) => "-ERR DISCARD without MULTI",
-            (b"exec", Some(transaction)) => match transaction.execution() {
+            (Name::Exec, None) => "-ERR EXEC without MULTI",
+            (Name::Discard, None) => "-ERR DISCARD without MULTI",
+            (Name::Exec, Some(transaction)) => match transaction.execution() {
                 Execution::Refuse(line) => line,
                 Execution::Query(query) => {
                     self.queries.push(query);
@@ -338,19 +340,19 @@ impl<'a> Connection<'a> {
                     return Ok(());
                 }
             },
-            (b"reset", _) => {
+            (Name::Reset, _) => {
                 (self.monitor, client.is_muted) = (None, false);
                 self.queries.links.reset();
                 "+RESET"
             }
-            (b"client", _) if ["on", "off", "skip"].iter().any(|mode| head.is(2, mode)) => {
+            (Name::Client, _) if ["on", "off", "skip"].iter().any(|mode| head.is(2, mode)) => {
                 self.skips_one_reply = head.is(2, "skip") && !client.is_muted;
                 client.is_muted = !head.is(2, "on");
                 "+OK"
             }
-            (b"client", _) => "-ERR syntax error",
+            (Name::Client, _) => "-ERR syntax error",
             _ => {
-                self.has_quit = name == b"quit";
+                self.has_quit = head.command == Name::Quit;
                 "+OK"
             }
         };

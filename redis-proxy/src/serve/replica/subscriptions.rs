@@ -1,7 +1,7 @@
 //! Counts a client's subscriptions by the master's confirmations. This module is pure.
 
 use crate::protocol::command_kind::SUBSCRIPTIONS;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 
 /// The number of subscriptions of each kind.
 #[derive(Debug, Default)]
@@ -14,21 +14,18 @@ impl Subscriptions {
 
     /// Returns how many confirmations the command gets, unless it fails.
     pub(super) fn confirmations_for(&self, head: &RequestHead) -> u64 {
-        match SUBSCRIPTIONS
-            .iter()
-            .position(|[_, unsubscribe]| head.is(0, unsubscribe))
-        {
+        match SUBSCRIPTIONS.iter().position(|[_, end]| *end == head.command) {
             Some(kind) if head.arg_count == 1 => self.0[kind].max(1),
             _ => head.arg_count as u64 - 1,
         }
     }
 
     /// Takes a frame that is no reply to a read. Returns the command that it confirms, if it is a confirmation.
-    pub(super) fn record(&mut self, frame: &[u8]) -> Option<&'static str> {
+    pub(super) fn record(&mut self, frame: &[u8]) -> Option<Name> {
         let mut lines = frame.strip_suffix(b"\r\n")?.split(|byte| *byte == b'\n');
         let name = lines.nth(2)?.strip_suffix(b"\r")?;
         let mut commands = SUBSCRIPTIONS.as_flattened().iter().enumerate();
-        let (position, command) = commands.find(|(_, command)| command.as_bytes() == name)?;
+        let (position, command) = commands.find(|(_, command)| command.text().as_bytes() == name)?;
         let count: u64 = str::from_utf8(lines.next_back()?.strip_prefix(b":")?)
             .ok()?
             .parse()
@@ -36,7 +33,7 @@ impl Subscriptions {
         // A server reports the sum of channels and patterns.
         let kind = position / 2;
         self.0[kind] = count.saturating_sub([self.0[1], self.0[0], 0][kind]);
-        Some(command)
+        Some(*command)
     }
 }
 
@@ -50,7 +47,7 @@ mod tests {
         let mut subscriptions = Subscriptions::default();
         let mut record = |name: &str, last: &str| {
             let frame = format!("*3\r\n${}\r\n{name}\r\n$1\r\nc\r\n{last}\r\n", name.len());
-            let confirmed = subscriptions.record(frame.as_bytes());
+            let confirmed = subscriptions.record(frame.as_bytes()).map(Name::text);
             let expected = ["UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE a b c"].map(Request::of);
             (
                 confirmed,

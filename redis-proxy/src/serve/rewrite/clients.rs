@@ -17,7 +17,7 @@ use crate::session::upstream::client_list::{ClientList, Details, ListedClient, f
 use crate::session::upstream::protected_connections::{Peers, SHARED_NAME};
 use bytes::Bytes;
 use redoubt_env::net::host_of;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,7 +63,7 @@ impl Query {
         ];
         let (_, mut kind) = kinds
             .into_iter()
-            .find(|(word, _)| head.is(0, "client") && head.is(1, word))?;
+            .find(|(word, _)| head.is_subcommand(Name::Client, word))?;
         let args = whole()?.args;
         let (command, given) = args.split_at_checked(2)?;
         let filters = match given {

@@ -14,7 +14,7 @@ use crate::session::upstream::client_list;
 use crate::session::upstream::protected_connections::{OwnConnection, Peers, Purpose};
 use bytes::Bytes;
 use redoubt_resp::reply::ReplyScanner;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 
 /// The default number of entries that `SLOWLOG GET` shows.
 const SLOWLOG_ENTRIES: usize = 10;
@@ -41,17 +41,13 @@ impl Redacted {
 
     /// Returns the kind of this command's reply, if it is redacted.
     pub(crate) fn of(head: &RequestHead) -> Option<Self> {
-        let is = |word: &str| head.is(0, word);
-        let (is_slowlog, is_commandlog) = (is("slowlog"), is("commandlog"));
-        match head.arg_count {
-            1 if is("role") => Some(Redacted::Role),
-            _ if is("info") => Some(Redacted::Info),
-            _ if is("client") && head.is(1, "list") => Some(Redacted::ClientList),
-            2 if is_slowlog && head.is(1, "len") => Some(Redacted::SlowLogLength),
-            3 if is_commandlog && head.is(1, "len") => Some(Redacted::SlowLogLength),
-            2 if is_slowlog && head.is(1, "get") => Some(Redacted::SlowLog(Some(SLOWLOG_ENTRIES))),
-            3 if is_slowlog && head.is(1, "get") => entries(head.arg(2)),
-            4 if is_commandlog && head.is(1, "get") => entries(head.arg(2)),
+        match (head.command, head.arg_count) {
+            (Name::Role, 1) => Some(Redacted::Role),
+            (Name::Info, _) => Some(Redacted::Info),
+            (Name::Client, _) if head.is(1, "list") => Some(Redacted::ClientList),
+            (Name::Slowlog, 2) | (Name::Commandlog, 3) if head.is(1, "len") => Some(Redacted::SlowLogLength),
+            (Name::Slowlog, 2) if head.is(1, "get") => Some(Redacted::SlowLog(Some(SLOWLOG_ENTRIES))),
+            (Name::Slowlog, 3) | (Name::Commandlog, 4) if head.is(1, "get") => entries(head.arg(2)),
             _ => None,
         }
     }
@@ -66,7 +62,7 @@ impl Redacted {
             return None;
         }
         let mut args = vec![head.args.first()?.clone(), "GET".into(), "-1".into()];
-        if head.is(0, "commandlog") {
+        if head.command == Name::Commandlog {
             args.push(head.args.last()?.clone());
         }
         Some(args)

@@ -198,10 +198,7 @@ impl Session {
     }
 
     fn hello(&mut self, args: &[Bytes]) -> Result<Reply, String> {
-        let head = RequestHead {
-            args: [&[Bytes::from("hello")], args].concat(),
-            arg_count: 1 + args.len(),
-        };
+        let head = RequestHead::new([&[Bytes::from("hello")], args].concat(), 1 + args.len());
         let mut resp = self.resp;
         for step in steps(&head) {
             match step {

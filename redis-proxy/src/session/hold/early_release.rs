@@ -23,7 +23,7 @@ use crate::protocol::transaction::Boundary;
 use redoubt_env::planted;
 use redoubt_resp::command_table::{CommandTable, Fact};
 use redoubt_resp::reply::Value;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 
 /// The errors with which a server refuses a command before executing it. None of them depends on data.
 const REFUSALS: &[&[u8]] = &[
@@ -71,7 +71,7 @@ pub fn runs_script(head: &RequestHead) -> bool {
 
 /// Whether the command kills the running script. A busy server accepts such a command.
 pub(crate) fn kills_script(head: &RequestHead) -> bool {
-    (head.is(0, "script") || head.is(0, "function")) && head.is(1, "kill")
+    matches!(head.command, Name::Script | Name::Function) && head.is(1, "kill")
 }
 
 /// Knows which commands get their replies from the server itself, and not from a script or module.
@@ -87,18 +87,16 @@ impl ServerCommands {
 
     /// Returns the kind of this command.
     pub fn kind_of(&self, head: &RequestHead) -> RequestKind {
-        let is = |word: &str| head.is(0, word);
+        use Name::{Auth, Hello, Quit, Unwatch, Watch};
         match Boundary::of(head) {
             Some(Boundary::Multi) => RequestKind::Multi,
             Some(Boundary::Exec) => RequestKind::Exec,
             Some(Boundary::Discard) => RequestKind::Discard,
-            None if is("auth") || is("hello") || is("quit") || is("unwatch") || is("watch") => {
-                RequestKind::NoData
-            }
+            None if matches!(head.command, Auth | Hello | Quit | Unwatch | Watch) => RequestKind::NoData,
             None if kills_script(head) => RequestKind::NoData,
             // Unlike the other `NoData` replies, the reply to `FUNCTION STATS` shows some data: information about the stored functions. So
             // `Replies` holds this reply back while a change to the functions is uncommitted.
-            None if is("function") && head.is(1, "stats") => RequestKind::NoData,
+            None if head.is_subcommand(Name::Function, "stats") => RequestKind::NoData,
             None => match self
                 .0
                 .get(head.name())

@@ -50,8 +50,8 @@ use error_trigger::append_error_trigger;
 use mending::Mending;
 use queued::QueuedCommands;
 use receipts::Placement;
-use redoubt_resp::command_table::{Fact, Facts};
-use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
+use redoubt_resp::command_table::Fact;
+use redoubt_resp::request::{Name, RequestError, RequestEvent, RequestHead, RequestScanner};
 use setting_changes::SettingChanges;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -158,8 +158,6 @@ pub(crate) struct Requests {
     /// The prefix of every marker's name.
     marker_prefix: Arc<str>,
     route: Route,
-    /// The facts about the command whose head was scanned last.
-    facts: Facts,
     /// Whether the scanner has returned a command's head, but not yet the first bytes of that command.
     body_due: bool,
     /// The bytes received so far of a command whose route depends on its content.
@@ -229,7 +227,6 @@ impl Requests {
             has_asked_for_map: false,
             marker_prefix,
             route: Route::Forward,
-            facts: Facts::default(),
             body_due: false,
             undecided: BytesMut::new(),
             code_search: None,
@@ -337,15 +334,17 @@ impl Requests {
                     break;
                 }
                 Ok(Some(RequestEvent::Head(head))) => {
-                    self.facts = head.facts();
                     let form = self.form_to_mend(&head);
                     if self.must_wait(&head, form) {
                         self.first = Some(head);
                         break;
                     }
                     self.body_due = true;
-                    self.separate(&head, output);
-                    self.track_command(&head, form, &mut passed);
+                    let commands = self.server.as_deref();
+                    self.kind = commands.map_or(RequestKind::Anything, |it| it.kind_of(&head));
+                    let may_block = may_block(&head, commands.map(|it| &it.0));
+                    self.separate(&head, may_block, output);
+                    self.track_command(&head, form.is_some(), may_block, &mut passed);
                     self.route = self.route_command((&head, form), output, &mut passed);
                     self.expect_kind(self.counts.commands, self.kind);
                     self.note_if_unlisted(&head);
@@ -395,13 +394,13 @@ impl Requests {
         self.write_pause.stalled = self.not_forwarded.is_none() && is_held;
         self.not_forwarded.is_some()
             || self.write_pause.stalled
-            || self.asks_for_map()
+            || self.asks_for_map(head)
             || self.waits_for_multi(head)
             || form.is_some_and(|form| self.waits_to_mend(form))
     }
 
     /// Records the state that a command leaves on the connection.
-    fn track_command(&mut self, head: &RequestHead, form: Option<Form>, passed: &mut Passed) {
+    fn track_command(&mut self, head: &RequestHead, mends: bool, may_block: bool, passed: &mut Passed) {
         let phase = self.sharing.state.phase();
         self.queued
             .track(head, phase, self.write_pause.held_writes.as_deref());
@@ -409,14 +408,11 @@ impl Requests {
             self.settings.forget_queued();
         }
         self.counts.commands += 1;
-        let asked = self.server.as_ref().map(|server| server.kind_of(head));
-        self.kind = asked.unwrap_or(RequestKind::Anything);
         passed.caches |= begins_to_cache(head);
-        self.has_subscribed |= self.facts.has(Fact::Listens);
-        let commands = self.server.as_ref().map(|server| &server.0);
-        self.changes_functions |= changes_functions(head, commands);
+        self.has_subscribed |= head.facts().has(Fact::Listens);
+        self.changes_functions |= changes_functions(head, self.server.as_ref().map(|server| &server.0));
         // The proxy answers a WAIT itself.
-        if may_block(head, self.facts, commands) && !head.is(0, "wait") && !head.is(0, "waitaof") {
+        if may_block && !matches!(head.command, Name::Wait | Name::Waitaof) {
             self.counts.last_blocking_command = self.counts.commands;
         }
         // A caching client's reads keep their order with its invalidations.
@@ -427,11 +423,11 @@ impl Requests {
         if let Some(guard) = unanswered.and_then(|it| it.on_command(head, || self.scanner.whole_head())) {
             self.expect(Expect::DelaysMove(guard));
         }
-        self.track_sharing(head, form.is_some());
+        self.track_sharing(head, mends);
         let in_transaction = self.may_be_in_transaction();
         if let Some(mending) = &mut self.mending {
             let number = (!self.counts.uncountable).then_some(self.counts.commands);
-            mending.on_command((head, self.facts), number, in_transaction);
+            mending.on_command(head, number, in_transaction);
         }
     }
 

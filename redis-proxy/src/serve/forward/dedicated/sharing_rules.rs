@@ -13,7 +13,7 @@ use crate::serve::forward::shared::shareable::ConnectionNeed;
 use crate::session::counters::DedicatedReason;
 use crate::session::hold::runs_script;
 use redoubt_resp::command_table::{CommandTable, Fact};
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use redoubt_types::limits::REQUEST_HEAD_ARG_BYTES_MAX;
 
 /// A client must send this many plain commands in a row before it returns to a shared connection. Without this rule, a client that often
@@ -71,7 +71,7 @@ impl SharingRules {
     ) {
         let is_closed = self.state.phase() == Phase::Closed;
         // `READONLY` has no effect on a master, so it must not divide a group.
-        if !head.is(0, "readonly") {
+        if head.command != Name::Readonly {
             // The server could split an inline command differently, and the head may hold only the start of an argument.
             let is_exact =
                 is_whole_array && head.args.iter().all(|arg| arg.len() < REQUEST_HEAD_ARG_BYTES_MAX);
@@ -110,16 +110,16 @@ impl SharingRules {
         };
         self.has_greeted |= greets && is_whole_array;
         self.is_past_greeting |= !greets;
-        match () {
-            () if head.is(0, "client") => self.record_client_command(head, expect),
-            () if facts.has(Fact::Listens) => self.keep_dedicated(DedicatedReason::Subscription),
-            () if head.is(0, "hello") => self.sent_hello = true,
-            () if may_block(head, facts, commands) => {}
-            // The client of a module would keep moving between both kinds of connection. `RESET` may change the RESP version.
-            () if facts.has_any(&[Fact::Stateless, Fact::Recorded])
-                && !is_module()
-                && !head.is(0, "reset") => {}
-            () => self.keep_dedicated(DedicatedReason::OtherState),
+        match head.command {
+            Name::Client => self.record_client_command(head, expect),
+            _ if facts.has(Fact::Listens) => self.keep_dedicated(DedicatedReason::Subscription),
+            Name::Hello => self.sent_hello = true,
+            _ if may_block(head, commands) => {}
+            // `RESET` may change the RESP version.
+            Name::Reset => self.keep_dedicated(DedicatedReason::OtherState),
+            // The client of a module would keep moving between both kinds of connection.
+            _ if facts.has_any(&[Fact::Stateless, Fact::Recorded]) && !is_module() => {}
+            _ => self.keep_dedicated(DedicatedReason::OtherState),
         }
     }
 

@@ -21,7 +21,6 @@
 //! If the `PING` succeeds, the script has ended. The client's command then waits for the proven connection, on which the proxy first
 //! restores the client's state.
 
-use crate::protocol::command_kind::is_any;
 use crate::protocol::transaction::Boundary;
 use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::accept::thread_state::{ThreadContext, leave_requested};
@@ -33,7 +32,7 @@ use crate::session::upstream::remedy;
 use crate::session::upstream::{Control, OWN, ProveError, Proven, connect_unproven, prove_for_client};
 use crate::session::watched::wait_until;
 use bytes::{Bytes, BytesMut};
-use redoubt_resp::request::{RequestEvent, RequestHead};
+use redoubt_resp::request::{Name, RequestEvent, RequestHead};
 use redoubt_resp::stream::encoded;
 use redoubt_types::limits::{PROVE_DEADLINE, REQUEST_HOLD_BYTES_MAX, UPSTREAM_RETRY_PAUSE};
 use redoubt_types::warning::Topic;
@@ -52,9 +51,9 @@ enum Forwarding {
 
 impl Forwarding {
     fn for_command(head: &RequestHead, in_multi: bool) -> Self {
-        let transacts = Boundary::of(head).is_some() || head.is(0, "quit");
+        let transacts = Boundary::of(head).is_some() || head.command == Name::Quit;
         // These commands are forwarded only outside a transaction. Inside a transaction, the server would only queue them.
-        let connects = is_any(head, 0, &["hello", "auth", "unwatch"]);
+        let connects = matches!(head.command, Name::Hello | Name::Auth | Name::Unwatch);
         if transacts || (!in_multi && (connects || kills_script(head))) {
             Forwarding::Same
         } else {
@@ -65,7 +64,8 @@ impl Forwarding {
 
 /// Whether the server refuses a login with `reply`.
 fn is_refused_login(head: &RequestHead, reply: &[u8]) -> bool {
-    is_any(head, 0, &["hello", "auth"]) && reply.starts_with(b"-") && !reply.starts_with(b"-BUSY ")
+    let is_login = matches!(head.command, Name::Hello | Name::Auth);
+    is_login && reply.starts_with(b"-") && !reply.starts_with(b"-BUSY ")
 }
 
 /// Waits for a proven connection for a client, and serves the client meanwhile if a script keeps the server busy.
@@ -263,7 +263,7 @@ impl Client<'_> {
             self.skip_command().await?;
         }
         self.write(&reply).await?;
-        let quits = head.is(0, "quit");
+        let quits = head.command == Name::Quit;
         self.moved.state.record(&command, refused);
         (!quits).then_some(BusyOutcome::Replied)
     }

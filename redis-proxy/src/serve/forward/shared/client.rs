@@ -46,7 +46,7 @@ pub(super) enum AfterReplies {
     /// The client moves to a dedicated connection. `Some` holds the command that caused the move, whose bytes are still in the scanner.
     /// `None` means that the client's replies are too large, that it needs a login, that its group has dissolved, or that its
     /// anchor is due.
-    Moves(Option<RequestHead>),
+    Moves(Option<Box<RequestHead>>),
 }
 
 /// The result of scanning a client's bytes.
@@ -232,7 +232,7 @@ impl SharedClient {
         };
         let need = self.connection_need(plain, &head);
         if need == ConnectionNeed::Needs || must_move(&head, &self.scanner) {
-            self.after_replies = AfterReplies::Moves(Some(head));
+            self.after_replies = AfterReplies::Moves(Some(Box::new(head)));
             return Err(ParseOutcome::Stopped);
         }
         // The command is whole, since a partial one needs a dedicated connection.
@@ -257,7 +257,7 @@ impl SharedClient {
         let may_be_whole = self.multi_is_next() && !self.arrival.input.is_empty();
         let need = self.next.as_ref().map(|head| self.connection_need(plain, head));
         if need == Some(ConnectionNeed::Needs) && !may_be_whole {
-            self.after_replies = AfterReplies::Moves(self.next.take());
+            self.after_replies = AfterReplies::Moves(self.next.take().map(Box::new));
         }
     }
 

@@ -8,7 +8,7 @@ use crate::protocol::resp_version::is_plain_name;
 use crate::serve::rewrite::cursors::cursor_position;
 use crate::session::client_limits::ClientLimits;
 use redoubt_resp::command_table::{CommandInfo, CommandTable, Fact};
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use std::sync::Arc;
 
 /// The kind of connection that a command needs.
@@ -112,7 +112,7 @@ impl ShareableCommands {
         match (self.users, self.anonymous_need(head)) {
             _ if self.is_suspended() => ConnectionNeed::Needs,
             (Users::Nobody, _) | (Users::Group, ConnectionNeed::Names) => ConnectionNeed::Needs,
-            (Users::Group, _) if head.is(0, "select") => ConnectionNeed::Needs,
+            (Users::Group, _) if head.command == Name::Select => ConnectionNeed::Needs,
             (_, need) => need,
         }
     }
@@ -128,7 +128,7 @@ impl ShareableCommands {
         match need.unwrap_or(ConnectionNeed::Needs) {
             ConnectionNeed::Names if !is_valid_name_command(head) => ConnectionNeed::Needs,
             // The connection of anonymous clients is always in database 0.
-            ConnectionNeed::Needs if head.is(0, "select") && head.arg_count == 2 && head.is(1, "0") => {
+            ConnectionNeed::Needs if head.is_subcommand(Name::Select, "0") && head.arg_count == 2 => {
                 ConnectionNeed::Plain
             }
             ConnectionNeed::Plain if self.tags_cursors && is_scan => ConnectionNeed::Needs,
@@ -144,7 +144,8 @@ impl ShareableCommands {
             arg.iter()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
         };
-        head.is(0, "client") && head.arg_count > 1 && is_word(head.arg(1)) && self.knows("client|setname")
+        let is_subcommand = head.command == Name::Client && head.arg_count > 1;
+        is_subcommand && is_word(head.arg(1)) && self.knows("client|setname")
     }
 }
 

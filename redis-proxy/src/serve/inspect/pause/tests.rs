@@ -30,10 +30,7 @@ fn pause_commands_are_parsed_as_the_server_parses_them() {
     ] {
         assert_eq!(classify_pause_command(&head(line)), want, "{line}");
     }
-    let hidden = RequestHead {
-        arg_count: 3,
-        args: vec!["CLIENT".into(), "PAUSE".into()],
-    };
+    let hidden = RequestHead::new(vec!["CLIENT".into(), "PAUSE".into()], 3);
     assert_eq!(classify_pause_command(&hidden), Some(Odd));
 }
 

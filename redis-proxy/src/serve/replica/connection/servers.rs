@@ -18,7 +18,7 @@ use crate::session::upstream::protected_connections::DatasetView;
 use crate::session::upstream::protected_connections::Peers;
 use bytes::Bytes;
 use redoubt_resp::command_table::Fact;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use redoubt_types::ServerCondition;
 use std::io;
 use std::time::Duration;
@@ -156,7 +156,7 @@ impl Connection<'_> {
         head: &RequestHead,
         bytes: &[u8],
     ) -> io::Result<Result<Bytes, String>> {
-        if self.view.is_none() && (head.is(0, "readonly") || head.is(0, "readwrite")) {
+        if self.view.is_none() && matches!(head.command, Name::Readonly | Name::Readwrite) {
             // Clients send these commands to every replica, but Redis accepts them only in cluster mode.
             return Ok(Err("+OK".to_owned()));
         } else if hides_option(head) {
@@ -201,7 +201,7 @@ impl Connection<'_> {
                 Some(server) => (server.identity, links.master) = (links.identity.clone(), None),
                 None => links.server = None,
             }
-        } else if is_login && head.is(0, "hello") && !is_only_login_refused(head, &reply) {
+        } else if is_login && head.command == Name::Hello && !is_only_login_refused(head, &reply) {
             // Redis 7.0 logs the client in first, and may then refuse the rest of the same `HELLO` (H31).
             links.lose_master()?;
             links.server = None;
@@ -242,13 +242,7 @@ impl Connection<'_> {
             if !matches!(frame.first(), Some(b'*' | b'>')) || frame.starts_with(b"*2\r\n$4\r\npong\r\n") {
                 return Ok(Ok(frame));
             }
-            due -= u64::from(
-                queries
-                    .links
-                    .subscriptions
-                    .record(&frame)
-                    .is_some_and(|name| head.is(0, name)),
-            );
+            due -= u64::from(queries.links.subscriptions.record(&frame) == Some(head.command));
             queries.client.push(&frame);
         }
         Ok(Ok(Bytes::new()))
@@ -304,7 +298,7 @@ impl Connection<'_> {
                 return Ok(Err(format!("-{}", code.text())));
             }
             CommandAction::Pause(..) => return Ok(Err(NO_PAUSE.to_owned())),
-            _ if head.is(0, "client") && head.is(1, "kill") && !names_one_client(head) => {
+            _ if head.is_subcommand(Name::Client, "kill") && !names_one_client(head) => {
                 return Ok(Err(NO_KILL.to_owned()));
             }
             _ => {}
@@ -341,7 +335,10 @@ impl Connection<'_> {
                 },
             },
         };
-        if head.is(0, "client") && (head.is(1, "setname") || head.is(1, "setinfo")) && !is_error(&reply) {
+        if head.command == Name::Client
+            && (head.is(1, "setname") || head.is(1, "setinfo"))
+            && !is_error(&reply)
+        {
             self.queries.links.names.remember(head);
         }
         if action == CommandAction::ForwardMonitor && !is_error(&reply) {
@@ -353,13 +350,10 @@ impl Connection<'_> {
                 .take()
                 .map(|server| Box::new((server.link, filter)));
         }
-        let shown = self
-            .view
-            .as_ref()
-            .and_then(|view| match head.is(0, "info") || head.is(0, "role") {
-                true => view.describe_replication(&reply),
-                false => view.answer(head, &reply),
-            });
+        let shown = self.view.as_ref().and_then(|view| match head.command {
+            Name::Info | Name::Role => view.describe_replication(&reply),
+            _ => view.answer(head, &reply),
+        });
         Ok(Ok(shown.map_or(reply, Bytes::from)))
     }
 
@@ -378,10 +372,9 @@ impl Connection<'_> {
             return Ok(false);
         };
         // A revoked user must run nothing (H32). Without a quorum, an administrator still needs the server's state.
-        Ok(head.is(0, "info")
-            || head.is(0, "role")
+        Ok(matches!(head.command, Name::Info | Name::Role)
             || cell.has_current_settings(run_id).await
-            || (head.is(0, "config") && head.is(1, "get")))
+            || head.is_subcommand(Name::Config, "get"))
     }
 }
 

@@ -43,7 +43,7 @@ impl Reply {
             Reply::Write(_) => kind.answered.changes = true,
             Reply::Read(key) => {
                 let args = vec![Bytes::from_static(b"GET"), vec![key].into()];
-                kind.reads = ReadKeys::of(&RequestHead { args, arg_count: 2 });
+                kind.reads = ReadKeys::of(&RequestHead::new(args, 2));
             }
             Reply::Scan => {}
             Reply::Refusal => kind.answered.reveals_nothing = true,

@@ -9,13 +9,13 @@ use crate::serve::rewrite::prefixes::Edit;
 use bytes::Bytes;
 use redoubt_env::net::BoxFuture;
 use redoubt_resp::command_table::Fact;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 
 impl Requests {
     /// Returns `true` once for each command that shows the owners of the slots. The command must then wait for [`Requests::map_refresh`].
-    pub(super) fn asks_for_map(&mut self) -> bool {
+    pub(super) fn asks_for_map(&mut self, head: &RequestHead) -> bool {
         self.has_asked_for_map =
-            !self.has_asked_for_map && self.facts.has(Fact::ShowsOwners) && self.peers.shard().is_some();
+            !self.has_asked_for_map && head.facts().has(Fact::ShowsOwners) && self.peers.shard().is_some();
         self.has_asked_for_map
     }
 
@@ -28,7 +28,7 @@ impl Requests {
     /// Returns the arguments that the server gets in place of the client's.
     pub(super) fn replaced_arguments(&mut self, head: &RequestHead) -> Option<Vec<Bytes>> {
         let tag = self.cursor_tag?;
-        if head.is(0, "acl") && head.is(1, "setuser") && self.repeats_removals {
+        if head.is_subcommand(Name::Acl, "setuser") && self.repeats_removals {
             // The user may have `nopass`, or be gone, by the time that the server executes this command.
             let may_run_late = self.may_be_in_transaction() || self.is_blocked(self.counts.replies);
             if may_run_late || self.settings.may_drop_passwords() {
@@ -38,7 +38,7 @@ impl Requests {
             let removable = |user: &[u8]| Some(self.peers.user_space()?.removable_passwords(user));
             return with_repeatable_removals(&args, |user| removable(user).unwrap_or_default());
         }
-        let position = cursor_position(self.facts)?;
+        let position = cursor_position(head.facts())?;
         let mut args = self.scanner.whole_head()?.args;
         self.expect_edit(ReplyEdit::Prefix(Edit::TagCursor(tag)));
         let cursor = args.get_mut(position)?;

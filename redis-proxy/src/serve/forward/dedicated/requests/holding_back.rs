@@ -8,7 +8,7 @@ use crate::protocol::transaction::{Phase, UNCOUNTED};
 use crate::serve::inspect::pause::WriteCommands;
 use crate::session::hold::{BusyState, RequestKind};
 use redoubt_resp::command_table::Fact;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use std::sync::Arc;
 
 impl Requests {
@@ -54,7 +54,7 @@ impl Requests {
         };
         let waits_at_its_end = self.write_pause.is_outage && !self.scanner.holds_whole_command();
         (writes.may_write(head) && !waits_at_its_end)
-            || (head.is(0, "exec") && self.may_be_in_transaction() && self.queued.may_write)
+            || (head.command == Name::Exec && self.may_be_in_transaction() && self.queued.may_write)
     }
 
     /// Records whether a script keeps the server busy. A busy server refuses other scripts with a `BUSY` error. But a script that did run
@@ -83,7 +83,7 @@ impl Requests {
             BusyState::Unasked => NotForwarded::Unasked,
         };
         let asked = self.server.as_ref().map(|server| server.kind_of(head));
-        let loses_count = self.facts.has(Fact::UncountedReplies);
+        let loses_count = head.facts().has(Fact::UncountedReplies);
         let must_wait = self.has_only_replies()
             && !self.may_be_in_transaction()
             && (asked == Some(RequestKind::Anything)

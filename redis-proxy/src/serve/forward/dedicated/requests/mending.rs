@@ -9,8 +9,8 @@ use crate::serve::mend::{COMMAND_BYTES_MAX, Form, Modes};
 use crate::serve::rewrite::edit::ReplyEdit;
 use crate::session::upstream::conditions::{Conditions, User};
 use bytes::BytesMut;
-use redoubt_resp::command_table::{Fact, Facts};
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::command_table::Fact;
+use redoubt_resp::request::{Name, RequestHead};
 use redoubt_resp::stream::encode_command;
 use std::sync::Arc;
 
@@ -43,16 +43,11 @@ pub(crate) enum MendingWait {
 
 impl Mending {
     /// Records command `number`. That is `None` if replies can't be counted.
-    pub(super) fn on_command(
-        &mut self,
-        (head, facts): (&RequestHead, Facts),
-        number: Option<u64>,
-        in_transaction: bool,
-    ) {
+    pub(super) fn on_command(&mut self, head: &RequestHead, number: Option<u64>, in_transaction: bool) {
         // The reply to a queued command does not show whether it has run.
         let number = number.filter(|_| !in_transaction);
         self.modes.on_command(head, number.is_some(), in_transaction);
-        if !facts.has(Fact::ChangesConditions) {
+        if !head.facts().has(Fact::ChangesConditions) {
             return;
         }
         (self.conditions, self.last_change) = (None, number.unwrap_or(self.last_change));
@@ -60,7 +55,7 @@ impl Mending {
             Step::Login(user, _) => Some(User::Named(user.into())),
             _ => None,
         });
-        let Some(user) = named.or_else(|| head.is(0, "reset").then_some(User::Anonymous)) else {
+        let Some(user) = named.or_else(|| (head.command == Name::Reset).then_some(User::Anonymous)) else {
             return;
         };
         if self.login.is_some() || (number.is_none() && user != self.user) {

@@ -6,7 +6,7 @@ use crate::protocol::transaction::Phase;
 use crate::serve::forward::dedicated::expect::Expect;
 use crate::session::counters::DedicatedReason;
 use redoubt_resp::command_table::Fact;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 
 impl Requests {
     /// Records how the last command is answered. `phase` is the transaction's before that command.
@@ -14,14 +14,14 @@ impl Requests {
         if self.counts.uncountable {
             return;
         }
-        let mut is_counted = !self.facts.has(Fact::UncountedReplies);
+        let mut is_counted = !head.facts().has(Fact::UncountedReplies);
         if !is_counted {
             if self.unanswered.take().is_some() {
                 self.expected
                     .retain(|entry| !matches!(entry, Expect::DelaysMove(_)));
             }
             // A shard's server ends a subscription by itself when a slot moves.
-            let may_end_unasked = self.peers.shard().is_some() && head.is(0, "ssubscribe");
+            let may_end_unasked = self.peers.shard().is_some() && head.command == Name::Ssubscribe;
             is_counted = changes_subscriptions(head) && !may_end_unasked;
             self.subscriptions.get_or_insert_default();
         }

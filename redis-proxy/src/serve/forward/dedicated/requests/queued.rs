@@ -3,7 +3,7 @@
 use crate::protocol::transaction::{Boundary, Phase};
 use crate::serve::inspect::pause::WriteCommands;
 use crate::serve::rewrite::edit::ReplyEdit;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 
 /// The commands that a client has sent since its last `MULTI`.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ impl QueuedCommands {
             (Phase::Closed, _) | (_, Some(_)) => {}
             (_, None) => {
                 // WATCH is never queued.
-                self.count += usize::from(!head.is(0, "watch"));
+                self.count += usize::from(head.command != Name::Watch);
                 self.may_write |= writes.is_none_or(|writes| writes.may_write(head));
             }
         }
@@ -36,7 +36,7 @@ impl QueuedCommands {
 
     /// Takes the edit for the reply to `head`, if `head` is an `EXEC` that needs one.
     pub(super) fn take_edit(&mut self, head: &RequestHead) -> Option<ReplyEdit> {
-        let is_needed = head.is(0, "exec") && !self.edits.is_empty();
+        let is_needed = head.command == Name::Exec && !self.edits.is_empty();
         is_needed.then(|| ReplyEdit::Exec(std::mem::take(&mut self.edits)))
     }
 }

@@ -3,13 +3,13 @@
 //! A receipt ends each batch of commands that the proxy writes to the server. Some commands also get one before them, or on each side.
 
 use super::{Requests, Route};
-use crate::protocol::command_kind::{begins_to_cache, is_any, may_block};
+use crate::protocol::command_kind::begins_to_cache;
 use crate::protocol::receipt::Form;
 use crate::protocol::transaction::{Boundary, Phase};
 use crate::serve::forward::dedicated::pairing::Pairing;
 use crate::session::hold::{BusyState, RequestKind};
 use bytes::BytesMut;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 
 /// The receipts that a command needs. Each need includes the earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,9 +49,9 @@ impl Requests {
         self.pairing.is_queueing = self.sharing.state.is_in_transaction();
     }
 
-    /// Asks for a receipt before the next command, if that command or the previous one needs it.
-    pub(super) fn separate(&mut self, head: &RequestHead, output: &mut BytesMut) {
-        let (own, earlier) = (self.need_of(head), self.placement.need);
+    /// Asks for a receipt before the next command, if that command or the previous one needs it. Its kind MUST be in `self.kind`.
+    pub(super) fn separate(&mut self, head: &RequestHead, may_block: bool, output: &mut BytesMut) {
+        let (own, earlier) = (self.need_of(head, may_block), self.placement.need);
         let need = own.max(if earlier >= Need::BothSides {
             earlier
         } else {
@@ -60,14 +60,14 @@ impl Requests {
         let has_place = need > Need::None && self.has_place_for_receipt();
         let is_mixed = has_place && !self.ask(need, output) && need == Need::BothSides;
         let pairing = &mut self.pairing;
-        pairing.on_command(is_mixed, head.is(0, "ping"));
-        pairing.may_ping |= is_any(head, 0, &["auth", "hello", "reset"]);
+        pairing.on_command(is_mixed, head.command == Name::Ping);
+        pairing.may_ping |= matches!(head.command, Name::Auth | Name::Hello | Name::Reset);
         pairing.is_queueing &= matches!(Boundary::of(head), None | Some(Boundary::Multi));
         let placement = &mut self.placement;
         placement.need = placement.need.max(own);
         placement.follows_caching =
-            head.is(0, "client") && (placement.follows_caching || head.is(1, "caching"));
-        placement.has_quit |= head.is(0, "quit");
+            head.command == Name::Client && (placement.follows_caching || head.is(1, "caching"));
+        placement.has_quit |= head.command == Name::Quit;
         placement.caches |= begins_to_cache(head);
     }
 
@@ -82,25 +82,18 @@ impl Requests {
         }
     }
 
-    fn need_of(&self, head: &RequestHead) -> Need {
-        let is = |name, subcommands| head.is(0, name) && is_any(head, 1, subcommands);
-        let server = self.server.as_deref();
-        if is("acl", &["setuser", "deluser"][..]) || is("config", &["set"]) || is("client", &["kill", "list"])
-        {
-            Need::Always
-        } else if server.is_none_or(|server| server.kind_of(head) == RequestKind::Anything)
-            || is("script", &["load"])
-            || is("function", &["load"])
-        {
-            Need::BothSides
-        } else if may_block(head, self.facts, server.map(|server| &server.0))
-            || is_any(head, 0, &["multi", "quit"])
-            || is("client", &["caching"])
-            || !self.scanner.holds_whole_command()
-        {
-            Need::Before
-        } else {
-            Need::None
+    fn need_of(&self, head: &RequestHead, may_block: bool) -> Need {
+        let is = |subcommand| head.is(1, subcommand);
+        match head.command {
+            Name::Acl if is("setuser") || is("deluser") => Need::Always,
+            Name::Config if is("set") => Need::Always,
+            Name::Client if is("kill") || is("list") => Need::Always,
+            _ if self.kind == RequestKind::Anything => Need::BothSides,
+            Name::Script | Name::Function if is("load") => Need::BothSides,
+            _ if may_block || !self.scanner.holds_whole_command() => Need::Before,
+            Name::Multi | Name::Quit => Need::Before,
+            Name::Client if is("caching") => Need::Before,
+            _ => Need::None,
         }
     }
 

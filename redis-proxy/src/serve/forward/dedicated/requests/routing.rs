@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use redoubt_env::blocking::lock;
 use redoubt_env::planted;
 use redoubt_resp::command_table::Fact;
-use redoubt_resp::request::RequestHead;
+use redoubt_resp::request::{Name, RequestHead};
 use redoubt_resp::stream::encode_command;
 
 impl Requests {
@@ -30,10 +30,7 @@ impl Requests {
         let action = match &query {
             // The server gets the replacement, so only the replacement can hit one of the proxy's own connections.
             Some((_, Some(args))) if !self.counts.uncountable => {
-                let sent = RequestHead {
-                    args: args.clone(),
-                    arg_count: args.len(),
-                };
+                let sent = RequestHead::new(args.clone(), args.len());
                 inspect(&sent, || Some(sent.clone()), &self.peers)
             }
             _ => inspect(head, || self.scanner.whole_head(), &self.peers),
@@ -97,7 +94,7 @@ impl Requests {
 
     /// Returns the arguments that the server gets in place of a `CONFIG SET` that lowers `maxmemory`.
     fn with_smaller_backlog(&mut self, head: &RequestHead) -> Option<Vec<Bytes>> {
-        if !head.is(0, "config") || !head.is(1, "set") {
+        if !head.is_subcommand(Name::Config, "set") {
             return None;
         }
         let backlog = *lock(self.backlog.as_ref()?);
@@ -115,7 +112,7 @@ impl Requests {
         output: &mut BytesMut,
         passed: &mut Passed,
     ) -> Route {
-        let describes_cluster = self.facts.has(Fact::DescribesCluster) && self.peers.shard().is_some();
+        let describes_cluster = head.facts().has(Fact::DescribesCluster) && self.peers.shard().is_some();
         let redacted = describes_cluster
             .then_some(Redacted::Info)
             .or_else(|| Redacted::of(head));

@@ -4,7 +4,7 @@ use crate::cell::settings::changes::{Forwarded, Step};
 use crate::cell::settings::names::{Change, changed_by};
 use crate::protocol::transaction::{Phase, UNCOUNTED};
 use crate::serve::inspect::RefusalCode;
-use redoubt_resp::request::{RequestHead, RequestScanner};
+use redoubt_resp::request::{Name, RequestHead, RequestScanner};
 
 /// The most changes of users or parameters that one client sends between two barriers.
 pub(super) const SETTINGS_PER_BARRIER: usize = 32;
@@ -75,7 +75,7 @@ impl SettingChanges {
             },
             (true, false) if self.queued > 0 => Step::EndsTransaction {
                 // A refused change makes the server abort the transaction.
-                executes: head.is(0, "exec") && self.queued <= SETTINGS_PER_TRANSACTION,
+                executes: head.command == Name::Exec && self.queued <= SETTINGS_PER_TRANSACTION,
             },
             (true, _) => return Ok(()),
         };

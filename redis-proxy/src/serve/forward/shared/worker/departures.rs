@@ -50,7 +50,7 @@ impl Departures {
         let env = common.env.clone();
         match client.after_replies {
             AfterReplies::Moves(first) => {
-                let (first, anchor) = (first.or(client.next), client.arrival.anchor.take());
+                let (first, anchor) = (first.map(|it| *it).or(client.next), client.arrival.anchor.take());
                 let moving = MovingClient {
                     spare: self.spares.take_spare(first.as_ref()),
                     arrival: client.arrival,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 fn head(words: &[&str]) -> RequestHead {
     let args: Vec<Bytes> = words.iter().map(|w| w.to_string().into()).collect();
     let arg_count = args.len();
-    RequestHead { args, arg_count }
+    RequestHead::new(args, arg_count)
 }
 
 fn keys(words: &[&str]) -> ReadKeys {

@@ -25,8 +25,6 @@ mod routing;
 mod setting_changes;
 mod sharing;
 
-pub(crate) use mending::MendingWait;
-
 use super::expect::Expect;
 use super::pairing::Pairing;
 use super::sharing_rules::SharingRules;
@@ -99,14 +97,23 @@ pub(crate) enum ProtocolError {
     Midway(String),
 }
 
-/// Why a command is not forwarded now. This applies only to commands whose own reply could look like the `BUSY` error of a busy server. A
-/// script is such a command.
+/// The event that the next command waits for. If a command needs several events, it waits for the one that comes first here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NotForwarded {
-    /// The server is busy. The proxy must refuse the command once all earlier commands are answered.
-    Refusable,
-    /// The proxy must first ask whether the server is busy.
-    Unasked,
+pub(crate) enum WaitFor {
+    /// The reply to an earlier blocking command.
+    BlockedCommand,
+    /// The replies to all earlier commands. The proxy must then refuse the command, because the server is busy.
+    Refusal,
+    /// A barrier, which shows whether the server is busy.
+    BusyCheck,
+    /// The end of a write pause or an outage.
+    Writes,
+    /// A current slot map, because the command shows the owners of the slots.
+    SlotMap,
+    /// The reply to an earlier command, which may change the conditions or begin a transaction.
+    Reply,
+    /// A call to [`Requests::set_conditions`].
+    Conditions,
 }
 
 /// Numbers a connection's commands, so that replies can be matched to them.
@@ -141,8 +148,6 @@ struct WritePause {
     is_outage: bool,
     /// That last piece.
     last_piece: Option<Bytes>,
-    /// Whether the next command is held back because it may write.
-    stalled: bool,
 }
 
 /// The state of one client's request path.
@@ -202,8 +207,8 @@ pub(crate) struct Requests {
     write_pause: WritePause,
     /// Whether a script keeps the server busy.
     busy_state: BusyState,
-    /// Why the next command is not forwarded, if that depends on `busy_state`.
-    not_forwarded: Option<NotForwarded>,
+    /// The event that the last pass has stopped for.
+    pub(super) wait: Option<WaitFor>,
     /// Whether the proxy has answered the next command, which is therefore dropped.
     drops_next: bool,
     /// The commands whose replies come from the server itself, and not from a script or module.
@@ -254,7 +259,7 @@ impl Requests {
             queued: QueuedCommands::default(),
             write_pause: WritePause::default(),
             busy_state: BusyState::Free,
-            not_forwarded: None,
+            wait: None,
             drops_next: false,
             server: None,
             has_subscribed: false,
@@ -308,7 +313,7 @@ impl Requests {
         output_bytes_max: usize,
     ) -> Passed {
         let (mut passed, commands_before) = (Passed::default(), self.counts.commands);
-        (self.write_pause.stalled, self.not_forwarded) = (false, None);
+        self.wait = None;
         if let Some(wait) = self.paused.take() {
             wait.encode(output);
         }
@@ -331,11 +336,13 @@ impl Requests {
                 }
                 Ok(Some(RequestEvent::Head(head))) if self.is_behind_blocked() => {
                     self.first = Some(head);
+                    self.wait = Some(WaitFor::BlockedCommand);
                     break;
                 }
                 Ok(Some(RequestEvent::Head(head))) => {
                     let form = self.form_to_mend(&head);
-                    if self.must_wait(&head, form) {
+                    self.wait = self.wait_of(&head, form);
+                    if self.wait.is_some() {
                         self.first = Some(head);
                         break;
                     }
@@ -351,7 +358,7 @@ impl Requests {
                 }
                 Ok(Some(RequestEvent::Body { bytes, last: true })) if self.holds_last_piece() => {
                     self.write_pause.last_piece = Some(bytes);
-                    self.write_pause.stalled = true;
+                    self.wait = Some(WaitFor::Writes);
                     break;
                 }
                 Ok(Some(RequestEvent::Body { bytes, last })) => {
@@ -385,18 +392,6 @@ impl Requests {
             mending.end_pass(self.first.is_some() && self.counts.commands == commands_before);
         }
         passed
-    }
-
-    /// Whether the next command can't be forwarded yet. Records the reason.
-    fn must_wait(&mut self, head: &RequestHead, form: Option<Form>) -> bool {
-        self.not_forwarded = self.why_not_forwarded(head, form.is_some_and(Form::needs_conditions));
-        let is_held = self.is_held(head) || self.placement.has_changed_state;
-        self.write_pause.stalled = self.not_forwarded.is_none() && is_held;
-        self.not_forwarded.is_some()
-            || self.write_pause.stalled
-            || self.asks_for_map(head)
-            || self.waits_for_multi(head)
-            || form.is_some_and(|form| self.waits_to_mend(form))
     }
 
     /// Records the state that a command leaves on the connection.

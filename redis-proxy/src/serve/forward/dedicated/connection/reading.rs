@@ -6,7 +6,7 @@
 use super::parts::Caching;
 use super::{ClientRead, Connection, ConnectionEnd, Step, UpstreamWrite, poll_read};
 use crate::cell::settings::record::ChangeWatch;
-use crate::serve::forward::dedicated::requests::{NotForwarded, ProtocolError};
+use crate::serve::forward::dedicated::requests::{ProtocolError, WaitFor};
 use crate::serve::inspect::pause::PauseKind;
 use crate::session::hold::{Busy, BusyState};
 use redoubt_types::limits::{
@@ -93,31 +93,30 @@ impl Connection {
         if self.forward_requests() {
             return Step::Progress;
         }
-        if let Some(reason) = self.requests.not_forwarded() {
-            let busy = self.session.hold.busy_tracker().subscribe().borrow().clone();
-            match busy.filter(|busy| busy.asked_at >= self.last_read_at) {
-                Some(busy) if reason == NotForwarded::Refusable => return self.refuse_next(&busy, cx),
-                _ => {}
+        match self.requests.wait {
+            Some(wait @ (WaitFor::Refusal | WaitFor::BusyCheck)) => {
+                let busy = self.session.hold.busy_tracker().subscribe().borrow().clone();
+                match busy.filter(|busy| busy.asked_at >= self.last_read_at) {
+                    Some(busy) if wait == WaitFor::Refusal => return self.refuse_next(&busy, cx),
+                    _ => {}
+                }
+                self.barrier_wait.since = asked_since.or(Some(now));
+                if self.barrier_wait.poll(&self.session, cx).is_ready() {
+                    return Step::Progress;
+                }
+                self.waiting_since = waited_since.or_else(|| Some(self.env.now()));
+                return self.read_ahead(cx);
             }
-            self.barrier_wait.since = asked_since.or(Some(now));
-            if self.barrier_wait.poll(&self.session, cx).is_ready() {
-                return Step::Progress;
+            Some(WaitFor::Writes) => {
+                self.waiting_since = paused.is_none().then(|| waited_since.unwrap_or(now));
+                return self.wait_for_pause(cx);
             }
-            self.waiting_since = waited_since.or_else(|| Some(self.env.now()));
-            return self.read_ahead(cx);
-        }
-        if self.requests.is_stalled() {
-            self.waiting_since = paused.is_none().then(|| waited_since.unwrap_or(now));
-            return self.wait_for_pause(cx);
-        }
-        if self.requests.has_pending() && self.requests.is_behind_blocked() {
-            return self.read_behind_blocked(cx);
-        }
-        if let Some(wait) = self.requests.mending_wait() {
-            return self.wait_to_mend(wait, cx);
-        }
-        if self.drain.has_begun() {
-            return self.end_drain(cx);
+            Some(WaitFor::BlockedCommand) => return self.read_behind_blocked(cx),
+            Some(WaitFor::Reply) => return self.wait_for_reply(cx),
+            Some(WaitFor::Conditions) => return self.wait_for_conditions(cx),
+            _ if self.drain.has_begun() => return self.end_drain(cx),
+            // `forward_requests` has begun the wait for the slot map.
+            Some(WaitFor::SlotMap) | None => {}
         }
         self.input.reserve(self.client_read.0);
         match self.read_input(cx) {
@@ -263,8 +262,8 @@ impl Connection {
             self.pauses.delay = Some(self.env.timer(requested_pause.min(self.release_deadline)));
             return true;
         }
-        if let Some(refresh) = self.requests.map_refresh() {
-            self.pauses.delay = refresh;
+        if self.requests.wait == Some(WaitFor::SlotMap) {
+            self.pauses.delay = self.requests.peers.shard().and_then(|shard| shard.refresh());
             return true;
         }
         match passed.error {

@@ -7,24 +7,9 @@ use crate::serve::rewrite::cursors::cursor_position;
 use crate::serve::rewrite::edit::ReplyEdit;
 use crate::serve::rewrite::prefixes::Edit;
 use bytes::Bytes;
-use redoubt_env::net::BoxFuture;
-use redoubt_resp::command_table::Fact;
 use redoubt_resp::request::{Name, RequestHead};
 
 impl Requests {
-    /// Returns `true` once for each command that shows the owners of the slots. The command must then wait for [`Requests::map_refresh`].
-    pub(super) fn asks_for_map(&mut self, head: &RequestHead) -> bool {
-        self.has_asked_for_map =
-            !self.has_asked_for_map && head.facts().has(Fact::ShowsOwners) && self.peers.shard().is_some();
-        self.has_asked_for_map
-    }
-
-    /// Returns `Some` if the last pass has stopped at such a command. The future, if there is one, ends once the slot map is current.
-    pub(crate) fn map_refresh(&self) -> Option<Option<BoxFuture<'static, ()>>> {
-        let is_due = self.has_asked_for_map && self.not_forwarded.is_none() && !self.write_pause.stalled;
-        is_due.then(|| self.peers.shard()?.refresh())
-    }
-
     /// Returns the arguments that the server gets in place of the client's.
     pub(super) fn replaced_arguments(&mut self, head: &RequestHead) -> Option<Vec<Bytes>> {
         let tag = self.cursor_tag?;

@@ -1,25 +1,47 @@
-//! Decides when a command must wait: behind a blocking command, during a write pause or an outage, while the server may be busy, or
-//! until changed settings are committed.
+//! Decides when a command must wait: behind a blocking command, during a write pause or an outage, while the server may be busy, for
+//! the slot map, for the conditions of a mended command, or until changed settings are committed.
 
 use super::setting_changes::SETTINGS_PER_BARRIER;
-use super::{NotForwarded, Requests};
+use super::{Requests, WaitFor};
 use crate::cell::settings::names::changed_by;
 use crate::protocol::transaction::{Phase, UNCOUNTED};
 use crate::serve::inspect::pause::WriteCommands;
+use crate::serve::mend::Form;
 use crate::session::hold::{BusyState, RequestKind};
 use redoubt_resp::command_table::Fact;
 use redoubt_resp::request::{Name, RequestHead};
 use std::sync::Arc;
 
 impl Requests {
+    /// Returns the event that the next command must wait for, unless it is behind a blocking command. `form` is set if the command may
+    /// need to be mended.
+    pub(super) fn wait_of(&mut self, head: &RequestHead, form: Option<Form>) -> Option<WaitFor> {
+        match self.busy_state {
+            BusyState::Busy if self.needs_free_server(head, form) => return Some(WaitFor::Refusal),
+            BusyState::Unasked if self.needs_free_server(head, form) => return Some(WaitFor::BusyCheck),
+            _ if self.is_held(head) || self.placement.has_changed_state => return Some(WaitFor::Writes),
+            _ => {}
+        }
+        // Each command asks for the map only once.
+        self.has_asked_for_map =
+            !self.has_asked_for_map && head.facts().has(Fact::ShowsOwners) && self.peers.shard().is_some();
+        if self.has_asked_for_map {
+            Some(WaitFor::SlotMap)
+        } else if self.waits_for_multi(head) {
+            Some(WaitFor::Reply)
+        } else {
+            self.wait_to_mend(form?)
+        }
+    }
+
     /// Whether the next command must wait for the reply to a blocking command.
-    pub(crate) fn is_behind_blocked(&self) -> bool {
+    pub(super) fn is_behind_blocked(&self) -> bool {
         let counts = &self.counts;
         let is_held = counts.replies.max(counts.last_passed_command) < counts.last_blocking_command;
         self.holds_behind_blocked && !counts.uncountable && is_held
     }
 
-    /// Ends [`Requests::is_behind_blocked`], until the next blocking command.
+    /// Ends [`WaitFor::BlockedCommand`], until the next blocking command.
     pub(crate) fn pass_blocked_command(&mut self) {
         self.counts.last_passed_command = self.counts.last_blocking_command;
     }
@@ -36,11 +58,6 @@ impl Requests {
         self.write_pause.is_outage = true;
     }
 
-    /// Whether the next command waits because it may write.
-    pub(crate) fn is_stalled(&self) -> bool {
-        self.write_pause.stalled
-    }
-
     /// Whether an outage holds the last piece of the current command back. A transaction waits at its `EXEC` instead, where a drain can
     /// ask for a receipt.
     pub(super) fn holds_last_piece(&self) -> bool {
@@ -48,7 +65,7 @@ impl Requests {
     }
 
     /// Whether a write pause holds this command back.
-    pub(super) fn is_held(&self, head: &RequestHead) -> bool {
+    fn is_held(&self, head: &RequestHead) -> bool {
         let Some(writes) = &self.write_pause.held_writes else {
             return false;
         };
@@ -64,37 +81,22 @@ impl Requests {
         self.busy_state = busy_state;
     }
 
-    /// Returns why the next command is not forwarded, if that depends on whether the server is busy.
-    pub(crate) fn not_forwarded(&self) -> Option<NotForwarded> {
-        self.not_forwarded
-    }
-
-    /// Returns why this command must not be forwarded now, or `None` if it may be. A command must wait if the server may be busy and a
-    /// `BUSY` error could be confused with the command's own replies. For example, a script can return any reply, and MONITOR can return
-    /// any number of replies. A command that `needs_conditions` waits too, because a busy server does not tell them.
-    pub(super) fn why_not_forwarded(
-        &self,
-        head: &RequestHead,
-        needs_conditions: bool,
-    ) -> Option<NotForwarded> {
-        let reason = match self.busy_state {
-            BusyState::Free => return None,
-            BusyState::Busy => NotForwarded::Refusable,
-            BusyState::Unasked => NotForwarded::Unasked,
-        };
-        let asked = self.server.as_ref().map(|server| server.kind_of(head));
-        let loses_count = head.facts().has(Fact::UncountedReplies);
-        let must_wait = self.has_only_replies()
+    /// Whether a command must wait while the server may be busy, because a `BUSY` error could be confused with the command's own replies.
+    /// For example, a script can return any reply, and MONITOR can return any number of replies. A command whose `form` needs conditions
+    /// waits too, because a busy server does not tell them.
+    fn needs_free_server(&self, head: &RequestHead, form: Option<Form>) -> bool {
+        let Some(server) = &self.server else { return false };
+        let is_unclear =
+            server.kind_of(head) == RequestKind::Anything || head.facts().has(Fact::UncountedReplies);
+        (is_unclear || form.is_some_and(Form::needs_conditions))
+            && self.has_only_replies()
             && !self.may_be_in_transaction()
-            && (asked == Some(RequestKind::Anything)
-                || ((loses_count || needs_conditions) && asked.is_some()));
-        must_wait.then_some(reason)
     }
 
     /// Drops the next command, which the proxy has refused.
     pub(crate) fn refuse_next(&mut self) {
         (self.drops_next, self.has_asked_for_map) = (true, false);
-        self.not_forwarded = None;
+        self.wait = None;
     }
 
     /// Whether the client has sent so many changes of settings that its next command must wait for a barrier. Each barrier reads and commits
@@ -105,7 +107,7 @@ impl Requests {
 
     /// Whether the next command changes a setting, and waits for the reply to its `MULTI`. Without that reply, the server may run the
     /// command at once, so every barrier would have to read its setting. Redis 7.0 takes milliseconds for each user.
-    pub(super) fn waits_for_multi(&mut self, head: &RequestHead) -> bool {
+    fn waits_for_multi(&self, head: &RequestHead) -> bool {
         matches!(self.sharing.state.phase(), Phase::Requested(multi) if multi != UNCOUNTED
             && !changed_by(head, || self.scanner.whole_head()).is_empty()
             && self.waits_for_reply(multi))

@@ -3,7 +3,7 @@
 //! Such a command first waits for its [`Conditions`], which the connection fetches. They serve all commands of one pass. The command's
 //! bytes then wait here until they are complete.
 
-use super::{Requests, Route};
+use super::{Requests, Route, WaitFor};
 use crate::protocol::login::{Step, steps};
 use crate::serve::mend::{COMMAND_BYTES_MAX, Form, Modes};
 use crate::serve::rewrite::edit::ReplyEdit;
@@ -29,16 +29,6 @@ pub(super) struct Mending {
     conditions: Option<Arc<Conditions>>,
     /// The conditions for the command in progress.
     in_use: Option<Arc<Conditions>>,
-    wait: Option<MendingWait>,
-}
-
-/// The event that the next command waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MendingWait {
-    /// The reply to an earlier command, which may change the conditions or begin a transaction.
-    Reply,
-    /// A call to [`Requests::set_conditions`].
-    Conditions,
 }
 
 impl Mending {
@@ -79,7 +69,7 @@ impl Mending {
 }
 
 impl Requests {
-    /// Makes this connection mend commands. The caller must then follow [`Requests::mending_wait`].
+    /// Makes this connection mend commands. The caller must then serve [`WaitFor::Reply`] and [`WaitFor::Conditions`].
     pub(crate) fn begin_mending(&mut self) {
         let user = match self.sharing.state.identity().map(|it| it.credentials.as_ref()) {
             Some(Some(login)) => User::Named(Arc::clone(&login.user)),
@@ -94,16 +84,10 @@ impl Requests {
             modes: Modes::default(),
             conditions: None,
             in_use: None,
-            wait: None,
         });
     }
 
-    /// Returns the event that the last pass has stopped for.
-    pub(crate) fn mending_wait(&self) -> Option<MendingWait> {
-        self.mending.as_ref()?.wait
-    }
-
-    /// Ends [`MendingWait::Reply`] without that reply.
+    /// Ends [`WaitFor::Reply`] without that reply.
     pub(crate) fn stop_waiting_for_reply(&mut self) {
         if let Some(mending) = &mut self.mending {
             mending.given_up = self.counts.commands;
@@ -123,31 +107,25 @@ impl Requests {
     }
 
     /// Returns the form of the next command, if it may need a replacement.
-    pub(super) fn form_to_mend(&mut self, head: &RequestHead) -> Option<Form> {
-        self.mending.as_mut()?.wait = None;
+    pub(super) fn form_to_mend(&self, head: &RequestHead) -> Option<Form> {
+        self.mending.as_ref()?;
         Form::of(head, || self.scanner.whole_head(), &self.peers)
     }
 
-    /// Whether the next command, which has this `form`, must wait. If not, the command takes its conditions.
-    pub(super) fn waits_to_mend(&mut self, form: Form) -> bool {
-        let Some(mending) = &mut self.mending else {
-            return false;
-        };
+    /// Returns the event that the next command, which has this `form`, must wait for. If there is none, the command takes its conditions.
+    pub(super) fn wait_to_mend(&mut self, form: Form) -> Option<WaitFor> {
+        if self.waits_for_reply(self.mending.as_ref()?.last_change) {
+            return Some(WaitFor::Reply);
+        }
+        let mending = self.mending.as_mut()?;
         mending.in_use = mending.conditions.clone();
-        let lacks_conditions = mending.in_use.is_none() && form.needs_conditions();
-        mending.wait = lacks_conditions.then_some(MendingWait::Conditions);
-        let last_change = mending.last_change;
-        self.waits_for_reply(last_change) || lacks_conditions
+        (mending.in_use.is_none() && form.needs_conditions()).then_some(WaitFor::Conditions)
     }
 
     /// Whether the next command must wait for the reply to the command with this `number`.
-    pub(super) fn waits_for_reply(&mut self, number: u64) -> bool {
-        let is_awaited = |mending: &&mut Mending| self.counts.replies.max(mending.given_up) < number;
-        let Some(mending) = self.mending.as_mut().filter(is_awaited) else {
-            return false;
-        };
-        mending.wait = Some(MendingWait::Reply);
-        true
+    pub(super) fn waits_for_reply(&self, number: u64) -> bool {
+        let is_awaited = |mending: &Mending| self.counts.replies.max(mending.given_up) < number;
+        self.mending.as_ref().is_some_and(is_awaited)
     }
 
     /// Takes the next `bytes` of a command with this `form`.

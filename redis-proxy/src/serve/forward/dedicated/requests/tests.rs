@@ -314,11 +314,11 @@ fn held_write_delays_later_commands_but_not_earlier_reads() {
     let (get, eval) = (encoded("GET k"), command(&[b"EVAL", b"return 1", b"0"]));
     let mut requests = requests();
     let (sent, _) = pass_held(&mut requests, &[&get[..], &eval, &get].concat(), true);
-    assert!(sent == get && requests.is_stalled() && requests.has_pending());
+    assert!(sent == get && requests.wait == Some(WaitFor::Writes) && requests.has_pending());
     let (sent, _) = pass_held(&mut requests, b"", true);
-    assert!(sent.is_empty() && requests.is_stalled());
+    assert!(sent.is_empty() && requests.wait == Some(WaitFor::Writes));
     let (sent, _) = pass_held(&mut requests, &get, false);
-    assert!(sent == [&eval[..], &get].concat() && !requests.is_stalled());
+    assert!(sent == [&eval[..], &get].concat() && requests.wait.is_none());
     // An EXEC waits if a queued command may write.
     let multi = [&encoded("MULTI")[..], &eval].concat();
     pass_held(&mut requests, &multi, false);
@@ -340,7 +340,7 @@ fn h32_a_change_in_a_transaction_waits_for_the_reply_to_multi() {
     requests.begin_mending();
     requests.pass(&mut input, &mut output, NO_BOUND);
     assert_eq!(output.split(), before);
-    assert_eq!(requests.mending_wait(), Some(MendingWait::Reply));
+    assert_eq!(requests.wait, Some(WaitFor::Reply));
     assert_eq!(requests.take_setting_changes().len(), 0);
 
     requests.stop_waiting_for_reply();

@@ -2,6 +2,7 @@ use super::*;
 use crate::protocol::receipt::tests::{KEY, reply};
 use crate::serve::forward::bad_replies::BadReplies;
 use crate::serve::forward::dedicated::replies::Replies;
+use crate::serve::forward::dedicated::requests::WaitFor;
 use crate::session::hold::{EarlyRelease, Hold, ReadKeys, ServerCommands};
 use crate::session::upstream::protected_connections::Peers;
 use crate::test_support::{at, entry, offset};
@@ -286,7 +287,8 @@ fn h38_a_transaction_with_a_large_write_waits_where_a_drain_gets_a_receipt() {
     exchange.requests.hold_writes_in_outage(Arc::default());
     input.put_slice(b"z\r\nEXEC\n");
     exchange.requests.pass(&mut input, &mut output, usize::MAX);
-    assert!(exchange.requests.is_stalled() && output.split().ends_with(b"z\r\n"));
+    assert_eq!(exchange.requests.wait, Some(WaitFor::Writes));
+    assert!(output.split().ends_with(b"z\r\n"));
     exchange.requests.ask_for_last_receipt(&mut output);
     assert!(exchange.requests.awaits_receipt());
 

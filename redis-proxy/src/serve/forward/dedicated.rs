@@ -20,7 +20,7 @@ mod sharing_rules;
 mod while_busy;
 
 use super::bad_replies::warn_of_bad_replies;
-use super::moving_client::{MovingClient, RequestPosition};
+use super::moving_client::MovingClient;
 use super::reply_budget::warn_of_eviction;
 use super::shared::{AnchorConnection, GroupSearch, Groups};
 use crate::protocol::client_state::{ClientState, Subscriber};
@@ -35,9 +35,11 @@ use crate::serve::keep::ending::Ending;
 use crate::session::Session;
 use crate::session::upstream::protected_connections::Peers;
 use crate::session::upstream::{Control, Proven};
+use bytes::BytesMut;
 use connection::{Connection, Drain, Outcome};
 use redoubt_env::net::Conn;
 use redoubt_env::simulation;
+use redoubt_resp::request::RequestScanner;
 use replies::Replies;
 use requests::Requests;
 use sharing_rules::SharingRules;
@@ -46,25 +48,26 @@ use std::io;
 use std::sync::Arc;
 use while_busy::wait_for_proven_connection;
 
-/// Serves a former shared client over a dedicated connection. Returns the client if it goes back to sharing. After a login
-/// or a `SELECT`, the client may join one of `groups`.
+/// Serves a former shared client over a dedicated connection, which is `spare` if that is set. Returns the client if it goes back to
+/// sharing. After a login or a `SELECT`, the client may join one of `groups`.
 pub(crate) async fn serve_dedicated(
     common: Arc<ThreadContext>,
     session: Arc<Session>,
     mut moving: MovingClient,
+    mut spare: Option<Proven>,
     groups: Option<Arc<Groups>>,
 ) -> Option<IncomingClient> {
-    moving.moved.state = moving.arrival.state();
+    moving.state = moving.arrival.state();
     let permit = Arc::clone(&common.dedicated_permits).try_acquire_owned();
     if moving.arrival.login.is_some()
         && moving.arrival.subscriber().is_none()
-        && moving.spare.is_none()
+        && spare.is_none()
         && permit.is_ok()
         && let Some(groups) = &groups
     {
         moving = Box::pin(resumed::serve_in_group(&common, &session, groups, moving)).await?;
     }
-    let proven = match moving.spare.take() {
+    let proven = match spare.take() {
         _ if permit.is_err() => Err(Some(TOO_MANY_CLIENTS.to_owned())),
         Some(proven) => Ok(proven),
         None => Box::pin(wait_for_proven_connection(&common, &session, &mut moving)).await,
@@ -79,13 +82,13 @@ pub(crate) async fn serve_dedicated_only(
     arrival: IncomingClient,
 ) -> Option<IncomingClient> {
     let mut moving = MovingClient {
+        scanner: RequestScanner::new(),
+        first: None,
         // The default table marks no command as shareable, so the client never moves to a shared connection.
-        moved: RequestPosition {
-            state: arrival.state(),
-            ..RequestPosition::default()
-        },
+        shareable: Arc::default(),
+        unsent_replies: BytesMut::new(),
+        state: arrival.state(),
         arrival,
-        spare: None,
     };
     let (env, mut serving) = (&common.env, common.serving.clone());
     let until = env.now().plus(common.options.release_deadline);
@@ -101,8 +104,7 @@ pub(crate) async fn serve_dedicated_only(
         };
         let proven = wait_for_proven_connection(common, &session, &mut moving).await;
         let has_no_state = |rounds: VecDeque<Vec<_>>| rounds.iter().all(Vec::is_empty);
-        let is_untouched =
-            moving.moved.scanner.at_boundary() && moving.moved.state.rounds().is_some_and(has_no_state);
+        let is_untouched = moving.scanner.at_boundary() && moving.state.rounds().is_some_and(has_no_state);
         if !matches!(proven, Err(None)) || session.ended().is_none() || !is_untouched {
             serve_or_reject(common, session, proven, moving, None).await;
             return None;
@@ -131,7 +133,7 @@ async fn serve_or_reject(
             Ok(connection) => connection,
             // Send the error only if no replies are pending. Otherwise the client would mistake the error for a pending reply, or for part
             // of one.
-            Err(Some(error)) if moving.moved.unsent_replies.is_empty() => {
+            Err(Some(error)) if moving.unsent_replies.is_empty() => {
                 reject_client(&common.env, moving.arrival.conn, &error).await;
                 return None;
             }
@@ -146,13 +148,11 @@ async fn serve_or_reject(
             }
         };
         let repeated = async {
-            connection.control.repeat(&moving.moved.state, deadline).await?;
+            connection.control.repeat(&moving.state, deadline).await?;
             connection.control.repeat_round(&subscriptions, deadline).await
         };
         match repeated.await {
-            Ok(()) => {
-                return serve_proven(common, session, connection, moving.arrival, moving.moved, groups).await;
-            }
+            Ok(()) => return serve_proven(common, session, connection, moving, groups).await,
             // A script has begun since the connection was proven.
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => drop(connection),
             Err(error) => {
@@ -162,7 +162,7 @@ async fn serve_or_reject(
         }
         proven = Box::pin(wait_for_proven_connection(common, &session, &mut moving)).await;
     };
-    let client = ClosingClient::new(moving.arrival.conn, &moving.moved.unsent_replies, ending);
+    let client = ClosingClient::new(moving.arrival.conn, &moving.unsent_replies, ending);
     common.closing.close(client, moving.arrival.permit);
     None
 }
@@ -173,11 +173,10 @@ async fn serve_proven(
     common: &ThreadContext,
     session: Arc<Session>,
     proven: Proven,
-    mut arrival: IncomingClient,
-    mut moved: RequestPosition,
+    mut moving: MovingClient,
     groups: Option<Arc<Groups>>,
 ) -> Option<IncomingClient> {
-    let client_id = proven.control.client_id();
+    let (client_id, arrival) = (proven.control.client_id(), &mut moving.arrival);
     let mut upstream = match proven.control.into_idle_conn() {
         Ok(upstream) => upstream,
         Err(error) => {
@@ -185,12 +184,12 @@ async fn serve_proven(
             return None;
         }
     };
-    let shareable = Arc::clone(&moved.shareable);
+    let shareable = Arc::clone(&moving.shareable);
     let mut subscriber = arrival.login.take().and_then(|login| login.subscriber);
     let is_in_time = |it: &Subscriber| session.services.arrivals.admit(it.epoch, common.env.now());
     if !arrival.enter(&session, &common.env) || !subscriber.as_ref().is_none_or(is_in_time) {
-        let client = ClosingClient::new(arrival.conn, &moved.unsent_replies, Ending::Drained);
-        common.closing.close(client, arrival.permit);
+        let client = ClosingClient::new(moving.arrival.conn, &moving.unsent_replies, Ending::Drained);
+        common.closing.close(client, moving.arrival.permit);
         return None;
     }
     arrival.permit.visit().lacks_subscriptions = false;
@@ -199,22 +198,19 @@ async fn serve_proven(
         .update_listing(|listing| listing.set_connection(client_id, true));
     if subscriber.is_some() {
         // A later subscriber would miss the keyspace event of a read.
-        Box::pin(unless_abandoned(
-            common,
-            &mut arrival,
-            session.wait_for_subscribers(),
-        ))
-        .await?;
+        Box::pin(unless_abandoned(common, arrival, session.wait_for_subscribers())).await?;
     }
     loop {
+        let mut arrival = moving.arrival;
         let requests = Requests::new(
             peers_for(common, &session, &arrival),
             Arc::clone(&common.marker_prefix),
         );
         let replies = Replies::new(session.hold.waiter(), &common.marker_prefix);
-        let replies = replies.with_unsent(moved.unsent_replies);
-        let rules = SharingRules::after_sharing(moved.state, arrival.returns);
-        let mut requests = requests.continue_from_shared(moved.scanner, moved.first, moved.shareable, rules);
+        let replies = replies.with_unsent(moving.unsent_replies);
+        let rules = SharingRules::after_sharing(moving.state, arrival.returns);
+        let mut requests =
+            requests.continue_from_shared(moving.scanner, moving.first, moving.shareable, rules);
         if let Some(subscriber) = subscriber.take() {
             simulation::reached("a subscriber goes on at the next master");
             requests.continue_subscriptions(subscriber.subscriptions);
@@ -263,12 +259,9 @@ async fn serve_proven(
         };
         let anchor = AnchorConnection::Open(returning.upstream, common.env.now());
         let (back, anchor) = reservation.join(arrival, anchor).await?;
-        (arrival, upstream) = (back.arrival, anchor?);
-        moved = RequestPosition {
-            shareable: Arc::clone(&shareable),
-            state: ClientState::new(returning.identity, std::mem::take(&mut arrival.names)),
-            ..back.moved
-        };
+        (moving, upstream) = (back, anchor?);
+        moving.shareable = Arc::clone(&shareable);
+        moving.state = ClientState::new(returning.identity, std::mem::take(&mut moving.arrival.names));
     }
 }
 

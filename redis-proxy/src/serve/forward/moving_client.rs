@@ -3,22 +3,13 @@
 use super::shared::shareable::ShareableCommands;
 use crate::protocol::client_state::ClientState;
 use crate::serve::accept::incoming::IncomingClient;
-use crate::session::upstream::Proven;
 use bytes::BytesMut;
 use redoubt_resp::request::{RequestHead, RequestScanner};
 use std::sync::Arc;
 
-/// A client that is moving to a dedicated connection.
+/// A client that is moving to a dedicated connection, with its position in its requests.
 pub(crate) struct MovingClient {
     pub(crate) arrival: IncomingClient,
-    pub(crate) moved: RequestPosition,
-    /// A spare connection, if one was available.
-    pub(crate) spare: Option<Proven>,
-}
-
-/// A moving client's position in its requests.
-#[derive(Default)]
-pub(crate) struct RequestPosition {
     /// The scanner, which holds the bytes of `first`.
     pub(crate) scanner: RequestScanner,
     /// The client's next command, if its head was already scanned.

@@ -17,21 +17,18 @@ pub(super) async fn serve_in_group(
     common: &ThreadContext,
     session: &Session,
     groups: &Groups,
-    moving: MovingClient,
+    mut moving: MovingClient,
 ) -> Option<MovingClient> {
-    let (env, moved) = (&common.env, &moving.moved);
+    let (env, commands) = (&common.env, &moving.shareable);
     // A client that has left its worker during a stall may have a table without commands.
-    let Some(identity) = moved
-        .state
-        .identity()
-        .filter(|_| moved.shareable.knows_commands() && !moved.shareable.is_suspended())
-    else {
+    let may_share = commands.knows_commands() && !commands.is_suspended();
+    let Some(identity) = moving.state.identity().filter(|_| may_share) else {
         return Some(moving);
     };
     let mut busy = session.hold.busy_tracker().subscribe();
     let reservation = tokio::select! {
         biased;
-        reservation = groups.reserve_after_check(identity, &moved.shareable) => reservation,
+        reservation = groups.reserve_after_check(identity, commands) => reservation,
         () = wait_until(&mut busy, Option::is_some) => None,
         () = leave_requested(common, session) => None,
         () = env.sleep(PROVE_DEADLINE) => None,
@@ -40,10 +37,9 @@ pub(super) async fn serve_in_group(
         return Some(moving);
     };
     simulation::reached("a kept client joins a group before it has a connection");
-    let (mut arrival, moved) = (moving.arrival, moving.moved);
-    arrival.login = None;
+    moving.arrival.login = None;
     let anchor = AnchorConnection::Later(env.timer(login_delay(env)));
-    let (mut back, _) = reservation.join(arrival, anchor).await?;
-    (back.moved.shareable, back.moved.state) = (moved.shareable, moved.state);
+    let (mut back, _) = reservation.join(moving.arrival, anchor).await?;
+    (back.shareable, back.state) = (moving.shareable, moving.state);
     Some(back)
 }

@@ -22,9 +22,8 @@
 //! restores the client's state.
 
 use crate::protocol::transaction::Boundary;
-use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::accept::thread_state::{ThreadContext, leave_requested};
-use crate::serve::forward::moving_client::{MovingClient, RequestPosition};
+use crate::serve::forward::moving_client::MovingClient;
 use crate::serve::refused_logins::is_wrong_password;
 use crate::session::Session;
 use crate::session::hold::kills_script;
@@ -90,17 +89,15 @@ pub(crate) async fn wait_for_proven_connection(
         () = wait_until(&mut busy, Option::is_some) => {}
         () = common.env.sleep(common.options.release_deadline) => return Err(None),
     }
-    let MovingClient { arrival, moved, .. } = moving;
     // The bytes that are not written stay in the buffer.
-    let written = arrival.conn.write_all_buf(&mut moved.unsent_replies);
+    let written = moving.arrival.conn.write_all_buf(&mut moving.unsent_replies);
     let written = common.env.timeout(common.options.release_deadline, written).await;
     written.ok().and_then(Result::ok).ok_or(None)?;
-    moved.unsent_replies = BytesMut::new();
+    moving.unsent_replies = BytesMut::new();
     let mut client = Client {
         common,
         session,
-        arrival,
-        moved,
+        moving,
         link: None,
     };
     let mut waiting_since = None;
@@ -168,8 +165,7 @@ enum BusyOutcome {
 struct Client<'a> {
     common: &'a ThreadContext,
     session: &'a Session,
-    arrival: &'a mut IncomingClient,
-    moved: &'a mut RequestPosition,
+    moving: &'a mut MovingClient,
     /// The unproven connection, which is opened on first use.
     link: Option<Control>,
 }
@@ -177,14 +173,14 @@ struct Client<'a> {
 impl Client<'_> {
     /// Waits for the head of a command and stores it in `first`. Returns `None` when the client is gone. Cancel-safe.
     async fn read_head(&mut self) -> Option<()> {
-        while self.moved.first.is_none() {
-            match self.moved.scanner.next(&mut self.arrival.input) {
-                Ok(Some(RequestEvent::Head(head))) => self.moved.first = Some(head),
+        while self.moving.first.is_none() {
+            match self.moving.scanner.next(&mut self.moving.arrival.input) {
+                Ok(Some(RequestEvent::Head(head))) => self.moving.first = Some(head),
                 Ok(Some(RequestEvent::Body { .. })) => {
                     debug_assert!(false, "a command was answered before its last byte was read");
                     return None;
                 }
-                Ok(None) => self.arrival.read().await?,
+                Ok(None) => self.moving.arrival.read().await?,
                 Err(error) => {
                     self.write(format!("-ERR {error}\r\n").as_bytes()).await;
                     return None;
@@ -217,24 +213,24 @@ impl Client<'_> {
     /// Returns the next bytes of the current command, whose head has already been parsed. Also returns whether these bytes end the command.
     async fn read_body(&mut self) -> Option<(Bytes, bool)> {
         loop {
-            match self.moved.scanner.next(&mut self.arrival.input) {
+            match self.moving.scanner.next(&mut self.moving.arrival.input) {
                 Ok(Some(RequestEvent::Body { bytes, last })) => return Some((bytes, last)),
-                Ok(None) => self.arrival.read().await?,
+                Ok(None) => self.moving.arrival.read().await?,
                 Ok(Some(RequestEvent::Head(_))) | Err(_) => return None,
             }
         }
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Option<()> {
-        let write = self.arrival.conn.write_all(bytes);
+        let write = self.moving.arrival.conn.write_all(bytes);
         let deadline = self.common.options.release_deadline;
         self.common.env.timeout(deadline, write).await.ok()?.ok()
     }
 
     /// Answers the client's next command over the unproven connection. Returns `None` when the client's connection must end.
     async fn serve_command(&mut self) -> Option<BusyOutcome> {
-        let head = self.moved.first.take()?;
-        let forwarding = Forwarding::for_command(&head, self.moved.state.is_in_transaction());
+        let head = self.moving.first.take()?;
+        let forwarding = Forwarding::for_command(&head, self.moving.state.is_in_transaction());
         let command = match forwarding {
             Forwarding::Same => self.read_command().await?,
             Forwarding::Ping => encoded(&[b"PING", OWN]),
@@ -244,11 +240,11 @@ impl Client<'_> {
                 // The command's outcome is unknown.
                 return None;
             }
-            self.moved.first = Some(head);
+            self.moving.first = Some(head);
             return Some(BusyOutcome::Deferred);
         };
         if is_wrong_password(&reply) {
-            self.common.refused_logins.log(&self.arrival.peer);
+            self.common.refused_logins.log(&self.moving.arrival.peer);
         }
         let may_be_replaced = self.session.pressure.is_capture_down() || self.session.ended().is_some();
         if may_be_replaced && is_refused_login(&head, &reply) {
@@ -257,14 +253,14 @@ impl Client<'_> {
         let refused = reply.starts_with(b"-");
         if forwarding == Forwarding::Ping {
             if !refused {
-                self.moved.first = Some(head);
+                self.moving.first = Some(head);
                 return Some(BusyOutcome::Deferred);
             }
             self.skip_command().await?;
         }
         self.write(&reply).await?;
         let quits = head.command == Name::Quit;
-        self.moved.state.record(&command, refused);
+        self.moving.state.record(&command, refused);
         (!quits).then_some(BusyOutcome::Replied)
     }
 
@@ -275,7 +271,7 @@ impl Client<'_> {
             None => {
                 let mut control = connect_unproven(self.session, &self.common.env).await?;
                 control
-                    .repeat(&self.moved.state.without_database(), PROVE_DEADLINE)
+                    .repeat(&self.moving.state.without_database(), PROVE_DEADLINE)
                     .await?;
                 control
             }

@@ -4,11 +4,12 @@
 //! a shared connection. It then goes to this worker, or to the worker for the other RESP version.
 
 use super::spare::Spares;
+use crate::protocol::client_state::ClientState;
 use crate::serve::accept::closing::ClosingClient;
 use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::accept::thread_state::ThreadContext;
 use crate::serve::forward::dedicated::serve_dedicated;
-use crate::serve::forward::moving_client::{MovingClient, RequestPosition};
+use crate::serve::forward::moving_client::MovingClient;
 use crate::serve::forward::shared::client::{AfterReplies, SharedClient};
 use crate::serve::forward::shared::groups::Groups;
 use crate::serve::forward::shared::shareable::ShareableCommands;
@@ -51,16 +52,14 @@ impl Departures {
         match client.after_replies {
             AfterReplies::Moves(first) => {
                 let (first, anchor) = (first.map(|it| *it).or(client.next), client.arrival.anchor.take());
+                let spare = self.spares.take_spare(first.as_ref());
                 let moving = MovingClient {
-                    spare: self.spares.take_spare(first.as_ref()),
                     arrival: client.arrival,
-                    moved: RequestPosition {
-                        scanner: client.scanner,
-                        first,
-                        shareable: Arc::clone(plain),
-                        unsent_replies: client.outbox.take_released(),
-                        ..RequestPosition::default()
-                    },
+                    scanner: client.scanner,
+                    first,
+                    shareable: Arc::clone(plain),
+                    unsent_replies: client.outbox.take_released(),
+                    state: ClientState::default(),
                 };
                 if let Some(anchor) = anchor {
                     return anchor.take_back(moving);
@@ -68,7 +67,7 @@ impl Departures {
                 let groups = self.others.as_ref().map(|others| Arc::clone(&others.groups));
                 let (common, session) = (Arc::clone(common), Arc::clone(session));
                 self.dedicated_tasks
-                    .push(env.spawn(serve_dedicated(common, session, moving, groups)));
+                    .push(env.spawn(serve_dedicated(common, session, moving, spare, groups)));
             }
             AfterReplies::Stays => debug_assert!(false, "a client that stays has left its worker"),
             AfterReplies::Ends(ending) => {

@@ -1,8 +1,4 @@
-//! Tracks which RESP version a client speaks.
-//!
-//! The proxy sends a client's `HELLO` to the server on a dedicated connection. If that `HELLO` sets only a version and perhaps a name, the
-//! client may return to a shared connection. Before the client returns, the proxy asks the server which version the dedicated connection
-//! uses, so the proxy never guesses. This module does no I/O.
+//! Defines the versions of RESP, and reads the parts of `HELLO` that decide whether a client may share a connection. This module does no I/O.
 
 use redoubt_resp::reply::Value;
 

@@ -24,7 +24,6 @@ use super::moving_client::MovingClient;
 use super::reply_budget::warn_of_eviction;
 use super::shared::{AnchorConnection, GroupSearch, Groups};
 use crate::protocol::client_state::{ClientState, Subscriber};
-use crate::protocol::resp_version::{Protocol, version_of};
 use crate::serve::accept::abandoned::unless_abandoned;
 use crate::serve::accept::closing::ClosingClient;
 use crate::serve::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, log_no_serving_cell, reject_client};
@@ -33,11 +32,10 @@ use crate::serve::accept::thread_state::{
 };
 use crate::serve::keep::ending::Ending;
 use crate::session::Session;
+use crate::session::upstream::Proven;
 use crate::session::upstream::protected_connections::Peers;
-use crate::session::upstream::{Control, Proven};
 use bytes::BytesMut;
 use connection::{Connection, Drain, Outcome};
-use redoubt_env::net::Conn;
 use redoubt_env::simulation;
 use redoubt_resp::request::RequestScanner;
 use replies::Replies;
@@ -252,9 +250,6 @@ async fn serve_proven(
             listing.set_connection(client_id, returning.reservation.is_some());
         }
         let Some(reservation) = returning.reservation else {
-            if returning.sent_hello {
-                arrival.protocol = query_protocol(common, returning.upstream).await?;
-            }
             return Some(arrival);
         };
         let anchor = AnchorConnection::Open(returning.upstream, common.env.now());
@@ -263,13 +258,6 @@ async fn serve_proven(
         moving.shareable = Arc::clone(&shareable);
         moving.state = ClientState::new(returning.identity, std::mem::take(&mut moving.arrival.names));
     }
-}
-
-/// Asks an idle connection for its RESP version. Returns `None` if the server does not report it.
-async fn query_protocol(common: &ThreadContext, upstream: Box<dyn Conn>) -> Option<Protocol> {
-    let mut control = Control::over(&common.env, upstream);
-    let reply = control.call(&[b"HELLO"], common.options.release_deadline).await;
-    reply.ok().and_then(|reply| version_of(&reply))
 }
 
 /// Returns the session's registry, as it applies to this client.

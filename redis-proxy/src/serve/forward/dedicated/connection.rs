@@ -92,8 +92,6 @@ pub(crate) struct ReturningClient {
     /// The dedicated connection, which is idle.
     pub(crate) upstream: Box<dyn Conn>,
     pub(crate) identity: Identity,
-    /// Whether the client has sent HELLO.
-    pub(crate) sent_hello: bool,
     /// The client's place in a group. `None` for an anonymous client.
     pub(crate) reservation: Option<Reservation>,
 }
@@ -309,15 +307,13 @@ impl Connection {
         .await;
         let outcome = match ended {
             ConnectionEnd::MayShare(identity, reservation) => {
-                let (names, sent_hello) = self.requests.into_names();
                 return Outcome::Shares(Box::new(ReturningClient {
                     client: self.client,
                     // Free the large read buffer.
                     input: self.input[..].into(),
-                    names,
+                    names: self.requests.into_names(),
                     upstream: self.upstream,
                     identity,
-                    sent_hello,
                     reservation,
                 }));
             }

@@ -31,8 +31,6 @@ pub(crate) struct SharingRules {
     pub(super) state: ClientState,
     /// Set if the connection may have state that the proxy does not track. The proxy can't detect when such state ends.
     untracked_state: Option<DedicatedReason>,
-    /// Whether the connection's RESP version may have changed.
-    pub(super) sent_hello: bool,
     plain_streak: u32,
     doublings: u8,
     /// Whether the client has sent a command of a greeting on this connection.
@@ -113,7 +111,6 @@ impl SharingRules {
         match head.command {
             Name::Client => self.record_client_command(head, expect),
             _ if facts.has(Fact::Listens) => self.keep_dedicated(DedicatedReason::Subscription),
-            Name::Hello => self.sent_hello = true,
             _ if may_block(head, commands) => {}
             // `RESET` may change the RESP version.
             Name::Reset => self.keep_dedicated(DedicatedReason::OtherState),

@@ -77,8 +77,7 @@ impl Requests {
         self.sharing.state.identity().zip(self.plain.as_deref())
     }
 
-    /// Returns the client's names, and whether it may have changed its RESP version.
-    pub(crate) fn into_names(self) -> (ClientNames, bool) {
-        (self.sharing.state.into_names(), self.sharing.sent_hello)
+    pub(crate) fn into_names(self) -> ClientNames {
+        self.sharing.state.into_names()
     }
 }

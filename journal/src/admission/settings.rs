@@ -66,7 +66,8 @@ impl SettingsChange {
     }
 
     /// Whether this is an edit that only repeats the last changes of `current`. Some libraries send the same `CONFIG SET` at each connection.
-    pub(crate) fn repeats_last_of(&self, current: &SettingsTable) -> bool {
+    /// A setting that `differs` among the servers is no repeat, because each server must get it again.
+    pub(crate) fn repeats_last_of(&self, current: &SettingsTable, differs: impl Fn(&[u8]) -> bool) -> bool {
         let SettingsContent::Edit { edit, .. } = &self.content else {
             return false;
         };
@@ -75,6 +76,7 @@ impl SettingsChange {
             known
                 .next()
                 .is_some_and(|it| it.name == new.name && it.value == new.value)
+                && !differs(new.name.as_bytes())
         };
         edit.closed_users.is_empty() && edit.entries.iter().rev().all(is_known)
     }
@@ -244,7 +246,11 @@ mod tests {
                 },
             };
             let change = SettingsChange { epoch: None, content };
-            assert_eq!(change.repeats_last_of(&current), is_needless, "{change:?}");
+            assert_eq!(
+                change.repeats_last_of(&current, |_| false),
+                is_needless,
+                "{change:?}"
+            );
         }
     }
 

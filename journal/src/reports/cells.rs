@@ -333,6 +333,16 @@ impl Cells {
         }
     }
 
+    /// Whether the cells report different values for the parameter `name`.
+    pub(crate) fn differ_in(&self, name: &[u8]) -> bool {
+        let reports = lock(&self.0);
+        let settings = reports.cells.values().flat_map(|(cell, _)| &cell.settings);
+        let mut values = settings.filter_map(|it| it.as_bytes().strip_prefix(name)?.strip_prefix(b"="));
+        values
+            .next()
+            .is_some_and(|first| values.any(|value| value != first))
+    }
+
     /// Returns the details of all known cells.
     pub(crate) fn details(&self) -> BTreeMap<HolderId, CellDetails> {
         lock(&self.0).details.clone()

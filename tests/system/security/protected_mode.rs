@@ -4,7 +4,8 @@ use crate::failover::kept::front::Front;
 use crate::support::LONG_LEASE;
 use redoubt_tests::{
     CellPlan, CellProcesses, NodeSet, assert_contains, config_set, connect, ensure, eventually, exec,
-    free_port, isolated, query, redoubt, succeeded, try_connect_as, wait_for_link, words_of,
+    free_port, isolated, query, redoubt, succeeded, try_connect_as, wait_for_link, wait_for_successor,
+    words_of,
 };
 use std::process::Command;
 use std::time::Duration;
@@ -198,4 +199,27 @@ async fn a_handover_to_a_cell_that_would_evict_keys_needs_consent() {
     .await;
     assert_eq!(query::<u64>(&mut client, "DBSIZE").await, 100);
     succeeded(admin(&nodes, "failover --accept-eviction").await);
+}
+
+#[tokio::test]
+async fn a_repeated_memory_limit_reaches_a_standby_that_has_another() {
+    let nodes = NodeSet::start_single("").await;
+    let [mut master, mut standby] = ["a", "b"].map(|name| cell(name, &nodes));
+    master.proxy.add_flags(LONG_LEASE);
+    master.start().await;
+    master.wait_until_serving().await;
+    standby.start().await;
+    wait_for_link(standby.server_port, SOON).await;
+    // Only a cell that follows the journal's settings is fit.
+    wait_for_successor(&nodes.client("default"), None, SOON).await;
+    for _ in 0..2 {
+        config_set(&mut connect(standby.server_port).await, "maxmemory", "50000000").await;
+        eventually("the master's limit", SOON, || async {
+            config_set(&mut connect(master.port).await, "maxmemory", "90000000").await;
+            let server = &mut connect(standby.server_port).await;
+            let limit: Vec<String> = query(server, ("CONFIG", "GET", "maxmemory")).await;
+            ensure(limit[1] == "90000000", format!("{limit:?}"))
+        })
+        .await;
+    }
 }

@@ -3,6 +3,7 @@
 use super::{Router, RpcResult};
 use crate::admission::{AdmissionOutcome, SettingsChange};
 use crate::copy::JournalCopy;
+use crate::open_copy::OpenCopy;
 use crate::server::authorize::Access;
 use crate::server::request::{check, check_leader, meant};
 use crate::server::responses::{admission_refusal, proposal_refusal, refusal};
@@ -88,7 +89,8 @@ impl Router {
     }
 
     /// Returns whether the edit was stored.
-    async fn edit(&self, copy: &JournalCopy, r: v1::EditSettingsRequest) -> Result<bool, Refusal> {
+    async fn edit(&self, open: &OpenCopy, r: v1::EditSettingsRequest) -> Result<bool, Refusal> {
+        let copy = &open.copy;
         let change = SettingsChange::from(r.edit.unwrap_or_default());
         let revision = change.revision();
         check(copy, &r.cluster_id, &r.journal)?;
@@ -103,7 +105,7 @@ impl Router {
             let current = &copy.state().settings;
             (
                 current.is_on() && revision == current.revision() + 1,
-                change.repeats_last_of(current),
+                change.repeats_last_of(current, |name| open.cells.differ_in(name)),
             )
         };
         if is_next && !is_needless {
@@ -122,7 +124,7 @@ impl settings_edits_server::SettingsEdits for Router {
         request: Request<v1::EditSettingsRequest>,
     ) -> RpcResult<v1::EditSettingsResponse> {
         let open = self.copy_for(&request, |r| &r.journal).await?;
-        let stored = self.edit(&open.copy, request.into_inner()).await;
+        let stored = self.edit(&open, request.into_inner()).await;
         let state = open.copy.state();
         let response = v1::EditSettingsResponse {
             is_stored: stored == Ok(true),

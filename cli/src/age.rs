@@ -91,6 +91,11 @@ pub(crate) async fn refuse_old(
             "--to-time is in the future: it is now {}. Give an earlier time in UTC, or pass --accept-old-data for the newest state",
             timestamp::format(env.wall())
         ),
+        // This host's clock may be behind, or the time may be a few seconds away. The journal has all earlier writes once it has passed.
+        Moment::Time(wanted) => {
+            env.sleep(wanted.since(env.wall())).await;
+            return Ok(());
+        }
         _ => return Ok(()),
     };
     if let Moment::Time(wanted) = moment

@@ -165,6 +165,11 @@ async fn a_restore_to_before_the_first_write_or_to_the_future_is_refused() {
         code == 1 && err.contains("nothing had been written at that moment"),
         "{err}"
     );
+    // The command waits for a time that is near.
+    let env = redoubt_env::Env::real();
+    let near = env.wall().plus(Duration::from_secs(3));
+    succeeded(restore(&cluster, "--to-time", &format_time(near), &file).await);
+    assert!(env.wall() >= near);
     cluster.down().await;
 }
 

@@ -210,16 +210,19 @@ async fn a_repeated_memory_limit_reaches_a_standby_that_has_another() {
     master.wait_until_serving().await;
     standby.start().await;
     wait_for_link(standby.server_port, SOON).await;
-    // Only a cell that follows the journal's settings is fit.
-    wait_for_successor(&nodes.client("default"), None, SOON).await;
-    for _ in 0..2 {
-        config_set(&mut connect(standby.server_port).await, "maxmemory", "50000000").await;
+    let (mut client, server) = (connect(master.port).await, connect(standby.server_port).await);
+    let wait_for_limit = || {
         eventually("the master's limit", SOON, || async {
-            config_set(&mut connect(master.port).await, "maxmemory", "90000000").await;
-            let server = &mut connect(standby.server_port).await;
-            let limit: Vec<String> = query(server, ("CONFIG", "GET", "maxmemory")).await;
+            let limit: Vec<String> = query(&mut server.clone(), ("CONFIG", "GET", "maxmemory")).await;
             ensure(limit[1] == "90000000", format!("{limit:?}"))
         })
-        .await;
-    }
+    };
+    config_set(&mut client, "maxmemory", "90000000").await;
+    wait_for_limit().await;
+    // A fit cell has got all settings, so it keeps a direct change.
+    wait_for_successor(&nodes.client("default"), None, SOON).await;
+    config_set(&mut server.clone(), "maxmemory", "50000000").await;
+    wait_for_health(&nodes, "CONFIG SET maxmemory 90000000").await;
+    config_set(&mut client, "maxmemory", "90000000").await;
+    wait_for_limit().await;
 }

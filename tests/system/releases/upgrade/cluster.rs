@@ -3,8 +3,8 @@
 //! Both versions get the same command lines, so the command lines use only flags that the earlier version knows.
 
 use redoubt_tests::{
-    CellPlan, CellProcesses, DEBUGGABLE, Launcher, Process, certificate, ensure, eventually, free_port,
-    succeeded, try_connect, try_query, words_of,
+    CellPlan, CellProcesses, DEBUGGABLE, LONG_LEASE, Launcher, Process, certificate, ensure, eventually,
+    free_port, succeeded, try_connect, try_query, words_of,
 };
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -207,6 +207,7 @@ impl Cluster {
         for process in [&mut cell.proxy, &mut cell.replay] {
             process.env.extend(self.variables(&format!("cell-{host}")));
         }
+        cell.proxy.add_flags(LONG_LEASE);
         cell.replay.add_flags(&self.replay_flags);
         // A new server must not find the files of its predecessor.
         cell.server.add_flags(&format!(

@@ -18,6 +18,7 @@ mod number;
 pub mod psync;
 pub mod reply;
 pub mod request;
+pub mod rewrite_key;
 pub mod stream;
 #[cfg(test)]
 mod testing;

@@ -7,22 +7,12 @@ use bytes::Bytes;
 use redoubt_env::Env;
 use redoubt_env::net::{BoxFuture, Net};
 use redoubt_rdb::KeyName;
+use redoubt_resp::rewrite_key::SCRIPT;
 use redoubt_types::Db;
 use std::sync::Arc;
 
 /// The keys of one pipeline. Other clients may wait for all of them.
 const BATCH_KEYS: usize = 32;
-
-/// Reads and writes one key in one step, so no concurrent write is lost. A master replicates no `DEL` of a key that it lacks. A number in a
-/// script is a double, which would round the latest expiry times beyond the range of `RESTORE`.
-const SCRIPT: &str = "#!lua flags=allow-oom
-local value = redis.call('DUMP', KEYS[1])
-if not value then
-  redis.call('SET', KEYS[1], '')
-  return redis.call('DEL', KEYS[1])
-end
-local expiry = math.min(math.max(redis.call('PEXPIRETIME', KEYS[1]), 0), 9e18)
-return redis.call('RESTORE', KEYS[1], string.format('%.0f', expiry), value, 'REPLACE', 'ABSTTL')";
 
 /// Writes each of `keys` again through the proxy at `into`, with the value and the expiry time that it has. No client sees a change.
 ///

@@ -15,6 +15,7 @@ pub(crate) mod receipt;
 pub(crate) mod reply;
 pub(crate) mod resp_version;
 pub(crate) mod rights;
+pub(crate) mod script_sha;
 pub(crate) mod set_repl;
 pub(crate) mod subscriptions;
 pub(crate) mod transaction;

@@ -116,7 +116,7 @@ impl Session {
             epoch,
             replid,
             run_id,
-            peers: Peers::of(&upstream),
+            peers: Peers::of(&upstream).in_epoch(epoch),
             upstream,
             pressure: Pressure::new(uncommitted_max, hold.committed()),
             clean: CleanReads::new(hold.committed()),

@@ -102,23 +102,32 @@ impl RequestHead {
 
     /// Works like [`RequestHead::whole`], but reads only the first `args_max` arguments of an array.
     pub fn first(bytes: &Bytes, args_max: usize) -> Option<Self> {
-        let (arg_count, args) = if bytes.first() == Some(&b'*') {
+        let (head, _) = Self::leading(bytes, args_max)?;
+        (head.args.len() >= head.arg_count.min(args_max)).then_some(head)
+    }
+
+    /// Works like [`RequestHead::first`], but stops at an argument that is incomplete. Also returns the position of the remaining bytes.
+    pub fn leading(bytes: &Bytes, args_max: usize) -> Option<(Self, usize)> {
+        let (arg_count, args, end) = if bytes.first() == Some(&b'*') {
             let (count, mut at) = parse_complete_header(b'*', bytes)?;
             let (count, mut args) = (usize::try_from(count).ok()?, Vec::new());
-            for _ in 0..count.min(args_max) {
-                let (len, header) = parse_complete_header(b'$', bytes.get(at..)?)?;
-                let start = at + header;
-                let end = start.checked_add(usize::try_from(len).ok()?)?;
-                args.push((end <= bytes.len()).then(|| bytes.slice(start..end))?);
-                at = end + 2;
+            while args.len() < count.min(args_max)
+                && let Some((argument, rest)) = split_argument(&bytes[at..])
+            {
+                at = bytes.len() - rest.len();
+                args.push(bytes.slice(at - 2 - argument.len()..at - 2));
             }
-            (count, args)
+            (count, args, at)
         } else {
             let line = bytes.strip_suffix(b"\n")?;
             let args = inline::split_args(line.strip_suffix(b"\r").unwrap_or(line))?;
-            (args.len(), args.into_iter().map(Bytes::from).collect())
+            (
+                args.len(),
+                args.into_iter().map(Bytes::from).collect(),
+                bytes.len(),
+            )
         };
-        (arg_count > 0).then(|| RequestHead::new(args, arg_count))
+        (arg_count > 0).then(|| (RequestHead::new(args, arg_count), end))
     }
 
     /// Whether the head lacks arguments because they lie too far into a large command. A caller that needs them for a decision should

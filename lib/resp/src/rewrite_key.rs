@@ -11,5 +11,5 @@ end
 local expiry = math.min(math.max(redis.call('PEXPIRETIME', KEYS[1]), 0), 9e18)
 return redis.call('RESTORE', KEYS[1], string.format('%.0f', expiry), value, 'REPLACE', 'ABSTTL')";
 
-/// The rules of `ACL SETUSER` that let a user run [`SCRIPT`] for any key of any database.
-pub const RIGHTS: &str = "+select +eval +dump +pexpiretime +restore +set +del ~*";
+/// The rules of `ACL SETUSER` that let a user run [`SCRIPT`] for any key of any database, and copy the deliveries of a consumer group.
+pub const RIGHTS: &str = "+select +eval +dump +pexpiretime +restore +set +del +xpending +xrange +xclaim ~*";

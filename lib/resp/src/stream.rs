@@ -6,7 +6,7 @@
 
 mod commands;
 
-pub use commands::{Command, Commands, commands, encode_command, encoded};
+pub use commands::{Command, Commands, commands, encode_command, encode_start, encoded};
 
 use crate::number::{Digits, parse_complete_header, parse_unsigned};
 use redoubt_types::Db;

@@ -122,7 +122,9 @@ impl Audit {
             let refusal = server.refusal_to_unblock().await;
             self.warnings.cannot_unblock = refusal.map(|error| unblock::warning(&error));
         }
-        self.checked = Some(run_id);
+        if self.checked.replace(run_id) != Some(run_id) {
+            self.warnings.local_only = None;
+        }
         self.access = self.read_access(server).await.or(self.access);
         let open_port = self
             .open_port

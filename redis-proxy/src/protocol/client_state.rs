@@ -367,6 +367,11 @@ impl ClientState {
         state
     }
 
+    /// Returns the last database that the server has confirmed.
+    pub(crate) fn database(&self) -> u32 {
+        self.identity.db
+    }
+
     pub(crate) fn protocol(&self) -> Protocol {
         self.identity.protocol
     }

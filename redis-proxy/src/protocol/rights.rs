@@ -30,10 +30,10 @@ impl Rights {
         }
     }
 
-    /// Whether the user may run the command `name`, which is in these `categories`, such as `@write`.
+    /// Whether the user may run the command or subcommand `name`, which is in these `categories`, such as `@write`.
     pub(crate) fn may_run(&self, name: &str, categories: &[String]) -> bool {
         let subjects = || {
-            [name, "@all"]
+            [name, name.split('|').next().unwrap_or(name), "@all"]
                 .into_iter()
                 .chain(categories.iter().map(String::as_str))
         };

@@ -2,7 +2,7 @@
 //!
 //! A command's *head* (its name and first arguments) is usually enough to decide. If not, the whole command is inspected. A command is
 //! refused if the deciding argument lies beyond the bytes that the proxy buffers. The exception is long code, which the caller
-//! searches while it arrives. Nothing is guaranteed about what a script or a module does inside the server. This module must do no I/O. It
+//! searches while it arrives. This module must do no I/O. It
 //! learns from [`protected_connections`](crate::session::upstream::protected_connections) which connections are the proxy's own.
 //!
 //! The rules are in this file. `code`, `kill` and `options` parse the arguments that some rules need. Some rules apply only to certain server
@@ -12,7 +12,7 @@
 
 mod code;
 pub(crate) mod kill;
-mod options;
+pub(crate) mod options;
 pub(crate) mod pause;
 mod unknown;
 mod users;
@@ -24,6 +24,7 @@ pub(crate) use code::CodeSearch;
 use crate::protocol::cluster_commands;
 use crate::session::upstream::DEFAULT_USER;
 use crate::session::upstream::protected_connections::{Peers, UserLimit};
+use crate::session::upstream::server_bugs::Fault;
 use bytes::Bytes;
 use pause::PauseRequest;
 use redoubt_env::planted;
@@ -478,15 +479,15 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
             .skip(3)
             .any(|rule| users::is_unlistable(rule))
             .into(),
-        Check::Hpersist => peers.faults().late_hpersist.into(),
+        Check::Hpersist => peers.faults().has(Fault::LateHpersist).into(),
         Check::HgetexPersist => match options::has_persist_option(head) {
             Some(false) => CheckOutcome::Passes,
-            _ if !peers.faults().late_hpersist => CheckOutcome::Passes,
+            _ if !peers.faults().has(Fault::LateHpersist) => CheckOutcome::Passes,
             found => found.map_or(CheckOutcome::Unseen, CheckOutcome::from),
         },
         Check::XaddIdempotent => match options::has_idmp_option(head) {
             Some(false) => CheckOutcome::Passes,
-            _ if !peers.faults().late_idmp => CheckOutcome::Passes,
+            _ if !peers.faults().has(Fault::LateIdmp) => CheckOutcome::Passes,
             found => found.map_or(CheckOutcome::Unseen, CheckOutcome::from),
         },
         Check::CodeOf(word) if !head.is(1, word) => CheckOutcome::Passes,

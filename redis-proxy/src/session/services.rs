@@ -9,6 +9,7 @@ use super::unblocker::Unblocker;
 use super::upstream::Control;
 use super::upstream::barrier::BarrierResult;
 use super::upstream::conditions::ConditionReader;
+use super::upstream::rewrites::Rewrites;
 use redoubt_env::net::BoxFuture;
 use redoubt_types::{Epoch, Offset, RecentPeak};
 use std::any::Any;
@@ -41,6 +42,7 @@ pub(crate) struct Services {
     pub(crate) client_limits: Arc<ClientLimits>,
     pub(crate) unblocker: Unblocker,
     pub(crate) conditions: ConditionReader,
+    pub(crate) rewrites: Arc<Rewrites>,
     pub(crate) arrivals: Arrivals,
     pub(crate) departures: Departures,
     /// The longest time that the server has recently needed for a reply.

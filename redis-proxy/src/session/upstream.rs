@@ -14,9 +14,11 @@ mod fetch_commands;
 pub(crate) mod kill_scripts;
 mod login;
 pub(crate) mod pause_writes;
+pub(crate) mod prefixed_scripts;
 pub mod protected_connections;
 pub(crate) mod remedy;
-pub mod server_bugs;
+pub(crate) mod rewrites;
+pub(crate) mod server_bugs;
 pub(crate) mod unblock;
 
 pub use check_identity::{ProveError, Proven, prove, prove_for_client};

@@ -2,6 +2,8 @@
 
 mod conditions;
 mod lab;
+mod scripts;
+mod streams;
 
 use lab::{Lab, SOON, replies};
 use redoubt_tests::sharded::{CellOptions, Sharded};
@@ -167,7 +169,9 @@ async fn h23_a_replica_keeps_the_overdue_field_that_the_master_has_skipped() {
     ] {
         lab.check(setup, commands, reads).await;
     }
-    lab.check(setup, "HDEL h live|SET x 1|COPY h x REPLACE", "HLEN x")
+    lab.check_commands(setup, "HDEL h live|SET x 1|COPY h x REPLACE", "HLEN x")
+        .await;
+    lab.check_one_way(setup, ("", "COPY h x DB 3"), "SELECT 3|HLEN x")
         .await;
 }
 
@@ -189,9 +193,30 @@ async fn h23_the_removal_of_a_pending_entry_by_xdelex_reaches_the_journal() {
         groups.join("|")
     );
     let refused = "XDELEX s DELREF IDS 2 3 x|XDELEX s DELREF IDS 2 3 +|XDELEX k DELREF IDS 1 3|XDELEX none DELREF IDS 1 3";
-    let commands =
-        format!("XDELEX s DELREF IDS 1 1-0|xdelex s ids 2 2 9 delref|{refused}|XDELEX s DELREF IDS 1 4");
+    let commands = format!(
+        "XDELEX s DELREF IDS 1 1-0|xdelex s ids 1 8 delref ids 2 2 9|{refused}|XDELEX s DELREF IDS 1 4"
+    );
     lab.check(&setup, &commands, "XPENDING s g|XPENDING s h|XLEN s")
+        .await;
+}
+
+#[tokio::test]
+async fn h23_a_word_that_equals_an_option_does_not_fail_on_a_replica_of_redis() {
+    let lab = Lab::start("redis-8.8.0").await;
+    let commands = "SET a 1 IFEQ get GET|SET b 2 GET IFNE get|SET c 3 IFEQ GET GET KEEPTTL|SET d 4 IFEQ get GET|MSETEX 2 e 5 f 6 EX 1 EX 9000";
+    lab.check_commands("MSET a get b x c GET", commands, "MGET a b c d e f")
+        .await;
+}
+
+#[tokio::test]
+async fn h23_a_word_that_equals_an_option_does_not_fail_on_a_replica_of_valkey() {
+    let lab = Lab::start("valkey-9.1.2").await;
+    let setup = "SET a get|HSET fields f 1|HPEXPIREAT fields 4000000000000 FIELDS 1 f";
+    let commands = "SET a 1 IFEQ get GET|MSETEX 1 e 5 PX 1 PX 9000000|HSETEX h EX 1 EX 9000 FIELDS 1 f v|HSETEX nx FNX KEEPTTL FIELDS 1 f v";
+    lab.check_commands(setup, commands, "MGET a e|HGET h f|HGET nx f")
+        .await;
+    let sums = "HINCRBY fields f 2|HINCRBYFLOAT fields f 0.5";
+    lab.check_commands(setup, sums, "HGET fields f|HPEXPIRETIME fields FIELDS 1 f")
         .await;
 }
 

@@ -232,11 +232,10 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
     h23_hincrbyfloat(cluster).await;
 }
 
-/// Checks that the proxy warns if, and only if, this version's HINCRBYFLOAT makes replicas forget the field's time to live.
+/// Checks that a replica keeps the field's time to live after an HINCRBYFLOAT in a script.
 async fn h23_hincrbyfloat(cluster: &DevCluster) {
     let mut proxy = cluster.connect("proxy-1").await;
     run_commands(&mut proxy, "HSET float f 1|HPEXPIRE float 1000000 FIELDS 1 f").await;
-    // Outside a script, the proxy mends the command.
     let script = "return redis.call('HINCRBYFLOAT', KEYS[1], 'f', 1.5)";
     exec(&mut proxy, ("EVAL", script, 1, "float")).await;
     let mut replica = cluster.connect("replica-1").await;
@@ -250,10 +249,7 @@ async fn h23_hincrbyfloat(cluster: &DevCluster) {
     })
     .await;
     let left: Vec<i64> = query(&mut replica, ("HPTTL", "float", "FIELDS", "1", "f")).await;
-    let warned = cluster
-        .log("proxy-1")
-        .contains("after an HINCRBYFLOAT a replica forgets");
-    assert_eq!(left[0] < 0, warned, "{left:?}");
+    assert!(left[0] > 0, "{left:?}");
 }
 
 #[test]

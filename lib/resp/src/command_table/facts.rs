@@ -24,14 +24,15 @@ names! {
     Acl "acl", Asking "asking", Auth "auth", Bitfield "bitfield", Client "client", Cluster "cluster", Commandlog "commandlog",
     Config "config", Copy "copy", Debug "debug", Discard "discard", Eval "eval", EvalRo "eval_ro", Evalsha "evalsha",
     EvalshaRo "evalsha_ro", Exec "exec", Failover "failover", Function "function", Hdel "hdel", Hello "hello", Hexpire "hexpire",
-    Hexpireat "hexpireat", Hgetdel "hgetdel", Hgetex "hgetex", Hincrbyfloat "hincrbyfloat", Hpersist "hpersist", Hpexpire "hpexpire",
-    Hpexpireat "hpexpireat", Info "info", Mget "mget", Migrate "migrate", Module "module", Monitor "monitor", Multi "multi", Ping "ping",
+    Hexpireat "hexpireat", Hgetdel "hgetdel", Hgetex "hgetex", Hincrby "hincrby", Hincrbyfloat "hincrbyfloat", Hpersist "hpersist",
+    Hpexpire "hpexpire", Hpexpireat "hpexpireat", Hsetex "hsetex", Info "info", Mget "mget", Migrate "migrate", Module "module",
+    Monitor "monitor", Msetex "msetex", Multi "multi", Ping "ping",
     Psubscribe "psubscribe", Psync "psync", Pubsub "pubsub", Punsubscribe "punsubscribe", Quit "quit", Readonly "readonly",
     Readwrite "readwrite", Replconf "replconf", Replicaof "replicaof", Reset "reset", RestoreAsking "restore-asking", Role "role",
     Script "script", Select "select", Set "set", Sflush "sflush", Shutdown "shutdown", Slaveof "slaveof", Slowlog "slowlog", Sort "sort",
     Ssubscribe "ssubscribe", Subscribe "subscribe", Sunsubscribe "sunsubscribe", Sync "sync", Trimslots "trimslots",
     Unsubscribe "unsubscribe", Unwatch "unwatch", Vadd "vadd", Wait "wait", Waitaof "waitaof", Watch "watch", Xadd "xadd", Xdelex "xdelex",
-    Xread "xread", Zrangestore "zrangestore", Zremrangebylex "zremrangebylex",
+    Xread "xread", Xreadgroup "xreadgroup", Xtrim "xtrim", Zrangestore "zrangestore", Zremrangebylex "zremrangebylex",
 }
 
 impl Name {

@@ -95,7 +95,12 @@ fn whole_command(bytes: &[u8]) -> Option<Command<'_>> {
 
 /// Appends a command to `out`, as an array of bulk strings.
 pub fn encode_command(args: &[&[u8]], out: &mut BytesMut) {
-    put_header(b'*', args.len(), out);
+    encode_start(args, 0, out);
+}
+
+/// Appends the first `args` of a command that has `more` arguments behind them.
+pub fn encode_start(args: &[&[u8]], more: usize, out: &mut BytesMut) {
+    put_header(b'*', args.len() + more, out);
     for arg in args {
         out.reserve(arg.len() + 16);
         put_header(b'$', arg.len(), out);

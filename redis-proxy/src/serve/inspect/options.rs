@@ -49,9 +49,11 @@ pub(super) fn has_persist_option(head: &RequestHead) -> Option<bool> {
 }
 
 /// Whether the server takes the argument at `position` for the option `word`. A server compares words only up to their first NUL.
-pub(super) fn is_option(head: &RequestHead, position: usize, word: &str) -> bool {
-    let option = head.arg(position).split(|byte| *byte == 0).next();
-    option.is_some_and(|option| option.eq_ignore_ascii_case(word.as_bytes()))
+pub(crate) fn is_option(head: &RequestHead, position: usize, word: &str) -> bool {
+    let parts = head.arg(position).split_at_checked(word.len());
+    parts.is_some_and(|(start, rest)| {
+        start.eq_ignore_ascii_case(word.as_bytes()) && matches!(rest, [] | [0, ..])
+    })
 }
 
 /// Whether the argument is a word with a NUL behind it. No keyword has fewer than two letters.

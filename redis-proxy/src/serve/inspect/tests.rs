@@ -1,6 +1,6 @@
 use super::*;
 use crate::session::upstream::protected_connections::{OwnConnection, Purpose};
-use crate::session::upstream::server_bugs::Faults;
+use crate::session::upstream::server_bugs::ServerFaults;
 use crate::test_support::command;
 use CommandAction::{Forward, Refuse};
 use bytes::BytesMut;
@@ -32,22 +32,18 @@ fn inspect_line(line: &str) -> CommandAction {
 }
 
 fn inspect_args(args: &[&[u8]]) -> CommandAction {
-    inspect_with_faults(args, Faults::default())
+    inspect_with_faults(args, ServerFaults::default())
 }
 
 /// Returns the action for a command, on a server with these faults.
-fn inspect_with_faults(args: &[&[u8]], faults: Faults) -> CommandAction {
+fn inspect_with_faults(args: &[&[u8]], faults: ServerFaults) -> CommandAction {
     let peers = Peers::default();
-    peers.set_faults(faults);
+    peers.set_server(faults, false);
     inspect_bytes(&command(args), &peers)
 }
 
-fn without_faults() -> Faults {
-    Faults {
-        late_hpersist: false,
-        late_idmp: false,
-        hincrbyfloat: false,
-    }
+fn without_faults() -> ServerFaults {
+    ServerFaults::from_iter([])
 }
 
 fn is_refused(line: &str) -> bool {

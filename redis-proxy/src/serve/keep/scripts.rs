@@ -9,10 +9,10 @@
 //! | only named the script | a call may get `NOSCRIPT`. A transaction with a call closes the client, and does not run |
 
 use crate::protocol::client_state::Repeated;
+use crate::protocol::script_sha::{Sha, named, sha_of};
 use redoubt_env::blocking::lock;
 use redoubt_env::planted;
 use redoubt_resp::request::{Name, RequestHead};
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
@@ -28,9 +28,6 @@ const NOT_STORED: [&str; 3] = [
     "-ERR EVAL of this script is refused",
     "-ERR EVAL_RO of this script is refused",
 ];
-
-/// The SHA-1 of a script, as lower-case hexadecimal digits.
-type Sha = [u8; 40];
 
 /// The bodies of the scripts that have passed this proxy.
 #[derive(Default)]
@@ -50,11 +47,7 @@ impl ScriptStore {
         if let Some(sha) = lock(&self.0).by_body.get(body) {
             return *sha;
         }
-        let (mut sha, hash) = ([0; 40], digest(&SHA1_FOR_LEGACY_USE_ONLY, body));
-        let nibbles = hash.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        for (digit, nibble) in sha.iter_mut().zip(nibbles) {
-            *digit = b"0123456789abcdef"[usize::from(nibble)];
-        }
+        let sha = sha_of(body);
         let (mut bodies, body) = (lock(&self.0), Arc::<[u8]>::from(body));
         if bodies.by_sha.insert(sha, Arc::clone(&body)).is_none() {
             bodies.bytes += body.len() + ENTRY_BYTES;
@@ -95,12 +88,6 @@ pub(super) struct ClientScripts {
     used: Vec<Used>,
     /// Whether the client has sent more scripts than `used` holds.
     pub(super) has_too_many: bool,
-}
-
-fn named(sha: &[u8]) -> Option<Sha> {
-    let mut sha = Sha::try_from(sha).ok()?;
-    sha.make_ascii_lowercase();
-    Some(sha)
 }
 
 impl ClientScripts {

@@ -1,12 +1,16 @@
-//! Reads the options of `BITFIELD`, `SET`, `SORT` and `XDELEX` as a server does. A command with a syntax error stays unchanged.
+//! Reads the options of the faulty commands as a server does. A command with a syntax error stays unchanged.
 
 use crate::protocol::number::parse_number;
-use crate::session::upstream::server_bugs::MendedFaults;
+use crate::serve::inspect::options::is_option;
+use crate::session::upstream::rewrites::Subject;
+use crate::session::upstream::server_bugs::{Fault, ServerFaults};
 use bytes::Bytes;
 use redoubt_resp::request::RequestHead;
 
 /// The length of a digest for `IFDEQ` and `IFDNE`.
 const DIGEST_BYTES: usize = 16;
+const COMPARISONS: &[&str] = &["ifeq", "ifne", "ifdeq", "ifdne"];
+const EXPIRIES: &[&str] = &["ex", "px", "exat", "pxat"];
 /// A number in Lua holds integers of up to this many bits exactly.
 const LUA_INTEGER_BITS: u64 = 53;
 
@@ -76,20 +80,33 @@ fn is_digest_option(command: &RequestHead, at: usize) -> bool {
     command.is(at, "ifdeq") || command.is(at, "ifdne")
 }
 
-/// Whether a `SET` with this head may have `IFDEQ` or `IFDNE`.
-pub(super) fn may_name_digest(head: &RequestHead) -> bool {
-    head.args.len() < head.arg_count || (3..head.arg_count).any(|at| is_digest_option(head, at))
+fn is_any(command: &RequestHead, at: usize, options: &[&str]) -> bool {
+    options.iter().any(|option| is_option(command, at, option))
+}
+
+/// Whether a `SET` with this head may compare the key's value.
+pub(super) fn may_compare(head: &RequestHead) -> bool {
+    head.args.len() < head.arg_count || (3..head.arg_count).any(|at| is_any(head, at, COMPARISONS))
+}
+
+/// Whether a `SET` compares the key's value with the word `get`.
+pub(super) fn compares_with_get(command: &RequestHead) -> bool {
+    (4..command.args.len()).any(|at| is_option(command, at, "get") && is_any(command, at - 1, COMPARISONS))
 }
 
 /// Returns the arguments of a `SET` without `GET`, if it has `GET` and a malformed digest. The flag says whether it sets a missing key.
 ///
 /// A server sends the key's old value before it checks the digest, and then sends an error too. It checks no digest for a missing key.
 pub(super) fn set_without_get(command: &RequestHead) -> Option<(Vec<Bytes>, bool)> {
-    const WITH_VALUE: &[&str] = &["ex", "px", "exat", "pxat", "ifeq", "ifne", "ifdeq", "ifdne"];
     let (args, mut at) = (&command.args, 3);
-    let (mut kept, mut digest_at) = (args[..at].to_vec(), None);
+    let (mut kept, mut digest_at) = (
+        args.get(..at)
+            .filter(|_| args.len() == command.arg_count)?
+            .to_vec(),
+        None,
+    );
     while at < args.len() {
-        let len = 1 + usize::from(WITH_VALUE.iter().any(|option| command.is(at, option)));
+        let len = 1 + usize::from(is_any(command, at, EXPIRIES) || is_any(command, at, COMPARISONS));
         if !command.is(at, "get") {
             kept.extend_from_slice(args.get(at..at + len)?);
         }
@@ -103,16 +120,99 @@ pub(super) fn set_without_get(command: &RequestHead) -> Option<(Vec<Bytes>, bool
     Some((kept, command.is(at, "ifdne")))
 }
 
-/// Whether an `XDELEX` has `DELREF` before or after its ids, and the right number of ids.
-pub(super) fn deletes_references(command: &RequestHead) -> bool {
-    let (count, is_first) = (command.arg_count, command.is(2, "delref"));
-    let at = 2 + usize::from(is_first);
-    let has_ids = command.is(at, "ids") && parse_number(command.arg(at + 1)) == Some(count - 5);
-    has_ids && (is_first || command.is(count - 1, "delref"))
+/// Whether an `HSETEX` has several expiry times, or a key that the master takes for a condition.
+pub(super) fn has_misread_hash_option(command: &RequestHead) -> bool {
+    is_any(command, 1, &["nx", "xx", "fnx", "fxx"]) || repeats_expiry(command, 2)
+}
+
+/// Returns the positions of the keys of an `MSETEX` that has several expiry times.
+pub(super) fn keys_with_repeated_expiry(command: &RequestHead) -> Option<Vec<usize>> {
+    let options = 2 + 2 * parse_number::<usize>(command.arg(1))?.min(command.arg_count);
+    repeats_expiry(command, options).then(|| (2..options).step_by(2).collect())
+}
+
+fn repeats_expiry(command: &RequestHead, first: usize) -> bool {
+    let options = (first..command.args.len()).take_while(|at| !is_option(command, *at, "fields"));
+    options.filter(|at| is_any(command, *at, EXPIRIES)).count() > 1
+}
+
+/// Returns the positions of the options of an `XTRIM` or `XADD`, and the position behind them.
+fn trim_options(command: &RequestHead) -> (Vec<usize>, usize) {
+    let (mut options, mut at) = (Vec::new(), 2);
+    loop {
+        let length = match () {
+            () if is_any(command, at, &["nomkstream", "keepref", "delref", "acked"]) => 1,
+            () if is_any(command, at, &["maxlen", "minid"]) => {
+                2 + usize::from(is_any(command, at + 1, &["~", "="]))
+            }
+            () if is_option(command, at, "limit") && parse_number::<u64>(command.arg(at + 1)).is_some() => 2,
+            () => return (options, at),
+        };
+        options.push(at);
+        at += length;
+    }
+}
+
+fn has_groups_option(command: &RequestHead, options: &[usize]) -> bool {
+    options
+        .iter()
+        .any(|at| is_any(command, *at, &["acked", "delref"]))
+}
+
+/// Whether an `XTRIM` or `XADD` with this head may have `ACKED` or `DELREF`.
+pub(super) fn may_trim_by_groups(head: &RequestHead) -> bool {
+    let (options, end) = trim_options(head);
+    has_groups_option(head, &options) || (end + 1 >= head.args.len() && head.args.len() < head.arg_count)
+}
+
+/// Returns the arguments of an exact trim, in place of an approximate one that depends on the consumer groups. Only the latter has a
+/// `LIMIT`.
+pub(super) fn exact_trim(command: &RequestHead) -> Option<Vec<Bytes>> {
+    let (options, _) = trim_options(command);
+    let is_rough =
+        |at: &&usize| is_any(command, **at, &["maxlen", "minid"]) && is_option(command, **at + 1, "~");
+    let sign = options
+        .iter()
+        .find(is_rough)
+        .filter(|_| has_groups_option(command, &options))?
+        + 1;
+    let mut args = Vec::from_iter(command.args.iter().cloned().map(Some));
+    args[sign] = Some("=".into());
+    for at in options.into_iter().filter(|at| is_option(command, *at, "limit")) {
+        args[at..at + 2].fill(None);
+    }
+    Some(args.into_iter().flatten().collect())
+}
+
+/// Returns the deliveries that an `XREADGROUP` reads again, if it has an id other than `>`.
+pub(super) fn history_reads(command: &RequestHead) -> Option<Vec<Subject>> {
+    let (args, mut at) = (&command.args, 1);
+    let all = Bytes::from_static(b"0");
+    let (mut reader, mut count) = (None, &all);
+    while !is_option(command, at, "streams") {
+        if is_option(command, at, "group") {
+            reader = Some((args.get(at + 1)?, args.get(at + 2)?));
+            at += 3;
+        } else if is_option(command, at, "noack") {
+            at += 1;
+        } else {
+            let value = args.get(at + 1)?;
+            if is_option(command, at, "count") {
+                count = value;
+            }
+            at += 2;
+        }
+    }
+    let (group, consumer) = reader.filter(|_| args.len() == command.arg_count)?;
+    let (keys, ids) = args[at + 1..].split_at((args.len() - at) / 2);
+    let reads = keys.iter().zip(ids).filter(|(_, id)| *id != ">");
+    let subject =
+        |(key, id)| Subject::Deliveries(Box::new([key, group, consumer, id, count].map(Bytes::clone)));
+    Some(Vec::from_iter(reads.map(subject))).filter(|subjects| !subjects.is_empty())
 }
 
 /// Returns the position of the key that a `SORT` stores to, if a replica may get another result.
-pub(super) fn unrepeatable_sort_target(command: &RequestHead, faults: MendedFaults) -> Option<usize> {
+pub(super) fn unrepeatable_sort_target(command: &RequestHead, faults: ServerFaults) -> Option<usize> {
     let (args, mut at) = (&command.args, 2);
     let (mut target, mut is_alpha, mut has_weights, mut is_unsorted) = (None, false, false, false);
     while at < args.len() {
@@ -135,7 +235,8 @@ pub(super) fn unrepeatable_sort_target(command: &RequestHead, faults: MendedFaul
     let is_unrepeatable = if is_alpha {
         has_weights
     } else {
-        faults.numeric_sort
+        faults.has(Fault::NumericSort)
     };
-    target.filter(|_| at == args.len() && is_unrepeatable && !is_unsorted)
+    let is_faulty = (is_unrepeatable && !is_unsorted) || faults.has(Fault::OverdueMembers);
+    target.filter(|_| at == command.arg_count && is_faulty)
 }

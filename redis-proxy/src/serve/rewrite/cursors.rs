@@ -11,7 +11,9 @@
 //!
 //! A standby's server has no session. Its cursors have the highest tag, and 13 bits of its process's id in the bits 32 to 44.
 //!
-//! A server ignores the tag's bits. So a tagged cursor that the proxy can't see, as in a script's arguments, works within its session.
+//! Lua prints only 14 digits of a number. So a script's cursor has a shorter tag, in the bits 40 to 44.
+//!
+//! A server ignores the tag's bits. So a tagged cursor that the proxy can't see, as in a function's arguments, works within its session.
 
 use super::server_info::edit_elements;
 use crate::protocol::number::parse_number;
@@ -23,6 +25,8 @@ use redoubt_types::{Epoch, RunId};
 
 const TAG_SHIFT: u32 = 45;
 const TAG_MAX: u64 = 255;
+const SCRIPT_SHIFT: u32 = 40;
+const SCRIPT_TAG_MAX: u64 = 31;
 const STANDBY_SHIFT: u32 = 32;
 
 /// Returns the position of the cursor among the arguments, if the command is a scan.
@@ -62,6 +66,25 @@ impl CursorTag {
             value,
             shift: STANDBY_SHIFT,
         }
+    }
+
+    /// Defines the Lua function `scan`, which runs the scan `a` of a script. Its cursor is the argument `at`, and may have either tag.
+    pub(crate) fn in_lua(self) -> String {
+        let (short, long) = (
+            self.value % SCRIPT_TAG_MAX + 1,
+            self.value << (TAG_SHIFT - SCRIPT_SHIFT),
+        );
+        format!(
+            "local function scan(a, at)
+  local unit, cursor = 2 ^ {SCRIPT_SHIFT}, tonumber(a[at]) or 0
+  local tag = math.floor(cursor / unit)
+  if tag > 0 and cursor < 2 ^ 53 then a[at] = (tag == {short} or tag == {long}) and string.format('%.0f', cursor % unit) or '0' end
+  local reply = plain(a)
+  cursor = tonumber(reply[1]) or 0
+  if cursor > 0 and cursor < unit then reply[1] = string.format('%.0f', cursor + {short} * unit) end
+  return reply
+end"
+        )
     }
 
     /// Returns the server's cursor for a client's cursor, or `None` if the client's has no tag.

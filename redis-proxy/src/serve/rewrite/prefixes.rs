@@ -3,12 +3,13 @@
 use super::cursors::CursorTag;
 use crate::protocol::number::parse_number;
 use crate::protocol::resp_version::Protocol;
+use crate::protocol::script_sha::Sha;
 use bytes::BytesMut;
 use redoubt_resp::reply::{FrameEnd, ReplyScanner};
 use std::collections::VecDeque;
 
 /// Every edit ends within this many bytes of its reply.
-const PREFIX_BYTES: usize = 32;
+const PREFIX_BYTES: usize = 48;
 
 /// A change of a reply's first bytes. It leaves other kinds of reply unchanged, such as an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +19,8 @@ pub(crate) enum Edit {
     DropFirstElement,
     /// Replaces `+OK` with the null of this RESP version.
     OkToNull(Protocol),
+    /// Replaces the name of a script.
+    NameScript(Sha),
 }
 
 impl Edit {
@@ -31,6 +34,9 @@ impl Edit {
                 let header = format!("*{}\r\n", count.checked_sub(1)?);
                 Some([header.as_bytes(), lines.nth(1)?].concat())
             }
+            Edit::NameScript(name) => prefix
+                .starts_with(b"$40\r\n")
+                .then(|| [b"$40\r\n", &name[..], b"\r\n"].concat()),
             Edit::OkToNull(_) if prefix != b"+OK\r\n" => None,
             Edit::OkToNull(Protocol::Resp2) => Some(b"$-1\r\n".to_vec()),
             Edit::OkToNull(Protocol::Resp3) => Some(b"_\r\n".to_vec()),

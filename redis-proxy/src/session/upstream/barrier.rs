@@ -227,7 +227,7 @@ impl BarrierTask<'_> {
         }
     }
 
-    /// Commits changed users and parameters, and then sends one barrier (H32). Opens a connection first if there is none.
+    /// Runs the rewrites (H23), commits changed users and parameters (H32), and then sends one barrier. Opens a connection first if there is none.
     async fn send_barrier(&mut self) -> Result<BarrierResult, EndReason> {
         let mut control = match self.link.take() {
             Some(control) => control,
@@ -241,9 +241,15 @@ impl BarrierTask<'_> {
                 None => return Ok(BarrierResult::NoReply),
             },
         };
-        if let Some(work) = self.session.services.before_barrier.get()
-            && let Err(result) = work.run(self.session.epoch, &mut control).await
-        {
+        let services = &self.session.services;
+        let rewritten = self
+            .wait_for_server(services.rewrites.run(&mut control, NO_DEADLINE))
+            .await?;
+        let mut prepared = rewritten.unwrap_or(Err(BarrierResult::NoReply));
+        if let (Ok(()), Some(work)) = (&prepared, services.before_barrier.get()) {
+            prepared = work.run(self.session.epoch, &mut control).await;
+        }
+        if let Err(result) = prepared {
             // No new connection can be checked while the server is busy.
             self.link = matches!(result, BarrierResult::Busy(_)).then_some(control);
             return Ok(result);

@@ -7,7 +7,7 @@
 
 use super::cause::{Cause, HasCause};
 use super::protected_connections::{OwnConnection, Purpose};
-use super::server_bugs::{Faults, MendedFaults};
+use super::server_bugs::ServerFaults;
 use super::{Control, OWN, fetch_command_table};
 use crate::session::{EndReason, Session};
 use bytes::BytesMut;
@@ -15,7 +15,7 @@ use redoubt_env::net::Conn;
 use redoubt_env::{Env, planted};
 use redoubt_resp::command_table::CommandTable;
 use redoubt_resp::compatibility::is_tested;
-use redoubt_resp::info::parse_server;
+use redoubt_resp::info::{Flavor, parse_server};
 use redoubt_resp::reply::{Value, is_busy_or_loading};
 use redoubt_types::limits::{PROVE_DEADLINE, UPSTREAM_RETRY_PAUSE};
 use std::io;
@@ -168,14 +168,8 @@ fn check_process(session: &Session, server: &Value) -> Result<(), ProveError> {
     if !is_tested(&info) {
         session.peers.mark_untested();
     }
-    session.peers.set_mended_faults(MendedFaults::of(&info));
-    let faults = Faults::of(&info);
-    if session.peers.set_faults(faults) && faults.hincrbyfloat {
-        let (major, minor, patch) = info.version;
-        tracing::warn!(
-            "the server's version, {major}.{minor}.{patch}, has a bug: after an HINCRBYFLOAT a replica forgets the field's time \
-             to live. The proxy can't mend that in a script. Upgrade to Redis 7.4.6, Redis 8.0.4 or Valkey 9.0.2, or later"
-        );
-    }
+    session
+        .peers
+        .set_server(ServerFaults::of(&info), info.flavor == Flavor::Valkey);
     Ok(())
 }

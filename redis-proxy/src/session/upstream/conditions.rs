@@ -1,7 +1,7 @@
-//! Asks the server for the *conditions* that decide whether the proxy may replace a client's command: the user's rights, and the keyspace
-//! events that are switched on.
+//! Asks the server for the *conditions* that decide whether a script may replace a client's command: the user's rights, and the commands
+//! that the server has.
 //!
-//! An administrator can change both directly at the server. So an answer counts only for the commands that arrived before the question.
+//! An administrator can change the rights directly at the server. So an answer counts only for the commands that arrived before the question.
 //! Clients of one user who wait at the same time share a question. All questions use one connection, which opens with the first of them.
 
 use super::{Control, DEFAULT_USER, OWN, prove, reject_busy_replies};
@@ -16,10 +16,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-const EVENTS: &str = "notify-keyspace-events";
-/// The classes of events that `A` stands for.
-const ALL_EVENTS: &[u8] = b"g$lshzxetd";
-
 /// The user of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum User {
@@ -33,17 +29,15 @@ pub(crate) enum User {
 /// A command that the server has under its usual name.
 #[derive(Debug)]
 pub(crate) struct Command {
-    name: &'static str,
+    name: String,
     categories: Vec<String>,
     /// Whether a full server refuses the command.
     pub(crate) needs_memory: bool,
 }
 
-/// The conditions for one user. The default has no events, and allows no script.
+/// The conditions for one user. The default allows no script.
 #[derive(Debug, Default)]
 pub(crate) struct Conditions {
-    /// The value of [`EVENTS`].
-    events: Vec<u8>,
     /// Whether the server refuses the client's commands until it logs in.
     pub(crate) needs_login: bool,
     rights: Rights,
@@ -51,24 +45,21 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
-    /// Whether the server publishes the events of one of these classes.
-    pub(crate) fn notifies(&self, classes: &[u8]) -> bool {
-        let has = |class: &u8| self.events.contains(class);
-        let is_on = |class| has(class) || (has(&b'A') && ALL_EVENTS.contains(class));
-        b"KE".iter().any(has) && classes.iter().any(is_on)
+    fn allowed(&self, name: &[u8]) -> Option<&Command> {
+        let mut commands = self.commands.iter();
+        let command = commands.find(|command| name.eq_ignore_ascii_case(command.name.as_bytes()));
+        command.filter(|command| self.rights.may_run(&command.name, &command.categories))
+    }
+
+    pub(crate) fn may_run(&self, name: &str) -> bool {
+        self.allowed(name.as_bytes()).is_some()
     }
 
     /// Returns the command `name`, if the user may run it in a script with these `keys`.
     pub(crate) fn scriptable(&self, name: &[u8], keys: &[Bytes]) -> Option<&Command> {
-        let allowed = |name: &[u8]| {
-            let mut commands = self.commands.iter();
-            let command = commands.find(|command| name.eq_ignore_ascii_case(command.name.as_bytes()));
-            command.filter(|command| self.rights.may_run(command.name, &command.categories))
-        };
         let has_keys = keys.iter().all(|key| self.rights.may_read_and_write(key));
-        allowed(b"eval")
-            .and(allowed(name))
-            .filter(|_| has_keys && !self.needs_login)
+        self.allowed(name)
+            .filter(|_| has_keys && self.may_run("eval") && !self.needs_login)
     }
 }
 
@@ -93,12 +84,12 @@ impl std::fmt::Debug for ConditionReader {
     }
 }
 
-/// Returns the current conditions for `user`. They describe the commands with these `names`, which MUST be the same in every call. If the
+/// Returns the current conditions for `user`. They describe the commands that `names` returns, which MUST be the same in every call. If the
 /// server does not answer within `deadline`, returns the user's last conditions, or the default.
 pub(crate) async fn read(
     session: Arc<Session>,
     env: Env,
-    (user, names): (User, Vec<&'static str>),
+    (user, names): (User, fn() -> Vec<String>),
     deadline: Duration,
 ) -> Arc<Conditions> {
     let reader = &session.services.conditions;
@@ -115,7 +106,7 @@ pub(crate) async fn read(
         let answer = async {
             let (mut control, commands) = match open {
                 Some(connection) => connection,
-                None => connect(&session, &env, &names, deadline).await?,
+                None => connect(&session, &env, names(), deadline).await?,
             };
             let answer = ask(&mut control, &user, Arc::clone(&commands), deadline).await?;
             io::Result::Ok((answer, (control, commands)))
@@ -132,15 +123,14 @@ pub(crate) async fn read(
     conditions
 }
 
-/// Opens a connection, and describes `EVAL` and the commands with these `names`. Describes none if the server can't run Lua.
+/// Opens a connection, and describes the commands with these `names`. Describes none if the server can't run Lua.
 async fn connect(
     session: &Session,
     env: &Env,
-    names: &[&'static str],
+    names: Vec<String>,
     deadline: Duration,
 ) -> io::Result<(Control, Arc<[Command]>)> {
     let mut control = prove(session, env).await.map_err(io::Error::other)?.control;
-    let names = [&["eval"], names].concat();
     let words = Vec::from_iter(names.iter().map(|name| name.as_bytes()));
     let describe = [&[&b"COMMAND"[..], b"INFO"], &words[..], &[OWN]].concat();
     let requests: &[&[&[u8]]] = &[&[b"INFO", b"scriptingengines", OWN], &describe];
@@ -156,13 +146,13 @@ async fn connect(
 }
 
 /// Parses an entry of `COMMAND INFO`. Unlike `COMMAND`, it has no entry for the former name of a renamed command.
-fn parse_command((name, entry): (&'static str, &Value)) -> Option<Command> {
+fn parse_command((name, entry): (String, &Value)) -> Option<Command> {
     let fields = entry.as_array()?;
     let words = |at: usize| Some(fields.get(at)?.as_array()?.iter().filter_map(Value::as_str));
     fields
         .first()?
         .as_str()
-        .filter(|it| it.eq_ignore_ascii_case(name))?;
+        .filter(|it| it.eq_ignore_ascii_case(&name))?;
     Some(Command {
         name,
         categories: words(6)?.map(String::from).collect(),
@@ -182,19 +172,13 @@ async fn ask(
         // No user has a space in its name.
         User::Unknown => b" ",
     };
-    let requests: &[&[&[u8]]] = &[
-        &[b"CONFIG", b"GET", EVENTS.as_bytes()],
-        &[b"ACL", b"GETUSER", name],
-    ];
-    let replies = control.call_all(requests, deadline).await?;
+    let replies = control.call_all(&[&[b"ACL", b"GETUSER", name]], deadline).await?;
     reject_busy_replies(&replies)?;
-    let events = replies[0].field(EVENTS).and_then(Value::as_bytes);
-    let flags = replies[1].field("flags").and_then(Value::as_array);
+    let flags = replies[0].field("flags").and_then(Value::as_array);
     let lacks = |flag| flags.is_some_and(|flags| flags.iter().all(|it| it.as_str() != Some(flag)));
     Ok(Conditions {
-        events: events.unwrap_or_default().to_vec(),
         needs_login: *user == User::Anonymous && (lacks("on") || lacks("nopass")),
-        rights: Rights::of(&replies[1]),
+        rights: Rights::of(&replies[0]),
         commands,
     })
 }

@@ -7,14 +7,17 @@
 //! valid only in one server process.
 
 use super::client_list::ClientList;
-use super::server_bugs::{Faults, MendedFaults};
+use super::prefixed_scripts::{Prefixed, PrefixedScripts};
+use super::server_bugs::ServerFaults;
 use super::{DEFAULT_USER, Upstream};
 use crate::protocol::port_kind::PortKind;
+use crate::protocol::script_sha::Sha;
 use redoubt_env::blocking::lock;
 use redoubt_env::net::BoxFuture;
 use redoubt_resp::command_table::CommandTable;
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
+use redoubt_types::Epoch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -108,8 +111,11 @@ struct Shared {
     protected_users: BTreeSet<Vec<u8>>,
     user_space: Option<Arc<dyn UserSpace>>,
     shard: Option<Arc<dyn DatasetView>>,
-    faults: Option<Faults>,
-    mended_faults: MendedFaults,
+    faults: ServerFaults,
+    is_valkey: bool,
+    /// Set if the server is a session's master.
+    epoch: Option<Epoch>,
+    prefixed: PrefixedScripts,
     commands: CommandTable,
     /// Whether the server is newer than every tested release.
     is_untested: bool,
@@ -231,22 +237,35 @@ impl Peers {
         Peers { port, ..self.clone() }
     }
 
-    /// Records the replication bugs that the server's version has. Returns `true` if nothing was recorded before.
-    pub(crate) fn set_faults(&self, faults: Faults) -> bool {
-        lock(&self.shared).faults.replace(faults).is_none()
+    pub(crate) fn set_server(&self, faults: ServerFaults, is_valkey: bool) {
+        let mut shared = lock(&self.shared);
+        (shared.faults, shared.is_valkey) = (faults, is_valkey);
     }
 
-    /// Returns the replication bugs that the server's version has. While the version is unknown, the server is assumed to have all of them.
-    pub fn faults(&self) -> Faults {
-        lock(&self.shared).faults.unwrap_or_default()
+    pub(crate) fn faults(&self) -> ServerFaults {
+        lock(&self.shared).faults
     }
 
-    pub(crate) fn set_mended_faults(&self, faults: MendedFaults) {
-        lock(&self.shared).mended_faults = faults;
+    pub(crate) fn is_valkey(&self) -> bool {
+        lock(&self.shared).is_valkey
     }
 
-    pub(crate) fn mended_faults(&self) -> MendedFaults {
-        lock(&self.shared).mended_faults
+    pub(crate) fn in_epoch(self, epoch: Epoch) -> Self {
+        lock(&self.shared).epoch = Some(epoch);
+        self
+    }
+
+    pub(crate) fn epoch(&self) -> Option<Epoch> {
+        lock(&self.shared).epoch
+    }
+
+    /// Returns the script that clients know as `name`, if it has a prefix.
+    pub(crate) fn prefixed(&self, name: &Sha) -> Option<Prefixed> {
+        lock(&self.shared).prefixed.get(name)
+    }
+
+    pub(crate) fn add_prefixed(&self, name: Sha, script: Prefixed) {
+        lock(&self.shared).prefixed.insert(name, script);
     }
 
     pub(crate) fn set_commands(&self, commands: CommandTable) {

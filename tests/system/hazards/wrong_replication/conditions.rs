@@ -1,6 +1,6 @@
-//! Tests that a mended command needs no further right, sends no further event, and is refused only when the plain command is.
+//! Tests that a command is mended whatever its user's rights and its size are, and is refused only when the plain command is.
 
-use super::lab::{Lab, SOON, replies, send};
+use super::lab::{Lab, SOON, literal, replies, send};
 use super::{FAILING_BITFIELD, VECTOR_READS, VECTOR_UPDATE, VECTORS};
 use redoubt_tests::{RawClient, assert_contains, query};
 
@@ -34,6 +34,7 @@ async fn h23_a_user_needs_no_further_right() {
         clients
             .compare(&format!("AUTH app secret|{commands}|MULTI|{commands}|EXEC"))
             .await;
+        lab.assert_replicated(VECTOR_READS).await;
     }
     lab.configure("ACL SETUSER default -eval").await;
     lab.clients()
@@ -73,25 +74,49 @@ async fn h37_a_login_without_a_reply_closes_its_client_before_a_command_that_dep
 }
 
 #[tokio::test]
-async fn h23_keyspace_events_stay_the_same() {
+async fn h23_a_subscriber_learns_of_each_key_that_a_mended_command_changes() {
+    let lab = Lab::with_flags("redis-8.8.0", "--notify-keyspace-events KA").await;
+    let (mut clients, mut subscriber) = (lab.clients().await, lab.clients().await.proxied);
+    clients.compare(SETUP).await;
+    replies(&mut subscriber, "HELLO 3|PSUBSCRIBE __keyspace*").await;
+    clients.compare(&format!("{SCRIPTED}|{FAILING_BITFIELD}")).await;
+    let events = replies(&mut subscriber, "").await;
+    assert_contains(
+        &events,
+        &[
+            ":x\r\n$9\r\nsortstore",
+            ":y\r\n$11\r\nzrangestore",
+            ":z\r\n",
+            ":k\r\n",
+        ],
+    );
+}
+
+#[tokio::test]
+async fn h23_keys_are_rewritten_in_the_clients_database_and_before_they_are_copied() {
     let lab = Lab::start("redis-8.8.0").await;
-    let (mut clients, mut subscribers) = (lab.clients().await, lab.clients().await);
-    subscribers.send("HELLO 3|PSUBSCRIBE __key*").await;
-    for events in ["KEA", "Eg", "El", "Ez", "E$", "En", "Em", "Ex", "A"] {
-        clients
-            .compare(&format!("CONFIG SET notify-keyspace-events {events}"))
+    lab.configure("ACL SETUSER app on >secret ~* +@all -vrem").await;
+    let script = format!("EVAL redis.call({}) 1 v", literal(VECTOR_UPDATE));
+    for commands in [
+        format!("SELECT 2|{VECTORS}|{VECTOR_UPDATE}|RENAME v x"),
+        format!("SELECT 2|{VECTORS}|{script}|RENAME v x"),
+        format!("MULTI|SELECT 2|{VECTORS}|{VECTOR_UPDATE}|RENAME v y|RENAME y x|EXEC"),
+        format!("SELECT 2|{VECTORS}|CLIENT REPLY SKIP|{VECTOR_UPDATE}|PING"),
+    ] {
+        lab.check_one_way("", ("AUTH app secret", &commands), "SELECT 2|VEMB x a|VEMB v a")
             .await;
-        let commands = format!("{SETUP}|{SCRIPTED}|{SCRIPTED}|ZREMRANGEBYLEX none - +|{FAILING_BITFIELD}");
-        clients.compare(&commands).await;
-        subscribers.compare("").await;
     }
-    // No event shows the replacement of a `VADD`.
-    lab.configure("CONFIG SET notify-keyspace-events KEAmn").await;
-    clients
-        .compare(&format!("FLUSHALL|VADD v VALUES 2 1 0 a|{VECTOR_UPDATE}"))
-        .await;
-    subscribers.compare("").await;
-    lab.assert_replicated(VECTOR_READS).await;
+}
+
+#[tokio::test]
+async fn h23_a_command_of_any_size_is_mended() {
+    let lab = Lab::start("redis-8.8.0").await;
+    let attribute = format!("{VECTOR_UPDATE} SETATTR \"{}\"", "x".repeat(2_000_000));
+    lab.check_one_way(VECTORS, ("", &attribute), "VEMB v a").await;
+    let vector = |value| format!("VADD v VALUES 9000 {value} {}a", "1 ".repeat(8999));
+    lab.check_one_way(&vector(1), ("", &vector(-1)), "VEMB v a").await;
+    let failing = format!("BITFIELD k OVERFLOW FAIL{}", " SET u8 #9 256".repeat(40_000));
+    lab.check_one_way("", ("", &failing), "STRLEN k").await;
 }
 
 #[tokio::test]
@@ -116,7 +141,10 @@ async fn h23_a_full_server_refuses_the_same_commands() {
 async fn h23_a_renamed_command_is_not_needed() {
     for name in ["EVAL", "SORT", "ZRANGE"] {
         let lab = Lab::with_flags("redis-7.0", &format!("--rename-command {name} OTHER")).await;
-        lab.check(SETUP, SCRIPTED, "LRANGE x 0 -1|ZCARD y|ZCARD z").await;
+        for commands in [SCRIPTED, &format!("MULTI|{SCRIPTED}|EXEC")] {
+            lab.check_one_way(SETUP, ("", commands), "LRANGE x 0 -1|ZCARD y|ZCARD z")
+                .await;
+        }
     }
 }
 

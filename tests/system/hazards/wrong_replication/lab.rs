@@ -32,6 +32,11 @@ pub(super) async fn replies(client: &mut RawClient, commands: &str) -> String {
     client.replies_to("", SOON).await
 }
 
+/// Returns the words of `command` as the arguments of a call in Lua, without a space.
+pub(super) fn literal(command: &str) -> String {
+    format!("unpack({{'{}'}})", words_of(command).join("','"))
+}
+
 /// A cluster, and a plain server of the same version.
 pub(super) struct Lab {
     pub(super) cluster: DevCluster,
@@ -90,18 +95,55 @@ impl Lab {
         }
     }
 
-    /// Runs `commands` on the data of `setup`: directly, in a transaction, and over RESP3. Each time the replies and those of `reads` must
-    /// be the plain server's, and the replica must equal the master.
+    /// Runs `commands` on the data of `setup`: directly, in a transaction, over RESP3, in scripts, in functions, as a caching client beside
+    /// keyspace events, and as a user who may run no script.
     pub(super) async fn check(&self, setup: &str, commands: &str, reads: &str) {
+        self.check_commands(setup, commands, reads).await;
+        self.configure("ACL SETUSER plain on >secret ~* +@all -@scripting")
+            .await;
         let in_transaction = format!("MULTI|PING|{commands}|PING|EXEC");
-        for (greeting, commands) in [("", commands), ("", &in_transaction), ("HELLO 3", commands)] {
-            self.clients().await.compare(&format!("FLUSHALL|{setup}")).await;
-            let mut clients = self.clients().await;
-            clients.send(greeting).await;
-            clients.compare(commands).await;
-            clients.compare(reads).await;
-            self.assert_replicated(reads).await;
+        for commands in [commands, &in_transaction] {
+            self.check_one_way(setup, ("AUTH plain secret", commands), reads)
+                .await;
         }
+    }
+
+    /// Works like [`Lab::check`], as a user with all rights.
+    pub(super) async fn check_commands(&self, setup: &str, commands: &str, reads: &str) {
+        let in_transaction = format!("MULTI|PING|{commands}|PING|EXEC");
+        let each = |form: fn(String) -> String| {
+            // Lua can't pass on more arguments.
+            let lines = commands.split('|').filter(|line| words_of(line).len() < 7000);
+            Vec::from_iter(lines.map(|line| form(format!("return(redis.pcall({}))", literal(line)))))
+                .join("|")
+        };
+        let in_scripts = each(|call| format!("EVAL {call} 0"));
+        let in_functions = each(|call| {
+            format!(
+                "FUNCTION LOAD REPLACE #!lua\tname=a\nredis.register_function('f',function(){call}end)|FCALL f 0"
+            )
+        });
+        let observed = "CONFIG SET notify-keyspace-events KEAmn|CLIENT TRACKING on";
+        for way in [
+            ("", commands),
+            ("", &in_transaction),
+            ("HELLO 3", commands),
+            ("", &in_scripts),
+            ("", &in_functions),
+            (observed, commands),
+        ] {
+            self.check_one_way(setup, way, reads).await;
+        }
+    }
+
+    /// The replies to `commands` and `reads` must be the plain server's, and the replica must equal the master.
+    pub(super) async fn check_one_way(&self, setup: &str, (greeting, commands): (&str, &str), reads: &str) {
+        self.clients().await.compare(&format!("FLUSHALL|{setup}")).await;
+        let mut clients = self.clients().await;
+        clients.send(greeting).await;
+        clients.compare(commands).await;
+        clients.compare(reads).await;
+        self.assert_replicated(reads).await;
     }
 
     /// Asserts that the replica gets the master's data, and answers `reads` like the master.

@@ -202,7 +202,7 @@ impl Connection {
         requests.backlog = Some(Arc::clone(&session.services.backlog));
         requests.cursor_tag = Some(CursorTag::of(session.epoch));
         requests.repeats_removals = session.shard().is_some();
-        requests.begin_mending();
+        requests.begin_mending(Arc::clone(&session.services.rewrites));
         requests.begin_pairing(env.random_bytes());
         Connection {
             send_permit: SendPermit::new(Arc::clone(session)),

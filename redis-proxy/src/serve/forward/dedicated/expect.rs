@@ -5,6 +5,7 @@ use crate::protocol::subscriptions;
 use crate::serve::rewrite::edit::ReplyEdit;
 use crate::session::counters::DedicatedReason;
 use crate::session::hold::{ReadKeys, RequestKind};
+use crate::session::upstream::rewrites::Rewrite;
 use tokio::sync::watch;
 
 /// One fact about a command that has no reply yet.
@@ -21,6 +22,15 @@ pub(super) enum Expect {
     Dedicates(DedicatedReason),
     /// If the server accepts the command, its backlog has this size.
     Backlog(u64),
+    /// The stream may lack the command's result.
+    Rewrites(Box<ExpectedRewrites>),
     /// A move of the command's slot waits until this entry is dropped.
     DelaysMove(#[expect(dead_code, reason = "only its drop matters")] watch::Receiver<()>),
+}
+
+/// The rewrites that a reply needs, unless it begins with one of the `harmless` texts.
+#[derive(Debug)]
+pub(super) struct ExpectedRewrites {
+    pub(super) rewrites: Vec<Rewrite>,
+    pub(super) harmless: Vec<String>,
 }

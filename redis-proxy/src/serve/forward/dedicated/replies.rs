@@ -187,6 +187,9 @@ impl Replies {
             self.outbox
                 .settle_guesses(requests.pairing.proof(counted + 1) == Proof::Given);
         }
+        if frames.iter().any(|frame| !frame.is_push() && frame.kind != b'-') {
+            requests.on_uncounted_replies(self.reply_count);
+        }
         let is_cut = self.last_reply.is_some_and(|(number, reply)| {
             number == self.reply_count && self.cut_last_reply(reply, start, &mut frames)
         });
@@ -337,7 +340,7 @@ impl Replies {
         now: BootTime,
     ) {
         // One ticket (a place in the release order) covers all these replies, since they were received together.
-        let ticket = self.waiter.join(requests.expects_read(number));
+        let mut ticket = self.waiter.join(requests.expects_read(number));
         let has_caches = self.waiter.has_caches();
         let mut held = 0;
         for frame in frames {
@@ -370,7 +373,12 @@ impl Replies {
             }
             requests.pairing.has_met_busy |= kind.is_guess && bytes.starts_with(b"-BUSY ");
             if !frame.is_push() {
+                let rewrites = requests.added_rewrites();
                 on_reply(requests, number, reply_start);
+                // The barrier of the first ticket may be on its way already, without these rewrites before it.
+                if requests.added_rewrites() != rewrites {
+                    ticket = self.waiter.join(requests.expects_read(number));
+                }
             }
             self.outbox.hold(len, ticket, kind, now);
             held += len;

@@ -38,7 +38,6 @@ use crate::serve::forward::shared::shareable::ShareableCommands;
 use crate::serve::inspect::pause::WriteCommands;
 use crate::serve::inspect::wait::Wait;
 use crate::serve::inspect::{CodeSearch, RefusalCode};
-use crate::serve::mend::Form;
 use crate::serve::rewrite::cursors::CursorTag;
 use crate::session::backlog::Backlog;
 use crate::session::hold::{BusyState, RequestKind, ServerCommands};
@@ -61,8 +60,8 @@ enum Route {
     Drop,
     /// Refused if the code contains `set_repl`, and otherwise forwarded.
     ForwardUnlessSetRepl(RefusalCode),
-    /// Buffered, and then replaced if the server would replicate it wrongly.
-    Mend(Form),
+    /// Buffered, and then mended if the server would replicate it wrongly. With a code, it is refused like [`Route::ForwardUnlessSetRepl`].
+    Mend(Option<RefusalCode>),
 }
 
 /// The events of one call to [`Requests::pass`].
@@ -110,7 +109,7 @@ pub(crate) enum WaitFor {
     Writes,
     /// A current slot map, because the command shows the owners of the slots.
     SlotMap,
-    /// The reply to an earlier command, which may change the conditions or begin a transaction.
+    /// The reply to an earlier command, which may change the conditions, begin a transaction or need rewrites.
     Reply,
     /// A call to [`Requests::set_conditions`].
     Conditions,
@@ -351,8 +350,13 @@ impl Requests {
                     self.kind = commands.map_or(RequestKind::Anything, |it| it.kind_of(&head));
                     let may_block = may_block(&head, commands.map(|it| &it.0));
                     self.separate(&head, may_block, output);
-                    self.track_command(&head, form.is_some(), may_block, &mut passed);
-                    self.route = self.route_command((&head, form), output, &mut passed);
+                    self.track_command(
+                        &head,
+                        form.is_some_and(|it| !it.is_shareable),
+                        may_block,
+                        &mut passed,
+                    );
+                    self.route = self.route_command((&head, form.is_some()), output, &mut passed);
                     self.expect_kind(self.counts.commands, self.kind);
                     self.note_if_unlisted(&head);
                 }
@@ -371,7 +375,7 @@ impl Requests {
                         Route::ForwardUnlessSetRepl(code) => {
                             self.pass_long_code(code, (&bytes, last), output, &mut passed);
                         }
-                        Route::Mend(form) => self.pass_to_mend(form, (&bytes, last), output),
+                        Route::Mend(code) => self.pass_to_mend(code, (&bytes, last), output, &mut passed),
                         Route::Drop => {}
                     }
                     if last && !self.failed {
@@ -418,12 +422,8 @@ impl Requests {
         if let Some(guard) = unanswered.and_then(|it| it.on_command(head, || self.scanner.whole_head())) {
             self.expect(Expect::DelaysMove(guard));
         }
+        self.track_mending(head);
         self.track_sharing(head, mends);
-        let in_transaction = self.may_be_in_transaction();
-        if let Some(mending) = &mut self.mending {
-            let number = (!self.counts.uncountable).then_some(self.counts.commands);
-            mending.on_command(head, number, in_transaction);
-        }
     }
 
     /// Whether the server may queue the next command.

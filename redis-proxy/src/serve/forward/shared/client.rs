@@ -3,7 +3,7 @@
 //!
 //! Only these things go to the shared connection:
 //!
-//! - Whole *plain* commands, unchanged. A plain command needs no state on the connection.
+//! - Whole *plain* commands, unchanged or with the arguments of their mend. A plain command needs no state on the connection.
 //! - Whole [transactions](super::transaction) of such commands.
 //! - A stand-in command for each command that the proxy answers itself.
 //!
@@ -22,12 +22,14 @@ use crate::serve::accept::incoming::IncomingClient;
 use crate::serve::inspect::pause::WriteCommands;
 use crate::serve::inspect::{CommandAction, inspect, names_set_repl};
 use crate::serve::keep::ending::Ending;
-use crate::serve::mend::Form;
+use crate::serve::mend::{Form, Limits, mend};
 use crate::session::hold::{Outbox, ReadKeys, runs_script};
+use crate::session::upstream::conditions::Conditions;
 use crate::session::upstream::protected_connections::Peers;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
+use redoubt_resp::stream::encoded;
 use redoubt_types::BootTime;
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -128,7 +130,7 @@ impl SharedClient {
     }
 
     /// Takes the client's next command. If the command is a read and `keyed` knows its keys, the result includes the keys. If the command
-    /// is a write that `held_writes` lists or that may need to be mended, the client moves to a dedicated connection.
+    /// is a write that `held_writes` lists or whose mend is not shareable, the client moves to a dedicated connection.
     pub(super) fn take_command(
         &mut self,
         plain: &ShareableCommands,
@@ -144,10 +146,12 @@ impl SharedClient {
         {
             return outcome;
         }
-        // Only a dedicated connection waits for the end of a pause, and mends commands.
+        // Only a dedicated connection waits for the end of a pause, or for the conditions of a mend.
+        let mut form = None;
         let must_move = |head: &RequestHead, scanner: &RequestScanner| {
+            form = Form::of(head, || scanner.whole_head(), peers);
             held_writes.is_some_and(|writes| writes.may_write(head))
-                || Form::of(head, || scanner.whole_head(), peers).is_some()
+                || form.is_some_and(|form| !form.is_shareable)
         };
         let (head, bytes, need) = match self.take_shareable(plain, must_move) {
             Ok(command) => command,
@@ -165,6 +169,7 @@ impl SharedClient {
             CommandAction::ForwardUnlessSetRepl(code) if names_set_repl(&bytes) => {
                 stand_in(format!("-{}\r\n", code.text()))
             }
+            _ if form.is_some() => ParseOutcome::Command(with_mend(bytes, peers), None, runs_script(&head)),
             _ if keyed.is_some_and(|keyed| keyed.reads_only_named(&head)) => match ReadKeys::of(&head) {
                 Some(keys) => ParseOutcome::Read(bytes, keys),
                 None => ParseOutcome::Command(bytes, None, false),
@@ -377,6 +382,15 @@ impl SharedClient {
                 AfterReplies::Ends(_) | AfterReplies::Moves(_) => !self.outbox.has_held(),
             }
     }
+}
+
+/// Returns the command that the server gets in place of one whose [`Form`] is shareable.
+fn with_mend(bytes: Bytes, peers: &Peers) -> Bytes {
+    let command = RequestHead::whole(&bytes);
+    let args = command.and_then(|it| mend(&it, peers, &Conditions::default(), Limits::default()).args);
+    args.map_or(bytes, |args| {
+        encoded(&Vec::from_iter(args.iter().map(|arg| &arg[..])))
+    })
 }
 
 fn stand_in(reply: String) -> ParseOutcome {

@@ -39,7 +39,7 @@ impl Connection {
     pub(super) fn wait_for_conditions(&mut self, cx: &mut Context<'_>) -> Step {
         let wait = self.pauses.conditions.get_or_insert_default();
         let question = wait.question.get_or_insert_with(|| {
-            let subject = (self.requests.user(), command_names().collect());
+            let subject = (self.requests.user(), command_names as fn() -> _);
             let (session, env) = (Arc::clone(&self.session), self.env.clone());
             self.env
                 .spawn(conditions::read(session, env, subject, self.release_deadline))

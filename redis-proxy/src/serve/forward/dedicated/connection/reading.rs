@@ -68,7 +68,7 @@ impl Connection {
             }
             return step;
         }
-        if self.requests.awaits_commit() {
+        while self.requests.awaits_commit() {
             if self.barrier_wait.poll(&self.session, cx).is_pending() {
                 return self.read_ahead(cx);
             }

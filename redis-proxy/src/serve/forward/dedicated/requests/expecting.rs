@@ -148,14 +148,14 @@ impl Requests {
                 Expect::State(effect) => self.sharing.state.on_reply(effect, is_error),
                 Expect::Dedicates(reason) if !is_error => self.sharing.keep_dedicated(reason),
                 Expect::Backlog(bytes) if !is_error => self.shrunk_backlog = Some(bytes),
+                Expect::Rewrites(expected) if let Some(mending) = &mut self.mending => {
+                    mending.on_reply(*expected, start)
+                }
                 _ => {}
             }
         }
         if was_in_transaction && self.is_matched(number) && self.answered_kind.ends_transaction(start) {
             self.sharing.state.end_transaction();
-        }
-        if let Some(mending) = &mut self.mending {
-            mending.on_reply(number, is_error);
         }
         self.pair_reply(number, is_error);
     }

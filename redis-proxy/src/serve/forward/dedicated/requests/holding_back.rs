@@ -27,7 +27,7 @@ impl Requests {
             !self.has_asked_for_map && head.facts().has(Fact::ShowsOwners) && self.peers.shard().is_some();
         if self.has_asked_for_map {
             Some(WaitFor::SlotMap)
-        } else if self.waits_for_multi(head) {
+        } else if self.waits_for_multi(head) || self.awaits_rewritten_reply() {
             Some(WaitFor::Reply)
         } else {
             self.wait_to_mend(form?)
@@ -88,7 +88,7 @@ impl Requests {
         let Some(server) = &self.server else { return false };
         let is_unclear =
             server.kind_of(head) == RequestKind::Anything || head.facts().has(Fact::UncountedReplies);
-        (is_unclear || form.is_some_and(Form::needs_conditions))
+        (is_unclear || form.is_some_and(|form| form.needs_conditions))
             && self.has_only_replies()
             && !self.may_be_in_transaction()
     }
@@ -99,10 +99,11 @@ impl Requests {
         self.wait = None;
     }
 
-    /// Whether the client has sent so many changes of settings that its next command must wait for a barrier. Each barrier reads and commits
-    /// all of them, and the replies of other clients wait for it too. A transaction can't be divided.
+    /// Whether the next command must wait for a barrier, because of rewrites or of many changes of settings. Each barrier reads and commits
+    /// all changes, and the replies of other clients wait for it too. A transaction can't be divided.
     pub(crate) fn awaits_commit(&self) -> bool {
-        self.settings.uncommitted >= SETTINGS_PER_BARRIER && !self.may_be_in_transaction()
+        (self.settings.uncommitted >= SETTINGS_PER_BARRIER || self.awaits_rewrites())
+            && !self.may_be_in_transaction()
     }
 
     /// Whether the next command changes a setting, and waits for the reply to its `MULTI`. Without that reply, the server may run the

@@ -41,7 +41,7 @@ impl Requests {
         self.midway = !last;
     }
 
-    fn refuses_code(&mut self, bytes: &[u8]) -> bool {
+    pub(super) fn refuses_code(&mut self, bytes: &[u8]) -> bool {
         self.code_search
             .as_mut()
             .is_none_or(|search| search.refuses(bytes))

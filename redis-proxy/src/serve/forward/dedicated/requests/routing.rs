@@ -4,7 +4,6 @@ use super::{Passed, Requests, Route};
 use crate::protocol::cluster_commands::{ASKING_REPLACEMENT, is_asking};
 use crate::serve::forward::dedicated::expect::Expect;
 use crate::serve::inspect::{CodeSearch, CommandAction, RefusalCode, inspect};
-use crate::serve::mend::Form;
 use crate::serve::rewrite::clients::Query;
 use crate::serve::rewrite::edit::ReplyEdit;
 use crate::serve::rewrite::server_info::Redacted;
@@ -17,11 +16,11 @@ use redoubt_resp::request::{Name, RequestHead};
 use redoubt_resp::stream::encode_command;
 
 impl Requests {
-    /// Decides what happens to a command's bytes. Appends the command that replaces it, if there is one, to `output`. `form` is set if
-    /// the command may need to be mended.
+    /// Decides what happens to a command's bytes. Appends the command that replaces it, if there is one, to `output`. `may_mend` says
+    /// whether the command may need a mend.
     pub(super) fn route_command(
         &mut self,
-        (head, form): (&RequestHead, Option<Form>),
+        (head, may_mend): (&RequestHead, bool),
         output: &mut BytesMut,
         passed: &mut Passed,
     ) -> Route {
@@ -54,7 +53,8 @@ impl Requests {
                             encode_command(&Vec::from_iter(args.iter().map(|arg| &arg[..])), output);
                             Route::Drop
                         }
-                        None => form.map_or_else(|| self.redact(head, query, output, passed), Route::Mend),
+                        None if may_mend => Route::Mend(None),
+                        None => self.redact(head, query, output, passed),
                     },
                     Err(code) => self.refuse(code, output, passed),
                 }
@@ -65,7 +65,11 @@ impl Requests {
             }
             CommandAction::ForwardUnlessSetRepl(code) => {
                 self.code_search = Some(Box::new(CodeSearch::of(head)));
-                Route::ForwardUnlessSetRepl(code)
+                if may_mend {
+                    Route::Mend(Some(code))
+                } else {
+                    Route::ForwardUnlessSetRepl(code)
+                }
             }
             CommandAction::Answer(wait) => {
                 // The proxy's own script replaces the WAIT, and that script returns only a fixed reply.

@@ -337,7 +337,7 @@ fn h32_a_change_in_a_transaction_waits_for_the_reply_to_multi() {
     );
     let (mut requests, mut output) = (requests(), BytesMut::new());
     let mut input = BytesMut::from(&[&before[..], &change].concat()[..]);
-    requests.begin_mending();
+    requests.begin_mending(Arc::default());
     requests.pass(&mut input, &mut output, NO_BOUND);
     assert_eq!(output.split(), before);
     assert_eq!(requests.wait, Some(WaitFor::Reply));

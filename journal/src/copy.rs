@@ -506,6 +506,11 @@ impl JournalCopy {
         self.compaction.commit_base(command).await
     }
 
+    /// Records a replay's warning that the journal's base does not load.
+    pub(crate) fn hold_trims(&self) {
+        lock(&self.trimmer.hold).hear_warning(self.env().now());
+    }
+
     /// Requests a compaction now. Returns `false` if there is nothing to compact.
     pub(crate) fn want_compaction(&self) -> Result<bool, ProposeError> {
         self.compaction.request_compaction()

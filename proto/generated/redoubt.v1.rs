@@ -12134,6 +12134,8 @@ pub enum WarningTopic {
     MasterDiffers = 17,
     /// A saved file may hold acknowledged writes that the journal lacks.
     SavedFile = 18,
+    /// A server does not load the journal's base. The nodes trim nothing meanwhile.
+    BadBase = 19,
 }
 impl WarningTopic {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -12161,6 +12163,7 @@ impl WarningTopic {
             Self::FailedCommand => "WARNING_TOPIC_FAILED_COMMAND",
             Self::MasterDiffers => "WARNING_TOPIC_MASTER_DIFFERS",
             Self::SavedFile => "WARNING_TOPIC_SAVED_FILE",
+            Self::BadBase => "WARNING_TOPIC_BAD_BASE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -12185,6 +12188,7 @@ impl WarningTopic {
             "WARNING_TOPIC_FAILED_COMMAND" => Some(Self::FailedCommand),
             "WARNING_TOPIC_MASTER_DIFFERS" => Some(Self::MasterDiffers),
             "WARNING_TOPIC_SAVED_FILE" => Some(Self::SavedFile),
+            "WARNING_TOPIC_BAD_BASE" => Some(Self::BadBase),
             _ => None,
         }
     }

@@ -14,7 +14,7 @@ const VERSION_BYTES_MAX: usize = 64;
 /// A node keeps this many warnings of one program.
 const WARNINGS_MAX: usize = 32;
 
-const TOPICS: [(Topic, v1::WarningTopic); 18] = [
+const TOPICS: [(Topic, v1::WarningTopic); 19] = [
     (Topic::Outage, v1::WarningTopic::Outage),
     (Topic::WritesFail, v1::WarningTopic::WritesFail),
     (Topic::Refusals, v1::WarningTopic::Refusals),
@@ -33,6 +33,7 @@ const TOPICS: [(Topic, v1::WarningTopic); 18] = [
     (Topic::FailedCommand, v1::WarningTopic::FailedCommand),
     (Topic::MasterDiffers, v1::WarningTopic::MasterDiffers),
     (Topic::SavedFile, v1::WarningTopic::SavedFile),
+    (Topic::BadBase, v1::WarningTopic::BadBase),
 ];
 
 /// A condition's index is its number in the schema.

@@ -15,9 +15,11 @@
 //! `h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold` fails without the check that the base is held.
 
 mod early_roll;
+mod hold;
 mod newer_bases;
 
 pub(crate) use early_roll::roll_by_age;
+pub(crate) use hold::TrimHold;
 
 use crate::admission::Seek;
 use crate::base::BaseStore;
@@ -53,6 +55,7 @@ pub(crate) struct Trimmer {
     pub(crate) ages: Arc<Mutex<Ages>>,
     /// The last result of [`Trimmer::first_entry_after`], with its offset. Each round asks again, and an old entry is costly to find.
     pub(crate) first_kept: Mutex<Option<(Offset, u64)>>,
+    pub(crate) hold: Mutex<TrimHold>,
 }
 
 impl Trimmer {
@@ -95,6 +98,10 @@ impl Trimmer {
         let Some(base) = base.filter(|_| !keeps_all) else {
             return Ok(());
         };
+        let is_short = lock(&self.space.budget).is_short;
+        if lock(&self.hold).is_on(self.env.now(), self.retention.age, is_short) {
+            return Ok(());
+        }
         let held = self.bases.held().borrow().clone();
         let mut bases = Vec::new();
         for (base, checked) in self.checker.check_bases().await {

@@ -7,7 +7,7 @@ use crate::catalog::DEFAULT_NUMBER;
 use crate::compaction::CompactionThresholds;
 use crate::compaction::history::HistoryFetcher;
 use crate::compaction::leader::Compaction;
-use crate::compaction::trim::{Trimmer, roll_by_age};
+use crate::compaction::trim::{TrimHold, Trimmer, roll_by_age};
 use crate::config::{CopyConfig, NodeConfig, NodeError};
 use crate::copy::open::OpenDirectory;
 use crate::election::heartbeat::Heartbeats;
@@ -98,6 +98,7 @@ impl JournalCopy {
     fn assemble(setup: CopyConfig, directory: OpenDirectory, machine: StateMachine) -> JournalCopy {
         let (env, config, named) = (setup.env, Arc::new(setup.config), setup.named);
         let (storage, bases) = (directory.storage, directory.bases);
+        let restarted_at = (!bases.held().borrow().is_empty()).then(|| env.now());
         let every = config.checkpoint_every;
         let pages = Arc::new(Pages::new(env.clone(), storage.clone(), machine.clone(), every));
         let peers = named
@@ -234,6 +235,7 @@ impl JournalCopy {
                 retention: config.retention,
                 ages: Arc::clone(&ages),
                 first_kept: Mutex::default(),
+                hold: Mutex::new(TrimHold::new(restarted_at)),
             },
             repair: RepairTrigger {
                 env: env.clone(),

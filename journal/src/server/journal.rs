@@ -15,7 +15,7 @@ use futures_util::stream::{self, StreamExt};
 use redoubt_proto::{
     InvalidField, epoch, holder, lineage_after, lineage_step, lineage_step_from, required, v1,
 };
-use redoubt_types::warning::Warning;
+use redoubt_types::warning::{Topic, Warning};
 use redoubt_types::{Offset, WallTime};
 use std::sync::Arc;
 use v1::Reason;
@@ -269,6 +269,9 @@ impl OpenCopy {
             let reported = r.replicas.iter().map(|replica| &replica.address);
             let reported = reported.filter(|a| schedule.differing().any(|d| d == *a));
             differing.extend(reported.cloned());
+            if warnings.iter().any(|warning| warning.topic == Topic::BadBase) {
+                self.copy.hold_trims();
+            }
             self.replica_reports.put(env, r, warnings, archive);
             upstreams = crate::reports::replicas::upstreams(self.cells.all(env.now()));
         }

@@ -4,6 +4,7 @@ use super::*;
 use crate::cluster;
 use redoubt_journal::compaction::Retention;
 use redoubt_proto::v1;
+use redoubt_types::warning::{Topic, Warning};
 
 /// A retention that keeps no history for restores.
 const NO_RETENTION: Retention = Retention {
@@ -203,6 +204,30 @@ async fn h04_a_log_is_trimmed_although_every_file_begins_inside_a_transaction() 
     appender.next().await.unwrap();
     stream.extend_from_slice(last);
     assert_serves_after_base(&trio, &client, base.at().get(), &stream).await;
+}
+
+#[tokio::test]
+async fn h19_a_node_trims_nothing_for_ten_seconds_after_a_warning_that_the_base_does_not_load() {
+    let (mut trio, mut stream) = (Trio::start_with(NO_RETENTION).await, Vec::new());
+    write_large(&mut trio, &mut stream, 4).await;
+    let (client, bytes, env) = (client(&trio), rdb(1), Env::real());
+    let base = base_at_end(&stream, 4, &bytes);
+    write_large(&mut trio, &mut stream, 1).await;
+    put_all(&client, &trio, &base, &bytes).await;
+    let (warnings, began) = ([Warning::new(Topic::BadBase, "a key", "Mend it.")], env.now());
+    eventually("the warning on each node", SOON, || async {
+        client.report_replay("a", &[], &[], &warnings).await;
+        let statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
+        let warned = statuses.filter(|it| !it.vitals.replay_warnings.is_empty());
+        ensure(warned.count() == 3, "not yet")
+    })
+    .await;
+    client.commit_base(&base, None, DEADLINE).await.unwrap();
+    eventually("a trim", DEADLINE, || async {
+        ensure(beginning(&client, &trio.nodes[0]).await > 0, "none")
+    })
+    .await;
+    assert!(env.now().since(began) >= Duration::from_secs(10));
 }
 
 #[tokio::test]

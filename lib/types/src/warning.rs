@@ -61,10 +61,12 @@ pub enum Topic {
     MasterDiffers,
     /// A saved file may hold acknowledged writes that the journal lacks.
     SavedFile,
+    /// A server does not load the journal's base. The nodes trim nothing meanwhile.
+    BadBase,
 }
 
 /// Each topic's code, and the words that begin its cause.
-const TOPICS: [(Topic, &str, &str); 17] = [
+const TOPICS: [(Topic, &str, &str); 18] = [
     (Topic::Outage, " [outage]", "clients are not served: "),
     (Topic::WritesFail, " [writes-fail]", "writes fail: "),
     (Topic::Refusals, " [refusals]", "some commands are refused: "),
@@ -109,6 +111,11 @@ const TOPICS: [(Topic, &str, &str); 17] = [
         Topic::SavedFile,
         " [saved-file]",
         "a saved file may hold acknowledged writes that the journal lacks: ",
+    ),
+    (
+        Topic::BadBase,
+        " [bad-base]",
+        "the journal's base does not load: ",
     ),
 ];
 

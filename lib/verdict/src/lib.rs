@@ -226,7 +226,7 @@ impl Problem {
             Topic::Refusals => Kind::CommandsRefused,
             Topic::Replay => Kind::ReplayDown,
             Topic::Retry | Topic::Nodes => Kind::TaskFails,
-            Topic::Compaction => Kind::CompactionFails,
+            Topic::Compaction | Topic::BadBase => Kind::CompactionFails,
             Topic::Archive => Kind::ArchiveFails,
             Topic::LateArchive => Kind::ArchiveLate,
             Topic::DamagedArchive => Kind::ArchiveDamaged,

@@ -4,7 +4,7 @@
 //! (H19). That server is a *qualified* standby if there is one. Otherwise it is a temporary *scratch* server, which replicates the journal up
 //! to that offset (H20). Either writes its RDB as a replica, because otherwise the RDB would lack the selected database.
 //!
-//! Only if the data matches is the RDB uploaded to the nodes and committed as the base. If any step fails, the old base and all editlogs
+//! Only if the data matches, and a server loads the RDB, is the RDB uploaded to the nodes and committed as the base. If any step fails, the old base and all editlogs
 //! are unchanged, and the temporary files are removed.
 //!
 //! | module | job |

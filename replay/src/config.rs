@@ -35,6 +35,8 @@ pub struct Config {
     pub ports: PortOptions,
     /// The settings of compaction. `None` turns compaction off.
     pub compaction: Option<CompactionConfig>,
+    /// The server that checks the journal's base after a failed full sync. With `None`, a full sync never begins at an earlier base.
+    pub checker: Option<ScratchConfig>,
     /// Whether the links to replicas read from the journal's leader, and move with it.
     pub follow_leader: bool,
     /// The directory in which a replica is saved if it may hold acknowledged writes that a recovery has dropped from the journal. With

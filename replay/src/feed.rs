@@ -19,6 +19,7 @@ use redoubt_env::{Env, Task, planted};
 use redoubt_resp::info::{ReplicationInfo, Role};
 use redoubt_security::limits::PortOptions;
 use redoubt_types::{Base, HostPort, Offset, ReplId};
+use std::path::PathBuf;
 use std::sync::Arc;
 use trace::{Sightings, Trace};
 
@@ -36,9 +37,21 @@ pub async fn skipping_failed_commands<T>(report: fn(&str), work: impl Future<Out
     ON_SKIP.scope(report, work).await
 }
 
+/// Returns the function that reports a loss, if the user has consented to losses.
+pub(crate) fn consent() -> Option<fn(&str)> {
+    ON_SKIP.try_with(|report| *report).ok()
+}
+
 /// Reports the `failed` commands as skipped, or returns why the user's dataset can't be made.
 pub(crate) fn skip_with_consent(failed: &FailedCommands) -> Result<(), String> {
     ON_SKIP.try_with(|report| failed.lines().iter().for_each(|line| report(line))).map_err(|_| {
+        if let Some(bad) = &failed.bad_base {
+            return format!(
+                "{failed}. In an archive, `redoubt restore --to-offset {}` also tries the bases before the newest one. If the master serves, \
+                 follow `redoubt health`. Or pass --skip-failed-commands to lose the keys that don't load",
+                bad.goal
+            );
+        }
         format!(
             "{failed}. Restore up to offset {}, or from the next repair in `redoubt events` on. If there is no such repair yet, and the master \
              serves, `redoubt compact --from-master` makes one without a loss. Or pass --skip-failed-commands to lose the results of the failed \
@@ -102,6 +115,11 @@ impl Feed {
         })
     }
 
+    /// Makes this feed send the `file` of the given size in place of the base's RDB.
+    pub(crate) fn replace_rdb(&self, file: Option<(PathBuf, u64)>) {
+        self.shared.registry().starts.file = file;
+    }
+
     /// Returns the stream's position at the goal, once a server has reached it. Call it only once.
     pub(crate) fn take_position(&self) -> Result<StreamPosition, HistoryError> {
         let span = self.shared.span.as_ref();
@@ -145,7 +163,9 @@ impl Feed {
             goal,
         )
         .await;
+        let file = shared.registry().starts.file.clone();
         *self = again.map_err(|error| ServerError::Unexpected(error.to_string()))?;
+        self.replace_rdb(file);
         let failed = Trace::run(self, server, seen).await?;
         // The journal may have a newer replid by now.
         let replid = self

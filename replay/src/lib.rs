@@ -11,6 +11,7 @@
 //! The main modules, in the order in which data flows: `source` reads the journal, `master` serves replicas, and [`client_mode`] implements
 //! client mode. [`rebuild`] loads the whole journal into one empty server, and then detaches that server.
 
+mod bad_base;
 pub mod client_mode;
 mod compact;
 mod config;
@@ -31,7 +32,7 @@ pub use feed::{Progress, skipping_failed_commands};
 pub use master::refuse_open_port;
 pub use rebuild::{RebuildError, RebuildReport, Unfit, rebuild};
 pub use restore::point::MomentError;
-pub use restore::{RestoreError, RestoreReport, restore};
+pub use restore::{RestoreError, RestoreReport, check_rdb, restore};
 pub use serve::Replay;
 pub use source::{HistoryError, Moment};
 

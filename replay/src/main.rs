@@ -146,6 +146,7 @@ async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dy
             ports: ports.clone(),
         }),
         ports,
+        checker: Some(scratch.clone()),
         follow_leader: flags.follow_leader,
         aside_dir: Some(aside_dir.unwrap_or_else(|| PathBuf::from("."))),
         replica_login: ReplicaLogin {

@@ -16,6 +16,7 @@ mod reloads;
 mod report;
 mod save;
 mod shared;
+mod starts;
 
 pub(crate) use accept::accept;
 pub(crate) use hold::Hold;

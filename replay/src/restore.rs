@@ -13,6 +13,7 @@ pub mod sharded;
 pub use dataset::{RestoreError, RestoreReport};
 
 use crate::config::ScratchConfig;
+use crate::scratch::{MEND_KEY, check_loads};
 use crate::source::Moment;
 use dataset::{RestoredDataset, make_dataset_at, publish};
 use point::resolve;
@@ -21,7 +22,7 @@ use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
 use std::path::Path;
 
-/// Makes the RDB. The future is boxed so that only this crate compiles it.
+/// Makes an RDB that a server loads. The future is boxed so that only this crate compiles it.
 fn make_dataset<'a>(
     env: &'a Env,
     client: &'a Client,
@@ -31,7 +32,9 @@ fn make_dataset<'a>(
 ) -> BoxFuture<'a, Result<RestoredDataset, RestoreError>> {
     Box::pin(async move {
         let point = resolve(env, client, moment).await?;
-        make_dataset_at(env, client, point, scratch, progress).await
+        let mut dataset = make_dataset_at(env, client, point, scratch, progress).await?;
+        dataset.make_loadable(env, scratch, progress).await?;
+        Ok(dataset)
     })
 }
 
@@ -39,7 +42,7 @@ fn make_dataset<'a>(
 /// Dropping the future leaves no files behind.
 ///
 /// # Errors
-/// When the moment can't be resolved, or the RDB can't be made or stored. No partial file is left at `path`.
+/// When the moment can't be resolved, or the RDB can't be made, loaded or stored. No partial file is left at `path`.
 pub async fn restore(
     env: &Env,
     client: &Client,
@@ -51,4 +54,19 @@ pub async fn restore(
     let dataset = make_dataset(env, client, moment, scratch, &progress).await?;
     publish(env, &dataset.server.rdb(), path)?;
     Ok(dataset.report)
+}
+
+/// Checks that a server loads the file `rdb`, which must be below the directory of `scratch`. If the check can't run, it calls `warn` and
+/// succeeds.
+///
+/// # Errors
+/// Names the key that a server refuses, and the remedy.
+pub async fn check_rdb(
+    env: &Env,
+    scratch: &ScratchConfig,
+    rdb: &Path,
+    warn: &(dyn Fn(String) + Send + Sync),
+) -> Result<(), String> {
+    let checked = check_loads(env, scratch, rdb, warn).await;
+    checked.map_err(|refused| format!("{refused}. {MEND_KEY} Then repeat the command"))
 }

@@ -10,7 +10,9 @@ mod directory;
 mod files;
 mod fingerprint;
 mod loaded;
+mod loader;
 pub(crate) mod memory;
+mod start;
 
 pub(crate) use content::{RdbContent, difference, uncompared_warning};
 pub(crate) use digests::difference_by_server;
@@ -18,6 +20,8 @@ pub(crate) use directory::WorkDir;
 pub(crate) use files::{differing_keys, set_stream_db};
 pub(crate) use fingerprint::Fingerprint;
 pub(crate) use loaded::LoadedRdb;
+pub(crate) use loader::{Loader, MEND_KEY, RefusedKey, check_loads};
+pub(crate) use start::{BadBase, NO_START, earlier_starts, examine_base};
 
 use crate::config::{
     SCRATCH_FREE_BYTES_MIN, SCRATCH_POLL_EVERY, SCRATCH_SAVE_DEADLINE, SCRATCH_START_DEADLINE, ScratchConfig,
@@ -50,6 +54,8 @@ const SOCKET: &str = "socket";
 const LINES: &str = "server.conf";
 /// The server's log, in its directory.
 const LOG: &str = "server.log";
+/// The words with which a server's log refuses an RDB.
+const RDB_ERROR: &str = "error in RDB";
 /// The number of databases to configure if the master's number of databases is unknown. The value is high, because a SELECT of a missing
 /// database would fail silently in the stream (H17).
 const DATABASES: u64 = 1024;
@@ -77,6 +83,8 @@ pub(crate) enum ScratchError {
     Lacks(String),
     #[error("{0}")]
     Failed(Box<FailedCommands>),
+    #[error("the base at offset {0} does not load, because {1}, and no earlier base leads to it")]
+    BadBase(Offset, Box<RefusedKey>),
     /// A command has failed, and the user has not consented to skip it.
     #[error("{0}")]
     Unskipped(String),
@@ -139,7 +147,10 @@ impl ServerProgram {
             source,
         };
         let asked = env
-            .timeout(SCRATCH_START_DEADLINE, check_is_server(&config.server))
+            .timeout(
+                SCRATCH_START_DEADLINE,
+                check_is_server(Command::new(&config.server)),
+            )
             .await;
         asked.map_err(io::Error::other).flatten().map_err(unusable)?;
         let (_scratch, program) = Scratch::launch(env, config, DATABASES, &Lines::default()).await?;
@@ -233,6 +244,7 @@ struct Process {
     /// open files when it exits.
     child: Child,
     dir: WorkDir,
+    config: ScratchConfig,
 }
 
 impl Process {
@@ -263,7 +275,8 @@ impl Process {
         })?;
         // Otherwise the kernel would kill the largest process, which is usually a cell's server.
         child.prefer_for_oom_kill();
-        Ok(Process { child, dir })
+        let config = config.clone();
+        Ok(Process { child, dir, config })
     }
 
     async fn wait_for_connection(
@@ -402,7 +415,7 @@ impl Scratch {
         }
     }
 
-    /// Feeds `base` and the stream up to `goal` to the server.
+    /// Feeds `base` and the stream up to `goal` to the server. If the server ends because `base` does not load, a new server takes its place.
     ///
     /// # Errors
     /// When feeding fails, or the server lacks a command. With [`OnFailure::Refuse`], also when a command fails.
@@ -413,10 +426,29 @@ impl Scratch {
         on_failure: OnFailure,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<Saved, ScratchError> {
+        let fed = self.feed_from(client, (base.clone(), goal), None, on_failure, progress);
+        match (fed.await, base) {
+            (Err(error @ ScratchError::Server(_)), Some(base)) => {
+                Box::pin(self.feed_again(error, client, (base, goal), on_failure, progress)).await
+            }
+            (fed, _) => fed,
+        }
+    }
+
+    /// Feeds this server. It gets the `file` of the given size in place of the base's RDB.
+    async fn feed_from(
+        &mut self,
+        client: &Client,
+        (base, goal): (Option<Base>, Offset),
+        file: Option<(PathBuf, u64)>,
+        on_failure: OnFailure,
+        progress: &(dyn Fn(String) + Send + Sync),
+    ) -> Result<Saved, ScratchError> {
         let env = self.process.dir.env.clone();
         let password = Feed::new_password(&env);
         self.server.set_master_password(&password).await?;
         let feed = Feed::listen(&env, client.clone(), "127.0.0.1", Some(password), base, goal).await?;
+        feed.replace_rdb(file);
         let (feed, began, mut loaded_at) = (self.feed.insert(feed), env.now(), None);
         let mut report = |Progress { fed, goal }| {
             loaded_at.get_or_insert_with(|| env.now());
@@ -550,7 +582,7 @@ async fn last_line(env: &Env, log: &Path) -> String {
     let read = env.on_optional_file(log, |env, log| read_small(&**env.files(), log, LOG_BYTES_MAX));
     let log = read.await.unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
-    let refusal = log.lines().find(|line| line.contains("error in RDB"));
+    let refusal = log.lines().find(|line| line.contains(RDB_ERROR));
     refusal
         .or(log.lines().last())
         .unwrap_or_default()
@@ -558,9 +590,8 @@ async fn last_line(env: &Env, log: &Path) -> String {
         .to_owned()
 }
 
-/// Checks that `program --version` names a server.
-async fn check_is_server(program: &Path) -> io::Result<()> {
-    let mut command = Command::new(program);
+/// Checks that `command` names a server when it gets `--version`.
+async fn check_is_server(mut command: Command) -> io::Result<()> {
     command.arg("--version");
     let output = Child::output_of(command).await?;
     match String::from_utf8_lossy(&output).trim() {

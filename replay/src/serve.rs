@@ -1,7 +1,8 @@
 //! Starts a replay: binds its ports, and runs its links, its compactions and its reports to the nodes.
 
+use crate::bad_base;
 use crate::compact::run_compactions;
-use crate::config::{CompactionConfig, Config};
+use crate::config::{CompactionConfig, Config, ScratchConfig};
 use crate::error::Error;
 use crate::master::{
     PortPassword, Saver, Shared, accept, checks_login, exposures, listen_on, listen_with_tls, report,
@@ -20,6 +21,7 @@ pub struct Replay {
     listener: Box<dyn Listener>,
     name: String,
     compaction: Option<CompactionConfig>,
+    checker: Option<ScratchConfig>,
     aside_dir: Option<PathBuf>,
     metrics: Option<Task<()>>,
 }
@@ -92,6 +94,7 @@ impl Replay {
             listener,
             name: config.name,
             compaction,
+            checker: config.checker,
             aside_dir: config.aside_dir,
             metrics,
         })
@@ -115,6 +118,8 @@ impl Replay {
             ))
         };
         let _compacting = self.compaction.map(compact);
+        let watch = |config| env.spawn(bad_base::watch(self.shared.clone(), config));
+        let _watching = self.checker.map(watch);
         let shared = self.shared.clone();
         let _warning = env.spawn(async move {
             if let Some(saver) = &shared.saver {

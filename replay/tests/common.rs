@@ -48,6 +48,7 @@ pub async fn compacting_replay(
         metrics: None,
         ports: Default::default(),
         compaction,
+        checker: None,
         follow_leader: false,
         aside_dir: None,
         replica_login: Default::default(),

@@ -13,3 +13,4 @@ mod restore_saved;
 mod retention;
 mod single_cell;
 mod standbys;
+mod unloadable;

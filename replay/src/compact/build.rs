@@ -15,8 +15,8 @@ use crate::config::{
 use crate::master::Shared;
 use crate::scratch::memory::wait_for_exhaustion;
 use crate::scratch::{
-    OnFailure, RdbContent, Scratch, ScratchError, ServerProgram, check_position, clear_directory, difference,
-    difference_by_server, uncompared_warning, work_dir,
+    OnFailure, RdbContent, Scratch, ScratchError, ServerProgram, check_loads, check_position,
+    clear_directory, difference, difference_by_server, uncompared_warning, work_dir,
 };
 use crate::source::position_after_tail;
 use redoubt_client::Description;
@@ -87,6 +87,10 @@ impl<'a> Compaction<'a> {
                 Err(CompactionError::Scratch(error @ ScratchError::OutOfMemory)) if !has_run_out => {
                     tracing::warn!("the compaction goes on without a scratch server: {error}");
                     has_run_out = true;
+                }
+                Err(error @ CompactionError::Scratch(ScratchError::BadBase(..))) => {
+                    self.shared.registry().starts.doubts.notify_one();
+                    return Err(error);
                 }
                 done => return done,
             }
@@ -357,7 +361,15 @@ impl<'a> Compaction<'a> {
         Ok(base)
     }
 
+    /// Uploads the file `rdb`, unless a server refuses it. The check comes first, because the nodes may keep an uploaded base for restores.
     pub(super) async fn upload(&self, base: &Base, rdb: &Path) -> Result<(), CompactionError> {
+        self.report_progress("checking that a server loads the new base");
+        let warn = |text: String| tracing::warn!("{}", text.trim_start_matches("warning: "));
+        if let Err(refused) = check_loads(&self.shared.env, &self.config.scratch, rdb, &warn).await {
+            // The current base may have the same key.
+            self.shared.registry().starts.doubts.notify_one();
+            return Err(CompactionError::Unloadable(refused));
+        }
         let rate = self.config.bytes_per_second_max;
         Ok(self
             .shared

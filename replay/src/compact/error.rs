@@ -1,7 +1,7 @@
 //! Defines the failures of a compaction.
 
 use super::live_replica::LiveError;
-use crate::scratch::{ScratchError, ServerProgram};
+use crate::scratch::{RefusedKey, ScratchError, ServerProgram};
 use crate::source::HistoryError;
 use redoubt_client::{ClientError, Description, NoMajority, WriterError};
 use redoubt_types::{Offset, ReplId};
@@ -23,6 +23,8 @@ pub(super) enum CompactionError {
         "the scratch server has the module {0}, which the master lacks or has in an older version, so the master may be unable to load its base"
     )]
     NewerModule(String),
+    #[error("the journal keeps its base, because {0}")]
+    Unloadable(RefusedKey),
     #[error("{0}")]
     KnownFailure(String),
     #[error("a scratch server needs {} MiB of memory, but only {} MiB are free", .0.needed.div_ceil(MIB), .0.free / MIB)]

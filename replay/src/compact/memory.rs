@@ -86,6 +86,7 @@ impl Compactor {
         // A replica may announce another server's address.
         let after = inspect(shared, &self.config, &standby).await.map_err(text)?;
         let base = self.describe().await.map_err(text)?.base;
+        let base = shared.registry().starts.start_for(base);
         if after.loaded_keys != Some(base.map_or(0, |base| base.keys)) {
             return Err(format!("{standby} does not show that it has loaded the base"));
         }

@@ -3,7 +3,7 @@
 use super::error::CompactionError;
 use super::findings::{FAILED_COMMAND, MASTER_DIFFERS};
 use super::live_replica::LiveError;
-use crate::scratch::ScratchError;
+use crate::scratch::{MEND_KEY, NO_START, ScratchError};
 use crate::server::ServerError;
 use redoubt_resp_client::ServerError as CallError;
 
@@ -19,6 +19,10 @@ impl CompactionError {
     /// replay's `replica-user`.
     pub(super) fn remedy(&self, user: Option<&str>) -> Option<String> {
         let remedy = match self {
+            CompactionError::Unloadable(_) => MEND_KEY,
+            CompactionError::Scratch(ScratchError::BadBase(..)) => {
+                return Some(format!("{MEND_KEY} {NO_START}"));
+            }
             CompactionError::Scratch(error) => scratch_remedy(error)?,
             CompactionError::Unfit(_) | CompactionError::DifferentServers { .. } => PROGRAM,
             CompactionError::Live {

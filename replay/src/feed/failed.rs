@@ -5,6 +5,7 @@ use redoubt_resp::command_table::{Fact, Facts};
 use redoubt_types::{Db, Offset};
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 
 /// The most commands, and the most keys, that a report lists.
 const LISTED_MAX: usize = 1000;
@@ -52,6 +53,16 @@ impl fmt::Display for StreamCommand {
     }
 }
 
+/// A base that a server has loaded without the keys that it refuses.
+#[derive(Clone, Debug)]
+pub(super) struct CutBase {
+    /// The offset up to which the server was fed.
+    pub(super) goal: Offset,
+    cause: String,
+    /// A line for each loss.
+    lines: Vec<String>,
+}
+
 /// The failed commands, and the keys that may have another value than on the master.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FailedCommands {
@@ -61,6 +72,7 @@ pub(crate) struct FailedCommands {
     pub(crate) from: Offset,
     /// Whether further commands have failed, or further keys are suspect.
     pub(super) is_partial: bool,
+    pub(super) bad_base: Option<CutBase>,
 }
 
 impl FailedCommands {
@@ -94,6 +106,12 @@ impl FailedCommands {
         }
     }
 
+    /// Adds the losses of the base from which a server was fed the `stream`.
+    pub(crate) fn add_bad_base(&mut self, stream: Range<Offset>, cause: String, lines: Vec<String>) {
+        let goal = stream.end;
+        (self.from, self.bad_base) = (stream.start, Some(CutBase { goal, cause, lines }));
+    }
+
     /// Follows a later command. If it names a suspect key, the keys that it writes are suspect too.
     pub(super) fn follow(&mut self, command: &StreamCommand) {
         let is_suspect = |(key, _): &(Vec<u8>, bool)| self.suspects.contains(&(command.db, key.clone()));
@@ -122,12 +140,20 @@ impl FailedCommands {
             "these lists may be incomplete: `redoubt tail` prints the writes from offset {} on",
             self.from
         );
-        Vec::from_iter(commands.chain(keys).chain(self.is_partial.then_some(rest)))
+        let lost = self.bad_base.iter().flat_map(|it| it.lines.clone());
+        Vec::from_iter(
+            lost.chain(commands)
+                .chain(keys)
+                .chain(self.is_partial.then_some(rest)),
+        )
     }
 }
 
 impl fmt::Display for FailedCommands {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(bad) = &self.bad_base {
+            return f.write_str(&bad.cause);
+        }
         match self.commands.first() {
             Some(first) => write!(f, "the command {first}")?,
             None => write!(f, "a command after offset {}", self.from)?,

@@ -5,13 +5,15 @@
 
 use super::budget::Share;
 use super::link::LinkError;
-use crate::config::{BASE_BEGIN_DEADLINE, BASE_CHUNK_DEADLINE, REPLICA_SILENCE_MAX};
+use crate::config::{BASE_BEGIN_DEADLINE, BASE_CHUNK_DEADLINE, RDB_READ_BYTES, REPLICA_SILENCE_MAX};
 use bytes::Bytes;
 use redoubt_client::{BaseReader, Client, ClientError};
+use redoubt_env::files::Mode;
 use redoubt_env::{Env, planted, simulation};
 use redoubt_rdb::empty_rdb;
 use redoubt_resp::compatibility::ServerCapabilities;
 use redoubt_types::{Base, Offset};
+use std::path::PathBuf;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 /// A full sync makes a replica unreadable for a moment. It must skip this much stream to be worth that.
@@ -23,7 +25,32 @@ pub(super) struct FullSync {
     pub(super) bytes: u64,
     /// The first chunk. Without a `reader`, it is the whole base.
     first: Bytes,
-    reader: Option<BaseReader>,
+    reader: Option<Reader>,
+}
+
+enum Reader {
+    Nodes(Box<BaseReader>),
+    /// A file that replaces the base's RDB, and the number of bytes that were read.
+    File(PathBuf, u64),
+}
+
+impl Reader {
+    async fn next(&mut self, env: &Env) -> Result<Option<Bytes>, ClientError> {
+        let (path, at) = match self {
+            Reader::Nodes(reader) => return reader.next().await,
+            Reader::File(path, at) => (path, at),
+        };
+        let from = *at;
+        let read = env.on_file_thread(path, move |env, path| {
+            let mut chunk = vec![0; RDB_READ_BYTES];
+            let len = env.files().open(path, Mode::Read)?.read_at(&mut chunk, from)?;
+            chunk.truncate(len);
+            Ok(Bytes::from(chunk))
+        });
+        let chunk = (read.await).map_err(|e| ClientError::Unavailable(format!("{}: {e}", path.display())))?;
+        *at += chunk.len() as u64;
+        Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
+    }
 }
 
 /// Checks that a replica can load `base`, given the `version` that the replica announced. Only Valkey announces a version. Nothing is known
@@ -54,11 +81,16 @@ pub(super) fn continue_from_min(base: &Base) -> Offset {
 }
 
 impl FullSync {
-    /// Starts reading `base`. Uses an empty RDB if the journal has no base yet.
+    /// Starts reading `base`, or the `file` of the given size that replaces it. Uses an empty RDB if the journal has no base yet.
     ///
     /// # Errors
     /// When no node sends the first chunk.
-    pub(super) async fn begin(env: &Env, client: &Client, base: Option<Base>) -> Result<Self, ClientError> {
+    pub(super) async fn begin(
+        env: &Env,
+        client: &Client,
+        base: Option<Base>,
+        file: Option<(PathBuf, u64)>,
+    ) -> Result<Self, ClientError> {
         let Some(base) = base else {
             let first = Bytes::from_static(empty_rdb());
             return Ok(FullSync {
@@ -67,11 +99,17 @@ impl FullSync {
                 reader: None,
             });
         };
-        let mut reader = client.read_base(&base, 0, BASE_CHUNK_DEADLINE);
-        let first = env.timeout(BASE_BEGIN_DEADLINE, reader.next()).await;
+        let (mut reader, bytes) = match file {
+            Some((path, bytes)) => (Reader::File(path, 0), bytes),
+            None => {
+                let reader = client.read_base(&base, 0, BASE_CHUNK_DEADLINE);
+                (Reader::Nodes(Box::new(reader)), base.bytes)
+            }
+        };
+        let first = env.timeout(BASE_BEGIN_DEADLINE, reader.next(env)).await;
         let first = first.map_err(|e| ClientError::Unavailable(format!("base {}: {e}", base.name)))??;
         Ok(FullSync {
-            bytes: base.bytes,
+            bytes,
             first: first.unwrap_or_default(),
             reader: Some(reader),
         })
@@ -93,7 +131,7 @@ impl FullSync {
         let mut chunk = first;
         if let Some(mut reader) = reader {
             // Hold back one chunk: the reader reports a wrong overall checksum only after the last chunk.
-            while let Some(next) = reader.next().await.map_err(LinkError::Base)? {
+            while let Some(next) = reader.next(env).await.map_err(LinkError::Base)? {
                 share.write(env, write(env, writer, &chunk)).await?;
                 chunk = next;
             }

@@ -217,6 +217,9 @@ async fn link(
     ended.await.inspect_err(|error| {
         let is_loading = shared.registry().is_loading(&address, id);
         record(error, is_loading);
+        if is_loading && request.port.is_some() && matches!(error, LinkError::Closed | LinkError::Io(_)) {
+            shared.registry().starts.doubts.notify_one();
+        }
         if is_replica && matches!(error, LinkError::Closed | LinkError::Io(_)) {
             shared.registry().record_break(&address, id, shared.env.now());
         }
@@ -402,9 +405,18 @@ async fn reply_to_psync<'a>(
     // For a rebuild or a compaction, the replay sends only a fixed range of the journal, called a span. The code that created the span has
     // already chosen the base, and at least one journal node has the stream that follows that base.
     let span = shared.span.as_ref();
-    let base = span.map_or(description.base.clone(), |span| span.base.clone());
+    let (start, file) = {
+        let starts = &shared.registry().starts;
+        (starts.start_for(description.base.clone()), starts.file.clone())
+    };
+    let base = span.map_or(start, |span| span.base.clone());
     let base_at = base.as_ref().map_or(Offset::ZERO, |b| b.at());
-    let beginning = span.map_or(description.beginning, |_| base_at);
+    let beginning = match span {
+        None if base == description.base => description.beginning,
+        // The node that has described the journal may have trimmed more than the others.
+        None => description.beginning.min(base_at),
+        Some(_) => base_at,
+    };
     let loadable = base
         .as_ref()
         .filter(|base| check_loadable(base, request.version.as_deref()).is_ok());
@@ -432,7 +444,7 @@ async fn reply_to_psync<'a>(
                 return refuse(conn, &why, SAME_PROGRAM).await;
             }
             let client = replica.client(&share);
-            let starting_sync = FullSync::begin(&shared.env, &client, base);
+            let starting_sync = FullSync::begin(&shared.env, &client, base, file);
             match await_with_keepalive(shared, conn, input, starting_sync).await? {
                 Ok(full) => (at, Some(full)),
                 Err(e) => {

@@ -6,6 +6,7 @@
 
 use super::breaks::Breaks;
 use super::reloads::Reloads;
+use super::starts::Starts;
 use redoubt_client::ReplicaReport;
 use redoubt_types::{Base, BootTime, HostPort, Offset, ReplId, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,6 +115,7 @@ pub(crate) struct Registry {
     limit: Option<Offset>,
     pub(super) reloads: Reloads,
     pub(crate) breaks: Breaks,
+    pub(crate) starts: Starts,
 }
 
 impl Registry {

@@ -3,8 +3,10 @@
 use super::into_live::error::GiveError;
 use super::point::{MomentError, RestorePoint};
 use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
-use crate::feed::skip_with_consent;
-use crate::scratch::{OnFailure, RdbContent, Scratch, ScratchError, clear_directory};
+use crate::feed::{consent, skip_with_consent};
+use crate::scratch::{
+    Loader, MEND_KEY, OnFailure, RdbContent, Scratch, ScratchError, check_loads, clear_directory,
+};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_types::{Offset, WallTime};
@@ -40,6 +42,9 @@ pub enum RestoreError {
     /// The scratch server could not make the RDB.
     #[error("the scratch server failed: {0}")]
     Scratch(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// A server would not load the RDB. The text names the key and the remedy.
+    #[error("the dataset's RDB is useless, because {0}")]
+    Unloadable(String),
     /// The RDB can't be stored at the requested path.
     #[error("can't write the dataset to {path}: {source}")]
     Write {
@@ -74,6 +79,35 @@ pub(super) struct RestoredDataset {
 }
 
 impl RestoredDataset {
+    /// Fails if a server refuses a key of the RDB. With the user's consent, it takes such keys out of the file and of the report instead.
+    pub(super) async fn make_loadable(
+        &mut self,
+        env: &Env,
+        scratch: &ScratchConfig,
+        progress: &(dyn Fn(String) + Send + Sync),
+    ) -> Result<(), RestoreError> {
+        let rdb = self.server.rdb();
+        let Err(refused) = check_loads(env, scratch, &rdb, progress).await else {
+            return Ok(());
+        };
+        let Some(report) = consent() else {
+            return Err(RestoreError::Unloadable(format!(
+                "{refused}. {MEND_KEY} Then repeat the command. For an archive or a past moment, first restore into an empty server with \
+                 --into HOST:PORT, and do that there. Or pass --skip-failed-commands to lose the key"
+            )));
+        };
+        let cut = async { Loader::find(env, scratch).await?.cut_refused_keys(&rdb).await };
+        let cut = match cut.await {
+            Ok(cut) if !cut.keys.is_empty() => cut,
+            Ok(_) => return Err(RestoreError::Unloadable(refused.to_string())),
+            Err(why) => return Err(RestoreError::Unloadable(format!("{refused}, and {why}"))),
+        };
+        cut.lines().iter().for_each(|line| report(line));
+        self.report.keys = self.report.keys.saturating_sub(cut.keys.len() as u64);
+        self.report.bytes = cut.bytes;
+        Ok(())
+    }
+
     /// Fails unless the parser reads the RDB.
     pub(super) fn check_parsed(&self) -> Result<(), GiveError> {
         let remedy = "Upgrade Redoubt, or restore the whole dataset: into a file with --rdb, or into an empty server with --into HOST:PORT. \

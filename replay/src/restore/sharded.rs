@@ -157,6 +157,6 @@ impl DatasetMoment {
             let (rdb, summary) = (dataset.server.rdb(), &dataset.content.summary);
             merger.add(&rdb, summary, &part.slots, &warn).await?;
         }
-        Ok(Box::pin(merger.finish()).await?)
+        Ok(Box::pin(merger.finish(warn)).await?)
     }
 }

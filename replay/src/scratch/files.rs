@@ -1,10 +1,10 @@
-//! Works on stored RDB files: finds the keys in which two differ, and corrects the selected database of one.
+//! Works on stored RDB files: finds the keys in which two differ, corrects the selected database of one, and copies some of its keys.
 
 use super::content::{ContentError, RdbContent, on_thread, read_blocking, read_keys};
 use crate::config::RDB_READ_BYTES;
 use redoubt_env::Env;
-use redoubt_env::files::Mode;
-use redoubt_rdb::{Digest, KeySeen, RdbWriter};
+use redoubt_env::files::{Mode, remove_if_present};
+use redoubt_rdb::{Digest, Item, KeyName, KeySeen, RdbReader, RdbWriter};
 use redoubt_types::Db;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -72,6 +72,78 @@ pub(crate) async fn set_stream_db(env: &Env, path: &Path, db: Db) -> Result<RdbC
         writer.add_field("repl-stream-db", db.get().to_string().as_bytes());
         file.write_at(&[IoSlice::new(&writer.finish())], end)?;
         read_blocking(env, &path)
+    })
+    .await
+}
+
+/// The keys that a copy gets. The first key of a file has the number 1.
+#[derive(Clone, Copy)]
+pub(super) enum Part {
+    Only(u64),
+    /// All other keys, and the function libraries.
+    Without(u64),
+}
+
+pub(super) struct Copied {
+    /// The key that the [`Part`] names.
+    pub(super) key: KeyName,
+    /// Whether module data that belongs to no key is left out.
+    pub(super) lacks_module_data: bool,
+}
+
+/// Copies a `part` of the RDB `from` to the new RDB `to`, and syncs that file.
+pub(super) async fn copy_keys(
+    env: &Env,
+    (from, to): (&Path, &Path),
+    part: Part,
+) -> Result<Copied, ContentError> {
+    let (from, to) = (from.to_owned(), to.to_owned());
+    let (Part::Only(number) | Part::Without(number)) = part;
+    let keeps_others = matches!(part, Part::Without(_));
+    on_thread(env, move |env| {
+        remove_if_present(&**env.files(), &to)?;
+        let input = env.files().open(&from, Mode::Read)?;
+        let output = env.files().open(&to, Mode::CreateNew)?;
+        let mut header = *b"REDIS0000";
+        input.read_at(&mut header, 0)?;
+        let version = String::from_utf8_lossy(&header[6..]).parse();
+        let (mut reader, mut writer) = (RdbReader::new(), RdbWriter::new(version.unwrap_or_default()));
+        let (mut buffer, mut read, mut written) = (vec![0; RDB_READ_BYTES], 0, 0);
+        let (mut keys, mut key, mut lacks_module_data) = (0, None, false);
+        while (keeps_others || key.is_none())
+            && let len @ 1.. = input.read_at(&mut buffer, read)?
+        {
+            read += len as u64;
+            reader.feed_items(&buffer[..len], |item| match item {
+                Item::Key(item) => {
+                    keys += 1;
+                    if keys == number {
+                        key = Some(KeyName::new(item.db, item.key));
+                    }
+                    if (keys != number) == keeps_others {
+                        writer.add_key(&item);
+                    }
+                }
+                Item::Function(code) if keeps_others => writer.add_function(code),
+                Item::Function(_) => {}
+                Item::ModuleAux => lacks_module_data = true,
+            })?;
+            let bytes = writer.take_bytes();
+            if !bytes.is_empty() {
+                output.write_at(&[IoSlice::new(&bytes)], written)?;
+                written += bytes.len() as u64;
+            }
+        }
+        if keeps_others && let Some(db) = reader.finish()?.stream_db {
+            writer.add_field("repl-stream-db", db.get().to_string().as_bytes());
+        }
+        output.write_at(&[IoSlice::new(&writer.finish())], written)?;
+        output.sync_data()?;
+        let key = key.ok_or_else(|| io::Error::other(format!("it has no key with the number {number}")))?;
+        Ok(Copied {
+            key,
+            lacks_module_data,
+        })
     })
     .await
 }

@@ -76,7 +76,7 @@ pub(crate) fn for_cause(cause: &Cause, server: &Upstream) -> String {
         ),
         Cause::NoAnswer => format!(
             "Start the server at {address}, or correct the proxy's `--upstream`. If the server hangs, kill it first. If its log says \
-             that it has too many open files, also raise its `ulimit -n`."
+             that it has too many open files, also raise its `ulimit -n`. If it can't load its own RDB file, first move that file away."
         ),
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::config::{RDB_READ_BYTES, ScratchConfig};
 use crate::restore::dataset::{RestoreError, publish};
-use crate::scratch::{LoadedRdb, Scratch, WorkDir};
+use crate::scratch::{LoadedRdb, MEND_KEY, Scratch, WorkDir, check_loads};
 use redoubt_env::files::{File, Mode};
 use redoubt_env::{Env, planted};
 use redoubt_rdb::{CheckedRdb, Digest, Item, RdbCheck, RdbReader, RdbWriter, Summary};
@@ -252,7 +252,7 @@ impl Merger {
     }
 
     /// Completes the files, and checks that a server loads them.
-    pub(super) async fn finish(self) -> io::Result<Vec<MergedRdb>> {
+    pub(super) async fn finish(self, warn: &(dyn Fn(String) + Send + Sync)) -> io::Result<Vec<MergedRdb>> {
         let mut files = Vec::new();
         for (mut output, mut writer) in self.outputs.into_iter().zip(self.writers) {
             self.libraries.iter().for_each(|code| writer.add_function(code));
@@ -261,11 +261,15 @@ impl Merger {
             let CheckedRdb {
                 summary, checksum, ..
             } = output.check.finish().map_err(io::Error::other)?;
-            // The keys of many shards may not fit this machine's memory. A server wrote those bytes itself, so they need no check,
-            // unless a module may miss its other data.
+            let rdb = output.dir.path.join(MERGED);
+            let checked = check_loads(&self.env, &self.scratch, &rdb, warn).await;
+            checked.map_err(|refused| {
+                io::Error::other(format!("{refused}. {MEND_KEY} Then repeat the command"))
+            })?;
+            // That check skips the libraries and the modules' values. But the keys of many shards may not fit this machine's memory, so a
+            // server loads a large file only if a module may miss its other data.
             let may_miss_data = self.lacks_module_data && summary.unread.keys > 0;
             if may_miss_data || summary.bytes <= self.input_bytes_max + LOAD_MARGIN_BYTES {
-                let rdb = output.dir.path.join(MERGED);
                 let loaded = Scratch::load(&self.env, &self.scratch, Some(&rdb)).await;
                 loaded.map_err(|error| {
                     io::Error::other(format!(

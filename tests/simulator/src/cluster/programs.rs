@@ -342,6 +342,7 @@ impl Cluster {
                     .repairs
                     .map_or(Duration::from_hours(24), |it| it.compare_every),
             }),
+            checker: None,
             follow_leader: self.setup.standbys.follow_leader,
             aside_dir: (self.setup.has_administrator || self.setup.repairs.is_some()).then(|| DIR.into()),
             replica_login: Default::default(),

@@ -29,7 +29,7 @@ async fn a_file_that_a_server_does_not_load_is_refused() {
         .add(input.path(), &summary, &Slots::all(), &drop)
         .await
         .unwrap();
-    let error = merger.finish().await.err().unwrap().to_string();
+    let error = merger.finish(&drop).await.err().unwrap().to_string();
     assert!(error.contains("no matching module type"), "{error}");
     assert_eq!(dir.path().read_dir().unwrap().count(), 0);
 }

@@ -13,16 +13,18 @@ mod service;
 
 pub(crate) use server::upstream;
 
-use crate::args::Adopt;
+use crate::args::{Adopt, Scratch};
 use crate::failure::Failure;
 use crate::output;
 use redoubt_client::{Client, ClientError};
 use redoubt_env::Env;
-use redoubt_proxy::adopt::{AdoptError, Adoption};
+use redoubt_proxy::adopt::{AdoptError, Adoption, LoadCheck};
 use redoubt_proxy::upstream::Upstream;
 use redoubt_resp::configuration::Lines;
 use redoubt_types::JournalName;
 use sentinels::Sentinels;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Makes the server's dataset the start of the journal, and waits until a proxy accepts clients for that server.
 ///
@@ -45,6 +47,7 @@ pub(crate) async fn run(env: &Env, args: Adopt) -> Result<(), Failure> {
     }
     let adoption = Adoption {
         upstream: upstream(env, &args.server, &args.server.server)?,
+        check: Some(load_check(env, args.scratch, &args.dir)),
         dir: args.dir,
         bytes_per_second_max: args.bytes_per_second,
     };
@@ -71,6 +74,16 @@ pub(crate) async fn run(env: &Env, args: Adopt) -> Result<(), Failure> {
         sentinels.commands_against_failover()
     ));
     Ok(())
+}
+
+/// Returns the check of an RDB file in `dir`.
+pub(crate) fn load_check(env: &Env, scratch: Scratch, dir: &Path) -> LoadCheck {
+    let (env, config) = (env.clone(), crate::restore::scratch::config(scratch, dir));
+    Arc::new(move |rdb: PathBuf| {
+        let (env, config) = (env.clone(), config.clone());
+        let warn = |text: String| output::note(&format!("  {text}"));
+        Box::pin(async move { redoubt_replay::check_rdb(&env, &config, &rdb, &warn).await })
+    })
 }
 
 /// Refuses a Sentinel's address, and names the Sentinels of a master. The adoption itself reports a server that can't be asked.

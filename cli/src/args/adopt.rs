@@ -1,6 +1,6 @@
 //! The arguments of `redoubt adopt`.
 
-use super::common::{Journal, Running};
+use super::common::{Journal, Running, Scratch};
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 
@@ -11,6 +11,8 @@ pub(crate) struct Adopt {
     pub(crate) journal: Journal,
     #[command(flatten)]
     pub(crate) server: Running,
+    #[command(flatten)]
+    pub(crate) scratch: Scratch,
     /// The server's configuration file. It is needed only for the new names of renamed commands.
     #[arg(long, value_name = "FILE")]
     pub(crate) server_config: Option<PathBuf>,

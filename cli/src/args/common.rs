@@ -92,7 +92,7 @@ impl Source {
 /// The server that makes an RDB.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Scratch {
-    /// The server program that builds the RDB. It must be the same product as the cluster's servers, and at least as new.
+    /// The server program that builds or checks the RDB. It must be the same product as the cluster's servers, and at least as new.
     #[arg(long, value_name = "PATH", default_value_os_t = server_of_host())]
     pub(crate) redis_server: PathBuf,
     /// A module for that server to load (can be repeated).

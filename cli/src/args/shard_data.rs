@@ -106,6 +106,8 @@ pub(crate) struct ClusterAdoption {
     pub(crate) name: JournalName,
     #[command(flatten)]
     pub(crate) server: Running,
+    #[command(flatten)]
+    pub(crate) scratch: Scratch,
     /// A master's configuration file. It is needed only for the new names of renamed commands.
     #[arg(long, value_name = "FILE")]
     pub(crate) server_config: Option<PathBuf>,

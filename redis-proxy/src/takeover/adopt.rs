@@ -51,6 +51,7 @@ use redoubt_types::{Base, BaseName, Chain, ClusterId, Db, HolderId, Lineage, Off
 use snapshot::Snapshot;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -67,8 +68,11 @@ const CHECK_EVERY: Duration = Duration::from_millis(200);
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 const HAS_SERVED: &str = "that writer has already served clients; run `redoubt adopt` again";
 
+/// Checks that a server loads the RDB file at a path. Its error names the cause and the remedy.
+pub type LoadCheck = Arc<dyn Fn(PathBuf) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
 /// The settings of one adoption.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Adoption {
     /// The server's address and credentials.
     pub upstream: Upstream,
@@ -76,6 +80,8 @@ pub struct Adoption {
     pub dir: PathBuf,
     /// The rate limit for uploading the base to the nodes.
     pub bytes_per_second_max: Option<NonZeroU64>,
+    /// Checks the first base before its upload.
+    pub check: Option<LoadCheck>,
 }
 
 /// The proxy that serves the adopted server.
@@ -325,6 +331,12 @@ impl Adopter<'_> {
         let file = self.env.files().open(&path, Mode::CreateNew);
         let file = file.map_err(AdoptError::Spool)?;
         let (summary, checksum) = snapshot.write_to(&*file, on_progress).await?;
+        if let Some(check) = &self.adoption.check
+            && let Err(why) = check(path.clone()).await
+        {
+            self.fresh_file_path("rdb")?;
+            return Err(AdoptError::Unfit(why));
+        }
         let base = Base {
             name: BaseName { at, checksum },
             replid,

@@ -31,6 +31,7 @@ pub(super) async fn run(env: &Env, nodes: &Client, args: &ClusterAdoption) -> Re
         );
         let adoption = Adoption {
             upstream: adopt::upstream(env, &args.server, &master.address)?,
+            check: Some(adopt::load_check(env, args.scratch.clone(), &args.dir)),
             dir: args.dir.clone(),
             bytes_per_second_max: args.bytes_per_second,
         };

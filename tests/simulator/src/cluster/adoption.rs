@@ -45,6 +45,7 @@ impl Cluster {
             upstream: Upstream::new(address.clone(), None, None),
             dir: DIR.into(),
             bytes_per_second_max: None,
+            check: None,
         };
         let adopting = async {
             for _ in 0..random.below(3) {

@@ -393,7 +393,7 @@ async fn a_target_is_never_fed_again_after_an_effect_fails() {
     let mut target = feed.server.connect().await;
     run_commands(&mut target, "DEL l|SET l mine").await;
     run_commands(&mut client, "LPUSH l secret-value").await;
-    let (succeeded, log) = feed.run(&[]).await;
+    let (succeeded, log) = feed.run(&["--until-tail"]).await;
     assert!(!succeeded);
     assert_contains(&log, &["LPUSH before ", "WRONGTYPE"]);
     assert!(!log.contains("secret-value"), "{log}");

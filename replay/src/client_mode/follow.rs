@@ -182,15 +182,31 @@ async fn follow_for_ever(
         uncertain_batch: None,
     };
     let watching = wait_for_repair(follower.env.clone(), follower.client.clone(), repaired_at);
-    let at = tokio::select! {
+    let ended = tokio::select! {
         biased;
-        ended = follower.run() => return ended,
-        at = watching => at,
+        ended = follower.run() => ended,
+        at = watching => {
+            if follower.may_have_written || follower.last_read_position.is_some() {
+                follower.mark_broken(&follower.own_position.place).await;
+            }
+            Err(unfit(&follower.config.into, Unfollowable::Broken(at)))
+        }
     };
-    if follower.may_have_written || follower.last_read_position.is_some() {
-        follower.mark_broken(&follower.own_position.place).await;
+    match ended {
+        Err(error) if is_broken(&error) && !follower.config.until_tail => {
+            match follower.report_broken(&error).await {}
+        }
+        ended => ended,
     }
-    Err(unfit(&follower.config.into, Unfollowable::Broken(at)))
+}
+
+/// Whether `error` says that the target differs from the journal.
+fn is_broken(error: &SinkError) -> bool {
+    match error {
+        SinkError::Failed(failure) => failure.applied,
+        SinkError::Unfit { why, .. } => matches!(why, Unfollowable::Broken(_)),
+        _ => false,
+    }
 }
 
 /// Returns the offset of the next repair after the one at `known`. Its base may hold writes that the stream lacks (H36).
@@ -229,6 +245,21 @@ async fn wait_for_mirror(env: &Env, client: &Client) {
 }
 
 impl Follower {
+    /// Names a broken target in the verdict, for ever. Only an administrator empties a target, and an exit would leave no report.
+    async fn report_broken(&mut self, error: &SinkError) -> Infallible {
+        tracing::error!("{error}");
+        let address = self.config.into.address();
+        let cause = format!("the target {address} of client mode gets no more writes: {error}");
+        let remedy = format!(
+            "Send {address} `FLUSHALL` and `FUNCTION FLUSH`, and restart the replay, which fills it again."
+        );
+        loop {
+            self.retry
+                .failed(self.env.now(), Warning::new(Topic::Retry, &cause, &remedy));
+            self.env.sleep(RETRY_PAUSE).await;
+        }
+    }
+
     async fn run(&mut self) -> Result<Offset, SinkError> {
         let mut last_logged = String::new();
         loop {

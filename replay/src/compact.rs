@@ -38,4 +38,5 @@ mod servers;
 mod trial;
 mod witness;
 
+pub(crate) use repair::holds_replaced_values;
 pub(crate) use schedule::run_compactions;

@@ -91,6 +91,7 @@ pub(crate) async fn page(shared: Arc<Shared>) -> Page {
         "The longest time for which a compaction has held the standby",
         compactions.longest_hold,
     );
+    add_repairs(&mut page, &shared);
     if let Some((base, duration)) = compactions.last {
         page.gauge(
             "last_compaction_duration_seconds",
@@ -109,6 +110,24 @@ pub(crate) async fn page(shared: Arc<Shared>) -> Page {
         );
     }
     page.of_journal(shared.client.journal())
+}
+
+fn add_repairs(page: &mut Page, shared: &Shared) {
+    let counters = shared.compaction_counters();
+    let faults = [
+        ("failed_command", counters.repaired_failures),
+        ("master_differs", counters.repaired_differences),
+    ];
+    page.counters(
+        "repairs",
+        "Faults that this replay has repaired by itself with the master's data",
+        faults.map(|(fault, count)| (vec![("fault", fault.to_owned())], count)),
+    );
+    page.counter(
+        "repaired_keys",
+        "Keys in which those repairs have changed the journal",
+        counters.repaired_keys,
+    );
 }
 
 /// Adds the journal's metrics to `page`. Returns the tail if a quorum confirms it in time.

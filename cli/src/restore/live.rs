@@ -101,9 +101,10 @@ async fn write(env: &Env, into: Endpoint, args: &Restore) -> Result<Outcome, Fai
                 merged?
             }
         };
-        let fork = String::from_iter(outcome.datasets.iter().map(|report| report.at.to_string()));
+        let forks = outcome.datasets.iter();
+        let fork = String::from_iter(forks.map(|report| format!(" after offset {}", report.at)));
         let (changes, file) = (describe_changes(&outcome, is_dry_run), saved.display());
-        let text = format!("{address}: {changes}, from the writes in {file} after offset {fork}");
+        let text = format!("{address}: {changes}, from the writes in {file}{fork}");
         output::line_about(journal.journal(), &text);
         if outcome.equal > 0 {
             output::note(

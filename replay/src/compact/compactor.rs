@@ -41,8 +41,8 @@ pub(super) struct Compactor {
     pub(super) notes: Notes,
     /// Only its holder runs a scratch server.
     pub(super) turn: tokio::sync::Mutex<()>,
-    /// The directory of the file that makes a finding outlast this process.
-    aside_dir: Option<PathBuf>,
+    /// The directory of the values that a repair replaces, and of the file that makes a finding outlast this process.
+    pub(super) aside_dir: Option<PathBuf>,
     /// The content of that file, if it exists.
     stored_fault: Mutex<Option<String>>,
     /// The last write of that file.

@@ -31,6 +31,8 @@ pub(super) struct Findings {
     /// Why a command probably fails, as long as no scratch server has replayed the journal.
     pub(super) suspicion: Option<String>,
     pub(super) difference: Option<Difference>,
+    /// Why the replay does not repair the fault by itself.
+    pub(super) unrepaired: Option<Warning>,
     /// Why the master was not compared when that was due.
     pub(super) uncompared: Option<String>,
     /// Whether the master must be compared now, in order to name the keys.
@@ -77,6 +79,11 @@ impl Findings {
             let cause = format!("the master is not compared with the journal: {why}");
             Warning::new(Topic::Setting, cause, UNCOMPARED)
         });
-        Vec::from_iter([failure, difference, uncompared].into_iter().flatten())
+        let unrepaired = (self.unrepaired.clone()).filter(|_| failure.is_some() || difference.is_some());
+        Vec::from_iter(
+            [failure, difference, unrepaired, uncompared]
+                .into_iter()
+                .flatten(),
+        )
     }
 }

@@ -25,6 +25,19 @@ pub(super) struct Note {
     /// Whether the offered master is due for its comparison, so that it comes before the standbys.
     #[serde(default)]
     is_due: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) claim: Option<Claim>,
+}
+
+/// A replay's part in the repair of a failed command. The strongest claim comes last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Claim {
+    /// The replay does not reach the master, or only suspects such a command.
+    Reports,
+    /// Its last attempt has met an obstacle.
+    Hindered,
+    Offers,
+    Repairs,
 }
 
 /// The server that a replay would read as a witness. The best offer comes first.
@@ -112,6 +125,16 @@ impl Notes {
         offers
     }
 
+    /// Returns the other replays' claims, each with the id of its process.
+    pub(super) fn claims(&self) -> Vec<(Claim, u64)> {
+        let others = self.others.borrow();
+        Vec::from_iter(
+            others
+                .iter()
+                .filter_map(|(holder, note)| Some((note.claim?, *holder))),
+        )
+    }
+
     /// Whether the replay `holder` asks for a comparison of its master.
     pub(super) fn is_due(&self, holder: u64) -> bool {
         self.others.borrow().get(&holder).is_some_and(|note| note.is_due)
@@ -135,14 +158,17 @@ impl Notes {
         let (mut known, mut heard) = (ReplayNotes::default(), BTreeMap::<u64, (Note, BootTime)>::new());
         let mut number = 0;
         loop {
-            let content = {
+            let (content, has_claim) = {
                 let note = own.borrow_and_update();
                 number += u64::from(note.has_changed());
-                Bytes::from(serde_json::to_vec(&*note).unwrap_or_default())
+                (
+                    Bytes::from(serde_json::to_vec(&*note).unwrap_or_default()),
+                    note.claim.is_some(),
+                )
             };
             let exchange = async {
-                // A single cell has nobody to compare with.
-                if shared.upstreams().len() > 1
+                // A single cell has nobody to compare with. But the leader lists no standby that has ended at a failed command.
+                if (shared.upstreams().len() > 1 || has_claim)
                     && let Ok(notes) = (shared.client)
                         .exchange_notes(self.holder, (number, &content), &known, RPC_DEADLINE)
                         .await

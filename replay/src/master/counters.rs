@@ -1,4 +1,4 @@
-//! Counts this replay's compactions for the metrics.
+//! Counts this replay's compactions and automatic repairs for the metrics.
 
 use redoubt_types::Base;
 use std::time::Duration;
@@ -11,6 +11,10 @@ pub(crate) struct CompactionCounters {
     /// The number of those bases that a standby has made.
     pub(crate) from_standby: u64,
     pub(crate) failed: u64,
+    /// The automatic repairs of each kind of fault, and the keys in which they have changed the journal.
+    pub(crate) repaired_failures: u64,
+    pub(crate) repaired_differences: u64,
+    pub(crate) repaired_keys: u64,
     /// The longest time for which a standby has waited for two forks.
     pub(crate) longest_hold: Duration,
     /// The base of the last successful compaction, and how long that compaction ran.

@@ -182,6 +182,11 @@ impl Shared {
         }
     }
 
+    /// Returns the offset of the last repair that this replay knows.
+    pub(crate) fn last_repair(&self) -> Option<Offset> {
+        self.registry().reloads.repair.map(|repair| repair.at)
+    }
+
     /// Reports `warnings` from now on.
     pub(crate) fn show_findings(&self, warnings: Vec<Warning>) {
         *lock(&self.findings) = warnings;

@@ -1,8 +1,10 @@
 //! Compares the master with the journal, and makes the two bases that have no second witness.
 
 use crate::compact::build::{Compaction, LiveServer};
+use crate::compact::compactor::Compactor;
 use crate::compact::error::CompactionError;
 use crate::compact::inspect::inspect;
+use crate::compact::live_replica::LiveDataset;
 use crate::compact::servers::{fork, live_error, servers};
 use crate::config::{COMMIT_DEADLINE, COMMIT_POLL_EVERY};
 use crate::scratch::{
@@ -16,6 +18,7 @@ use redoubt_env::simulation;
 use redoubt_rdb::KeyName;
 use redoubt_types::{Base, Db, Offset, Repair, RepairKind, ReplId};
 use std::path::Path;
+use std::time::Duration;
 
 /// The name of the master's RDB, in a directory of its own.
 const MASTER_RDB: &str = "master.rdb";
@@ -23,9 +26,28 @@ const MASTER_RDB: &str = "master.rdb";
 const NAMES_BYTES_MAX: usize = 1 << 20;
 /// The most differing keys that the report of a base lists.
 const LISTED_KEYS_MAX: usize = 100;
+const BASE_POLL_EVERY: Duration = Duration::from_secs(1);
 
 fn base_at(journal: &Description) -> Offset {
     journal.base.as_ref().map_or(Offset::ZERO, Base::at)
+}
+
+/// Waits until the journal has a base with another `property`.
+pub(super) async fn wait_for_other<T: PartialEq>(
+    compactor: &Compactor,
+    property: impl Fn(&Base) -> Option<T>,
+) {
+    let mut first = None;
+    loop {
+        if let Ok(journal) = compactor.describe().await {
+            let current = journal.base.as_ref().and_then(&property);
+            if first.as_ref().is_some_and(|first| *first != current) {
+                return;
+            }
+            first = Some(current);
+        }
+        compactor.shared.env.sleep(BASE_POLL_EVERY).await;
+    }
 }
 
 impl Compaction<'_> {
@@ -80,7 +102,7 @@ impl Compaction<'_> {
     }
 
     /// Returns the newest base up to the offset `at`. Other replays go on compacting, so the nodes may have removed the base of `journal`.
-    async fn base_before(&self, at: Offset, journal: &Description) -> Option<Base> {
+    pub(super) async fn base_before(&self, at: Offset, journal: &Description) -> Option<Base> {
         let (mut bases, _) = self.shared.client.bases().await.unwrap_or_default();
         // A node may hold the base of a repair that was never committed.
         bases.retain(|base| base.repair() == journal.base.as_ref().and_then(Base::repair));
@@ -99,7 +121,7 @@ impl Compaction<'_> {
         let (journal, mut scratch, program) = self.start_scratch_server().await?;
         let memory = self.check_memory(&journal).await;
         let (master, dir) = self.read_master(&program).await?;
-        let (replid, at, mut result) = (master.live.replid, master.live.at, RepairResult::default());
+        let (at, mut result) = (master.live.at, RepairResult::default());
         let has_memory = match memory {
             Ok(()) => true,
             Err(error) if master.committed < at => return Err(error),
@@ -113,13 +135,26 @@ impl Compaction<'_> {
             ],
         };
         drop(scratch);
+        let (base, journal) = self.upload_master(master.live, &dir.path, has_memory).await?;
+        self.commit_master(&base, &journal).await?;
+        Ok(result)
+    }
+
+    /// Uploads the master's RDB in `dir` as a repair's base. Returns that base, and the journal whose base it must replace.
+    pub(super) async fn upload_master(
+        &self,
+        live: LiveDataset,
+        dir: &Path,
+        has_memory: bool,
+    ) -> Result<(Base, Description), CompactionError> {
+        let (replid, at) = (live.replid, live.at);
         let journal = self
             .wait_for_commit(Some(replid), |journal| journal.position.tail >= at)
             .await?;
-        let (env, client, rdb) = (&self.shared.env, &self.shared.client, dir.path.join(MASTER_RDB));
+        let (env, client, rdb) = (&self.shared.env, &self.shared.client, dir.join(MASTER_RDB));
         let from = StreamPosition::at_base(journal.base.as_ref());
         let position = find_position(env, client, from, Moment::Tail, at).await?;
-        let mut content = master.live.content;
+        let mut content = live.content;
         // A master forgets the selected database at each fork, and names database 0 until its next write.
         if check_position(&content.summary, replid, &position).is_err() {
             content = set_stream_db(env, &rdb, position.db)
@@ -139,10 +174,19 @@ impl Compaction<'_> {
                 .feed(client, start, OnFailure::Refuse, self.progress)
                 .await?;
         }
-        self.commit_repair(&base, &journal).await?;
+        Ok((base, journal))
+    }
+
+    /// Commits the result of [`Compaction::upload_master`].
+    pub(super) async fn commit_master(
+        &self,
+        base: &Base,
+        journal: &Description,
+    ) -> Result<(), CompactionError> {
+        self.commit_repair(base, journal).await?;
         simulation::reached("the master makes a base");
         self.compactor.record_match();
-        Ok(result)
+        Ok(())
     }
 
     /// Replays the journal up to the committed part of the master's dataset. Returns lines about the failed commands and the differing keys.
@@ -246,7 +290,7 @@ impl Compaction<'_> {
     }
 
     /// Waits until the journal `is_ready`, and returns its description. Its newest replid must stay `replid`.
-    async fn wait_for_commit(
+    pub(super) async fn wait_for_commit(
         &self,
         replid: Option<ReplId>,
         is_ready: impl Fn(&Description) -> bool,
@@ -268,7 +312,10 @@ impl Compaction<'_> {
     }
 
     /// Makes the master fork, and stores its RDB.
-    async fn read_master(&self, program: &ServerProgram) -> Result<(LiveServer, WorkDir), CompactionError> {
+    pub(super) async fn read_master(
+        &self,
+        program: &ServerProgram,
+    ) -> Result<(LiveServer, WorkDir), CompactionError> {
         let (shared, config) = (self.shared, self.config);
         let server = servers(shared).master().ok_or(CompactionError::MasterChanged)?;
         let dir = work_dir(&shared.env, &config.scratch).await?;
@@ -290,7 +337,7 @@ impl Compaction<'_> {
     }
 
     /// Returns the keys in which two stored RDBs differ. It finds none if the parser can't read them.
-    async fn keys_between(
+    pub(super) async fn keys_between(
         &self,
         ours: &RdbContent,
         theirs: &RdbContent,
@@ -301,7 +348,7 @@ impl Compaction<'_> {
         }
     }
 
-    async fn check_memory(&self, journal: &Description) -> Result<(), CompactionError> {
+    pub(super) async fn check_memory(&self, journal: &Description) -> Result<(), CompactionError> {
         let shortage = self.compactor.shortage(journal).await;
         shortage.map_or(Ok(()), |shortage| Err(CompactionError::NoRoomForCopy(shortage)))
     }

@@ -1,14 +1,21 @@
-//! Looks for a command that fails on replicas, and for a master that differs from the journal.
+//! Looks for a command that fails on replicas, and for a master that differs from the journal. Has each finding repaired.
 
+use super::healer::Healer;
+use super::rules::FORK_DIVISOR;
+use super::skips;
+use super::tasks::wait_for_other;
 use crate::compact::build::Compaction;
 use crate::compact::compactor::Compactor;
 use crate::compact::error::CompactionError;
 use crate::compact::inspect::inspect;
+use crate::compact::live_replica::LiveError;
+use crate::compact::notes::Claim;
 use crate::compact::servers::servers;
 use crate::config::TRIAL_DEADLINE;
 use crate::scratch::memory::wait_for_shortage;
 use redoubt_env::simulation;
-use redoubt_types::{Base, BootTime, RunId};
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{Base, BootTime, Offset, RunId};
 use std::future::pending;
 use std::time::Duration;
 
@@ -24,15 +31,20 @@ const PAUSE_FACTOR: u32 = 8;
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The longest time from the replay's start, or from a failed comparison, to the earliest comparison.
 const COMPARISON_DELAY_MAX: Duration = Duration::from_secs(3600);
-/// A fork needs memory for the pages that change meanwhile. This part of the dataset must fit.
-const FORK_DIVISOR: u64 = 4;
+/// Without a standby, no server shows a failed command. So a search follows the master's writes, after this multiple of the last search's
+/// duration, and at least after [`ROUTINE_PAUSE_MIN`].
+const ROUTINE_PAUSE_FACTOR: u32 = 100;
+const ROUTINE_PAUSE_MIN: Duration = Duration::from_secs(30);
 
-/// A sign of a command that fails.
+/// A reason to search for a command that fails.
+#[derive(Default)]
 struct Sign {
     /// Says why a failed command is likely. A server that has only ended once gives no such reason.
     why: Option<String>,
     /// The standby that has skipped a command.
     skipping: Option<RunId>,
+    /// The master's count of changes, if the search is only routine.
+    routine: Option<(u64, u64)>,
 }
 
 struct Watch<'a> {
@@ -40,8 +52,13 @@ struct Watch<'a> {
     /// The last standby that has skipped a command, and was searched for.
     explained: Option<RunId>,
     skipping: Option<RunId>,
+    /// The last repair after which the standby's skipped commands were cleared.
+    cleared_for: Option<Offset>,
     inspect_at: BootTime,
     search_at: BootTime,
+    /// The earliest time of a routine search, and the master's count of changes before the last one.
+    routine_at: BootTime,
+    searched_changes: (u64, u64),
     /// The time of the next regular comparison, and of the next attempt after a failed one.
     compare_at: Option<BootTime>,
     retry_at: Option<BootTime>,
@@ -55,7 +72,10 @@ pub(in crate::compact) async fn run(compactor: &Compactor) {
         explained: None,
         skipping: None,
         inspect_at: env.now().plus(INSPECT_EVERY),
+        cleared_for: None,
         search_at: env.now(),
+        routine_at: env.now().plus(ROUTINE_PAUSE_MIN),
+        searched_changes: (0, 0),
         compare_at: None,
         retry_at: None,
     };
@@ -65,6 +85,7 @@ pub(in crate::compact) async fn run(compactor: &Compactor) {
     }
     compactor.load_fault().await;
     watch.compare_at = watch.next_comparison(compactor.config.compare_master_every.min(COMPARISON_DELAY_MAX));
+    let mut healer = Healer::default();
     loop {
         env.sleep(TICK).await;
         if compactor.findings().has_fault()
@@ -76,23 +97,12 @@ pub(in crate::compact) async fn run(compactor: &Compactor) {
         compactor.store_fault();
         if compactor.findings().failure.is_none() {
             watch.search_if_suspected().await;
+        }
+        healer.step(compactor).await;
+        if compactor.findings().failure.is_none() {
+            watch.clear_skips().await;
             watch.compare_if_due().await;
         }
-    }
-}
-
-/// Waits until the journal has a base with another `property`.
-async fn wait_for_other<T: PartialEq>(compactor: &Compactor, property: impl Fn(&Base) -> Option<T>) {
-    let mut first = None;
-    loop {
-        if let Ok(journal) = compactor.describe().await {
-            let current = journal.base.as_ref().and_then(&property);
-            if first.as_ref().is_some_and(|first| *first != current) {
-                return;
-            }
-            first = Some(current);
-        }
-        compactor.shared.env.sleep(TICK).await;
     }
 }
 
@@ -133,9 +143,11 @@ impl Watch<'_> {
         let (began, breaks) = (env.now(), compactor.shared.registry().breaks.0.clone());
         let searching = async {
             let _turn = compactor.turn.lock().await;
-            tracing::info!(
-                "a scratch server replays the journal, because a replica may have failed at a command"
-            );
+            if sign.routine.is_none() {
+                tracing::info!(
+                    "a scratch server replays the journal, because a replica may have failed at a command"
+                );
+            }
             Compaction::new(compactor, &drop).replay_journal().await
         };
         let searched = tokio::select! {
@@ -151,11 +163,18 @@ impl Watch<'_> {
                 pending().await
             } => never,
         };
-        self.search_at = env
-            .now()
-            .plus(PAUSE_MIN.max(PAUSE_FACTOR * env.now().since(began)));
+        let (now, duration) = (env.now(), env.now().since(began));
+        // An interrupted search has mostly waited.
+        let is_interrupted = searched.as_ref().is_err_and(|error| error.remedy(None).is_none());
+        let factor = if is_interrupted { 1 } else { PAUSE_FACTOR };
+        self.search_at = now.plus(PAUSE_MIN.max(factor * duration));
+        self.routine_at = now.plus(ROUTINE_PAUSE_MIN.max(ROUTINE_PAUSE_FACTOR * duration));
         if let Err(error) = &searched {
-            tracing::error!("the search for a failed command: {}", compactor.explain(error));
+            let why = compactor.explain(error);
+            // The trial and the compactions report why no scratch server can run.
+            if sign.routine.is_none() || compactor.findings().failure.is_some() {
+                tracing::error!("the search for a failed command: {why}");
+            }
         }
         match searched {
             Err(CompactionError::NoRoomForCopy(_) | CompactionError::MemoryRanOut) => {
@@ -167,10 +186,11 @@ impl Watch<'_> {
                 return compactor.change_findings(|findings| findings.suspicion = None);
             }
             // An election may have interrupted the search.
-            Err(error) if error.remedy(None).is_none() => return,
+            Err(_) if is_interrupted => return,
             _ => compactor.change_findings(|findings| findings.suspicion = None),
         }
         self.explained = sign.skipping.or(self.explained);
+        self.searched_changes = sign.routine.unwrap_or(self.searched_changes);
         let is_new = |address: &String, since| breaks.get(address).is_none_or(|it| it.since != since);
         (compactor.shared.registry().breaks.0).retain(|address, it| is_new(address, it.since));
     }
@@ -178,7 +198,8 @@ impl Watch<'_> {
     async fn find_sign(&mut self) -> Option<Sign> {
         let (shared, config) = (&self.compactor.shared, &self.compactor.config);
         let (env, own) = (&shared.env, servers(shared).witness());
-        if env.now() >= self.inspect_at {
+        let inspects = env.now() >= self.inspect_at;
+        if inspects {
             (self.inspect_at, self.skipping) = (env.now().plus(INSPECT_EVERY), None);
             if let Some(standby) = own.as_ref().filter(|it| !it.is_master)
                 && let Ok(state) = inspect(shared, config, standby).await
@@ -190,7 +211,11 @@ impl Watch<'_> {
         if let Some(skipping) = self.skipping.filter(|it| Some(*it) != self.explained) {
             let why = Some("this replay's standby has skipped a command".to_owned());
             let skipping = Some(skipping);
-            return Some(Sign { why, skipping });
+            return Some(Sign {
+                why,
+                skipping,
+                routine: None,
+            });
         }
         let breaks = shared.registry().breaks.0.clone();
         for (address, it) in breaks {
@@ -211,12 +236,80 @@ impl Watch<'_> {
                     Ok(Err(_))
                 )
             {
-                return Some(Sign { why, skipping: None });
+                return Some(Sign {
+                    why,
+                    ..Sign::default()
+                });
             } else if env.now().since(it.since) > COMPARISON_DELAY_MAX {
                 shared.registry().breaks.0.remove(&address);
             }
         }
-        None
+        self.find_sign_for_master(inspects).await
+    }
+
+    /// Only a replay that reaches the master can repair, so it must confirm the other replays' findings. It asks the leader and the master
+    /// only if it `inspects`.
+    async fn find_sign_for_master(&self, inspects: bool) -> Option<Sign> {
+        let Compactor {
+            shared,
+            config,
+            notes,
+            ..
+        } = self.compactor;
+        let (master, findings, now) = (
+            servers(shared).master()?,
+            self.compactor.findings(),
+            shared.env.now(),
+        );
+        if notes.claims().iter().any(|(claim, _)| *claim < Claim::Offers) {
+            return Some(Sign::default());
+        }
+        // This replay gets no notes while the leader lists no standby.
+        if !inspects || shared.upstreams().len() > 1 {
+            return None;
+        }
+        if !findings.has_fault()
+            && (shared.client.findings(RPC_DEADLINE).await).is_ok_and(|it| it.is_master_unique)
+        {
+            return Some(Sign::default());
+        }
+        let was_compared = findings
+            .matched_at
+            .is_some_and(|at| now.since(at) < ROUTINE_PAUSE_MIN);
+        let is_watched = was_compared || servers(shared).own_standby().is_some();
+        if now < self.routine_at || is_watched || config.compare_master_every.is_zero() {
+            return None;
+        }
+        let changes = inspect(shared, config, &master).await.ok()?.changes?;
+        (changes != self.searched_changes).then(|| Sign {
+            routine: Some(changes),
+            ..Sign::default()
+        })
+    }
+
+    /// Clears the standby's skipped commands, once after each repair.
+    async fn clear_skips(&mut self) {
+        let (shared, repair) = (&self.compactor.shared, self.compactor.shared.last_repair());
+        let is_due = self.skipping.is_some() && repair > self.cleared_for;
+        let Some(standby) = is_due.then(|| servers(shared).own_standby()).flatten() else {
+            return;
+        };
+        let cleared = skips::clear(self.compactor, &standby).await;
+        if let Err(error) = &cleared {
+            tracing::warn!(
+                "{standby} stays unfit, because its count of skipped commands is not reset: {error}"
+            );
+        }
+        // A count that is not 0 may now be from a new fault.
+        (self.skipping, self.explained) = (None, None);
+        if let Ok(())
+        | Err(CompactionError::Live {
+            source: LiveError::Refused(_),
+            ..
+        }) = cleared
+        {
+            self.cleared_for = repair;
+        }
     }
 
     async fn compare_if_due(&mut self) {

@@ -11,6 +11,7 @@ use super::rdb_file::{Key, RdbFile};
 use super::router::Request;
 use super::session::{LiveRestore, Progress};
 use super::touched;
+use crate::compact::holds_replaced_values;
 use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
 use crate::restore::dataset::{RestoreError, make_dataset_at};
 use crate::restore::point::{MomentError, locate};
@@ -56,12 +57,15 @@ impl LiveRestore {
         Box::pin(async move {
             progress(format!("checking {}", saved.display()));
             let summary = self.check_file(saved).await?;
+            let name = saved.file_name().unwrap_or_default().to_string_lossy();
+            if holds_replaced_values(&name) && summary.repl_id.is_none() {
+                return Ok(self.merge_replaced_values(saved, progress).await?);
+            }
             let Some((replid, at)) = summary.repl_id.zip(summary.repl_offset) else {
                 let why = "names no replication id and offset. Save the server with `redis-cli --rdb FILE`";
                 return Err(self.unfit_source(saved, why));
             };
             let (own, named) = self.describe_with_fork(journal, fork).await?;
-            let name = saved.file_name().unwrap_or_default().to_string_lossy();
             let fork = fork::of_file((&own.lineage, own.position.tail), (&name, replid, at), named);
             let is_covered = own
                 .lineage
@@ -150,6 +154,23 @@ impl LiveRestore {
             .await?;
         self.merge_changes(saved, changes, slots.is_some(), progress)
             .await?;
+        Ok(std::mem::take(&mut self.tally.outcome))
+    }
+
+    /// Brings back the values that an automatic repair has replaced (H36). The file has only those keys, so it needs no history. Each counts
+    /// as missing at the fork, so a key with another value is a conflict.
+    async fn merge_replaced_values(
+        &mut self,
+        saved: &Path,
+        progress: Progress<'_>,
+    ) -> Result<Outcome, GiveError> {
+        let names = RdbFile::open(&self.env, saved)?.names(|_, _| true).await?;
+        let mut changes = Changes::default();
+        changes.written.extend(names.into_iter().map(|id| (id, None)));
+        self.select_changes(&mut changes, None);
+        self.check_one_database(changes.written.keys())?;
+        self.router.has_written = !self.request.is_dry_run;
+        self.merge_changes(saved, changes, false, progress).await?;
         Ok(std::mem::take(&mut self.tally.outcome))
     }
 

@@ -1,12 +1,13 @@
-//! Sends writes that the stream does not reproduce, and checks that the printed remedies mend them (H36).
+//! Sends writes that the stream does not reproduce, and checks that the replays or the printed remedies mend them (H36).
 //!
 //! The other checks ignore the keys of these writes. These rules apply instead:
 //!
-//! 1. After the faults, the remedies lead to a journal that replays without a failure, and that has the same such keys as the master.
+//! 1. After the faults, the journal comes to replay without a failure, and to have the same such keys as the master.
 //! 2. Each replica has the journal's keys. Only a former master may still have its own key, until a comparison or a repair reloads it.
 //! 3. An acknowledged write is in the journal if its master has served until the end.
 //! 4. A write is in the journal, in a saved file or on its server, if the verdict has named it while its master served. Only the end of
 //!    that server's process excuses its loss.
+//! 5. No automatic repair takes data from a deposed master: once a later master has served without a write, no other server gets it.
 
 mod remedies;
 
@@ -22,13 +23,17 @@ use bytes::Bytes;
 use redoubt_resp_client::Connection;
 use redoubt_server_model::{Dataset, UNREPLICATED_SCRIPT};
 use redoubt_verdict::Kind;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub(crate) use remedies::follow_remedies;
 
 pub(crate) const KEPT: &str = "a repair keeps an unreplicated write";
 pub(crate) const SAVED: &str = "an unreplicated write is in a saved file";
+const LEFT_BEHIND: &str = "a later master serves without an unreplicated write";
+/// The replays pause between their attempts, and each fault may have doubled that pause.
+const REPAIR_BOUND: Duration = Duration::from_secs(300);
+const WATCH_EVERY: Duration = Duration::from_millis(100);
 
 /// An acknowledged write.
 #[derive(Clone)]
@@ -159,11 +164,72 @@ async fn check_master(cluster: &Cluster, journal: &Journal) -> Result<(BTreeSet<
     }
 }
 
+/// Checks the fifth rule, for ever.
+pub(crate) async fn watch_deposed_masters(cluster: &'static Cluster) {
+    // For each write, the journal's tail when each later grant was first seen. A longer journal shows that the grant's master serves.
+    let mut tails = BTreeMap::new();
+    let (mut left_behind, mut is_legitimate) = (BTreeSet::new(), BTreeSet::new());
+    loop {
+        cluster.env.sleep(WATCH_EVERY).await;
+        for Write {
+            key,
+            journal,
+            cell,
+            grant,
+            ..
+        } in cluster.repairs.writes.get()
+        {
+            let (newest, tail) = (facts::newest_grant(journal.id), facts::committed_tail(journal.id));
+            if newest == grant || is_legitimate.contains(&key) {
+                continue;
+            }
+            // The write's own server may become the master again.
+            if newest.as_ref().is_some_and(|(_, name)| *name == cell.name) {
+                is_legitimate.insert(key);
+                continue;
+            }
+            let mut others = journal.cells.get();
+            others.retain(|other| other.name != cell.name && keys_on(other).contains(&key));
+            if let Some(other) = others.first() {
+                if left_behind.contains(&key) {
+                    fail(&format!(
+                        "a repair takes a deposed master's data: {} has {key:?} of {}",
+                        other.server.name, cell.server.name
+                    ));
+                }
+                is_legitimate.insert(key);
+                continue;
+            }
+            let serves = tail > *tails.entry((key.clone(), newest)).or_insert(tail);
+            if serves && master_of(journal).is_some() && left_behind.insert(key) {
+                machine::count(LEFT_BEHIND);
+            }
+        }
+    }
+}
+
+/// Checks that the verdict on `journal` names neither a fault nor a standby that has skipped a command.
+async fn check_verdict(cluster: &Cluster, journal: &Journal) -> Result<(), String> {
+    let survey = cluster.monitor.next_survey().await;
+    let mut problems = survey.problems.get(&journal.name).into_iter().flatten();
+    let left = problems.find(|it| {
+        matches!(it.kind, Kind::FailedCommand | Kind::MasterDiffers)
+            || it.message.contains("failed on the server")
+    });
+    left.map_or(Ok(()), |it| {
+        Err(format!(
+            "a fault is not repaired: {}: {}",
+            journal.name, it.message
+        ))
+    })
+}
+
 /// Waits for the first rule. Call it when the last fault has ended.
 pub(crate) async fn wait_for_repairs(cluster: &Cluster) {
     let began = clock::now();
     for journal in cluster.journals.get() {
-        eventually(&cluster.env, SETTLE_BOUND, || check_master(cluster, journal)).await;
+        eventually(&cluster.env, REPAIR_BOUND, || check_master(cluster, journal)).await;
+        eventually(&cluster.env, REPAIR_BOUND, || check_verdict(cluster, journal)).await;
     }
     tracing::info!(
         "every journal equals its master after {:.3?}",
@@ -171,7 +237,7 @@ pub(crate) async fn wait_for_repairs(cluster: &Cluster) {
     );
 }
 
-/// Checks all rules.
+/// Checks the first four rules.
 pub(crate) async fn check(cluster: &Cluster, journal: &Journal) {
     let mut writes = cluster.repairs.writes.get();
     writes.retain(|write| std::ptr::eq(write.journal, journal));

@@ -83,7 +83,16 @@ async fn direct(env: Env, setup: Setup, faults: Vec<Fault>) -> Result<(), String
     }
     if let Some(setup) = cluster.setup.repairs {
         for number in 0..cluster.setup.cells.len() {
-            cluster.spawn(repairs::follow_remedies(cluster, number, setup.seed));
+            cluster.spawn(repairs::follow_remedies(
+                cluster,
+                number,
+                setup.seed,
+                setup.is_administered,
+            ));
+        }
+        // An administrator's base may be committed just after a takeover.
+        if !setup.is_administered {
+            cluster.spawn(repairs::watch_deposed_masters(cluster));
         }
     }
     if let Some((fault, allowed)) = faults.first().zip(cluster.setup.extras.outage_max) {

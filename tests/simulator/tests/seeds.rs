@@ -63,13 +63,22 @@ fn a_leader_that_no_cell_reaches_yields_and_the_cluster_settles() {
 }
 
 #[test]
-fn h36_the_remedies_keep_a_write_that_fails_on_replicas() {
+fn h36_a_write_that_fails_on_replicas_is_kept_without_an_administrator() {
     let paths = [
         "the verdict names a failed command",
-        "the master makes a base",
+        "a failed command is repaired automatically",
         "a repair keeps an unreplicated write",
     ];
     assert_reaches(&["0", "--focus", "failing-write@server"], &paths);
+}
+
+#[test]
+fn h36_a_write_that_the_stream_lacks_is_kept_without_an_administrator() {
+    let paths = [
+        "a differing key is rewritten",
+        "a repair keeps an unreplicated write",
+    ];
+    assert_reaches(&["0", "--focus", "unreplicated-write@server"], &paths);
 }
 
 #[test]

@@ -94,6 +94,12 @@ impl Engine {
         Ok(Reply::Map(words.map(Reply::Bulk).collect()))
     }
 
+    /// Resets only the count for which a replay sends this command.
+    pub(super) fn config_resetstat(&mut self, _: ClientId, _: &[Bytes]) -> Outcome {
+        self.stats.unexpected_error_replies = 0;
+        Ok(OK)
+    }
+
     pub(super) fn config_set(&mut self, _: ClientId, args: &[Bytes]) -> Outcome {
         let mut config = self.config.clone();
         for pair in args[2..].chunks(2) {

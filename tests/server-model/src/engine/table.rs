@@ -166,6 +166,7 @@ static COMMANDS: &[Command] = &[
     server("client|tracking", -3, NOSCRIPT, 0, Engine::track),
     server("client|no-evict", 3, ADMIN | NOSCRIPT, 0, |_, _, _| Ok(crate::wire::OK)),
     server("config|get", -3, ADMIN | NOSCRIPT, 0, Engine::config_get),
+    server("config|resetstat", 2, ADMIN | NOSCRIPT, 0, Engine::config_resetstat),
     server("config|set", -4, ADMIN | NOSCRIPT, 0, Engine::config_set),
     server("acl|list", 2, ADMIN | NOSCRIPT, 0, Engine::list_users),
     server("acl|users", 2, ADMIN | NOSCRIPT, 0, Engine::name_users),

@@ -8,12 +8,14 @@ use bytes::Bytes;
 /// `EVAL UNREPLICATED_SCRIPT 1 key` creates the missing `key`, and replicates nothing. It does the same on every stock server.
 ///
 /// `EVAL UNREPLICATED_SCRIPT 2 key other` also renames that key. That command fails on replicas.
+///
+/// The text does not name the command, so no proxy mends it.
 pub const UNREPLICATED_SCRIPT: &str = "\
-redis.call('BITFIELD', KEYS[1], 'OVERFLOW', 'FAIL', 'INCRBY', 'u8', 0, -1)
+redis.call('BIT' .. 'FIELD', KEYS[1], 'OVERFLOW', 'FAIL', 'INCRBY', 'u8', 0, -1)
 if KEYS[2] then redis.call('RENAME', KEYS[1], KEYS[2]) end
 return 1";
 
-/// The script of `redoubt repair-keys` begins like this.
+/// The script that rewrites a key begins like this.
 const REWRITE_SCRIPT_START: &[u8] = b"#!lua flags=allow-oom\nlocal value = redis.call('DUMP', KEYS[1])";
 
 type Script = fn(&mut Keyspace<'_>, &[Bytes]) -> Outcome;

@@ -16,6 +16,9 @@ pub(crate) struct RepairSetup {
     /// Whether a replica ends at a command that fails. Otherwise it skips the command.
     pub(crate) replicas_end: bool,
     pub(crate) compare_every: Duration,
+    /// Whether an administrator follows every remedy, at the same time as the replays' own repairs. Otherwise the administrator only gives
+    /// the consent that a journal needs after its master has gone.
+    pub(crate) is_administered: bool,
     /// The seed of the administrator's choices.
     pub(crate) seed: u64,
 }
@@ -59,6 +62,7 @@ pub(super) fn add_to(
         setup.repairs = Some(RepairSetup {
             replicas_end: !random.one_in(3),
             compare_every: random.millis(2048..=8191),
+            is_administered: seed % 3 == 2,
             seed: random.next(),
         });
     }

@@ -15,8 +15,9 @@ const GONE_AFTER: Duration = Duration::from_secs(8);
 /// The administrator interrupts a command after this time.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Runs for ever. The administrator also acts while the faults go on.
-pub(crate) async fn follow_remedies(cluster: &'static Cluster, number: usize, seed: u64) {
+/// Runs for ever. The administrator also acts while the faults go on. Unless it `follows_all` remedies, it leaves every repair to the
+/// replays, and only skips the failed commands of a master that is gone.
+pub(crate) async fn follow_remedies(cluster: &'static Cluster, number: usize, seed: u64, follows_all: bool) {
     let (mut random, mut served_at) = (Random(seed ^ number as u64), clock::now());
     loop {
         let survey = cluster.monitor.next_survey().await;
@@ -32,6 +33,7 @@ pub(crate) async fn follow_remedies(cluster: &'static Cluster, number: usize, se
         else {
             problems
                 .iter()
+                .filter(|_| follows_all)
                 .for_each(|problem| restart_if_named(cluster, journal, &problem.message));
             continue;
         };
@@ -43,6 +45,7 @@ pub(crate) async fn follow_remedies(cluster: &'static Cluster, number: usize, se
             Kind::FailedCommand if clock::now() > served_at + GONE_AFTER => {
                 order(cluster, journal, RepairTask::SkipFailedCommands).await;
             }
+            _ if !follows_all => {}
             Kind::FailedCommand => drop(order(cluster, journal, RepairTask::BaseFromMaster).await),
             _ => match random.below(4) {
                 0 => drop(order(cluster, journal, RepairTask::BaseFromMaster).await),
@@ -93,9 +96,6 @@ async fn repair_keys(cluster: &Cluster, journal: &Journal) -> Option<RepairResul
     rewritten
         .inspect_err(|error| tracing::info!("the keys are not rewritten: {error}"))
         .ok()?;
-    if !keys.is_empty() {
-        machine::count("a differing key is rewritten");
-    }
     order(cluster, journal, RepairTask::CompareMaster).await
 }
 

@@ -1,4 +1,5 @@
-//! A script makes a command fail on every replica (H36). The printed remedies lead back to `well`.
+//! A script makes a command fail on every replica (H36). Redoubt heals that by itself. If too many keys differ, the printed remedies lead
+//! back to `well`.
 //!
 //! Each test waits until a replay has noticed the crashed standby, so it takes over ten seconds. The other combinations of a fault and a
 //! situation are marked `ignore`.
@@ -12,13 +13,21 @@ use redoubt_tests::{
 };
 use redoubt_types::Quota;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// A script that replaces the value of `{t}x` on the master, and fails on replicas.
+/// Runs each argument as a command. No proxy mends a command that a script's text does not name.
+const SCRIPT: &str = "for _, line in ipairs(ARGV) do
+                        local words = {}
+                        for word in line:gmatch('%S+') do words[#words + 1] = word end
+                        redis.call(unpack(words))
+                      end";
+
+/// Commands that replace the value of `{t}x` on the master, and fail on replicas.
 #[derive(Clone, Copy)]
 struct Fault {
     server: fn() -> PathBuf,
-    script: &'static str,
+    /// The commands of each script. The scripts run some milliseconds apart.
+    scripts: &'static [&'static [&'static str]],
     /// The command that fails.
     command: &'static str,
     /// Whether the new value has expired, so that the next master deletes it.
@@ -27,32 +36,28 @@ struct Fault {
 
 const BITFIELD: Fault = Fault {
     server: || on_path(REDIS_SERVER),
-    script: "redis.call('BITFIELD', KEYS[1], 'OVERFLOW', 'FAIL', 'INCRBY', 'u8', 0, -1)
-             redis.call('RENAME', KEYS[1], KEYS[2])",
+    scripts: &[&["BITFIELD {t}k OVERFLOW FAIL INCRBY u8 0 -1", "RENAME {t}k {t}x"]],
     command: "RENAME",
     has_expired: false,
 };
 const SORT: Fault = Fault {
     server: || on_path(REDIS_SERVER),
-    script: "redis.call('ZADD', KEYS[3], 1, 'low', 9, 'high')
-             redis.call('RPUSH', KEYS[1], '2.5', '1.5')
-             redis.call('ZREMRANGEBYSCORE', KEYS[3], '4.9E-324', 5)
-             redis.call('ZADD', KEYS[3], 9, 'high')
-             redis.call('SORT', KEYS[1], 'STORE', KEYS[2])",
+    scripts: &[&[
+        "ZADD {t}z 1 low 9 high",
+        "RPUSH {t}k 2.5 1.5",
+        "ZREMRANGEBYSCORE {t}z 4.9E-324 5",
+        "ZADD {t}z 9 high",
+        "SORT {t}k STORE {t}x",
+    ]],
     command: "SORT",
     has_expired: false,
 };
-/// The script's first call sets the field's expiry time. The second runs after that time.
 const HDEL: Fault = Fault {
     server: || stock_server("valkey-9.1.2"),
-    script: "if redis.call('HLEN', KEYS[1]) == 0 then
-               redis.call('HSET', KEYS[1], 'overdue', 1, 'live', 2)
-               redis.call('HPEXPIRE', KEYS[1], 1, 'FIELDS', 1, 'overdue')
-               for i = 1, 3000000 do end
-               return
-             end
-             redis.call('HDEL', KEYS[1], 'overdue', 'live')
-             redis.call('RENAME', KEYS[1], KEYS[2])",
+    scripts: &[
+        &["HSET {t}k overdue 1 live 2", "HPEXPIRE {t}k 1 FIELDS 1 overdue"],
+        &["HDEL {t}k overdue live", "RENAME {t}k {t}x"],
+    ],
     command: "RENAME",
     has_expired: true,
 };
@@ -75,7 +80,8 @@ struct Case {
 }
 
 impl Case {
-    async fn begin(fault: Fault, mode: Mode) -> Case {
+    /// Causes the fault, after the master has got so many `extra_keys` that the journal lacks.
+    async fn begin(fault: Fault, mode: Mode, extra_keys: u32) -> Case {
         let nodes = NodeSet::start("--editlog-bytes 4MiB --reserve-bytes 8MiB").await;
         let options = CellOptions::default().server((fault.server)());
         let options = options.flags("server", "--maxmemory 256mb --enable-debug-command yes");
@@ -103,11 +109,19 @@ impl Case {
             .await
             .unwrap();
         let old: Option<Vec<u8>> = query(&mut client, ("DUMP", "{t}x")).await;
-        let mut value = old.clone();
-        while value == old {
-            exec(&mut client, ("EVAL", fault.script, 3, "{t}k", "{t}x", "{t}z")).await;
-            value = query(&mut client, ("DUMP", "{t}x")).await;
+        // The master does not replicate these keys.
+        let populate = ("DEBUG", "POPULATE", extra_keys, "{t}extra");
+        exec(&mut connect(master.server_port).await, populate).await;
+        for commands in fault.scripts {
+            exec(
+                &mut client,
+                ("EVAL", SCRIPT, 3, "{t}k", "{t}x", "{t}z", *commands),
+            )
+            .await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
+        let value = query(&mut client, ("DUMP", "{t}x")).await;
+        assert_ne!(value, old);
         run_commands(&mut client, "COPY {t}x {t}derived|SET {t}after 1").await;
         Case {
             deployment,
@@ -193,8 +207,48 @@ async fn client_of(port: u16, mode: Mode) -> MultiplexedConnection {
     client
 }
 
+/// Only starts the servers that end, as their service manager would.
+async fn heal(fault: Fault, mode: Mode) {
+    let mut case = Case::begin(fault, mode, 0).await;
+    let (journal, began) = (
+        case.deployment.nodes.client(&case.deployment.journal),
+        Instant::now(),
+    );
+    loop {
+        case.start_ended_servers();
+        let base = journal.describe(SOON).await.unwrap().base;
+        let problems = case.deployment.problems().await;
+        let logs = String::from_iter(case.deployment.cells.iter().map(|cell| cell.replay.log()));
+        let is_logged = logs.contains(&format!(
+            "master's data, because the command {} at",
+            fault.command
+        ));
+        if base.is_some_and(|it| it.repair().is_some()) && is_logged && problems.is_empty() {
+            break;
+        }
+        assert!(began.elapsed() < Duration::from_secs(60), "{problems:#?}");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    case.assert_moment_before_is_restored("before").await;
+    for cell in &mut case.deployment.cells {
+        cell.server.kill().await;
+    }
+    case.start_ended_servers();
+    let db = if mode == Mode::Plain { 3 } else { 0 };
+    let value: Option<Vec<u8>> = eventually("a cell that serves", SOON, || async {
+        let mut client = try_connect(case.deployment.cells[case.deployment.serving().await].port).await?;
+        try_query::<()>(&mut client, ("SELECT", db)).await?;
+        try_query(&mut client, ("DUMP", "{t}x")).await
+    })
+    .await;
+    assert!(
+        value == case.values[1] || (fault.has_expired && value.is_none()),
+        "{value:?}"
+    );
+}
+
 async fn follow_remedies(fault: Fault, situation: Situation, mode: Mode) {
-    let mut case = Case::begin(fault, mode).await;
+    let mut case = Case::begin(fault, mode, 1001).await;
     let (master, journal) = (case.deployment.serving().await, case.deployment.journal.clone());
     let mut late_writes = None;
     match situation {
@@ -226,6 +280,11 @@ async fn follow_remedies(fault: Fault, situation: Situation, mode: Mode) {
         .await;
     assert_contains(&problem.message, &["\"{t}k\"", "\"{t}x\""]);
     problem.advises("Don't restart the master");
+    if situation == Situation::MasterLives {
+        let obstacle =
+            "not repaired automatically, because the master differs from the journal in more than 1000 keys";
+        case.deployment.wait_for("setting", obstacle).await;
+    }
     case.assert_moment_before_is_restored("first").await;
     let (from_master, skip) = (
         "redoubt compact --from-master",
@@ -294,6 +353,19 @@ async fn follow_remedies(fault: Fault, situation: Situation, mode: Mode) {
     case.deployment
         .run(&format!("redoubt compact --journal {journal}"))
         .await;
+}
+
+#[tokio::test]
+async fn h36_a_failed_command_heals_and_a_restart_loses_nothing() {
+    heal(BITFIELD, Mode::Plain).await;
+}
+
+#[tokio::test]
+#[ignore = "repeats the test above in a shard, and with the other faults"]
+async fn each_failed_command_heals() {
+    for (fault, mode) in [(BITFIELD, Mode::Shard), (SORT, Mode::Plain), (HDEL, Mode::Plain)] {
+        heal(fault, mode).await;
+    }
 }
 
 #[tokio::test]

@@ -61,7 +61,8 @@ async fn h19_a_master_that_differs_gives_no_base_and_keeps_its_data() {
     let mut client = cluster.connect("proxy-1").await;
     run_commands(&mut client, "SET k journaled").await;
     let mut master = cluster.connect("master-1").await;
-    let script = "redis.set_repl(redis.REPL_NONE) redis.call('SET', 'k', 'unreplicated')";
+    // No replay repairs so many keys by itself.
+    let script = "redis.set_repl(redis.REPL_NONE) redis.call('SET', 'k', 'unreplicated') for i = 1, 1000 do redis.call('SET', i, 1) end";
     exec(&mut master, ("EVAL", script, 0)).await;
     let (code, out, err) = cluster.admin(&["compact", "--timeout", "60s"]).await;
     let expected_error = format!("master {} differs", cluster.component("master-1").address);

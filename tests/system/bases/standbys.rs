@@ -102,7 +102,8 @@ async fn a_single_standby_is_compared_with_the_master_once_its_snapshot_has_ende
 async fn h19_a_master_that_differs_is_named_and_gets_a_full_sync_after_a_failover() {
     let cells = start(2, &on_path(REDIS_SERVER), "").await;
     let port = cells.roles().await.0.server_port;
-    let script = "redis.set_repl(redis.REPL_NONE) return redis.call('SET', 'ghost', 1)";
+    // No replay repairs so many keys by itself.
+    let script = "redis.set_repl(redis.REPL_NONE) redis.call('SET', 'ghost', 1) for i = 1, 1000 do redis.call('SET', 'ghost' .. i, 1) end";
     exec(&mut connect(port).await, ("EVAL", script, 0)).await;
     assert_eq!(cells.compact().await, Maker::Scratch);
     eventually("the master's name", SOON, || async {

@@ -1,4 +1,4 @@
-//! The stream does not reproduce the master (H36). `tests/remedies/data/failed_commands.rs` follows the remedies for a command that fails.
+//! The stream does not reproduce the master (H36). `tests/remedies/data/failed_commands.rs` shows the repairs of a command that fails.
 //!
 //! A new leader collects offers for 3 s, and a replay looks for a fault every few seconds. So most tests take about ten seconds.
 
@@ -6,16 +6,19 @@ use crate::support::LONG_LEASE;
 use crate::support::cells::Cells;
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    CellProcesses, DEBUGGABLE, REDIS_SERVER, assert_contains, connect, ensure, eventually, exec, info_field,
-    on_path, query, redoubt, run_commands, stock_server, succeeded, summary, try_connect, try_query,
-    wait_equal,
+    CellProcesses, DEBUGGABLE, REDIS_SERVER, Scrape, assert_contains, connect, ensure, eventually, exec,
+    free_address, info_field, on_path, query, redoubt, run_commands, stock_server, succeeded, summary,
+    try_connect, try_query, wait_equal, words_of,
 };
+use std::cell::RefCell;
 use std::path::PathBuf;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(15);
 /// Creates the key `k` on the master only.
-const CREATE: &str = "redis.call('BITFIELD', 'k', 'OVERFLOW', 'FAIL', 'INCRBY', 'u8', 0, -1)";
+const CREATE: &str = "BITFIELD k OVERFLOW FAIL INCRBY u8 0 -1";
+/// Redoubt heals a fault within this time.
+const MINUTE: Duration = Duration::from_secs(60);
 
 async fn run(cells: &Cells, words: &[&str]) -> (i32, String, String) {
     redoubt(&[words, &["--endpoints", &cells.nodes.endpoints()]].concat()).await
@@ -23,7 +26,7 @@ async fn run(cells: &Cells, words: &[&str]) -> (i32, String, String) {
 
 /// Waits until the verdict has a problem of this `kind` with `words`, and returns the whole verdict.
 async fn wait_for_problem(cells: &Cells, kind: &str, words: &str) -> String {
-    eventually(kind, SOON, || async {
+    eventually(kind, MINUTE, || async {
         let (_, verdict, _) = run(cells, &["health", "--output", "json"]).await;
         ensure(verdict.contains(kind) && verdict.contains(words), verdict.clone()).map(|()| verdict)
     })
@@ -32,7 +35,7 @@ async fn wait_for_problem(cells: &Cells, kind: &str, words: &str) -> String {
 
 /// These clusters have only one node, which is a problem too.
 async fn wait_until_well(cells: &Cells) {
-    eventually("a verdict without another problem", SOON, || async {
+    eventually("a verdict without another problem", MINUTE, || async {
         let status: serde_json::Value =
             serde_json::from_str(&run(cells, &["status", "--output", "json"]).await.1).unwrap();
         let problems = status["verdict"]["problems"].as_array().unwrap();
@@ -54,20 +57,57 @@ async fn wait_for_key(port: u16, key: &str, expected: bool) {
 }
 
 async fn fail_on_replicas(client: &mut MultiplexedConnection) {
+    run_unmended(client, CREATE).await;
+    run_commands(client, "RENAME k x").await;
+}
+
+/// No proxy mends a command that a script takes from its arguments.
+async fn run_unmended(client: &mut MultiplexedConnection, command: &str) {
     exec(
         client,
-        ("EVAL", format!("{CREATE} redis.call('RENAME', 'k', 'x')"), 0),
+        ("EVAL", "return redis.call(unpack(ARGV))", 0, words_of(command)),
     )
     .await;
 }
 
+/// Runs `script` directly on the master, which replicates none of its writes.
+async fn tamper(cells: &Cells, script: &str) {
+    let script = format!("redis.set_repl(redis.REPL_NONE) {script}");
+    exec(
+        &mut connect(cells.roles().await.0.server_port).await,
+        ("EVAL", script, 0),
+    )
+    .await;
+}
+
+/// Gives the replay a user that may only read, as the manual of 0.1.3 did. That replay can't rewrite a key.
+fn restrict_the_replay(cell: &mut CellProcesses) {
+    let file = cell.dir().join("replay-password");
+    std::fs::write(&file, "secret").unwrap();
+    cell.server
+        .add_flags("--user replay on >secret +ping +replconf +psync +info");
+    cell.replay.set_flag("--replica-user", "replay");
+    cell.replay.set_flag("--replica-password-file", file.display());
+}
+
+/// Waits until the replays have made `count` repairs by themselves.
+async fn wait_for_repairs(cells: &Cells, count: usize) {
+    eventually("an automatic repair", MINUTE, || async {
+        ensure(cells.logged("the journal is repaired") >= count, "it is late")
+    })
+    .await;
+}
+
 fn saved_files(cell: &CellProcesses) -> Vec<PathBuf> {
+    rdb_files(cell, "aside-")
+}
+
+fn rdb_files(cell: &CellProcesses, prefix: &str) -> Vec<PathBuf> {
     let files = std::fs::read_dir(cell.dir())
         .unwrap()
         .map(|entry| entry.unwrap().path());
     let is_saved = |path: &PathBuf| {
-        path.file_name().unwrap().to_str().unwrap().starts_with("aside-")
-            && path.extension().unwrap() == "rdb"
+        path.file_name().unwrap().to_str().unwrap().starts_with(prefix) && path.extension().unwrap() == "rdb"
     };
     files.filter(is_saved).collect()
 }
@@ -86,6 +126,8 @@ async fn h36_a_server_from_before_a_repair_reloads_even_after_restarts_and_a_lat
     let (mut client, name) = (cells.client().await, cells.roles().await.1[0].name.clone());
     let standby = cells.all.iter().position(|cell| cell.name == name).unwrap();
     let port = cells.all[standby].server_port;
+    // No replay repairs so many keys by itself.
+    tamper(&cells, "for i = 1, 1000 do redis.call('SET', i, 1) end").await;
     fail_on_replicas(&mut client).await;
     wait_for_problem(&cells, "failed_command", "RENAME at offset").await;
 
@@ -128,7 +170,7 @@ async fn h36_a_server_from_before_a_repair_reloads_even_after_restarts_and_a_lat
         ensure(code == 0, err)
     })
     .await;
-    assert_eq!(summary(&file).keys, 2);
+    assert_eq!(summary(&file).keys, 1002);
 }
 
 /// The standby has the whole stream and a link, but its replay is frozen, and has not heard of the repair.
@@ -143,7 +185,7 @@ async fn h36_a_standby_is_not_promoted_before_its_replay_knows_of_a_repair() {
         ("CONFIG", "SET", "repl-ping-replica-period", 3600),
     )
     .await;
-    exec(&mut client, ("EVAL", CREATE, 0)).await;
+    run_unmended(&mut client, CREATE).await;
     run_commands(&mut client, "SET last 1").await;
     wait_for_key(port, "last", true).await;
     cells.all[standby].replay.pause();
@@ -176,19 +218,31 @@ async fn h36_the_master_of_three_cells_is_compared_and_keeps_its_values() {
         cell.server.add_flags(DEBUGGABLE);
         cell.proxy.add_flags(LONG_LEASE);
         cell.replay.set_flag("--compare-master-every", "2s");
+        restrict_the_replay(cell);
     })
     .await;
     let (mut client, long) = (cells.client().await, "long name ".repeat(20));
     run_commands(&mut client, "SELECT 2|SET count 0|SET gone 1").await;
     exec(&mut client, ("VADD", &long, "VALUES", 2, 1, 0, "element")).await;
     exec(&mut client, ("EXPIRE", &long, 5000)).await;
-    let update = "redis.call('VADD', KEYS[1], 'VALUES', 2, 0, 1, 'element')";
-    exec(&mut client, ("EVAL", format!("{update} {CREATE}"), 1, &long)).await;
+    let update = ("VADD", &long, "VALUES", 2, 0, 1, "element");
+    exec(
+        &mut client,
+        ("EVAL", "return redis.call(unpack(ARGV))", 0, update),
+    )
+    .await;
+    run_unmended(&mut client, CREATE).await;
     let master = cells.roles().await.0.server_port;
     let hidden = "redis.call('SELECT', 2) redis.set_repl(redis.REPL_NONE) redis.call('DEL', 'gone') redis.call('INCRBY', 'count', 1000)";
     exec(&mut connect(master).await, ("EVAL", hidden, 0)).await;
     let verdict = wait_for_problem(&cells, "master_differs", "of database 2").await;
     assert_contains(&verdict, &["`redoubt repair-keys`"]);
+    wait_for_problem(
+        &cells,
+        "not repaired automatically",
+        "`ACL SETUSER replay +select +eval",
+    )
+    .await;
 
     // The finding outlasts a restart of the replay, even without regular comparisons.
     let serving = cells
@@ -263,12 +317,13 @@ async fn h36_no_failover_discards_the_values_of_a_master_without_a_saved_file() 
             cell.proxy.add_flags(LONG_LEASE);
             let dir = cell.dir().display().to_string();
             cell.proxy.set_flag("--aside-dir", dir);
+            restrict_the_replay(cell);
         })
         .await;
         cells.compact().await;
         let port = cells.roles().await.0.port;
         let former = cells.all.iter().position(|cell| cell.port == port).unwrap();
-        exec(&mut cells.client().await, ("EVAL", CREATE, 0)).await;
+        run_unmended(&mut cells.client().await, CREATE).await;
         if is_noticed {
             cells.compact().await;
             let verdict = wait_for_problem(&cells, "master_differs", r#"key \"k\" of database 0"#).await;
@@ -323,57 +378,150 @@ async fn h36_no_failover_discards_the_values_of_a_master_without_a_saved_file() 
 }
 
 #[tokio::test]
-async fn h36_the_verdict_is_well_once_the_keys_that_a_compaction_has_found_are_repaired() {
-    let cells = Cells::start(2, &on_path(REDIS_SERVER), |_| {}).await;
+async fn h36_a_master_that_differs_is_repaired_after_the_journals_values_are_saved() {
+    let metrics = RefCell::new(Vec::new());
+    let cells = Cells::start(2, &on_path(REDIS_SERVER), |cell| {
+        let address = free_address();
+        cell.replay.set_flag("--metrics", &address);
+        cell.proxy.add_flags(LONG_LEASE);
+        metrics.borrow_mut().push(address);
+    })
+    .await;
+    let mut client = cells.client().await;
+    run_commands(
+        &mut client,
+        "SELECT 2|SET gone journaled|SET changed journaled|SET same 1",
+    )
+    .await;
     cells.compact().await;
-    exec(&mut cells.client().await, ("EVAL", CREATE, 0)).await;
+    run_unmended(&mut client, CREATE).await;
+    tamper(
+        &cells,
+        "redis.call('SELECT', 2) redis.call('DEL', 'gone') redis.call('SET', 'changed', 'tampered')",
+    )
+    .await;
     cells.compact().await;
-    wait_for_problem(&cells, "master_differs", "").await;
-    cells.nodes.run(&["repair-keys"]).await;
+    wait_for_repairs(&cells, 1).await;
     wait_until_well(&cells).await;
+    assert_eq!(
+        cells.logged(r#"["changed" of database 2, "gone" of database 2, "k" of database 2]"#),
+        1
+    );
+    let mut counts = [0.0; 2];
+    for address in metrics.take() {
+        let scrape = Scrape::fetch(&address).await.unwrap();
+        counts[0] += scrape.sum_of("redoubt_replay_repairs_total", "master_differs");
+        counts[1] += scrape.value("redoubt_replay_repaired_keys_total");
+    }
+    assert_eq!(counts.map(|count| count as u64), [1, 3]);
+
+    // The next master has its data from the journal alone.
+    cells.nodes.hand_over("default", None).await;
+    let (mut next, keys) = (cells.client().await, ("MGET", "k", "gone", "changed"));
+    run_commands(&mut next, "SELECT 2").await;
+    let mut values = async || {
+        let values: Vec<Option<String>> = query(&mut next, keys).await;
+        Vec::from_iter(values.into_iter().map(Option::unwrap_or_default))
+    };
+    assert_eq!(values().await, ["\0", "", "tampered"]);
+
+    let files = Vec::from_iter(cells.all.iter().flat_map(|cell| rdb_files(cell, "replaced-")));
+    let into = format!("redis://{}", cells.roles().await.0.address());
+    let restore = ["restore", "--saved", files[0].to_str().unwrap(), "--into", &into];
+    assert_eq!(
+        run(&cells, &restore).await.0,
+        1,
+        "a key with another value is a conflict"
+    );
+    assert_eq!(values().await, ["\0", "journaled", "tampered"]);
+    succeeded(run(&cells, &[&restore[..], &["--replace"]].concat()).await);
+    assert_eq!(values().await, ["\0", "journaled", "journaled"]);
+}
+
+/// These standbys skip the command, as those of the operator do. Nobody restarts them.
+#[tokio::test]
+async fn h36_a_standby_that_has_skipped_a_command_can_take_over_after_the_repair() {
+    let cells = Cells::start(2, &on_path(REDIS_SERVER), |cell| cell.proxy.add_flags(LONG_LEASE)).await;
+    fail_on_replicas(&mut cells.client().await).await;
+    wait_for_repairs(&cells, 1).await;
+    let port = cells.roles().await.1[0].server_port;
+    eventually("a standby without a skipped command", MINUTE, || async {
+        let info: redis::RedisResult<String> = try_query(&mut connect(port).await, ("INFO", "stats")).await;
+        ensure(
+            info.is_ok_and(|it| it.contains("unexpected_error_replies:0")),
+            "it is late",
+        )
+    })
+    .await;
+    wait_until_well(&cells).await;
+    cells.nodes.hand_over("default", None).await;
+    assert_eq!(query::<u8>(&mut cells.client().await, ("EXISTS", "x")).await, 1);
+}
+
+/// No server of this journal replays the command, so the replay finds it only after its routine pause of 30 s.
+#[tokio::test]
+async fn h36_a_single_cell_heals_and_restarts() {
+    let mut cells = Cells::start(1, &on_path(REDIS_SERVER), |_| {}).await;
+    fail_on_replicas(&mut cells.client().await).await;
+    wait_for_repairs(&cells, 1).await;
+    cells.all[0].server.restart().await;
+    wait_for_key(cells.all[0].port, "x", true).await;
 }
 
 #[tokio::test]
-async fn h36_client_mode_gives_up_a_target_that_lacks_a_repair() {
+async fn h36_a_client_that_repeats_a_fault_makes_the_repairs_pause() {
+    let cells = Cells::start(1, &on_path(REDIS_SERVER), |cell| {
+        cell.replay.set_flag("--compare-master-every", "1s");
+    })
+    .await;
+    let client = cells.client().await;
+    let verdict = eventually("a pause", 2 * MINUTE, || async {
+        // Both commands reach the journal together, so no comparison finds only the first.
+        let script = "redis.call(unpack(ARGV)) redis.call('RENAME', 'k', 'x')";
+        exec(&mut client.clone(), ("EVAL", script, 0, words_of(CREATE))).await;
+        let (_, verdict, _) = run(&cells, &["health"]).await;
+        ensure(verdict.contains("pauses"), verdict.clone()).map(|()| verdict)
+    })
+    .await;
+    assert_contains(&verdict, &["RENAME", "--from-master"]);
+    wait_for_repairs(&cells, 2).await;
+}
+
+#[tokio::test]
+async fn h36_the_verdict_names_a_target_of_client_mode_that_lacks_a_repair() {
     let cells = Cells::start(1, &on_path(REDIS_SERVER), |_| {}).await;
     let (mut client, dir) = (cells.client().await, tempfile::tempdir().unwrap());
     let (target, log) = (redoubt_tests::Server::start(&[]).await, dir.path().join("log"));
-    let args = [
-        "--into",
-        &format!("redis://{}", target.address()),
-        "--endpoints",
-        &cells.nodes.endpoints(),
-    ];
-    let start = || redoubt_tests::Program::start("redoubt-replay", &args, &log);
-    let replay = start();
-    exec(&mut client, ("EVAL", CREATE, 0)).await;
+    let (url, endpoints) = (format!("redis://{}", target.address()), cells.nodes.endpoints());
+    let args = ["--into", &url, "--endpoints", &endpoints, "--until-tail"];
+    let start = |args: &[&str]| redoubt_tests::Program::start("redoubt-replay", args, &log);
+    let replay = start(&args[..4]);
+    run_unmended(&mut client, CREATE).await;
     run_commands(&mut client, "SET later 1").await;
     wait_for_key(target.port, "later", true).await;
     cells.nodes.run(&["compact", "--from-master"]).await;
-    assert!(!replay.wait_for_exit(SOON).await.success());
-    assert!(!start().wait_for_exit(SOON).await.success());
-    assert_eq!(
-        std::fs::read_to_string(&log)
-            .unwrap()
-            .matches("the journal was repaired")
-            .count()
-            .min(2),
-        2
+    let named = format!(
+        "the target {} of client mode gets no more writes",
+        target.address()
     );
+    wait_for_problem(&cells, "task_fails", &named).await;
+    drop(replay);
+    assert!(!start(&args).wait_for_exit(SOON).await.success());
+    wait_for_key(target.port, "later", true).await;
     exec(&mut target.connect().await, "FLUSHALL").await;
-    let _replay = start();
+    let _replay = start(&args[..4]);
     wait_for_key(target.port, "k", true).await;
 }
 
 #[tokio::test]
 async fn h36_repair_keys_logs_in_at_the_serving_cell() {
     let (cells, dir) = (
-        Cells::start(1, &on_path(REDIS_SERVER), |_| {}).await,
+        Cells::start(1, &on_path(REDIS_SERVER), restrict_the_replay).await,
         tempfile::tempdir().unwrap(),
     );
     let (mut client, file) = (cells.client().await, dir.path().join("password"));
     std::fs::write(&file, "secret").unwrap();
-    exec(&mut client, ("EVAL", CREATE, 0)).await;
+    run_unmended(&mut client, CREATE).await;
     run_commands(
         &mut client,
         "ACL SETUSER fixer on >secret ~* +info +select +eval +dump +pexpiretime +restore +set +del",

@@ -1,13 +1,14 @@
 //! Tests the hazards of docs/internals/regions.md that need processes. `journal/src/mirror/tests.rs` has the others.
 
 use super::{SOON, assert_refused, pair, rejoin, wait_for_copy, wait_for_problems};
+use redis::aio::MultiplexedConnection;
 use redoubt_client::{Client, ClientError, Reason, RecoveryWatch, TailEvent, WriterError};
 use redoubt_env::Env;
 use redoubt_resp::stream::encoded;
 use redoubt_tests::regions::{CLIENTS, Region, STALE_READS, connect_to};
 use redoubt_tests::{
     append_start, assert_catches, ensure, eventually, exec, query, read_journal_bytes, succeeded, try_exec,
-    try_query,
+    try_query, words_of,
 };
 use redoubt_types::{HolderId, Offset, RegionRole};
 use std::time::{Duration, Instant};
@@ -44,6 +45,54 @@ async fn r02_a_switch_waits_for_the_lease_of_a_writer_that_does_not_stop() {
     );
 }
 
+/// Creates the key `k` on the master only. No proxy mends a command that a script takes from its arguments.
+async fn create_unreplicated(client: &mut MultiplexedConnection) {
+    let command = words_of("BITFIELD k OVERFLOW FAIL INCRBY u8 0 -1");
+    exec(client, ("EVAL", "return redis.call(unpack(ARGV))", 0, command)).await;
+}
+
+#[tokio::test]
+async fn h36_both_regions_heal_after_a_failed_command() {
+    let Some((_link, [mut a, mut b])) = pair(1, [""; 2]).await else {
+        return;
+    };
+    a.start_cell(0, "");
+    a.start_cell(1, "");
+    b.start_cell(0, "");
+    let mut client = a.connect(CLIENTS).await;
+    exec(&mut client, ("SET", "x", "before")).await;
+    wait_for_copy(&b, "x", "before").await;
+    create_unreplicated(&mut client).await;
+    exec(&mut client, ("RENAME", "k", "x")).await;
+    let minute = Duration::from_secs(60);
+    eventually("a repair in both regions", minute, || async {
+        for region in [&a, &b] {
+            let base = region.client().describe(SOON).await.unwrap().base;
+            ensure(
+                base.is_some_and(|it| it.repair().is_some()),
+                "it has no such base".to_owned(),
+            )?;
+            let status = region.run("status --output json").await.1;
+            let kinds = ["failed_command", "cell_unfit", "mirror_lags"];
+            ensure(!kinds.iter().any(|kind| status.contains(kind)), status)?;
+        }
+        Ok::<_, String>(())
+    })
+    .await;
+    for region in [&mut a, &mut b] {
+        region.kill("server").await;
+        region.start_ended();
+    }
+    for address in [a.address(CLIENTS), b.address(STALE_READS)] {
+        eventually("the master's value", minute, || async {
+            let read = async { try_query(&mut connect_to(&address).await?, ("GET", "x")).await };
+            let value: redis::RedisResult<String> = read.await;
+            ensure(value.as_deref() == Ok("\0"), format!("{value:?}"))
+        })
+        .await;
+    }
+}
+
 /// A mirror's standby gets the stream before the repair's base. Only that base has the key.
 #[tokio::test]
 async fn h36_a_mirror_reloads_after_a_repair_in_its_source() {
@@ -53,8 +102,7 @@ async fn h36_a_mirror_reloads_after_a_repair_in_its_source() {
     a.start_cell(0, "");
     b.start_cell(0, "");
     let mut client = a.connect(CLIENTS).await;
-    let create = "redis.call('BITFIELD', 'k', 'OVERFLOW', 'FAIL', 'INCRBY', 'u8', 0, -1)";
-    exec(&mut client, ("EVAL", create, 0)).await;
+    create_unreplicated(&mut client).await;
     exec(&mut client, ("APPEND", "k", "v")).await;
     wait_for_copy(&b, "k", "v").await;
     assert_refused(&b, "compact --from-master", "run the command there").await;

@@ -1,9 +1,11 @@
 //! Causes each disaster of docs/run/disasters.md, follows its recipe, and checks that no acknowledged write is lost.
 
 use super::deployment::Deployment;
-use super::site::{HOSTS, Site};
+use super::site::{HOSTS, Naming, Site};
+use crate::privileged::packages::SOON;
 use crate::privileged::packages::page::{Block, Page};
-use redoubt_tests::assert_contains;
+use redoubt_tests::{assert_contains, ensure, eventually};
+use std::time::{Duration, Instant};
 
 const KEY: &str = "A key was overwritten";
 const FLUSH: &str = "The data was flushed";
@@ -368,4 +370,28 @@ async fn wait_until_settings_are_archived(deployment: &Deployment) {
         "rm -f archived; {export} >/dev/null && grep -aq 1073741824 archived && echo archived"
     ));
     site.host("a.example").wait_for_output(&line, "archived").await;
+}
+
+/// This disaster needs no recipe. Only the master's replay reaches the master here, and it has no administrator's certificate.
+#[tokio::test]
+#[ignore = "takes minutes: `make three-hosts` runs it"]
+async fn h36_a_command_that_fails_on_replicas_needs_no_administrator() {
+    let mut deployment = Deployment::as_in_the_manual(Naming::Names).await;
+    deployment.ask("eval 'return redis.call(unpack(ARGV))' 0 BITFIELD k OVERFLOW FAIL INCRBY u8 0 -1");
+    assert_eq!(deployment.ask("rename k x"), "OK");
+    let began = Instant::now();
+    eventually("the repair", SOON, || async {
+        let events = deployment.redoubt("events");
+        ensure(
+            events.contains("the master's own dataset became the base"),
+            events,
+        )
+    })
+    .await;
+    deployment.site.wait_until_well(2).await;
+    assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
+    deployment.site.kill(&HOSTS);
+    deployment.site.power_on(&HOSTS);
+    deployment.assert_whole().await;
+    assert_eq!(deployment.ask("strlen x"), "1");
 }

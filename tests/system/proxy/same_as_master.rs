@@ -51,7 +51,10 @@ impl Processes {
             .replicas(0)
             .restart("never")
             // A busy machine must not cause a takeover.
-            .arg("proxy", "--lease-ms=60000");
+            .arg("proxy", "--lease-ms=60000")
+            // A comparison of the master would repair a difference before the package has seen it.
+            .arg("replay", "--compare-master-every=0s")
+            .arg("journal", "--compact-at-bytes=64GiB");
         options.journals = 1;
         for arg in server_args {
             options = options.arg("master", *arg);
@@ -60,7 +63,7 @@ impl Processes {
         let mut components = Map::new();
         for component in cluster.components().unwrap() {
             let port = cluster.port(&component.name);
-            let facts = json!({ "port": port, "pid": component.pid, "log": component.log });
+            let facts = json!({ "port": port, "log": component.log });
             components.insert(component.name, facts);
         }
         Value::Object(components)

@@ -4,8 +4,8 @@ An *episode* fills three keys of its own, and then sends a few random *steps* on
 directly, in MULTI or in a script. A *round* has episodes for each command and way. All its episodes advance together, and the
 standby is compared after each step, so a difference names the step that caused it. The round ends with an export.
 
-Every difference fails the test, unless a *known form* explains it. An episode ends at a call of a known form, because a later
-command on a key that differs could fail on the standby. Each form also has an example, which must differ exactly where the list says.
+Some episodes name their keys and values like options, and some calls give an option twice. Every difference fails the test.
+A *known form* is a call that a server replicates wrongly. Each has an example, which must differ without the proxy, and must not with it.
 
 | module        | job                                                             |
 |---------------|-----------------------------------------------------------------|

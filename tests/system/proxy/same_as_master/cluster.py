@@ -1,4 +1,4 @@
-"""Reaches a cluster of two cells. same_as_master.rs starts and ends all processes."""
+"""Reaches a cluster of two cells, or a stock master and its replica. same_as_master.rs starts and ends all processes."""
 
 import json
 import os
@@ -71,26 +71,19 @@ def save_digests(server: Connection) -> dict[Key, str]:
     return read_digests(Path(server.call("CONFIG", "GET", "dir")[1]) / "dump.rdb")
 
 
-class Cluster:
-    """A new, empty cluster. It replaces the previous one."""
+class Pair:
+    """A master and its replica. Clients connect to `client_port`."""
 
-    def __init__(self, program: str, directory: Path) -> None:
-        self.program, self.directory = program, directory
-        components = ask("cluster", *" ".join(SERVER_ARGS).split())
-        servers = {cell: Connection(components[f"master-{cell}"]["port"]) for cell in (1, 2)}
-        serving, other = (1, 2) if servers[1].call("ROLE")[0] == "master" else (2, 1)
-        self.master, self.standby = servers[serving], servers[other]
-        self.standby_process = components[f"master-{other}"]
-        self.server_logs = [Path(components[f"master-{cell}"]["log"]) for cell in servers]
-        self.proxy_port: int = components[f"proxy-{serving}"]["port"]
+    def __init__(self, master: Connection, standby: Connection, client_port: int) -> None:
+        self.master, self.standby, self.client_port = master, standby, client_port
         # The proxy has separate code for clients that share a connection to the server, and for those that don't.
-        self.shared, self.dedicated = Connection(self.proxy_port), Connection(self.proxy_port)
+        self.shared, self.dedicated = Connection(client_port), Connection(client_port)
         self.dedicated.call("CLIENT", "ID")
-        info = self.master.info("server")
+        info = master.info("server")
         product = "valkey" if "valkey_version" in info else "redis"
         self.release = Release(product, tuple(map(int, info[f"{product}_version"].split("."))))
         # A key or field then stays overdue until a command finds it. On a real server, that state lasts only for a moment.
-        self.master.call("DEBUG", "SET-ACTIVE-EXPIRE", "0")
+        master.call("DEBUG", "SET-ACTIVE-EXPIRE", "0")
 
     def wait_for_standby(self) -> None:
         offset = int(self.master.info("replication")["master_repl_offset"])
@@ -104,24 +97,51 @@ class Cluster:
     def failed_commands(self) -> int:
         return int(self.standby.info("stats")["unexpected_error_replies"])
 
-    def check_no_command_failed(self) -> None:
-        if self.failed_commands():
-            log = Path(self.standby_process["log"]).read_text(errors="replace").splitlines()
-            raise RedoubtFailed("a command failed on the standby:\n" + "\n".join(line for line in log if "CRITICAL" in line))
-
-    def crash_reports(self) -> str:
-        """Returns the lines in which a server that has crashed gives the reason and its last command."""
-        lines = [line for log in self.server_logs for line in log.read_text(errors="replace").splitlines()]
-        return "".join(f"\n    {line}" for line in lines if CRASH_LINE.search(line))
-
     @contextmanager
     def standby_stopped(self) -> Iterator[None]:
         self.wait_for_standby()
-        os.kill(self.standby_process["pid"], signal.SIGSTOP)
+        pid = int(self.standby.info("server")["process_id"])
+        os.kill(pid, signal.SIGSTOP)
         try:
             yield
         finally:
-            os.kill(self.standby_process["pid"], signal.SIGCONT)
+            os.kill(pid, signal.SIGCONT)
+
+
+class StockPair(Pair):
+    """Two new servers without Redoubt."""
+
+    def __init__(self) -> None:
+        args = [*" ".join(SERVER_ARGS).split(), "--repl-diskless-sync-delay", "0"]
+        master = ask("server", "stock master", *args)
+        replica = ask("server", "stock replica", *args, "--replicaof", "127.0.0.1", str(master))
+        super().__init__(Connection(master), Connection(replica), master)
+        self.wait_for_standby()
+
+
+class Cluster(Pair):
+    """A new, empty cluster. It replaces the previous one."""
+
+    def __init__(self, program: str, directory: Path) -> None:
+        self.program, self.directory = program, directory
+        components = ask("cluster", *" ".join(SERVER_ARGS).split())
+        servers = {cell: Connection(components[f"master-{cell}"]["port"]) for cell in (1, 2)}
+        serving, other = (1, 2) if servers[1].call("ROLE")[0] == "master" else (2, 1)
+        self.server_logs = [Path(components[f"master-{cell}"]["log"]) for cell in servers]
+        super().__init__(servers[serving], servers[other], components[f"proxy-{serving}"]["port"])
+
+    def log_lines(self) -> list[str]:
+        return [line for log in self.server_logs for line in log.read_text(errors="replace").splitlines()]
+
+    def check_no_command_failed(self) -> None:
+        """Also reads the logs, which no repair changes."""
+        failures = [line for line in self.log_lines() if "CRITICAL" in line]
+        if failures or self.failed_commands():
+            raise RedoubtFailed("a command failed on the standby:\n" + "\n".join(failures))
+
+    def crash_reports(self) -> str:
+        """Returns the lines in which a server that has crashed gives the reason and its last command."""
+        return "".join(f"\n    {line}" for line in self.log_lines() if CRASH_LINE.search(line))
 
     def expire_actively(self) -> None:
         """Lets the master delete overdue keys and fields by itself for a while."""

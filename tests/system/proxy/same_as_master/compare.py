@@ -1,4 +1,4 @@
-"""Reads keys with ordinary commands, and compares them. It ignores only what "How values are compared" in protocol.md lists."""
+"""Reads keys with ordinary commands, and compares them. It ignores nothing that Redoubt's digest covers."""
 
 import json
 import os
@@ -23,8 +23,6 @@ class Ignored:
     """The state of consumer groups that a server does not replicate, as docs/run/unreplicated-writes.md lists it."""
 
     release: Release
-    # Whether a client has sent XREADGROUP with an id other than `>`.
-    has_read_history: bool
     # Whether a client has used ENTRIESREAD or ENTRIESADDED. A replica of Redis 8 cuts a count that exceeds the number of added entries.
     has_set_counts: bool
 
@@ -87,8 +85,6 @@ def stream_aspects(stream: dict[str, Any], ignored: Ignored) -> dict[str, Any]:
     # These fields describe the encoding and the producer ids.
     aspects = {name: value for name, value in stream.items() if not name.startswith(("radix-", "iids-", "pids-"))}
     for group in map(pairs, groups):
-        if ignored.has_read_history:
-            group["pending"] = [[entry_id, consumer] for entry_id, consumer, *_deliveries in group["pending"]]
         if ignored.ignores_entries_read():
             del group["entries-read"], group["lag"]
         consumers = [consumer for consumer in map(pairs, group["consumers"]) if consumer["pending"]]

@@ -14,19 +14,19 @@ from .values import LONG, SCORES, Values
 TYPED_GROUPS = ("array", "bitmap", "geo", "hash", "hyperloglog", "list", "module", "set", "sorted-set", "stream", "string")
 STEPS = 4
 WAITER_TIMEOUT_MS = 150
+# In this share of the episodes, some keys and some of these values are named like options.
+OPTION_WORDS_CHANCE = 0.4
+COMMON_VALUES = ("m1", "m2", "f", "v", "g", "c1")
 
 
 @dataclass
 class Episode:
-    # All its keys begin with this.
-    prefix: str
+    # No other episode has these keys.
+    keys: list[str]
     # The command that the first step begins with.
     command: Command
     fill: Step
     steps: list[Step]
-
-    def keys(self) -> list[str]:
-        return [self.prefix + letter for letter in "abc"]
 
 
 class Generator:
@@ -40,6 +40,7 @@ class Generator:
                 group = command.group if command.group in TYPED_GROUPS else "generic"
                 self.groups[group] += [command] * (5 if "write" in command.flags else 1)
         self.types = [group for group in TYPED_GROUPS if group in self.groups]
+        self.used_keys: set[str] = set()
 
     def call(self, command: Command, prefix: str) -> Call:
         return CallBuilder(self.values, command, prefix).build()
@@ -59,8 +60,34 @@ class Generator:
         if command.scope is Scope.KEYS:
             for _ in range(STEPS - 1):
                 steps.append(self.step(self.related_command(group), self.random.choice(list(Way)), group, prefix))
+        episode = Episode([prefix + letter for letter in "abc"], command, Step(Way.DIRECT, fill), steps)
+        if command.scope is Scope.KEYS and self.random.random() < OPTION_WORDS_CHANCE:
+            self.use_option_words(episode, group)
         avoid_crashes(self.release, steps)
-        return Episode(prefix, command, Step(Way.DIRECT, fill), steps)
+        return episode
+
+    def use_option_words(self, episode: Episode, group: str) -> None:
+        """Renames some of the episode's keys and values."""
+        own = episode.command.option_words()
+        # A server may replicate a command as another command of its group.
+        related = [word for command in self.groups[group] for word in command.option_words()]
+        names: dict[str, str] = {}
+        for name in [*episode.keys, *COMMON_VALUES]:
+            if (options := own if own and self.random.random() < 0.7 else related) and self.random.random() < 0.7:
+                word = self.in_any_case(self.random.choice(options))
+                if name in COMMON_VALUES:
+                    names[name] = word
+                elif word not in self.used_keys:
+                    names[name] = word
+                    self.used_keys.add(word)
+        episode.keys = [names.get(key, key) for key in episode.keys]
+        for step in [episode.fill, *episode.steps]:
+            step.rename(names)
+
+    def in_any_case(self, word: str) -> str:
+        """Servers ignore the case of an option, so one word gives several keys. Only a real option is all in upper case."""
+        mixed = "".join(self.random.choice([letter, letter.upper()]) for letter in word)
+        return word if mixed.isupper() else mixed
 
     def related_command(self, group: str) -> Command:
         chosen = self.random.choices([group, "generic", self.random.choice(self.types)], [80, 15, 5])[0]

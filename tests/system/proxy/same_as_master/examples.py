@@ -1,59 +1,63 @@
-"""Runs the example of each known form in each way, on every server.
+"""Runs the example of each known form.
 
-Where the list names the form, Redoubt must be able to notice it: its digests differ, or the standby counts a failed command.
-Everywhere else the example must make no difference.
+Without the proxy, it must show its symptom on the listed servers, and none on the others. Through the proxy, it must show none in any way.
+The first check uses a stock pair of servers, because a cluster would repair the difference by itself.
 """
 
 from contextlib import nullcontext
 
 from . import steps
-from .cluster import Cluster, save_digests, wait_until
-from .known_forms import KNOWN_FORMS, KnownForm
+from .cluster import Cluster, Pair, StockPair, save_digests, wait_until
+from .compare import Ignored, difference, read_dataset
+from .known_forms import KNOWN_FORMS, Example, Symptom
 from .resp import Call, pairs, words
 from .steps import Step, Way
 
 
 def check_examples(cluster: Cluster) -> list[str]:
-    """Returns the problems. Afterwards the journal may hold a command that fails on replicas."""
-    cluster.shared.call("FLUSHALL")
-    cases = [(form, way) for form in KNOWN_FORMS for way in Way]
-    fatal = [(form, way) for form, way in cases if form.guard and form.is_known(cluster.release, way)]
-    harmless = [case for case in cases if case not in fatal]
-    problems = []
-    failures = [send_example(cluster, form, way, f"{number}:") for number, (form, way) in enumerate(harmless)]
-    master, standby = save_digests(cluster.master), save_digests(cluster.standby)
-    differing = {key[1].split(":")[0] for key in master.keys() | standby.keys() if master.get(key) != standby.get(key)}
-    for number, (form, way) in enumerate(harmless):
-        case, is_known = f"{form.name}, {way.value}", form.is_known(cluster.release, way)
-        if failures[number]:
-            problems.append(f"{case}: a command of the example fails on the standby")
-        elif is_known and str(number) not in differing:
-            problems.append(f"{case}: Redoubt's digests are equal after the example. If the form is mended, change known_forms.py")
-        elif not is_known and str(number) in differing:
-            problems.append(f"{case}: the standby differs after the example")
-    for form, way in fatal:
-        if not send_example(cluster, form, way, f"{way.name}:"):
-            problems.append(f"{form.name}, {way.value}: the standby counts no failed command. If the form is mended, change known_forms.py")
+    """Returns the problems."""
+    stock, problems = StockPair(), []
+    for form in KNOWN_FORMS:
+        found = run_example(stock, form.example, Way.SCRIPT)
+        if save_digests(stock.master) != save_digests(stock.standby):
+            found.append(Symptom.DIGEST)
+        is_listed = any(stock.release in servers for servers in form.servers)
+        if form.symptom not in found if is_listed else found:
+            problems.append(f"{form.name}: without the proxy, {describe(found)}. Correct the form's servers in known_forms.py")
+        for way in Way:
+            if found := run_example(cluster, form.example, way):
+                problems.append(f"{form.name}, {way.value}: {describe(found)}")
     return problems
 
 
-def send_example(cluster: Cluster, form: KnownForm, way: Way, prefix: str) -> int:
-    """Returns the number of commands that failed on the standby."""
-    example, failed_before = form.example, cluster.failed_commands()
+def describe(symptoms: list[Symptom]) -> str:
+    return (" and ".join(symptom.value for symptom in symptoms) or "nothing differs") + " on the replica"
 
+
+def run_example(pair: Pair, example: Example, way: Way) -> list[Symptom]:
     def calls(lines: list[str], copy: int) -> list[Call]:
-        return [words(line.replace("@", f"{prefix}{copy}:")) for line in lines]
+        return [words(line.replace("@", f"{copy}:")) for line in lines]
 
-    copies = range(example.copies)
-    with cluster.standby_stopped() if example.is_late else nullcontext():
-        cluster.shared.pipeline([call for copy in copies for call in calls(example.setup, copy)])
+    copies, failed_before = range(example.copies), pair.failed_commands()
+    pair.shared.call("FLUSHALL")
+    with pair.standby_stopped() if example.is_late else nullcontext():
+        pair.shared.pipeline([call for copy in copies for call in calls(example.setup, copy)])
         if example.is_late:
-            wait_until("the end of the producer ids", lambda: not has_producer_ids(cluster, f"{prefix}0:a"))
-        steps.send(cluster, [Step(way, calls(example.calls, copy), overdue=calls([*example.overdue], copy)) for copy in copies])
-    cluster.wait_for_standby()
-    return cluster.failed_commands() - failed_before
+            wait_until("the end of the producer ids", lambda: not has_producer_ids(pair, "0:a"))
+        steps.send(pair, [Step(way, calls(example.calls, copy), overdue=calls([*example.overdue], copy)) for copy in copies])
+    return [Symptom.STATE] * has_other_values(pair) + [Symptom.FAILURE] * (pair.failed_commands() > failed_before)
 
 
-def has_producer_ids(cluster: Cluster, key: str) -> bool:
-    is_stream = cluster.master.call("TYPE", key) == "stream"
-    return is_stream and bool(pairs(cluster.master.call("XINFO", "STREAM", key)).get("iids-tracked"))
+def has_other_values(pair: Pair) -> bool:
+    pair.wait_for_standby()
+    names = sorted({name for server in (pair.master, pair.standby) for name in server.call("KEYS", "*")})
+    master = read_dataset(pair.master, names)
+    # The master deletes the overdue fields that are read.
+    pair.wait_for_standby()
+    standby, ignored = read_dataset(pair.standby, names), Ignored(pair.release, has_set_counts=False)
+    return any(difference(master.get(key), standby.get(key), ignored) for key in master.keys() | standby.keys())
+
+
+def has_producer_ids(pair: Pair, key: str) -> bool:
+    is_stream = pair.master.call("TYPE", key) == "stream"
+    return is_stream and bool(pairs(pair.master.call("XINFO", "STREAM", key)).get("iids-tracked"))

@@ -7,6 +7,8 @@ from typing import Any
 from .resp import Call, Connection, pairs
 from .values import Values
 
+REPEAT_CHANCE = 0.08
+
 
 class Scope(enum.Enum):
     """The data that a command may touch."""
@@ -26,6 +28,9 @@ WRITTEN_FORMS = {
     "config|set": ["slowlog-max-len 100", "repl-backlog-ttl 10"],
     "acl|setuser": ["visitor on"],
     "acl|deluser": ["visitor"],
+    # After a wrong password in a pipeline, a server may drop earlier replies (H37). The user `default` accepts every password here.
+    "auth": ["default any"],
+    "hello": ["2", "3", "4", "3 AUTH default any", "2 SETNAME visitor"],
     # COMMAND DOCS gives no syntax on some servers, or a syntax that few random calls satisfy.
     "debug": ["DIGEST", "RELOAD"],
     "migrate": [
@@ -58,6 +63,10 @@ class Argument:
         parts = [Argument.parse(part) for part in doc.get("arguments", [])]
         return Argument(doc["name"].lower(), doc["type"], doc.get("token"), doc.get("flags", []), parts)
 
+    def option_words(self) -> list[str]:
+        own = [self.token.lower()] if self.token and self.token[0].isalpha() else []
+        return own + [word for part in self.parts for word in part.option_words()]
+
 
 @dataclass(frozen=True)
 class Command:
@@ -67,6 +76,9 @@ class Command:
     flags: list[str]
     scope: Scope
     arguments: list[Argument]
+
+    def option_words(self) -> list[str]:
+        return [word for argument in self.arguments for word in argument.option_words()]
 
 
 def read_commands(server: Connection) -> list[Command]:
@@ -130,6 +142,13 @@ class CallBuilder:
         is_wanted = "store" in (argument.token or argument.name).lower() or argument.token == "BLOCK" and self.timeout_ms > 1
         if "optional" in argument.flags and self.random.random() < (0.2 if is_wanted else 0.6):
             return
+        # A server that accepts an option twice may rewrite only one of them for its replicas.
+        is_option = argument.token is not None or "optional" in argument.flags
+        if is_option and self.command.scope is Scope.KEYS and self.random.random() < REPEAT_CHANCE:
+            self.add_once(argument)
+        self.add_once(argument)
+
+    def add_once(self, argument: Argument) -> None:
         for turn in range(self.list_length if "multiple" in argument.flags else 1):
             if argument.token is not None and (turn == 0 or "multiple_token" in argument.flags):
                 self.words.append(argument.token)

@@ -48,8 +48,6 @@ def main() -> None:
         for problem in findings.problems[earlier_problems:]:
             say(f"PROBLEM: {problem}")
     problems = check_coverage(commands, findings) + check_examples(cluster)
-    for name in sorted({name for name, _way in findings.known}):
-        say(f"known form: {name}: " + ", ".join(f"{findings.known[name, way]} {way.value}" for way in Way))
     for problem in problems:
         say(f"PROBLEM: {problem}")
     if count := len(findings.problems) + len(problems):

@@ -9,9 +9,7 @@ from .cluster import Cluster, Key, save_digests
 from .compare import DATABASES, Dataset, Ignored, difference, read_dataset, read_functions
 from .episodes import Episode, Generator
 from .grammar import Command, Scope, name_of
-from .known_forms import KNOWN_FORMS, KnownForm, Situation
-from .resp import Call
-from .steps import OVERDUE_MS, SOON_MS, Step, Way
+from .steps import Step, Way
 from .values import LIBRARY, SCRIPTS, Values
 
 # Each write begins this many episodes in each way.
@@ -28,8 +26,6 @@ class Findings:
     sent: Counter[tuple[str, Way]] = field(default_factory=Counter)
     # The same, for the steps whose first call gave no error.
     succeeded: Counter[tuple[str, Way]] = field(default_factory=Counter)
-    # The number of episodes in which each known form made a difference.
-    known: Counter[tuple[str, Way]] = field(default_factory=Counter)
 
 
 @dataclass
@@ -38,24 +34,13 @@ class Progress:
 
     episode: Episode
     sent: list[Step] = field(default_factory=list)
-    short_lived_fields: set[str] = field(default_factory=set)
-    has_read_history: bool = False
-    has_set_counts: bool = False
-    # The known form at which the episode has ended, and the key that may differ since.
-    excuse: tuple[KnownForm, str] | None = None
-    is_excuse_used: bool = False
     has_failed: bool = False
 
     def is_over(self) -> bool:
-        return self.has_failed or self.excuse is not None or len(self.sent) == len(self.episode.steps)
+        return self.has_failed or len(self.sent) == len(self.episode.steps)
 
-    def note(self, call: Call) -> None:
-        if "FIELDS" in call and (SOON_MS in call or call[2] == OVERDUE_MS):
-            self.short_lived_fields.update(call[call.index("FIELDS") + 2 :])
-        self.has_set_counts |= "ENTRIESREAD" in call or "ENTRIESADDED" in call
-        if name_of(call) == "xreadgroup":
-            streams = call[call.index("STREAMS") + 1 :]
-            self.has_read_history |= any(entry_id != ">" for entry_id in streams[len(streams) // 2 :])
+    def has_set_counts(self) -> bool:
+        return any("ENTRIESREAD" in call or "ENTRIESADDED" in call for step in self.sent for call in step.all_calls())
 
     def __str__(self) -> str:
         return "".join(f"\n    {step}" for step in [self.episode.fill, *self.sent])
@@ -74,7 +59,7 @@ class Round:
         starts_from_base = number % 2 == 0
         self.prepare()
         if not starts_from_base:
-            self.cluster.redoubt("compact")
+            self.compact()
         # These commands change the keys of other episodes, so each runs alone.
         for progress in self.add_episodes(Scope.DATASET):
             self.cluster.shared.call("FUNCTION", "LOAD", "REPLACE", LIBRARY)
@@ -86,16 +71,22 @@ class Round:
         steps.send(self.cluster, [progress.episode.fill for progress in running])
         self.compare_with_standby(running)
         if starts_from_base:
-            self.cluster.redoubt("compact")
+            self.compact()
         while running := [progress for progress in running if not progress.is_over()]:
             self.advance(running)
         if number % ROUNDS_BETWEEN_OTHER_COMMANDS == 0:
             self.send_commands_without_data()
         self.compare_everything()
 
+    def compact(self) -> None:
+        """A compaction may repair a master that differs, so the digests are compared before it."""
+        self.cluster.wait_for_standby()
+        self.compare_digests(save_digests(self.cluster.master), save_digests(self.cluster.standby), "the standby", [])
+        self.cluster.redoubt("compact")
+
     def describe_suspects(self, report: str) -> str:
         """Returns the episodes whose keys a server's log names, or else those that last sent a command that it names."""
-        suspects = [progress for progress in self.episodes if f'"{progress.episode.prefix}' in report]
+        suspects = [progress for progress in self.episodes if any(f'"{name}"' in report for name in progress.episode.keys)]
         if not suspects:
             started = [progress for progress in self.episodes if progress.sent]
             suspects = [progress for progress in started if any(f"'{name_of(call)}" in report for call in progress.sent[-1].calls)]
@@ -124,9 +115,7 @@ class Round:
     def advance(self, running: list[Progress]) -> None:
         """Sends the next step of each episode, and compares their keys."""
         for progress in running:
-            step = progress.episode.steps[len(progress.sent)]
-            self.contain_known_forms(progress, step)
-            progress.sent.append(step)
+            progress.sent.append(progress.episode.steps[len(progress.sent)])
         succeeded = steps.send(self.cluster, [progress.sent[-1] for progress in running])
         for progress, has_succeeded in zip(running, succeeded):
             if len(progress.sent) == 1:
@@ -134,25 +123,6 @@ class Round:
                 self.findings.sent[start] += 1
                 self.findings.succeeded[start] += has_succeeded
         self.compare_with_standby(running)
-
-    def contain_known_forms(self, progress: Progress, step: Step) -> None:
-        """Leaves a call of a known form alone in its step, so that the form can neither excuse nor break another call."""
-        forms = [form for form in KNOWN_FORMS if form.is_known(self.cluster.release, step.way)]
-        # The data before a later call is unknown, so only the first call can be matched.
-        step.calls[1:] = [call for call in step.calls[1:] if not any(name_of(call) in form.commands for form in forms)]
-        for call in step.all_calls():
-            progress.note(call)
-        call = step.calls[0]
-        if any(name_of(call) in form.commands for form in forms) and step.waiter:
-            # The calls that serve a waiter would change the data that the call is matched with.
-            step.waiter, step.overdue, step.before = None, [], []
-        for form in forms:
-            if form.matches(Situation(call, self.dataset, progress.short_lived_fields)):
-                step.calls = [call]
-                if form.guard:
-                    step.before += form.guard(call)
-                else:
-                    progress.excuse = (form, form.key(call))
 
     def send_commands_without_data(self) -> None:
         """Each call gets a connection of its own, because it may subscribe, log in or change the protocol."""
@@ -170,7 +140,7 @@ class Round:
 
     def compare_with_standby(self, episodes: list[Progress]) -> list[Key]:
         """Returns the keys that differ."""
-        names = [name for progress in episodes for name in progress.episode.keys()]
+        names = [name for progress in episodes for name in progress.episode.keys]
         # The master comes first, because it deletes the overdue keys that are read.
         self.dataset = read_dataset(self.cluster.master, names)
         self.cluster.wait_for_standby()
@@ -180,19 +150,15 @@ class Round:
     def compare(self, episodes: list[Progress], other: str, dataset: Dataset) -> list[Key]:
         differing = []
         for progress in episodes:
-            ignored = Ignored(self.cluster.release, progress.has_read_history, progress.has_set_counts)
-            for key in ((db, name) for db in DATABASES for name in progress.episode.keys()):
+            ignored = Ignored(self.cluster.release, progress.has_set_counts())
+            for key in ((db, name) for db in DATABASES for name in progress.episode.keys):
                 if found := difference(self.dataset.get(key), dataset.get(key), ignored, was_loaded=other == "the export"):
                     differing.append(key)
                     self.report(progress, key, f"{other} differs in the {found}")
         return differing
 
     def report(self, progress: Progress, key: Key, problem: str) -> None:
-        if progress.excuse and key[1] == progress.excuse[1]:
-            if not progress.is_excuse_used:
-                self.findings.known[progress.excuse[0].name, progress.sent[-1].way] += 1
-            progress.is_excuse_used = True
-        elif not progress.has_failed:
+        if not progress.has_failed:
             progress.has_failed = True
             self.findings.problems.append(f"{key[1]} in database {key[0]}: {problem}{progress}")
 
@@ -208,7 +174,7 @@ class Round:
         digests = save_digests(self.cluster.master)
         self.compare_digests(digests, save_digests(self.cluster.standby), "the standby", differing)
         server, exported = self.cluster.export()
-        names = [name for progress in self.episodes for name in progress.episode.keys()]
+        names = [name for progress in self.episodes for name in progress.episode.keys]
         differing = self.compare(self.episodes, "the export", read_dataset(server, names))
         self.compare_digests(digests, exported, "the export", differing)
         if read_functions(self.cluster.master) != read_functions(server):
@@ -216,7 +182,7 @@ class Round:
         server.close()
 
     def compare_digests(self, master: dict[Key, str], digests: dict[Key, str], other: str, differing: list[Key]) -> None:
-        owners = {name: progress for progress in self.episodes for name in progress.episode.keys()}
+        owners = {name: progress for progress in self.episodes for name in progress.episode.keys}
         for key in sorted(master.keys() | digests.keys()):
             owner = owners.get(key[1])
             if master.get(key) == digests.get(key):

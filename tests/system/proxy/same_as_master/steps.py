@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from .cluster import Cluster
+from .cluster import Pair
 from .resp import Call, Connection, ErrorReply
 
 # A time to live that usually outlasts the next call on the master, but has ended when an export replays that call.
@@ -15,18 +15,6 @@ SOON_MS = "40"
 OVERDUE_MS = "1"
 # This reply follows those of each step. They can't be counted, because Redis 8.8 answers a SET with a malformed digest twice.
 END_OF_STEP = "end of step"
-
-# The arguments are each call's length and words. The reply says whether the first call succeeded.
-RUN_CALLS = """
-local at, succeeded = 1, nil
-while at <= #ARGV do
-  local last = at + tonumber(ARGV[at])
-  local reply = redis.pcall(unpack(ARGV, at + 1, last))
-  succeeded = succeeded or (type(reply) == 'table' and reply.err and 0 or 1)
-  at = last + 1
-end
-return succeeded
-"""
 
 
 class Way(enum.Enum):
@@ -50,12 +38,21 @@ class Step:
     def all_calls(self) -> list[Call]:
         return [*self.overdue, *([self.waiter] if self.waiter else []), *self.before, *self.calls]
 
+    def rename(self, names: dict[str, str]) -> None:
+        """Replaces the arguments that `names` lists."""
+
+        def renamed(call: Call) -> Call:
+            return (call[0], *(names.get(word, word) for word in call[1:]))
+
+        for calls in (self.overdue, self.before, self.calls):
+            calls[:] = map(renamed, calls)
+        self.waiter = self.waiter and renamed(self.waiter)
+
     def requests(self) -> list[Call]:
         if self.way is Way.MULTI:
             return [*self.before, ("MULTI",), *self.calls, ("EXEC",)]
         if self.way is Way.SCRIPT:
-            arguments = [word for call in self.calls for word in (str(len(call)), *call)]
-            return [*self.before, ("EVAL", RUN_CALLS, "0", *arguments)]
+            return [*self.before, as_script(self.calls)]
         return [*self.before, *self.calls]
 
     def has_succeeded(self, replies: list[Any]) -> bool:
@@ -75,25 +72,39 @@ class Step:
         return "; ".join([*parts, f"({self.way.value}) " + "; ".join(map(show, calls))])
 
 
+def as_script(calls: list[Call]) -> Call:
+    """Returns an EVAL that runs the calls, and answers whether the first one succeeded.
+
+    Its text names the commands, because the proxy mends no command whose name a script gets from ARGV.
+    """
+    lines: list[str] = []
+    arguments: list[str] = []
+    for name, *rest in calls:
+        lines.append(f"redis.pcall('{name}', unpack(ARGV, {len(arguments) + 1}, {len(arguments) + len(rest)}))")
+        arguments += rest
+    text = "local first = " + "\n".join(lines) + "\nreturn type(first) == 'table' and first.err and 0 or 1"
+    return ("EVAL", text, "0", *arguments)
+
+
 def show(call: Call) -> str:
     shown = [word if word.isprintable() and 0 < len(word) < 45 else ascii(word[:12]) for word in call[:24]]
     return " ".join(shown) + (f" ... ({len(call)} words)" if len(call) > 24 else "")
 
 
-def start_client(cluster: Cluster, requests: Sequence[Call]) -> Connection:
+def start_client(pair: Pair, requests: Sequence[Call]) -> Connection:
     """Sends requests on a new connection, which the server closes after its last reply."""
-    client = Connection(cluster.proxy_port)
+    client = Connection(pair.client_port)
     client.send([*requests, ("QUIT",)])
     return client
 
 
-def send(cluster: Cluster, steps: Sequence[Step]) -> list[bool]:
+def send(pair: Pair, steps: Sequence[Step]) -> list[bool]:
     """Sends steps on different keys, and waits until their short times to live have ended. Returns which steps succeeded."""
-    cluster.shared.pipeline([call for step in steps for call in step.overdue])
-    waiters = [start_client(cluster, [step.waiter]) for step in steps if step.waiter]
+    pair.shared.pipeline([call for step in steps for call in step.overdue])
+    waiters = [start_client(pair, [step.waiter]) for step in steps if step.waiter]
     time.sleep(0.003)
     succeeded = [False] * len(steps)
-    for client, is_dedicated in ((cluster.shared, False), (cluster.dedicated, True)):
+    for client, is_dedicated in ((pair.shared, False), (pair.dedicated, True)):
         own = {at: step.requests() for at, step in enumerate(steps) if is_dedicated == step.is_dedicated}
         client.send([request for requests in own.values() for request in (*requests, ("ECHO", END_OF_STEP))])
         for at in own:

@@ -35,6 +35,8 @@ const REFUSALS: &[&[u8]] = &[
     b"-ERR Unknown subcommand",
     b"-ERR wrong number of arguments for ",
 ];
+/// A busy server refuses `EXEC` with this error, before it checks any condition.
+const BUSY_EXEC: &[u8] = b"-EXECABORT Transaction discarded because of: BUSY ";
 
 /// The kind of a command, which determines what its reply can reveal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +53,8 @@ pub enum RequestKind {
     Multi,
     /// The end of a transaction, which executes it.
     Exec,
+    /// An `EXEC` with conditions on keys, such as `IFEQ` of Valkey 9.2. Its error can show a key's type.
+    ConditionalExec,
     /// The end of a transaction, which discards it.
     Discard,
 }
@@ -90,6 +94,7 @@ impl ServerCommands {
         use Name::{Auth, Hello, Quit, Unwatch, Watch};
         match Boundary::of(head) {
             Some(Boundary::Multi) => RequestKind::Multi,
+            Some(Boundary::Exec) if head.arg_count > 1 => RequestKind::ConditionalExec,
             Some(Boundary::Exec) => RequestKind::Exec,
             Some(Boundary::Discard) => RequestKind::Discard,
             None if matches!(head.command, Auth | Hello | Quit | Unwatch | Watch) => RequestKind::NoData,
@@ -146,8 +151,10 @@ impl RequestKind {
                 Self::Multi | Self::Discard => true,
                 // An error means that `EXEC` has executed nothing, because the replies of executed commands come inside an array.
                 Self::Exec => reply.starts_with(b"-"),
+                Self::ConditionalExec => reply.starts_with(BUSY_EXEC),
             },
-            changes: self == Self::Exec || (matches!(self, Self::Command | Self::Anything) && !is_queued),
+            changes: matches!(self, Self::Exec | Self::ConditionalExec)
+                || (matches!(self, Self::Command | Self::Anything) && !is_queued),
         }
     }
 }

@@ -44,6 +44,20 @@ fn h25_a_script_that_says_busy_is_not_believed() {
     assert!(Command.classify(false, BUSY.as_bytes()).reveals_nothing);
 }
 
+#[test]
+fn an_exec_with_conditions_reveals_data_unless_the_server_is_busy() {
+    let class = |command: &str, reason: &str| {
+        let reply = format!("-EXECABORT Transaction discarded because of: {reason}");
+        commands()
+            .kind_of(&head(command))
+            .classify(true, reply.as_bytes())
+    };
+    let wrong_type = class("EXEC IFEQ k v", "WRONGTYPE Operation against a key\r\n");
+    assert_eq!(wrong_type, ReplyClass::ANYTHING);
+    assert!(class("EXEC IFEQ k v", &BUSY[1..]).reveals_nothing);
+    assert!(class("EXEC", "OOM command not allowed\r\n").reveals_nothing);
+}
+
 #[cfg(feature = "planted-bugs")]
 #[test]
 fn catches_a_script_that_is_believed() {
@@ -80,7 +94,7 @@ impl Server {
                     .map_or("-ERR DISCARD without MULTI\r\n", |_| "+OK\r\n");
                 (reply.to_owned(), false)
             }
-            Exec => match self.queued.take() {
+            Exec | RequestKind::ConditionalExec => match self.queued.take() {
                 None => ("-ERR EXEC without MULTI\r\n".to_owned(), false),
                 Some(_) if self.busy || self.dirty => {
                     (format!("-EXECABORT because of: {}", &BUSY[1..]), false)

@@ -122,6 +122,11 @@ impl CommandTable {
         self.entries.is_empty()
     }
 
+    /// Returns all commands and subcommands, in no fixed order.
+    pub fn commands(&self) -> impl Iterator<Item = &CommandInfo> {
+        self.entries.values()
+    }
+
     /// Returns the entry with this name. It may be a container such as `client`, or a subcommand such as `client|list`.
     pub fn get(&self, name: &[u8]) -> Option<&CommandInfo> {
         self.entries.get(in_lower_case(name, &mut [0; NAME_BYTES_MAX])?)

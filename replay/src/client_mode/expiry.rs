@@ -48,7 +48,7 @@ pub(crate) enum ExpiryError {
     /// first splits the RESTORE into ordinary commands, and it could not do so.
     #[error("the command restores a hash with expiring fields, and its payload can't be parsed")]
     InsideDump,
-    /// A later server's command seems to have an expiry time, at an unknown position.
+    /// A later server's command or dump seems to have an expiry time, at an unknown position.
     #[error("this release of Redoubt does not know where the command has its expiry time: upgrade Redoubt")]
     UnknownCommand,
 }
@@ -64,6 +64,8 @@ const WITH_VALUE: [&str; 4] = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
 /// The type bytes with which a dump begins if it holds a hash with expiring fields. Redis 7.4 and later use these bytes, and Valkey 9 uses
 /// only the first one.
 pub(crate) const HASHES_WITH_TIMES: std::ops::RangeInclusive<u8> = 22..=25;
+/// The type bytes of Redis 8.12's sets with expiring members, and of all later types. Higher bytes are opcodes.
+const TYPES_WITH_UNKNOWN_TIMES: std::ops::Range<u8> = 34..240;
 
 /// Returns the command `args` with its expiry times deferred, or `None` if it has none.
 ///
@@ -175,6 +177,12 @@ fn defer_restore<'a>(args: &[&'a [u8]]) -> Result<Option<Args<'a>>, ExpiryError>
     if dump.first().is_some_and(|kind| HASHES_WITH_TIMES.contains(kind)) {
         return Err(ExpiryError::InsideDump);
     }
+    if dump
+        .first()
+        .is_some_and(|kind| TYPES_WITH_UNKNOWN_TIMES.contains(kind))
+    {
+        return Err(ExpiryError::UnknownCommand);
+    }
     if args[2] == b"0" {
         return Ok(None);
     }
@@ -271,6 +279,22 @@ mod tests {
             assert_eq!(deferred_text(effect), Err(ExpiryError::Unreadable), "{effect}");
         }
         assert_eq!(deferred_text("RESTORE h 0 \u{18}x"), Err(ExpiryError::InsideDump));
+    }
+
+    #[test]
+    fn h20_the_deadline_of_a_sets_member_stops_client_mode() {
+        for effect in [
+            "SPEXPIREAT s 7 MEMBERS 1 m",
+            "SADDEX s PXAT 7 MEMBERS 1 m",
+            "RESTORE s 0 \u{22}x",
+            "RESTORE s 0 \u{23}x",
+        ] {
+            assert_eq!(
+                deferred_text(effect),
+                Err(ExpiryError::UnknownCommand),
+                "{effect}"
+            );
+        }
     }
 
     proptest! {

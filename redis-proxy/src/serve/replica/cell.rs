@@ -228,7 +228,7 @@ impl ReplicaCell {
         Ok(ServerCommands {
             run_id: Some(server.run_id),
             commands: self.parse_commands(&fetch_command_table(&mut control, reconnect).await?)?,
-            // No document promises this behaviour. A later release may also hide more, such as the expired members of a set.
+            // No document promises this behaviour.
             reveals_hidden_keys: is_tested(&server),
         })
     }

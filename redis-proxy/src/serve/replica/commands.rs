@@ -1,6 +1,6 @@
 //! Decides who answers each command at a replica. This module is pure.
 
-use super::expiry::{EXEC, Evidence, MULTI};
+use super::expiry::{EXEC, Evidence, MULTI, sets_field_deadline};
 use super::requests::{Request, encode};
 use crate::cell::settings::names::{changed_by, parameter};
 use crate::protocol::command_keys::reads_only_named;
@@ -34,6 +34,7 @@ pub(super) struct Query {
     /// The slot of the keys, in a shard.
     pub(super) slot: Option<u16>,
     pub(super) kind: QueryKind,
+    /// Whether the query may read a *field*: a part of a value that can have its own deadline (H34).
     pub(super) reads_fields: bool,
     pub(super) has_scan: bool,
     pub(super) script_use: ScriptUse,
@@ -148,6 +149,9 @@ pub(super) enum Class {
 pub(super) struct Commands {
     pub(super) table: CommandTable,
     is_shard: bool,
+    /// Whether another type than the hash has fields, as the sets of Redis 8.12 have. Commands of further types may read them, as `ZUNION`
+    /// reads sets. So every read of a key counts as a read of fields.
+    has_fields_beyond_hashes: bool,
 }
 
 fn class_of(command: &CommandInfo, is_shard: bool) -> Class {
@@ -210,12 +214,19 @@ impl Commands {
     /// Builds the table from the reply to `COMMAND`. Without shards, it allows only the commands of the stale-reads port.
     pub(super) fn of(reply: &Value, is_shard: bool) -> Self {
         let table = CommandTable::from_reply(reply);
-        Commands { table, is_shard }
+        let expires_other_fields =
+            |it: &CommandInfo| sets_field_deadline(&it.name) && !it.name.starts_with('h') && !it.is_module;
+        let has_fields_beyond_hashes = table.commands().any(expires_other_fields);
+        Commands {
+            table,
+            is_shard,
+            has_fields_beyond_hashes,
+        }
     }
 
-    /// Whether the fields of a hash can expire.
+    /// Whether the fields of any value can expire.
     pub(super) fn has_field_deadlines(&self) -> bool {
-        self.table.get(b"hpexpireat").is_some()
+        self.has_fields_beyond_hashes || self.table.get(b"hpexpireat").is_some()
     }
 
     /// Whether no server gets the command, so that its first arguments are enough.
@@ -363,7 +374,9 @@ impl Commands {
             }
             class => return Route::Other(class),
         };
+        let is_for_hashes = matches!(head.name().first(), Some(b'h' | b'H'));
         Route::Query(Query {
+            reads_fields: is_for_hashes || (self.has_fields_beyond_hashes && !keys.is_empty()),
             bytes,
             transaction: None,
             keys,
@@ -376,10 +389,6 @@ impl Commands {
                 _ if head.facts().has(Fact::RunsScript) => ScriptUse::Runs,
                 _ => ScriptUse::Other,
             },
-            reads_fields: head
-                .name()
-                .first()
-                .is_some_and(|letter| letter.eq_ignore_ascii_case(&b'h')),
         })
     }
 

@@ -48,6 +48,13 @@ impl Evidence {
     }
 }
 
+/// Whether the command with this name, in lower case, gives a deadline to a part of a value. Each type with such parts has its own
+/// `PEXPIREAT`: `HPEXPIREAT` for the fields of a hash, and `SPEXPIREAT` for the members of a set.
+pub(super) fn sets_field_deadline(command: &str) -> bool {
+    let prefix = command.strip_suffix("expireat");
+    prefix.is_some_and(|prefix| !matches!(prefix, "" | "p"))
+}
+
 pub(super) fn is_error(frame: &[u8]) -> bool {
     matches!(frame.first(), Some(b'-' | b'!'))
 }

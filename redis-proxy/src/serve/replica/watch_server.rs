@@ -3,6 +3,7 @@
 //! The checks use the proxy's own connection, so a client needs no right to `INFO`.
 
 use super::cell::{CATCH_UP_MAX, ReplicaCell};
+use super::expiry::sets_field_deadline;
 use crate::serve::own_server::connect_as_proxy;
 use crate::session::upstream::{Control, OWN};
 use redoubt_client::ConfirmedTail;
@@ -22,7 +23,7 @@ pub(super) struct Sample {
     pub(super) offset: Offset,
     /// The bytes from the replay that were not the stream's next bytes. A full sync changes this number, and takes the data back.
     other_input: u64,
-    /// Set if no field of a hash has a deadline. Counts the commands that could have given one (H34).
+    /// Set if no field of a hash and no member of a set has a deadline. Counts the commands that could have given one (H34).
     field_deadlines_set: Option<u64>,
 }
 
@@ -64,9 +65,9 @@ fn field_deadlines_set(text: &[u8]) -> Option<u64> {
     for (name, value) in parse_info(text).fields() {
         let (name, mut parts) = (str::from_utf8(name).ok()?, str::from_utf8(value).ok()?.split(','));
         let command = name.strip_prefix("cmdstat_").unwrap_or_default();
-        let changes_fields =
-            command.starts_with('h') && (command.ends_with("expireat") || command.ends_with("ex"));
-        if changes_fields || command.starts_with("restore") {
+        // `HSETEX` and `SADDEX` are examples.
+        let writes_with_deadline = command.starts_with(['h', 's']) && command.ends_with("ex");
+        if sets_field_deadline(command) || writes_with_deadline || command.starts_with("restore") {
             calls += parts.next()?.strip_prefix("calls=")?.parse::<u64>().ok()?;
         } else if name.starts_with("db")
             && !parts.any(|part| matches!(part, "subexpiry=0" | "keys_with_volatile_items=0"))
@@ -197,6 +198,9 @@ mod tests {
         assert!(!is_safe(
             "db0:keys=1,subexpiry=0\ncmdstat_hpexpireat:calls=2\ncmdstat_hsetex:calls=1"
         ));
+        let after = |command| is_safe(&format!("cmdstat_hpexpireat:calls=2\ncmdstat_{command}:calls=1"));
+        assert_eq!(["spexpireat", "saddex", "restore"].map(after), [false; 3]);
+        assert_eq!(["pexpireat", "lindex", "sadd"].map(after), [true; 3]);
         assert!(!is_safe(
             "db0:keys=1,subexpiry=0\ndb1:keys=1,subexpiry=1\ncmdstat_hpexpireat:calls=2"
         ));

@@ -94,6 +94,37 @@ fn a_shard_reads_redirects_and_refuses_as_a_replica_does() {
 }
 
 #[test]
+fn h34_every_read_of_a_key_is_guarded_once_the_members_of_a_set_can_expire() {
+    let guarded = |expiry_commands: &[&str]| {
+        let reads = [
+            "hget 3; readonly; 1 1 1",
+            "smembers 2; readonly; 1 1 1",
+            "zunion -3; readonly movablekeys; ; index 1; keynumidx 0 firstkey 1 keystep 1",
+            "dbsize 1; readonly",
+        ];
+        let entries = reads
+            .iter()
+            .chain(expiry_commands)
+            .map(|line| described(line, &[]));
+        let table = Commands::of(&Value::Array(entries.collect()), false);
+        ["HGET h f", "SMEMBERS s", "ZUNION 1 s", "DBSIZE"].map(|line| {
+            let route = table.route(&Request::of(line), false);
+            table.has_field_deadlines() && matches!(route, Route::Query(query) if query.reads_fields)
+        })
+    };
+    let commands = [
+        "expireat -3; write; 1 1 1",
+        "pexpireat -3; write; 1 1 1",
+        "exhpexpireat -4; write module; 1 1 1",
+        "hpexpireat -6; write; 1 1 1",
+        "spexpireat -6; write; 1 1 1",
+    ];
+    assert_eq!(guarded(&commands[..3]), [false; 4]);
+    assert_eq!(guarded(&commands[..4]), [true, false, false, false]);
+    assert_eq!(guarded(&commands), [true, true, true, false]);
+}
+
+#[test]
 fn a_script_without_keys_can_not_write_at_the_master() {
     let Route::Query(query) = table(true).route(&Request::of("eval s 0"), true) else {
         panic!("the script is not run");

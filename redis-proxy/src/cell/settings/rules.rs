@@ -55,6 +55,12 @@ fn selector_listing(fields: &[Value]) -> Option<Vec<u8>> {
     Some(Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join(&b' '))
 }
 
+/// Removes `alldbs` from a line of `ACL LIST`. Only Valkey 9.1.0 prints that default, and earlier servers refuse it.
+pub(super) fn without_all_databases(listing: &[u8]) -> Vec<u8> {
+    let words = listing.split(|b| *b == b' ');
+    Vec::from_iter(words.filter(|word| *word != b"alldbs")).join(&b' ')
+}
+
 /// Returns the arguments of `ACL SETUSER` that give a user exactly the rights of `listing`.
 pub(super) fn definition(listing: &[u8]) -> Vec<Vec<u8>> {
     // No rule begins with a parenthesis, but a pattern may end with one. Each selector must therefore stay one argument.
@@ -116,6 +122,14 @@ mod tests {
             "%RW~*,~app:*,(%R~a %RW~* +get),(~*)"
         );
         assert_eq!(defined(r#"~a"b (~c"\ ~d\ &e')"#), r#"~a"b,("~c\"\\" ~d\ "&e'")"#);
+    }
+
+    #[test]
+    fn the_default_rule_for_databases_is_left_out() {
+        assert_eq!(
+            without_all_databases(b"on ~alldbs &* alldbs +@all (&* alldbs -@all) (&* db=1 -@all)"),
+            b"on ~alldbs &* +@all (&* -@all) (&* db=1 -@all)"
+        );
     }
 
     #[test]

@@ -81,8 +81,17 @@ pub(super) async fn has_user_rights(control: &mut Control, own_user: &str) -> Re
     Ok(may_write && read_users(control, &[&own_user]).await?.is_some())
 }
 
-/// Reads all users at once. Returns `None` if the server refuses.
-pub(super) async fn list_users(control: &mut Control) -> Result<Option<Values>, CallError> {
+/// Reads all users at once, in the same words as [`read_users`]. Returns `None` if the server refuses.
+async fn list_users(control: &mut Control) -> Result<Option<Values>, CallError> {
+    let mut users = list_users_as_printed(control).await?;
+    for listing in users.iter_mut().flat_map(|users| users.values_mut()) {
+        *listing = rules::without_all_databases(listing);
+    }
+    Ok(users)
+}
+
+/// Reads all users at once, in the words of this server's release. Returns `None` if the server refuses.
+pub(super) async fn list_users_as_printed(control: &mut Control) -> Result<Option<Values>, CallError> {
     let reply = call_one(control, &[b"ACL", b"LIST"]).await?;
     let lines = reply.as_array();
     Ok(lines.map(|lines| {

@@ -21,7 +21,7 @@ pub(crate) async fn read(
             let read = server::read_users(control, &[&default]).await?;
             read.map(|default| names.chain(default).collect())
         }
-        _ => server::list_users(control).await?,
+        _ => server::list_users_as_printed(control).await?,
     };
     Ok(users.map(|mut users| {
         if users.len() > FEW_USERS {

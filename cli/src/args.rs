@@ -283,6 +283,9 @@ pub(crate) struct HandoverConsent {
     /// Hand over although the data exceeds the new master's lower `maxmemory`, so that it evicts keys or refuses writes.
     #[arg(long)]
     pub(crate) accept_eviction: bool,
+    /// Hand over although the new master's release can crash on a few values that the current master has stored.
+    #[arg(long)]
+    pub(crate) accept_newer_server: bool,
 }
 
 /// The flags of `redoubt events`.

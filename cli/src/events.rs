@@ -10,7 +10,7 @@ use crate::{small_files, timestamp};
 use actions::Actions;
 use redoubt_client::{Client, ClientError, EventKind, JournalEvent};
 use redoubt_env::Env;
-use redoubt_resp::compatibility::is_older;
+use redoubt_resp::compatibility::{is_older, misread_values};
 use redoubt_security::{Caller, ClusterTls, Role};
 use redoubt_types::WallTime;
 use redoubt_types::limits::RPC_DEADLINE;
@@ -92,13 +92,14 @@ pub(crate) fn describe_event<'a>(
         } => {
             let verb = if *goes_on { "continues with" } else { "promotes" };
             let former = std::mem::replace(last_server, server.clone());
-            let remark = match is_older(&former, server) {
+            let mut remark = match is_older(&former, server) {
                 true => format!(
                     ": it is newer than {}, which can no longer take over",
                     product_and_version(&former)
                 ),
                 false => String::new(),
             };
+            remark.extend(misread_values(&former, server).map(|fault| format!(". {fault}")));
             ("serves", Some(cell), format!("{cell} {verb} {server}{remark}"))
         }
         EventKind::Base(bytes) => ("base", None, format!("a new base was stored ({bytes} bytes)")),

@@ -7,7 +7,7 @@ use crate::leader::{Leader, LeaderView, SETTINGS_WAIT, SILENT_PROXY, reason_of};
 use crate::output;
 use redoubt_client::{Cell, Client, Successor, Writer, WriterError};
 use redoubt_env::Env;
-use redoubt_resp::compatibility::is_older;
+use redoubt_resp::compatibility::{is_older, misread_values};
 use redoubt_resp::configuration::{Difference, Lines};
 use redoubt_types::limits::{CLOCK_DIFFERENCE_MAX, RPC_DEADLINE, SUCCESSOR_CATCH_UP_MAX};
 use redoubt_types::warning::rough_duration;
@@ -180,6 +180,20 @@ impl Handover<'_> {
             .filter(|it| !it.is_empty())
             .unwrap_or(&self.recorded_renames);
         let missing = |cell: &Cell| Difference::of(wanted, &cell.settings).lacking();
+        let misreads = |cell: &Cell| {
+            let master = self
+                .before
+                .session
+                .as_ref()
+                .filter(|_| !self.consent.accept_newer_server)?;
+            let fault =
+                misread_values(&master.server, &cell.server).filter(|_| !cell.details.is_read_replica)?;
+            Some(format!(
+                "the handover to {} is one-way. {fault}. Install that release on the cell. If your data has no such value, pass \
+                 --accept-newer-server",
+                cell.name
+            ))
+        };
         let obstacle = |cell: &Cell| match ahead.iter().find(|(it, _)| it.holder == cell.holder) {
             Some((_, difference)) => Some(format!(
                 "the clock of {} is {} ahead of the serving cell's, so it would expire keys early. Run NTP on both hosts. To give those keys \
@@ -187,7 +201,7 @@ impl Handover<'_> {
                 cell.name,
                 rough_duration(*difference)
             )),
-            None if self.consent.accept_missing_lines || missing(cell).is_empty() => None,
+            None if self.consent.accept_missing_lines || missing(cell).is_empty() => misreads(cell),
             None => Some(format!(
                 "{} does not report these lines of the serving server's configuration: {}. Add them, and restart its server: `redoubt settings lines` \
                  prints them. To give them up, pass --accept-missing-lines",
@@ -198,7 +212,9 @@ impl Handover<'_> {
         let standbys = view
             .cells
             .iter()
-            .filter(|cell| Some(cell.holder) != self.before.holder && cell.unfit.is_empty())
+            .filter(|cell| Some(cell.holder) != self.before.holder)
+            // A cell that has just been upgraded may become fit before the leader gets the request.
+            .filter(|cell| cell.unfit.is_empty() || misreads(cell).is_some())
             .filter(|cell| to.is_none_or(|name| cell.name == name));
         let Some(why) = standbys.clone().find_map(obstacle) else {
             return Ok(to);

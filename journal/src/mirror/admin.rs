@@ -8,6 +8,7 @@ use crate::region_link::{Reading, leading_rank};
 use redoubt_client::RegionAction;
 use redoubt_env::blocking::lock;
 use redoubt_env::planted;
+use redoubt_resp::compatibility::misread_values;
 use redoubt_shards::SlotRecord;
 use redoubt_types::RegionRole::{Fenced, Joining, Mirror, Source};
 use redoubt_types::{ClusterId, RegionState, ReplId};
@@ -106,9 +107,13 @@ pub(crate) async fn prepare(
                 .as_ref()
                 .filter(|_| action == RegionAction::Switch)
             {
+                let fault = own
+                    .session()
+                    .and_then(|last| misread_values(&last.server, server));
                 return Err(format!(
-                    "a cell of the mirror has a newer server ({server}), so this region's master could not take over again. Upgrade this \
-                     region's servers first, or use --accept-newer-server"
+                    "a cell of the mirror has a newer server ({server}), so this region's master could not take over again. {}Upgrade \
+                     this region's servers first, or use --accept-newer-server",
+                    fault.map(|fault| format!("{fault}. ")).unwrap_or_default()
                 ));
             }
             // This call also forgets the reports of an earlier term, so it comes first.

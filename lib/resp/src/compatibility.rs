@@ -7,6 +7,10 @@
 
 use crate::info::{Flavor, ServerInfo};
 use std::fmt;
+use std::ops::Range;
+
+/// A release's major, minor and patch number.
+type Version = (u32, u32, u32);
 
 /// The maximum length of a server's description. A journal node refuses a session record with a longer description.
 const TEXT_BYTES_MAX: usize = 256;
@@ -15,12 +19,19 @@ const REDIS_RDB_SINCE: u32 = 12;
 const VALKEY_RDB_SINCE: u32 = 80;
 /// These modules are parts of a server's release, and write no data outside their keys.
 pub const BUILT_IN_MODULES: &[&str] = &["vectorset", "lua"];
+/// Each row has a product, the first release of a series that misreads some listpacks of other releases, and the release that mends it
+/// (redis#16099, valkey#4819). These releases give an entry of 16,383 bytes a shorter backward length, and assume that form when they read.
+const MISREADS_LISTPACKS: [(Flavor, Range<Version>); 3] = [
+    (Flavor::Redis, (8, 8, 0)..(8, 8, 5)),
+    (Flavor::Redis, (8, 10, 0)..(8, 10, 4)),
+    (Flavor::Valkey, (9, 1, 0)..(9, 1, 3)),
+];
 
 /// A server's capabilities, as a session record describes them: `redis 7.4.1, 16 databases, module bf 20802`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerCapabilities {
     flavor: Flavor,
-    version: (u32, u32, u32),
+    version: Version,
     /// `None` in older records, which lack this field.
     databases: Option<u64>,
     /// Names and versions, sorted by name.
@@ -36,7 +47,7 @@ fn flavor_name(flavor: Flavor) -> &'static str {
 }
 
 /// Returns the RDB version that a release writes, or `None` if the release is newer than every tested one.
-fn tested_rdb_version(flavor: Flavor, (major, minor, _): (u32, u32, u32)) -> Option<u32> {
+fn tested_rdb_version(flavor: Flavor, (major, minor, _): Version) -> Option<u32> {
     include_str!("compatibility/releases.txt")
         .lines()
         .find_map(|line| {
@@ -57,6 +68,37 @@ pub fn is_tested(server: &ServerInfo) -> bool {
 pub fn is_older(old: &str, new: &str) -> bool {
     let servers = ServerCapabilities::parse(old).zip(ServerCapabilities::parse(new));
     servers.is_some_and(|(old, new)| old.is_older_than(&new))
+}
+
+/// Returns a sentence for the user, if the server `new` would misread some values that the server `old` has stored (H24). The sentence
+/// names the release that mends the fault. Both arguments are descriptions, as for [`is_older`].
+pub fn misread_values(old: &str, new: &str) -> Option<String> {
+    let (old, new) = ServerCapabilities::parse(old).zip(ServerCapabilities::parse(new))?;
+    let mended = new.release_with_mended_listpacks()?;
+    old.release_with_mended_listpacks().is_none().then(|| {
+        format!(
+            "A list or stream value of exactly 16,378 bytes from {} crashes {}, or keeps it from loading its data, and {} mends that",
+            old.name(),
+            new.name(),
+            mended.name()
+        )
+    })
+}
+
+/// Whether two servers print the same rules of a user in the same words. Both arguments are descriptions, as for [`is_older`]. The result
+/// is true if one of them names no version.
+///
+/// Redis 7.0 computes its own list of commands, Valkey 9.1.0 adds `alldbs`, and Valkey 9.1.2 drops `skip-sanitize-payload`.
+pub fn lists_users_alike(one: &str, other: &str) -> bool {
+    let has_common_words = |server: &ServerCapabilities| match server.flavor {
+        _ if tested_rdb_version(server.flavor, server.version).is_none() => false,
+        Flavor::Valkey => server.version < (9, 1, 0),
+        Flavor::Redis | Flavor::Other => server.version >= (7, 2, 0),
+    };
+    let servers = ServerCapabilities::parse(one).zip(ServerCapabilities::parse(other));
+    servers.is_none_or(|(one, other)| {
+        one.name() == other.name() || (has_common_words(&one) && has_common_words(&other))
+    })
 }
 
 impl ServerCapabilities {
@@ -103,6 +145,16 @@ impl ServerCapabilities {
     pub fn name(&self) -> String {
         let (major, minor, patch) = self.version;
         format!("{} {major}.{minor}.{patch}", flavor_name(self.flavor))
+    }
+
+    /// Returns the first later release that reads all listpacks, or `None` if this release does.
+    fn release_with_mended_listpacks(&self) -> Option<ServerCapabilities> {
+        let mut rows = MISREADS_LISTPACKS.into_iter();
+        let (_, releases) = rows.find(|(flavor, it)| *flavor == self.flavor && it.contains(&self.version))?;
+        Some(ServerCapabilities {
+            version: releases.end,
+            ..self.clone()
+        })
     }
 
     /// Whether this server is known to refuse an RDB file of this version (H24).
@@ -301,6 +353,46 @@ mod tests {
         assert!(may_refuse("redis 8.10.0", "8.12.0", 16));
         assert!(!may_refuse("redis 8.10.0", "8.10.3", 15));
         assert!(!may_refuse("redis 7.4.1", "8.2.3", 12));
+    }
+
+    #[test]
+    fn h24_a_release_that_misreads_listpacks_is_named_with_its_mend() {
+        for (old, new, mended) in [
+            (
+                "redis 7.0.15, 16 databases",
+                "redis 8.8.0, 16 databases",
+                "redis 8.8.5",
+            ),
+            ("redis 8.6.2", "redis 8.8.4", "redis 8.8.5"),
+            ("redis 8.8.5", "redis 8.10.3", "redis 8.10.4"),
+            ("redis 7.2.4", "valkey 9.1.0", "valkey 9.1.3"),
+            ("valkey 9.0.3", "valkey 9.1.2", "valkey 9.1.3"),
+        ] {
+            let sentence = misread_values(old, new).unwrap();
+            assert!(sentence.ends_with(&format!("{mended} mends that")), "{sentence}");
+            assert_eq!(misread_values(old, mended), None);
+            assert_eq!(misread_values(new, mended), None);
+            assert_eq!(misread_values(new, new), None);
+        }
+        assert_eq!(misread_values("redis 8.8.0", "redis 8.10.0"), None);
+        assert_eq!(misread_values("", "redis 8.8.0"), None);
+    }
+
+    #[test]
+    fn only_some_releases_list_users_alike() {
+        for (one, other, is_alike) in [
+            ("redis 7.0.15, 16 databases", "redis 7.0.15, 32 databases", true),
+            ("redis 7.2.4", "redis 8.8.0", true),
+            ("redis 7.2.4", "valkey 9.0.3", true),
+            ("", "valkey 9.1.0", true),
+            ("redis 7.0.15", "redis 7.2.4", false),
+            ("valkey 8.1.8", "valkey 9.1.0", false),
+            ("valkey 9.1.1", "valkey 9.1.2", false),
+            ("redis 8.8.0", "redis 99.0.0", false),
+        ] {
+            let both_ways = [lists_users_alike(one, other), lists_users_alike(other, one)];
+            assert_eq!(both_ways, [is_alike; 2], "{one} and {other}");
+        }
     }
 
     #[test]

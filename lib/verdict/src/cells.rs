@@ -2,6 +2,7 @@
 
 use crate::{Facts, Kind, Level, NO_REMEDY, Problem, upgrade};
 use redoubt_client::{Cell, Description, NodeStatus, Writer};
+use redoubt_resp::compatibility::lists_users_alike;
 use redoubt_resp::configuration::Difference;
 use redoubt_types::warning::{Topic, split_remedy};
 use redoubt_types::{CellDetails, Offset, RegionRole, ServerCondition};
@@ -303,6 +304,11 @@ fn differing_settings(
     let mut differing = Difference::values(&serving.settings, &cell.settings);
     // The other settings take effect only on a master.
     differing.retain(|(name, ..)| !is_read_replica || *name == "users");
+    // The users' names are followed by a checksum of their rules, in the words of the cell's server.
+    if !lists_users_alike(&serving.server, &cell.server) {
+        let names = |users: &str| users.rsplit_once(' ').map(|(names, _checksum)| names.to_owned());
+        differing.retain(|&(name, value, wanted)| name != "users" || wanted.map(names) != Some(names(value)));
+    }
     let remedy = |&(name, value, wanted): &(&str, &str, Option<&str>)| {
         match (name, wanted) {
             ("users", _) => "Send the `ACL SETUSER` or `ACL DELUSER` of each differing user to a proxy. To find those \

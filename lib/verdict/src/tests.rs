@@ -684,7 +684,8 @@ fn a_failing_or_missing_archive_degrades() {
 #[test]
 fn an_upgrade_of_the_servers_shows_its_progress_and_its_next_step() {
     const OLD: &str = "redis 7.0.15, 16 databases";
-    const NEW: &str = "redis 8.10.0, 16 databases";
+    const NEW: &str = "redis 8.10.4, 16 databases";
+    const FAULTY: &str = "redis 8.10.0, 16 databases";
     // Cell `a` serves.
     let upgraded = |servers: [&'static str; 3]| {
         move |c: &mut Cluster| {
@@ -709,6 +710,11 @@ fn an_upgrade_of_the_servers_shows_its_progress_and_its_next_step() {
             "Run `redoubt failover`, and then upgrade the server of cell a. That handover is one-way.",
         ),
         (
+            [OLD, FAULTY, OLD],
+            "redis 8.10.4 mends that. Upgrade to that release instead",
+        ),
+        ([OLD, NEW, FAULTY], "Run `redoubt failover --accept-newer-server`"),
+        (
             [NEW, NEW, OLD],
             "older servers: c. Upgrade the server of cell c next",
         ),
@@ -716,6 +722,32 @@ fn an_upgrade_of_the_servers_shows_its_progress_and_its_next_step() {
         assert_finds(&[Kind::VersionsDiffer], words, upgraded(servers));
     }
     assert_eq!(after(upgraded([NEW; 3])).problems, []);
+}
+
+#[test]
+fn the_rules_of_users_are_compared_only_between_servers_that_list_them_alike() {
+    let has_other_users = |servers: [&str; 2], standbys_users: &str| {
+        let verdict = after(|c| {
+            let reports = servers.into_iter().zip(["app,default (1)", standbys_users]);
+            for ((cell, _), (server, users)) in c.leader().cells.iter_mut().zip(reports) {
+                cell.server = server.to_owned();
+                cell.settings.push(format!("users={users}"));
+            }
+        });
+        verdict
+            .problems
+            .iter()
+            .any(|problem| problem.kind == Kind::Setting)
+    };
+    assert!(has_other_users(["valkey 9.1.0"; 2], "app,default (2)"));
+    assert!(has_other_users(
+        ["redis 7.2.4", "valkey 8.1.8"],
+        "app,default (2)"
+    ));
+    for servers in [["valkey 8.1.8", "valkey 9.1.0"], ["valkey 9.1.0", "valkey 9.1.2"]] {
+        assert!(!has_other_users(servers, "app,default (2)"));
+        assert!(has_other_users(servers, "default (2)"));
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@
 
 use crate::{Facts, Kind, Problem};
 use redoubt_client::{Cell, NodeStatus, Writer};
-use redoubt_resp::compatibility::{ServerCapabilities, is_older};
+use redoubt_resp::compatibility::{ServerCapabilities, is_older, misread_values};
 use redoubt_types::{Base, RegionRole};
 
 /// Leaves out the capabilities that follow the version in a cell's description of its server.
@@ -50,7 +50,11 @@ pub(crate) fn progress(
         );
         return Some(Problem::new(Kind::VersionsDiffer, message, upgrade_next(next)));
     };
-    let message = format!(
+    let fault = newer
+        .iter()
+        .filter(|cell| !is_read_replica(cell))
+        .find_map(|cell| misread_values(master, &cell.server));
+    let mut message = format!(
         "The servers' upgrade to {} has reached {} of {all} cells: {}. The {} still runs {old}.",
         product_and_version(&new.server),
         newer.len(),
@@ -66,10 +70,17 @@ pub(crate) fn progress(
         None if !is_source => "Upgrade the source's servers next.".to_owned(),
         None => format!(
             "Run {}, and then upgrade the server of cell {}. That handover is one-way.",
-            facts.command("failover"),
+            facts.command(match fault {
+                Some(_) => "failover --accept-newer-server",
+                None => "failover",
+            }),
             writer.holder_name
         ),
     };
+    if let Some(fault) = fault {
+        message += &format!(" {fault}.");
+        remedy = format!("Upgrade to that release instead, unless your data has no such value. {remedy}");
+    }
     if refused_base(master, leader).is_none() {
         remedy += &format!(
             " Until a newer server has served, you can also delete its RDB file, and go back to {old}."

@@ -5,7 +5,7 @@ use redoubt_tests::sharded::{Sharded, key_in_slot};
 use redoubt_tests::{
     CellOptions, CellPlan, CellProcesses, NodeSet, Program, RawClient, Server, TokenWriters, assert_catches,
     assert_contains, connect, ensure, eventually, exec, next_server, query, redoubt_with_env, run_commands,
-    server_summary, succeeded, summary, try_exec, wait_for_log, words_of, write_all_types,
+    server_summary, stock_server, succeeded, summary, try_exec, wait_for_log, words_of, write_all_types,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -138,6 +138,53 @@ async fn h17_a_newer_standby_takes_over_only_when_no_older_cell_can() {
         .await
         .assert_kept_by(&mut connect(deployment.cells[1].port).await)
         .await;
+}
+
+/// The next test's consent is needed because of this fault.
+#[tokio::test]
+async fn h24_redis_8_8_0_crashes_on_a_stream_value_from_redis_7_0() {
+    let dir = tempfile::tempdir().unwrap();
+    let line = format!(
+        "--dir {} --dbfilename dump.rdb --crash-log-enabled no",
+        dir.path().display()
+    );
+    let old = Server::start(&words_of(&line)).await;
+    let mut client = old.connect().await;
+    exec(&mut client, ("XADD", "s", "1-0", "f", "x".repeat(16_378))).await;
+    run_commands(&mut client, "XADD s 2-0 f v|SAVE").await;
+    let new = Server::start_program(&stock_server("redis-8.8.0"), &words_of(&line)).await;
+    let mut client = new.connect().await;
+    assert_eq!(query::<u64>(&mut client, ("XLEN", "s")).await, 2);
+    assert!(try_exec(&mut client, ("XRANGE", "s", "-", "+")).await.is_err());
+}
+
+/// It takes longer than 10 s, because it waits for a lease to lapse.
+#[tokio::test]
+async fn h24_a_release_that_misreads_values_needs_consent_unless_no_other_cell_can_serve() {
+    const MEND: &str = "redis 8.8.5 mends that";
+    let mut deployment = Deployment::start(NodeSet::start_single("").await, 2, CellOptions::default()).await;
+    // The two releases list these rules in different orders.
+    let user = "ACL SETUSER app on nopass +set +get +del +incr +echo +append +type +ttl";
+    run_commands(&mut connect(deployment.cells[0].port).await, user).await;
+    deployment.cells[1]
+        .restart_with_server(&stock_server("redis-8.8.0"))
+        .await;
+    wait_until_fit(&deployment.journal(), &["a"], "redis 7.").await;
+    wait_until_fit(&deployment.journal(), &["b"], "8.8.0").await;
+    eventually("a verdict that names the mend, and no users", SOON, || async {
+        let verdict = deployment.run("health --output json").await.1;
+        ensure(verdict.contains(MEND) && !verdict.contains("users="), verdict)
+    })
+    .await;
+    for line in ["failover", "failover --to b"] {
+        let (code, _, refusal) = deployment.run(line).await;
+        assert_eq!(code, 1, "{refusal}");
+        assert_contains(&refusal, &[MEND, "--accept-newer-server"]);
+    }
+
+    deployment.cells[0].kill().await;
+    assert_eq!(deployment.successor_of("a").await, "b");
+    assert_contains(&succeeded(deployment.run("events").await), &[MEND]);
 }
 
 #[tokio::test]

@@ -197,7 +197,7 @@ async fn the_servers_are_upgraded_host_by_host() {
         let (is_installed, printed) = install("valkey-server", name);
         assert!(is_installed && printed.contains(next_step), "{printed}");
     }
-    deployment.redoubt("failover");
+    deployment.redoubt("failover --accept-newer-server");
     let (is_installed, printed) = install("valkey-server", "c.example");
     assert!(
         is_installed && printed.contains("the verdict is well"),

@@ -349,6 +349,7 @@ async fn a_switch_to_a_newer_server_needs_consent() {
     wait_for_copy(&b, "key", "kept").await;
     tokio::join!(
         assert_refused(&a, "mirror switch", "a newer server (valkey 9.1.2"),
+        assert_refused(&a, "mirror switch", "valkey 9.1.3 mends that"),
         assert_refused(&b, "compact", "which the master's redis 7.2.4 can't load"),
     );
     succeeded(a.run("mirror switch --accept-newer-server").await);

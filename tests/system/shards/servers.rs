@@ -5,13 +5,14 @@ use crate::support::LONG_LEASE;
 use redoubt_tests::sharded::{CellOptions, Sharded};
 use redoubt_tests::{
     REDIS_SERVER, RawClient, Server, assert_contains, exec, on_path, query, stock_server, succeeded,
-    try_exec, wait_for_log_with_all, words_of,
+    try_exec, wait_for_log_with_all, wait_for_successor, words_of,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
+const SUCCESSOR_WAIT: Duration = Duration::from_secs(60);
 
 /// The parameters that may have any value, with a value for each of two shards. `CONFIG GET *` hides some of them.
 const HARMLESS: &str = "\
@@ -182,7 +183,17 @@ async fn check_upgrades(servers: [&str; 2]) {
     for (count, server) in (1..).zip(servers) {
         dataset.options = CellOptions::default().server(stock_server(server));
         dataset.start_cells([1], 1).await;
-        hand_over(&dataset, count).await;
+        let (journal, name) = (&*dataset.cells[count].journal, &*dataset.cells[count].name);
+        wait_for_successor(&dataset.nodes.client(journal), Some(name), SUCCESSOR_WAIT).await;
+        let failover = [
+            "failover",
+            "--journal",
+            journal,
+            "--to",
+            name,
+            "--accept-newer-server",
+        ];
+        dataset.nodes.run(&failover).await;
         dataset.cells[count - 1].kill().await;
         assert_eq!(dataset.client().query::<usize>(("INCR", "b")).await, count);
         let (_, health, _) = dataset.admin(&["health"]).await;

@@ -3,7 +3,7 @@
 use super::Record;
 use crate::declaration::{Instance, SHARDS_KEY_IS_FIXED};
 use crate::observed::{ObservedInstance, RestoreState};
-use redoubt_resp::compatibility::is_older;
+use redoubt_resp::compatibility::{is_older, misread_values};
 use redoubt_workload::Deployed;
 
 impl Record {
@@ -72,8 +72,10 @@ impl Record {
         } else if is_older(&new, current) {
             Some(format!("{new} can't read the data that {current} has written"))
         } else if declared.upgrade_from.as_ref() != Some(current) {
+            let fault = misread_values(current, &new).map(|fault| format!(". {fault}"));
             Some(format!(
-                "the change from {current} to {new} can't be undone, and needs the setting upgrade-from = \"{current}\""
+                "the change from {current} to {new} can't be undone, and needs the setting upgrade-from = \"{current}\"{}",
+                fault.unwrap_or_default()
             ))
         } else {
             None

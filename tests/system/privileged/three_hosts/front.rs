@@ -50,7 +50,7 @@ async fn no_command_fails_while_every_host_is_upgraded_and_rebooted() {
     admin.run("redoubt setup prod --server valkey-server");
     for name in HOSTS {
         if name == "c.example" {
-            deployment.redoubt("failover");
+            deployment.redoubt("failover --accept-newer-server");
         }
         let upgrade = format!(
             "scp -r admin.example:prod/{name} . && redoubt setup --install {name} --replace --timeout 1m"

@@ -54,6 +54,7 @@ fn a_version_that_is_final_or_too_old_changes_nothing() {
                 "version = 'redis 8.2.3'",
                 "needs the setting upgrade-from = \"redis 7.2.4\"",
             ),
+            ("version = 'redis 8.8.0'", "redis 8.8.5 mends that"),
             (
                 "version = 'redis 8.2.3', upgrade-from = 'redis 7.0.15'",
                 "can't be undone",

@@ -285,12 +285,28 @@ return sum",
 };
 
 /// The master's copy of a hash lacks the overdue fields, and a replica's copy has them. `HLEN` counts them. If all fields are overdue, the
-/// master's copy is an empty hash, which no server can load. A script does not know its database, so it can't look at another one.
+/// master's copy is an empty hash, which no server can load. A script can't return from another database, so a copy to one first
+/// writes its source again, without those fields.
 pub(super) static COPY: Mend = Mend {
     commands: &[("COPY", 3)],
     fault: Some(Fault::OverdueFields),
     needs: &["type", "hlen", "del", "pexpiretime", "dump", "restore"],
-    lua: "local copied, from, to = plain(a), a[2], a[3]
+    lua: "local from, to = a[2], a[3]
+local may_write = a[5] and may(unpack(a)) and may('HGETALL', from) and may('HLEN', from) and may('PEXPIRETIME', from) and may('DEL', from)
+  and may('HPEXPIRETIME', from, 'FIELDS', 1, '') and may('HSET', from, '', '') and may('HPEXPIREAT', from, 0, 'FIELDS', 1, '')
+  and may('PEXPIREAT', from, 0)
+local live = may_write and redis.pcall('HGETALL', from)
+if live and not failed(live) and #live / 2 < redis.call('HLEN', from) then
+  local expiry, times = redis.call('PEXPIRETIME', from), {}
+  for i = 1, #live, 2 do times[i] = redis.call('HPEXPIRETIME', from, 'FIELDS', 1, live[i])[1] end
+  redis.call('DEL', from)
+  for i = 1, #live, 2 do
+    redis.call('HSET', from, live[i], live[i + 1])
+    if times[i] > 0 then redis.call('HPEXPIREAT', from, times[i], 'FIELDS', 1, live[i]) end
+  end
+  if expiry > 0 then redis.call('PEXPIREAT', from, expiry) end
+end
+local copied = plain(a)
 if copied ~= 1 or a[5] or not (may('TYPE', to) and may('HLEN', from) and may('HLEN', to)) or redis.call('TYPE', to).ok ~= 'hash' then
   return copied
 end

@@ -75,13 +75,15 @@ class Step:
 def as_script(calls: list[Call]) -> Call:
     """Returns an EVAL that runs the calls, and answers whether the first one succeeded.
 
-    Its text names the commands, because the proxy mends no command whose name a script gets from ARGV.
+    Its text names the commands and their words, because the proxy sees no name or option that a script gets only from ARGV.
     """
     lines: list[str] = []
     arguments: list[str] = []
     for name, *rest in calls:
         lines.append(f"redis.pcall('{name}', unpack(ARGV, {len(arguments) + 1}, {len(arguments) + len(rest)}))")
         arguments += rest
+    named = {word.partition("\0")[0] for word in arguments}
+    lines.append("-- " + " ".join(f"'{word}'" for word in sorted(named) if word.isascii() and word.isalpha() and len(word) < 15))
     text = "local first = " + "\n".join(lines) + "\nreturn type(first) == 'table' and first.err and 0 or 1"
     return ("EVAL", text, "0", *arguments)
 

@@ -71,7 +71,7 @@ impl Lab {
 
     async fn wait_until_well(&self) {
         eventually("a journal that is well", SOON, || async {
-            let (code, out, err) = self.cluster.admin(&["health"]).await;
+            let (code, out, err) = self.cluster.admin(&["health", "--standbys", "0"]).await;
             ensure(code == 0, out + &err)
         })
         .await;

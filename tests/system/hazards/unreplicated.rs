@@ -85,7 +85,8 @@ fn restrict_the_replay(cell: &mut CellProcesses) {
     let file = cell.dir().join("replay-password");
     std::fs::write(&file, "secret").unwrap();
     cell.server
-        .add_flags("--user replay on >secret +ping +replconf +psync +info");
+        .add_flags("--user replay on >secret +ping +replconf +psync +info --masterauth secret");
+    cell.replay.set_flag("--listen-password-file", file.display());
     cell.replay.set_flag("--replica-user", "replay");
     cell.replay.set_flag("--replica-password-file", file.display());
 }

@@ -159,7 +159,7 @@ async fn h23_a_replica_keeps_the_overdue_field_that_the_master_has_skipped() {
     let reads =
         "HLEN h|HLEN x|PEXPIRETIME x|HPEXPIRETIME x FIELDS 1 live|HPEXPIRETIME h FIELDS 2 overdue live";
     for commands in [
-        "HDEL h overdue live|RENAME h x",
+        "HDEL h overdue live",
         "hgetdel h fields 4 overdue live none live",
         "HPERSIST h FIELDS 2 overdue live",
         "HEXPIREAT h 4100000000 GT FIELDS 2 live overdue",
@@ -169,6 +169,10 @@ async fn h23_a_replica_keeps_the_overdue_field_that_the_master_has_skipped() {
     ] {
         lab.check(setup, commands, reads).await;
     }
+    let renamed = "HDEL h overdue live|RENAME h x";
+    lab.check_commands(setup, renamed, reads).await;
+    lab.check_one_way(setup, ("AUTH plain secret", renamed), reads)
+        .await;
     lab.check_commands(setup, "HDEL h live|SET x 1|COPY h x REPLACE", "HLEN x")
         .await;
     lab.check_one_way(setup, ("", "COPY h x DB 3"), "SELECT 3|HLEN x")

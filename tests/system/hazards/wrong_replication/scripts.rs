@@ -2,7 +2,7 @@
 
 use super::lab::{Lab, literal, replies};
 use super::{FAILING_BITFIELD, VECTOR_READS, VECTORS};
-use crate::failover::planned::cells::{hand_over, steady_cells};
+use crate::failover::planned::cells::{hand_over, steady_cells, wait_for_roles};
 use redoubt_tests::{DevCluster, RawClient, connect, query};
 use std::collections::BTreeSet;
 
@@ -102,7 +102,9 @@ async fn h23_a_field_that_a_script_makes_permanent_outlasts_a_late_replay() {
 async fn a_scan_in_a_script_misses_no_field_after_a_handover() {
     const FIELDS: usize = 2000;
     let cluster = DevCluster::start(steady_cells()).await;
-    let mut client = connect(cluster.port("proxy-1")).await;
+    // Only the standby keeps its clients.
+    let [_, standby] = wait_for_roles(&cluster).await;
+    let mut client = connect(cluster.port(standby.proxy)).await;
     let fields = Vec::from_iter((0..FIELDS).map(|n| (format!("f{n}"), n)));
     query::<()>(&mut client, ("HSET", "h", fields)).await;
     // The script prints its cursor as Lua does.

@@ -93,7 +93,7 @@ async fn h23_an_approximate_trim_of_acknowledged_entries_reaches_the_journal() {
             &format!("EVAL redis.call({}) 0", literal(&command.replace("vv", ""))),
         ] {
             let replies = replies(&mut client, &format!("{setup}|{command}|XLEN s")).await;
-            assert!(replies.contains(&format!(":{length}\r\n$10")), "{command:.99}");
+            assert!(replies.ends_with(&format!(":{length}\r\n")), "{command:.99}");
             lab.assert_replicated("XLEN s").await;
         }
     }

@@ -35,7 +35,7 @@ impl Fixture {
         let node = journal.node("journal-1", None).await;
         let dir = tempfile::tempdir().unwrap();
         let compaction = CompactionConfig {
-            compare_master_every: Duration::from_hours(24),
+            compare_master_every: Duration::ZERO,
             tls: None,
             scratch: ScratchConfig {
                 server: "redis-server".into(),

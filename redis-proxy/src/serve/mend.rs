@@ -38,7 +38,11 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) fn command_names() -> Vec<String> {
     let own = TABLE.iter().flat_map(|mend| mend.commands).map(|(name, _)| *name);
     let needed = TABLE.iter().flat_map(|mend| mend.needs).copied();
-    let mut names = Vec::from_iter(own.chain(needed).chain(["eval"]).map(str::to_ascii_lowercase));
+    let mut names = Vec::from_iter(
+        own.chain(needed)
+            .chain(["eval", "evalsha"])
+            .map(str::to_ascii_lowercase),
+    );
     names.sort();
     names.dedup();
     names
@@ -124,10 +128,8 @@ impl Form {
         } else if let Some(command) = whole() {
             Plan::of(&command, peers)?
         } else {
-            // Large values are common, so they wait for the conditions only if their head shows a fault.
             return Some(Form {
-                needs_conditions: code::may_write(head)
-                    || Plan::of(head, peers).is_some_and(|plan| plan.needs_conditions(head)),
+                needs_conditions: true,
                 is_shareable: false,
             });
         };
@@ -235,7 +237,7 @@ impl Plan {
     fn needs_conditions(&self, head: &RequestHead) -> bool {
         match self {
             Plan::Bitfield(_) | Plan::Script(..) => true,
-            Plan::Code(_, mends) => code::may_write(head) && mends.needs().next().is_some(),
+            Plan::Code(_, mends) => code::may_write(head) && mends.with_needs().next().is_some(),
             Plan::Arguments(_) | Plan::SetMissing(_) | Plan::Afterwards(_) => false,
         }
     }
@@ -283,7 +285,7 @@ pub(crate) fn mend(command: &RequestHead, peers: &Peers, conditions: &Conditions
             }
             // A script may write before it fails.
             if code::may_write(command)
-                && (is_debugged || !mends.needs().all(|name| conditions.may_run(name)))
+                && (is_debugged || mends.with_needs().any(|mend| lacks_rights(mend, conditions)))
             {
                 let keys = code::declared_keys(command);
                 mended.afterwards = Some(Afterwards::of_keys(&keys, &["-NOSCRIPT", "-NOAUTH"]));
@@ -291,6 +293,13 @@ pub(crate) fn mend(command: &RequestHead, peers: &Peers, conditions: &Conditions
             mended
         }
     }
+}
+
+/// Whether a script's user may run a command of `mend`, but not the mend. Unknown conditions allow no script.
+fn lacks_rights(mend: &Mend, conditions: &Conditions) -> bool {
+    let may_run = |name: &&str| conditions.may_run(name);
+    let is_known = ["eval", "evalsha"].iter().any(may_run);
+    !mend.needs.iter().all(may_run) && (!is_known || mend.commands.iter().any(|(name, _)| may_run(name)))
 }
 
 /// Returns the `EVAL` that runs `command` through its `mend`. Returns `None` if the server would refuse a part of that.
@@ -320,7 +329,7 @@ fn script_call(
     };
     // `redis.pcall` returns the command's own error, which `redis.call` would extend.
     let script = format!("#!lua{flags}\n{version}return redis.pcall(unpack(ARGV))");
-    let script = Mends::only(mend).in_script(script.as_bytes(), None);
+    let script = Mends::only(mend).in_script(script.as_bytes(), None, false);
     let start = ["EVAL".into(), script.into(), keys.len().to_string().into()];
     Some([&start, keys, &command.args].concat())
 }

@@ -194,9 +194,17 @@ async fn a_change_of_role_closes_busy_readers_without_a_reset() {
 async fn current_reads_show_the_masters_delivery_count() {
     type Pending = ((String, String, u64, u64),);
     let cells = start(Mode::Current).await;
-    let again = "|XREADGROUP GROUP g c STREAMS s 0".repeat(5);
-    let commands = format!("XADD s 1-1 f v|XGROUP CREATE s g 0|XREADGROUP GROUP g c STREAMS s >{again}");
-    replies(cells.serving.clients, &commands).await;
+    replies(
+        cells.serving.clients,
+        "XADD s 1-1 f v|XGROUP CREATE s g 0|XREADGROUP GROUP g c STREAMS s >",
+    )
+    .await;
+    // The proxy would mend these reads.
+    replies(
+        cells.serving.server,
+        &["XREADGROUP GROUP g c STREAMS s 0"; 5].join("|"),
+    )
+    .await;
     cells.wait_for_standby().await;
     let deliveries = async |port| {
         let (entry,): Pending = query(&mut connect(port).await, ("XPENDING", "s", "g", "-", "+", 1)).await;

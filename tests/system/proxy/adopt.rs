@@ -190,7 +190,7 @@ fn start_load(port: u16) -> Arc<AtomicBool> {
 
 #[tokio::test]
 async fn h22_a_server_is_adopted_under_writes_and_is_not_durable_before() {
-    let journal = Journal::start().await;
+    let journal = Journal::start_with("--compare-master-every 0s").await;
     let server = Server::start(&[]).await;
     let mut direct = server.connect().await;
     write_all_types(&mut direct).await;

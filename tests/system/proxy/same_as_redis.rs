@@ -107,6 +107,19 @@ async fn compare_random_program(server_flags: &str) {
         if swaps && (!blocked.is_empty() || both.states()[connection].in_multi) {
             continue;
         }
+        // A mend may add an event or an invalidation. So the first half has the mended forms, and the second half has those pushes.
+        let skipped: &[&str] = match covered.total() < wanted / 2 {
+            true => &["tracking", "kea"],
+            false => &["store", "bylex", "zremrangebylex", "fail"],
+        };
+        let mut args = step.commands.iter().flat_map(|sent| &sent.args);
+        if args.any(|arg| {
+            skipped
+                .iter()
+                .any(|word| arg.eq_ignore_ascii_case(word.as_bytes()))
+        }) {
+            continue;
+        }
         recent_commands.extend(
             step.commands
                 .iter()

@@ -68,7 +68,7 @@ impl Code {
             Code::Script(at) => {
                 let (name, is_loaded) = (sha_of(&args[at]), command.command == Name::Script);
                 args[at] = mends
-                    .in_script(&args[at], peers.epoch().map(CursorTag::of))
+                    .in_script(&args[at], peers.epoch().map(CursorTag::of), peers.is_valkey())
                     .into();
                 if peers
                     .prefixed(&name)

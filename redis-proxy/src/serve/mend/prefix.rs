@@ -1,6 +1,6 @@
 //! Builds the *prefix* of a script or library: one line of Lua that sends each faulty command through its [mend](super::table).
 //!
-//! The prefix declares local variables named `redis` and `server`. Their `call` and `pcall` look up the command's name, and everything
+//! The prefix declares a local variable `redis`, which Valkey also names `server`. Its `call` and `pcall` look up the command's name, and everything
 //! else is the server's own. The prefix has no line break, so the client's code keeps its line numbers.
 
 use super::table::{Mend, TABLE};
@@ -9,8 +9,9 @@ use crate::session::upstream::server_bugs::ServerFaults;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// Begins every prefix. A library keeps its prefix in the dataset, so a client may load it again.
-const MARK: &str = "--[[Redoubt]]";
+/// Begins every prefix. A library keeps its prefix in the dataset, so a client may edit it and load it again. It then gets a new one.
+const START: &str = "--[[Redoubt]] local redis";
+const END: &str = " return api, api end)(); ";
 /// Lua can pass about 8,000 arguments to a function.
 pub(super) const ARGUMENTS_MAX: usize = 7900;
 /// No command or option in the table has a longer name.
@@ -83,12 +84,9 @@ impl Mends {
         )
     }
 
-    /// Returns the mends for the commands that `code` names in quotes, if it lacks a prefix.
+    /// Returns the mends for the commands that `code` names in a string.
     pub(super) fn named_in(code: &[u8], faults: ServerFaults) -> Self {
-        if body_start(code).is_none_or(|start| code[start..].starts_with(MARK.as_bytes())) {
-            return Mends::default();
-        }
-        let words = quoted_words(code);
+        let words = quoted_words(split(code).map_or(&[], |(_, body)| body));
         let names = |word: &str| words.contains(&padded(word.as_bytes()));
         let mends = Self::those(|mend| {
             mend.applies_to(faults)
@@ -120,19 +118,19 @@ impl Mends {
             .map(|at| TABLE[at])
     }
 
-    /// Returns the further commands that a user needs.
-    pub(super) fn needs(self) -> impl Iterator<Item = &'static str> {
-        self.iter().flat_map(|mend| mend.needs.iter().copied())
+    /// Returns the mends that a user may lack the rights for, and that a later rewrite can replace.
+    pub(super) fn with_needs(self) -> impl Iterator<Item = &'static Mend> {
+        self.iter().filter(|mend| !mend.needs.is_empty() && !mend.fails)
     }
 
     /// Returns `script` with its prefix. Its cursors get `tag`.
-    pub(super) fn in_script(self, script: &[u8], tag: Option<CursorTag>) -> Vec<u8> {
+    pub(super) fn in_script(self, script: &[u8], tag: Option<CursorTag>, is_valkey: bool) -> Vec<u8> {
         let scans = tag.filter(|_| self.0 & SCANS_BIT != 0).map(|tag| {
             let entries = SCANS
                 .map(|(name, at)| format!("mends.{name} = {{{at}, function(a) return scan(a, {at}) end}}"));
             format!("{} {}", tag.in_lua(), entries.join(" "))
         });
-        insert(&self.preparation(&scans.unwrap_or_default()), script)
+        insert(&self.preparation(&scans.unwrap_or_default()), script, is_valkey)
     }
 
     /// Returns `library` with its prefix.
@@ -143,7 +141,7 @@ impl Mends {
                 let _ = write!(lua, " api.{name} = redis.{name}");
             }
         }
-        insert(&lua, library)
+        insert(&lua, library, is_valkey)
     }
 
     fn preparation(self, further_mends: &str) -> String {
@@ -165,20 +163,24 @@ impl Mends {
     }
 }
 
-/// Returns the position behind the line that names the language. Returns `None` for another language than Lua.
-fn body_start(code: &[u8]) -> Option<usize> {
-    let Some(language) = code.strip_prefix(b"#!") else {
-        return Some(0);
-    };
-    let is_lua = language.get(..3)?.eq_ignore_ascii_case(b"lua") && language.get(3)?.is_ascii_whitespace();
-    Some(memchr::memchr(b'\n', code).filter(|_| is_lua)? + 1)
+/// Returns the line that names the language, and the client's own code behind it. Returns `None` for another language than Lua.
+fn split(code: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (mut first_line, mut body) = (&code[..0], code);
+    if let Some(language) = code.strip_prefix(b"#!") {
+        let is_lua =
+            language.get(..3)?.eq_ignore_ascii_case(b"lua") && language.get(3)?.is_ascii_whitespace();
+        (first_line, body) = code.split_at(memchr::memchr(b'\n', code).filter(|_| is_lua)? + 1);
+    }
+    if body.starts_with(START.as_bytes()) {
+        body = &body[memchr::memmem::find(body, END.as_bytes())? + END.len()..];
+    }
+    Some((first_line, body))
 }
 
-fn insert(lua: &str, code: &[u8]) -> Vec<u8> {
-    let (first_line, body) = code.split_at(body_start(code).unwrap_or_default());
-    let lua = lua.replace('\n', " ");
-    let prefix =
-        format!("{MARK} local redis, server = (function() local api = {{}} {lua} return api, api end)(); ");
+fn insert(lua: &str, code: &[u8], is_valkey: bool) -> Vec<u8> {
+    let (first_line, body) = split(code).unwrap_or((&[], code));
+    let (lua, alias) = (lua.replace('\n', " "), if is_valkey { ", server" } else { "" });
+    let prefix = format!("{START}{alias} = (function() local api = {{}} {lua}{END}");
     [first_line, prefix.as_bytes(), body].concat()
 }
 

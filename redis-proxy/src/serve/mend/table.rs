@@ -22,6 +22,8 @@ pub(super) struct Mend {
     pub(super) options: &'static [&'static str],
     /// The further commands that the user needs.
     pub(super) needs: &'static [&'static str],
+    /// Whether the form fails on replicas. A later rewrite then comes too late, and only a repair helps.
+    pub(super) fails: bool,
     /// The definitions that `lua` calls.
     pub(super) helpers: &'static [&'static str],
     pub(super) lua: &'static str,
@@ -60,6 +62,7 @@ const DEFAULT: Mend = Mend {
     fault: None,
     options: &[],
     needs: &[],
+    fails: false,
     helpers: &[],
     lua: "",
 };
@@ -415,6 +418,7 @@ return reply",
 pub(super) static COMPARED_GET: Mend = Mend {
     commands: &[("SET", 6)],
     fault: Some(Fault::ComparedGet),
+    fails: true,
     options: &["IFEQ", "IFNE", "IFDNE"],
     lua: "for i = 5, #a do
   if word(a, i) == 'GET' and word(a, i - 1):find('^IF') then return rewritten(a, {a[2]}) end
@@ -427,6 +431,7 @@ return plain(a)",
 pub(super) static SET_MANY: Mend = Mend {
     commands: &[("MSETEX", 8)],
     fault: Some(Fault::RepeatedExpiry),
+    fails: true,
     helpers: &[UNREPLICATED, REWRITTEN, REPEATS_EXPIRY],
     lua: "local count, keys = tonumber(tostring(a[2]):match('^%d+$') or #a), {}
 if not repeats_expiry(a, 3 + 2 * count) then return plain(a) end
@@ -439,6 +444,7 @@ return rewritten(a, keys)",
 pub(super) static SET_FIELDS: Mend = Mend {
     commands: &[("HSETEX", 7)],
     fault: Some(Fault::MisreadHashOptions),
+    fails: true,
     helpers: &[UNREPLICATED, REWRITTEN, REPEATS_EXPIRY],
     lua: "if word(a, 2):find('^F?[NX]X$') or repeats_expiry(a, 3) then return rewritten(a, {a[2]}) end
 return plain(a)",
@@ -449,6 +455,7 @@ return plain(a)",
 pub(super) static ADD_TO_FIELD: Mend = Mend {
     commands: &[("HINCRBY", 4), ("HINCRBYFLOAT", 4)],
     fault: Some(Fault::KeyNamedFields),
+    fails: true,
     options: &["FIELDS"],
     lua: "if word(a, 2) == 'FIELDS' then return rewritten(a, {a[2]}) end
 return plain(a)",

@@ -136,6 +136,7 @@ fn a_mend_that_needs_no_right_may_share_a_connection() {
     for (line, is_shareable) in [
         ("EVAL redis.call('HDEL')redis.call('HSCAN') 0", true),
         ("EVAL_RO redis.call('SORT') 0", true),
+        ("EVAL redis.call('HINCRBY','FIELDS') 0", true),
         ("XTRIM k MAXLEN ~ 0 ACKED", true),
         ("EVAL redis.call('SORT') 0", false),
     ] {
@@ -234,11 +235,13 @@ fn a_library_gets_one_prefix_which_a_proxy_accepts_again() {
     let load = |code: &str| mended(&whole(&["FUNCTION", "LOAD", "REPLACE", code]), &peers).args;
     let sent = load("#!lua name=a\nlocal sort = 'SORT'").unwrap().remove(3);
     assert!(!crate::protocol::set_repl::names_set_repl(&sent));
-    for code in [
-        str::from_utf8(&sent).unwrap(),
-        "#!js name=a\n'SORT'",
-        "#!lua name=a\n'HSCAN'",
-    ] {
+    let sent = str::from_utf8(&sent).unwrap();
+    assert_eq!(load(sent).unwrap()[3], sent);
+    assert_eq!(
+        load(&format!("{sent} 'VADD'")),
+        load("#!lua name=a\nlocal sort = 'SORT' 'VADD'")
+    );
+    for code in ["#!js name=a\n'SORT'", "#!lua name=a\n'HSCAN'"] {
         assert_eq!(load(code), None, "{code}");
     }
 }

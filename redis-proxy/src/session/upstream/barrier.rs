@@ -242,10 +242,17 @@ impl BarrierTask<'_> {
             },
         };
         let services = &self.session.services;
-        let rewritten = self
-            .wait_for_server(services.rewrites.run(&mut control, NO_DEADLINE))
-            .await?;
-        let mut prepared = rewritten.unwrap_or(Err(BarrierResult::NoReply));
+        let mut prepared = Ok(());
+        services.rewrites.begin();
+        while prepared.is_ok()
+            && let Some(part) = services.rewrites.next_part()
+        {
+            let running = services.rewrites.run(&part, &mut control, NO_DEADLINE);
+            prepared = self
+                .wait_for_server(running)
+                .await?
+                .unwrap_or(Err(BarrierResult::NoReply));
+        }
         if let (Ok(()), Some(work)) = (&prepared, services.before_barrier.get()) {
             prepared = work.run(self.session.epoch, &mut control).await;
         }

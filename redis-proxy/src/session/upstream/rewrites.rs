@@ -15,18 +15,21 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 /// Defines the Lua function `deliveries`. It writes the time and the count of a consumer's deliveries to the stream, for the entries that
-/// a read after `id` has returned. `XCLAIM` would drop a delivery whose entry is gone.
+/// a read after `id` has returned. `XCLAIM` would drop a delivery whose entry is gone. Redis 7.2 would pass a round number on as `2e+9`.
 pub(crate) const DELIVERIES: &str = "local function deliveries(key, group, consumer, id, count)
+  local function digits(number) return string.format('%.0f', number) end
   count = tonumber(count)
-  local pending = redis.pcall('XPENDING', key, group, id, '+', count > 0 and count < 1e9 and count + 1 or 2000000000, consumer)
+  local pending = redis.pcall('XPENDING', key, group, id, '+', digits(count > 0 and count < 1e9 and count + 1 or 2e9), consumer)
   for _, entry in ipairs(pending) do
     if redis.call('XRANGE', key, entry[1], entry[1])[1] then
-      redis.call('XCLAIM', key, group, consumer, 0, entry[1], 'IDLE', entry[3], 'RETRYCOUNT', entry[4], 'JUSTID')
+      redis.call('XCLAIM', key, group, consumer, 0, entry[1], 'IDLE', digits(entry[3]), 'RETRYCOUNT', digits(entry[4]), 'JUSTID')
     end
   end
   return pending.err and pending
 end";
 
+/// The most rewrites of one pipeline. The barrier task gives up a connection whose replies take too long.
+const PART_MAX: usize = 256;
 /// These errors show that the state is gone, or belongs to another shard.
 const OBSOLETE: [&str; 3] = ["NOGROUP", "WRONGTYPE", "MOVED"];
 
@@ -43,6 +46,17 @@ pub(crate) enum Subject {
 pub(crate) type Rewrite = (u32, Subject);
 
 impl Subject {
+    /// Returns the first subject of the kind [`Subject::Deliveries`] for `key`, in the order of subjects.
+    pub(crate) fn first_deliveries(key: Bytes) -> Self {
+        Subject::Deliveries(Box::new([
+            key,
+            Bytes::new(),
+            Bytes::new(),
+            Bytes::new(),
+            Bytes::new(),
+        ]))
+    }
+
     fn command(&self) -> Vec<Bytes> {
         let (script, args): (Bytes, &[Bytes]) = match self {
             Subject::Key(key) => (rewrite_key::SCRIPT.into(), std::slice::from_ref(key)),
@@ -65,8 +79,9 @@ struct State {
     waiting: BTreeSet<Rewrite>,
     /// The rewrites that the server has not confirmed. They stay here if a barrier's attempt fails.
     running: BTreeSet<Rewrite>,
-    /// The number of calls to [`Rewrites::add`], and how many of them are done.
+    /// The number of calls to [`Rewrites::add`]: in all, up to the last call to [`Rewrites::begin`], and those that are done.
     added: u64,
+    begun: u64,
     done: u64,
 }
 
@@ -83,27 +98,40 @@ impl Rewrites {
         lock(&self.0).done >= number
     }
 
-    /// Runs all rewrites. An error stands for the barrier's result, and the barrier is not sent. Cancel-safe.
-    pub(super) async fn run(&self, control: &mut Control, deadline: Duration) -> Result<(), BarrierResult> {
-        let (mut commands, mut selected) = (Vec::new(), None);
-        let added = {
-            let state = &mut *lock(&self.0);
-            state.running.append(&mut state.waiting);
-            for (db, subject) in &state.running {
-                if selected.replace(db) != Some(db) {
-                    commands.push(vec!["SELECT".into(), db.to_string().into()]);
-                }
-                commands.push(subject.command());
-            }
-            state.added
-        };
-        if !commands.is_empty() {
-            let replies = control.call_each(&commands, deadline).await.ok();
-            let replies = replies.filter(|all| all.len() == commands.len());
-            check(&replies.ok_or(BarrierResult::NoReply)?)?;
-        }
+    /// Takes all rewrites for the next barrier.
+    pub(super) fn begin(&self) {
+        let state = &mut *lock(&self.0);
+        state.running.append(&mut state.waiting);
+        state.begun = state.added;
+    }
+
+    /// Returns the next rewrites to run, or `None` if the barrier may follow.
+    pub(super) fn next_part(&self) -> Option<Vec<Rewrite>> {
         let mut state = lock(&self.0);
-        (state.running, state.done) = (BTreeSet::new(), added);
+        if state.running.is_empty() {
+            state.done = state.begun;
+            return None;
+        }
+        Some(state.running.iter().take(PART_MAX).cloned().collect())
+    }
+
+    /// Runs a `part`. An error stands for the barrier's result, and the barrier is not sent. Cancel-safe.
+    pub(super) async fn run(
+        &self,
+        part: &[Rewrite],
+        control: &mut Control,
+        deadline: Duration,
+    ) -> Result<(), BarrierResult> {
+        let mut commands = Vec::new();
+        for rewrites in part.chunk_by(|(one, _), (other, _)| one == other) {
+            commands.push(vec!["SELECT".into(), rewrites[0].0.to_string().into()]);
+            commands.extend(rewrites.iter().map(|(_, subject)| subject.command()));
+        }
+        let replies = control.call_each(&commands, deadline).await.ok();
+        let replies = replies.filter(|all| all.len() == commands.len());
+        check(&replies.ok_or(BarrierResult::NoReply)?)?;
+        let mut state = lock(&self.0);
+        part.iter().for_each(|rewrite| _ = state.running.remove(rewrite));
         Ok(())
     }
 }

@@ -31,6 +31,13 @@ async fn check_history(server: &str) {
         ("", format!("{read}|{read}")),
         ("HELLO 3", format!("MULTI|{read}|{read}|EXEC")),
         (
+            "",
+            format!(
+                "RENAME s r|MULTI|{0}|{0}|RENAME r s|EXEC",
+                read.replace(" s ", " r ")
+            ),
+        ),
+        (
             "AUTH reader secret",
             format!("{read}|XREADGROUP GROUP none c STREAMS s 0|{read}"),
         ),
@@ -59,6 +66,11 @@ async fn check_history(server: &str) {
 #[tokio::test]
 async fn h23_a_read_of_a_consumers_history_reaches_the_journal_of_redis_7_0() {
     check_history("redis-7.0").await;
+}
+
+#[tokio::test]
+async fn h23_a_read_of_a_consumers_history_reaches_the_journal_of_redis_7_2() {
+    check_history("redis-7.2.4").await;
 }
 
 #[tokio::test]

@@ -117,7 +117,7 @@ const KNOWN: &[Known] = &[
     everywhere("Errors", "SUBSCRIBE c|FCALL put 1 k|RESET", "-READONLY").at_stock().also_in(&["fcall"]),
     everywhere("Errors", "NOSUCH", "with args").only_on(&[REDIS]),
     everywhere("Errors", "MULTI|MULTI|GET k|EXEC", "can not be nested").only_on(&[VALKEY]),
-    everywhere("State that is not replicated", "XPENDING x g - + 1", ":2|").only_at(&[CURRENT, Place::Serving]),
+    everywhere("State that is not replicated", "XPENDING x g - + 1", ":2|"),
     everywhere("The serving cell", "ROLE", "master").only_at(&[Place::Serving]).also_in(&["role"]),
     everywhere("The serving cell", "HELLO", "master").only_at(&[Place::Serving]).also_in(&["hello"]),
     everywhere("The serving cell", "WAIT 0 0", "with replica instances").at_stock().only_at(&[Place::Serving]).also_in(&["wait"]),

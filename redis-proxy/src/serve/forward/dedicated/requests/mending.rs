@@ -25,6 +25,8 @@ use std::sync::Arc;
 
 /// A connection whose replies can't be counted keeps at most this many rewrites.
 const UNCOUNTED_REWRITES_MAX: usize = 1024;
+/// A connection remembers at most this many databases.
+const DATABASES_MAX: usize = 64;
 
 /// The state that one connection needs to mend commands.
 #[derive(Debug, Default)]
@@ -46,7 +48,10 @@ pub(super) struct Mending {
     queued: BTreeSet<Rewrite>,
     /// The rewrites that any reply may need, because replies can't be counted.
     uncounted: BTreeSet<Rewrite>,
-    /// The number of the last command that needs rewrites.
+    /// The number of commands that get no reply because of `CLIENT REPLY`: so far, and from the next one on.
+    silenced: u64,
+    silenced_next: u64,
+    /// The number of the last reply that may need rewrites.
     last_rewritten: u64,
     /// The number of this connection's last rewrites in the session.
     added: Option<u64>,
@@ -81,6 +86,15 @@ impl Requests {
         let (number, in_transaction) = (self.counts.commands, self.may_be_in_transaction());
         let Some(mending) = &mut self.mending else { return };
         mending.debugs_scripts |= debugs_scripts(head);
+        if head.is_subcommand(Name::Client, "reply") || head.command == Name::Reset {
+            mending.silenced_next = match () {
+                () if head.is(2, "off") => u64::MAX,
+                () if head.is(2, "skip") => mending.silenced_next.max(2),
+                () => 0,
+            };
+        }
+        mending.silenced += mending.silenced_next.min(1);
+        mending.silenced_next = mending.silenced_next.saturating_sub(1);
         if head.facts().has(Fact::ChangesConditions) {
             mending.conditions = None;
             // The reply to a queued command does not show whether it has run.
@@ -88,7 +102,7 @@ impl Requests {
                 mending.last_change = number;
             }
         }
-        if matches!(head.command, Name::Select | Name::Reset) {
+        if matches!(head.command, Name::Select | Name::Reset) && mending.databases.len() < DATABASES_MAX {
             let selected = steps(head).into_iter().find_map(|step| match step {
                 Step::Select(db) => Some(db),
                 _ => None,
@@ -116,17 +130,29 @@ impl Requests {
         let Some(mending) = &mut self.mending else { return };
         let args = Vec::from_iter(command.as_ref().unwrap_or(head).args.iter().map(|arg| &arg[..]));
         let keys = self.peers.commands().keys_of(&args).unwrap_or_default();
-        let rewrites = |name: &[u8]| {
-            let subject = Subject::Key(Bytes::copy_from_slice(name));
-            databases.iter().map(move |db| (*db, subject.clone()))
+        let places = keys.iter().flat_map(|key| {
+            databases
+                .iter()
+                .map(move |db| (*db, Bytes::copy_from_slice(key.name), key.is_written))
+        });
+        // Only a command such as `RENAME` or `COPY` takes deliveries to another key.
+        let copies =
+            keys.len() > 1 && head.command != Name::Xreadgroup && !head.facts().has(Fact::RunsScript);
+        let has_deliveries = |db, key: &Bytes| {
+            let next = mending
+                .queued
+                .range((db, Subject::first_deliveries(key.clone()))..)
+                .next();
+            matches!(next, Some((of, Subject::Deliveries(args))) if *of == db && args[0] == key)
         };
-        if keys
-            .iter()
-            .flat_map(|key| rewrites(key.name))
-            .any(|it| mending.queued.contains(&it))
-        {
-            let written = keys.iter().filter(|key| key.is_written);
-            mending.queued.extend(written.flat_map(|key| rewrites(key.name)));
+        let is_queued = |(db, key, _)| {
+            (copies && has_deliveries(db, &key)) || mending.queued.contains(&(db, Subject::Key(key)))
+        };
+        if places.clone().any(is_queued) {
+            let written = places.filter(|(.., is_written)| *is_written);
+            mending
+                .queued
+                .extend(written.map(|(db, key, _)| (db, Subject::Key(key))));
         }
     }
 
@@ -150,13 +176,15 @@ impl Requests {
                 harmless,
             })));
         }
+        // This command may be silent itself, so the next reply counts too.
+        mending.last_rewritten = self.counts.commands + 1 - mending.silenced;
         if mending.uncounted.len() > UNCOUNTED_REWRITES_MAX {
             mending.rewrites.add(std::mem::take(&mut mending.uncounted));
         }
         mending.uncounted.extend(rewrites);
     }
 
-    /// Records that replies have arrived, which makes `reply_count` in all. A command has run once there are as many replies as commands.
+    /// Records that replies have arrived, which makes `reply_count` in all.
     pub(crate) fn on_uncounted_replies(&mut self, reply_count: u64) {
         if let Some(mending) = self.mending.as_mut().filter(|it| !it.uncounted.is_empty()) {
             mending.rewrites.add(mending.uncounted.iter().cloned());

@@ -6,7 +6,7 @@
 use super::table::{Mend, TABLE};
 use crate::serve::rewrite::cursors::CursorTag;
 use crate::session::upstream::server_bugs::ServerFaults;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// Begins every prefix. A library keeps its prefix in the dataset, so a client may edit it and load it again. It then gets a new one.
@@ -16,6 +16,10 @@ const END: &str = " return api, api end)(); ";
 pub(super) const ARGUMENTS_MAX: usize = 7900;
 /// No command or option in the table has a longer name.
 const WORD_BYTES_MAX: usize = 14;
+/// The starts of a call that runs a command.
+const CALLS: [&str; 4] = ["redis.call(", "redis.pcall(", "server.call(", "server.pcall("];
+/// A longer call may have any number of arguments.
+const CALL_BYTES_MAX: usize = 256;
 /// The scans, with the position of the cursor in Lua.
 const SCANS: [(&str, usize); 4] = [("SCAN", 2), ("HSCAN", 3), ("SSCAN", 3), ("ZSCAN", 3)];
 
@@ -87,20 +91,18 @@ impl Mends {
     /// Returns the mends for the commands that `code` names in a string.
     pub(super) fn named_in(code: &[u8], faults: ServerFaults) -> Self {
         let words = quoted_words(split(code).map_or(&[], |(_, body)| body));
-        let names = |word: &str| words.contains(&padded(word.as_bytes()));
+        let count_max = |word: &str| words.get(&padded(word.as_bytes())).copied();
+        let names = |word: &str| count_max(word).is_some();
         let mends = Self::those(|mend| {
             mend.applies_to(faults)
-                && mend.commands.iter().any(|(name, _)| names(name))
+                && mend
+                    .commands
+                    .iter()
+                    .any(|(name, count_min)| count_max(name) >= Some(*count_min))
                 && (mend.options.is_empty() || mend.options.iter().any(|option| names(option)))
         });
-        Mends(
-            mends.0
-                | if SCANS.iter().any(|(name, _)| names(name)) {
-                    SCANS_BIT
-                } else {
-                    0
-                },
-        )
+        let scans = SCANS.iter().any(|(name, _)| names(name));
+        Mends(mends.0 | (u32::from(scans) * SCANS_BIT))
     }
 
     /// A library outlasts the session, whose tag a cursor needs.
@@ -191,16 +193,43 @@ fn padded(word: &[u8]) -> Word {
 }
 
 /// Returns the words that stand alone between quotes or double brackets, in upper case. A word in a comment only adds a needless mend.
-fn quoted_words(code: &[u8]) -> BTreeSet<Word> {
-    let words = memchr::memchr3_iter(b'\'', b'"', b'[', code).filter_map(|at| {
-        let rest = &code[at + 1..];
-        let length = rest
-            .iter()
-            .take(WORD_BYTES_MAX)
-            .take_while(|it| it.is_ascii_alphabetic())
-            .count();
-        let is_closed = rest[length..].starts_with(if code[at] == b'[' { b"]]" } else { &code[at..=at] });
-        (is_closed && length > 0).then(|| padded(&rest[..length]))
-    });
-    words.collect()
+///
+/// Each word comes with the most arguments that a command of that name can have. A prefix slows every call down, and BullMQ's scripts
+/// need none for their `HDEL` of one field.
+fn quoted_words(code: &[u8]) -> BTreeMap<Word, usize> {
+    let has_alias = memchr::memmem::find(code, b"local rcall = redis.call").is_some();
+    let mut words = BTreeMap::new();
+    for at in memchr::memchr3_iter(b'\'', b'"', b'[', code) {
+        let (before, rest) = (&code[..at], &code[at + 1..]);
+        let letters = rest.iter().take(WORD_BYTES_MAX);
+        let (word, rest) = rest.split_at(letters.take_while(|it| it.is_ascii_alphabetic()).count());
+        let end = if code[at] == b'[' { b"]]" } else { &code[at..=at] };
+        if let Some(rest) = rest.strip_prefix(end).filter(|_| !word.is_empty()) {
+            let is_called = CALLS.iter().any(|call| before.ends_with(call.as_bytes()))
+                || (has_alias && before.ends_with(b"rcall("));
+            let count = is_called.then(|| argument_count(rest)).flatten();
+            let most = words.entry(padded(word)).or_default();
+            *most = count.unwrap_or(usize::MAX).max(*most);
+        }
+    }
+    words
+}
+
+/// Counts the arguments of a call, from the `rest` behind its first one. Returns `None` if the text does not show their number.
+fn argument_count(rest: &[u8]) -> Option<usize> {
+    let (mut count, mut quote) = (1, None);
+    for at in 0..rest.len().min(CALL_BYTES_MAX) {
+        match (quote, &rest[at..]) {
+            (_, [b'\\', ..]) => return None,
+            (Some(_), [byte, ..]) => quote = quote.filter(|it| it != byte),
+            (_, [byte @ (b'\'' | b'"'), ..]) => quote = Some(*byte),
+            (_, [b'(' | b'{', ..] | [b'[', b'[' | b'=', ..] | [b'-', b'-', ..] | [b'.', b'.', b'.', ..]) => {
+                return None;
+            }
+            (_, [b')', ..]) => return Some(count),
+            (_, [b',', ..]) => count += 1,
+            _ => {}
+        }
+    }
+    None
 }

@@ -96,7 +96,7 @@ fn only_the_faulty_forms_leave_a_shared_connection() {
         "XREADGROUP GROUP streams 0 COUNT 1 NOACK STREAMS a 0 > >",
         "XREADGROUP GROUP g c COUNT",
         "EVAL redis.call('GET',vadd) 0 'VADD'",
-        "EVAL redis.call('SET',k,v,'GET')redis.call('XADD',k) 0",
+        "EVAL redis.call('SET',k,v,'GET',...)redis.call('XADD',k,...) 0",
         "EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0",
     ] {
         assert_eq!(form(line, ALL_FAULTS), None, "{line}");
@@ -121,9 +121,9 @@ fn some_forms_are_faulty_only_on_some_servers() {
         ("HSETEX nx EX 1 FIELDS 1 f v", false),
         ("HINCRBY Fields\0x f 1", false),
         ("XADD k NOMKSTREAM LIMIT 5 MINID ~ 9 ACKED * a b", false),
-        ("EVAL redis.call(\"vadd\") 0", true),
-        ("EVAL redis.call([[HDEL]]) 0", false),
-        ("EVAL redis.call('SET','IFEQ') 0", false),
+        ("EVAL redis.call(\"vadd\",...) 0", true),
+        ("EVAL redis.call([[HDEL]],...) 0", false),
+        ("EVAL redis.call('SET','IFEQ',...) 0", false),
     ] {
         assert!(form(line, ALL_FAULTS).is_some(), "{line}");
         assert_eq!(form(line, &[]).is_some(), is_always_faulty, "{line}");
@@ -134,17 +134,35 @@ fn some_forms_are_faulty_only_on_some_servers() {
 #[test]
 fn a_mend_that_needs_no_right_may_share_a_connection() {
     for (line, is_shareable) in [
-        ("EVAL redis.call('HDEL')redis.call('HSCAN') 0", true),
-        ("EVAL_RO redis.call('SORT') 0", true),
-        ("EVAL redis.call('HINCRBY','FIELDS') 0", true),
+        ("EVAL redis.call('HDEL',...)redis.call('HSCAN') 0", true),
+        ("EVAL_RO redis.call('SORT',...) 0", true),
+        ("EVAL redis.call('HINCRBY','FIELDS',...) 0", true),
         ("XTRIM k MAXLEN ~ 0 ACKED", true),
-        ("EVAL redis.call('SORT') 0", false),
+        ("EVAL redis.call('SORT',...) 0", false),
     ] {
         assert_eq!(
             form(line, ALL_FAULTS).unwrap().is_shareable,
             is_shareable,
             "{line}"
         );
+    }
+}
+
+#[test]
+fn a_call_with_too_few_arguments_for_the_fault_needs_no_prefix() {
+    for (script, has_prefix) in [
+        ("redis.call('HDEL', KEYS[1] .. 'a,b', \"')\")", false),
+        ("local rcall = redis.call rcall(\"HDEL\", key, 'f')", false),
+        ("rcall('HDEL', key, fields)", true),
+        ("redis.call('HDEL', key, ')', 'b')", true),
+        ("redis.call('HDEL', key, '\\')', 'b')", true),
+        ("redis.call('HDEL', key, [[)]], 'b')", true),
+        ("redis.call('HDEL', key, -- )\n a, b)", true),
+        ("redis.call('HDEL', key, unpack(ARGV))", true),
+        ("redis.call('HDEL', key, a, b) redis.call('HDEL', key, a)", true),
+    ] {
+        let mended = mended(&whole(&["EVAL", script, "0"]), &peers_with(ALL_FAULTS));
+        assert_eq!(mended.args.is_some(), has_prefix, "{script}");
     }
 }
 
@@ -191,7 +209,9 @@ fn without_known_rights_the_written_keys_are_rewritten() {
             "{line}"
         );
     }
-    let script = mended_line("EVAL redis.call('VADD') 1 k a").afterwards.unwrap();
+    let script = mended_line("EVAL redis.call('VADD',...) 1 k a")
+        .afterwards
+        .unwrap();
     assert_eq!(script.subjects, [Subject::Key("k".into())]);
 }
 

@@ -91,10 +91,7 @@ async fn h23_an_approximate_trim_of_acknowledged_entries_reaches_the_journal() {
     let entries = String::from_iter((1..=110).map(|id| format!("XADD s {id} f v|")));
     let ids = String::from_iter((101..=110).map(|id| format!(" {id}")));
     let setup = format!("DEL s|{entries}XGROUP CREATE s g 0|XREADGROUP GROUP g c STREAMS s >|XACK s g{ids}");
-    let large = format!(
-        "XADD s LIMIT 999 MINID ~ 200 ACKED 300 f {}",
-        "v".repeat(2_000_000)
-    );
+    let large = format!("XADD s MINID ~ 200 ACKED 300 f {}", "v".repeat(2_000_000));
     for (command, length) in [
         ("XTRIM s MINID ~ 200 ACKED", 100),
         ("XTRIM s ACKED MAXLEN ~ 0 LIMIT 999", 100),

@@ -231,7 +231,7 @@ mod tests {
                 "MSETEX 1 EX EX PXAT 7 NX",
                 "MSETEX 1 EX EX PXAT 35000000000007 NX",
             ),
-            ("RESTORE k 7 x ABSTTL", "RESTORE k 35000000000007 x ABSTTL"),
+            ("RESTORE k 7 \0x ABSTTL", "RESTORE k 35000000000007 \0x ABSTTL"),
             (
                 "PEXPIREAT k 9223372036854775807",
                 "PEXPIREAT k 9223372036854775807",
@@ -248,7 +248,7 @@ mod tests {
             "SET EX PX",
             "PERSIST k",
             "HSETEX h KEEPTTL FIELDS 1 PXAT 9",
-            "RESTORE k 0 x REPLACE",
+            "RESTORE k 0 \0x REPLACE",
             "HSET h PX 7",
             "NOTHING.TO-SEE-HERE k",
         ] {

@@ -172,7 +172,7 @@ async fn h24_a_release_that_misreads_values_needs_consent_unless_no_other_cell_c
     wait_until_fit(&deployment.journal(), &["a"], "redis 7.").await;
     wait_until_fit(&deployment.journal(), &["b"], "8.8.0").await;
     eventually("a verdict that names the mend, and no users", SOON, || async {
-        let verdict = deployment.run("health --output json").await.1;
+        let verdict = deployment.run("health").await.1;
         ensure(verdict.contains(MEND) && !verdict.contains("users="), verdict)
     })
     .await;
